@@ -98,6 +98,7 @@ lockstep_library(
     whole_file.cpp
     writer.cpp
     tokenizer_json.cpp
+    zip_archive.cpp
   ALONE import_cifar.cpp import_hdf5.cpp import_idx.cpp import_table.cpp import_text.cpp import_tokens.cpp loader_settings.cpp noise.cpp weather.cpp
         # A test puts others in their place.
         ${codecs}
@@ -108,5 +109,6 @@ lockstep_library(
     LibLZMA::LibLZMA
     nlohmann_json::nlohmann_json
     PkgConfig::PCRE2
+    PkgConfig::LIBZIP
     $<$<BOOL:${JPEG_FOUND}>:JPEG::JPEG>
     $<$<BOOL:${PNG_FOUND}>:PNG::PNG>)
