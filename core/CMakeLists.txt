@@ -40,6 +40,8 @@ lockstep_library(
     # What talks to the system around the program.
     command_output.cpp
     slurm_queue.cpp
+    # Text formats.
+    csv.cpp
   ALONE backends.cpp
   LINKS Threads::Threads spdlog::spdlog
   PRIVATE_LINKS lockstep_yaml)

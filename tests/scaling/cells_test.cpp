@@ -12,14 +12,6 @@ TEST(Cells, html_holds_no_markup_of_the_text) {
   EXPECT_EQ(html_text("T-shirt/top, 3 % größer"), "T-shirt/top, 3 % größer");
 }
 
-TEST(Cells, csv_cells_are_no_formulas_and_stay_one_cell) {
-  for (const char* formula : {"=1+2", "+1", "-1", "@SUM(A1)", "\t=1"})
-    EXPECT_NE(csv_cell(formula).find("'" + std::string(formula)), std::string::npos) << csv_cell(formula);
-  EXPECT_EQ(csv_cell("=HYPERLINK(\"x\",\"y\")"), "\"'=HYPERLINK(\"\"x\"\",\"\"y\"\")\"");
-  EXPECT_EQ(csv_cell("a,b\nc"), "\"a,b\nc\"");
-  EXPECT_EQ(csv_cell("allreduce.name=ring"), "allreduce.name=ring");
-}
-
 TEST(Cells, markdown_cells_hold_neither_columns_nor_markup) {
   EXPECT_EQ(markdown_cell("a|b\nc"), "a\\|b c");
   EXPECT_EQ(markdown_cell("<b>*x*"), "&lt;b&gt;\\*x\\*");

@@ -7,6 +7,7 @@
 #include <spdlog/fmt/fmt.h>
 #include <nlohmann/json.hpp>
 
+#include "core/csv.h"
 #include "core/error.h"
 #include "core/output.h"
 #include "trainer/answers/answers.h"
@@ -50,7 +51,7 @@ class LineWriter : public AnswerWriter {
   }
 
  protected:
-  void put(const std::string& line) { file_ << line << '\n'; }
+  void put(const std::string& line) { file_ << line; }
   [[nodiscard]] bool all_told() const { return form_.classes.size() <= kMostColumns; }
 
   AnswerForm form_;
@@ -63,38 +64,31 @@ class LineWriter : public AnswerWriter {
   std::ofstream file_;
 };
 
-/// Quoted where RFC 4180 asks for it.
-std::string cell(const std::string& text) {
-  if (text.find_first_of(",\"\r\n") == std::string::npos) return text;
-  std::string quoted = "\"";
-  for (const char c : text) quoted += c == '"' ? "\"\"" : std::string(1, c);
-  return quoted + '"';
-}
-
 class CsvWriter final : public LineWriter {
  public:
   CsvWriter(const std::string& path, const AnswerForm& form) : LineWriter(path, form) {
-    std::string names = "file";
-    if (!form_.numbered_by.empty()) names += "," + form_.numbered_by;
-    if (form_.single()) names += ",prediction";
+    std::vector<std::string> names{"file"};
+    if (!form_.numbered_by.empty()) names.push_back(form_.numbered_by);
+    if (form_.single()) names.emplace_back("prediction");
     for (std::int64_t i = 1; !form_.single() && i <= form_.shape.count(); ++i)
-      names += fmt::format(",prediction {}", i);
-    if (!form_.classes.empty()) names += ",probability";
+      names.push_back(fmt::format("prediction {}", i));
+    if (!form_.classes.empty()) names.emplace_back("probability");
     if (all_told())
-      for (const std::string& name : form_.classes) names += "," + cell("p(" + name + ")");
-    put(names);
+      for (const std::string& name : form_.classes) names.push_back("p(" + name + ")");
+    put(csv_line(names));
   }
 
   void add(const data::Origin& origin, std::span<const float> values) override {
-    std::string line = cell(origin.file);
-    if (!form_.numbered_by.empty()) line += fmt::format(",{}", origin.number);
+    std::vector<std::string> cells{origin.file};
+    if (!form_.numbered_by.empty()) cells.push_back(std::to_string(origin.number));
     if (!form_.classes.empty()) {
       const std::size_t best = likeliest(values, 1).front();
-      line += fmt::format(",{},{}", cell(form_.classes[best]), values[best]);
+      cells.push_back(form_.classes[best]);
+      cells.push_back(fmt::format("{}", values[best]));
     }
     if (form_.classes.empty() || all_told())
-      for (const float value : values) line += fmt::format(",{}", value);
-    put(line);
+      for (const float value : values) cells.push_back(fmt::format("{}", value));
+    put(csv_line(cells));
   }
 };
 
@@ -113,7 +107,7 @@ class JsonWriter final : public LineWriter {
       line["probability"] = values[told.front()];
       for (const std::size_t each : told) line["probabilities"][form_.classes[each]] = values[each];
     }
-    put(line.dump(-1, ' ', false, Json::error_handler_t::replace));
+    put(line.dump(-1, ' ', false, Json::error_handler_t::replace) + '\n');
   }
 };
 

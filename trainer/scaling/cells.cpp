@@ -54,14 +54,6 @@ std::string html_text(std::string_view text) {
   return replaced(text, "&<>\"'", [](char c) { return "&#" + std::to_string(static_cast<int>(c)) + ";"; });
 }
 
-std::string csv_cell(std::string_view text) {
-  const bool formula =
-      !text.empty() && std::string_view("=+-@\t\r").find(text.front()) != std::string_view::npos;
-  const std::string safe = (formula ? "'" : "") + std::string(text);
-  if (safe.find_first_of(",;\"\r\n\t") == std::string::npos) return safe;
-  return "\"" + replaced(safe, "\"", [](char) { return "\"\""; }) + "\"";
-}
-
 std::string markdown_cell(std::string_view text) {
   const std::string line = replaced(text, "\r\n", [](char) { return " "; });
   const std::string marked = replaced(line, "\\|`*_[]~#", [](char c) { return std::string{'\\', c}; });

@@ -9,9 +9,6 @@ namespace lockstep::scaling {
 
 /// In HTML and SVG, also inside a quoted attribute.
 [[nodiscard]] std::string html_text(std::string_view text);
-/// A cell of a CSV file. Spreadsheets take a leading = + - @ for a formula, so such text gets an apostrophe
-/// in front.
-[[nodiscard]] std::string csv_cell(std::string_view text);
 /// In a table of Markdown.
 [[nodiscard]] std::string markdown_cell(std::string_view text);
 

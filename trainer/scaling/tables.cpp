@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "core/csv.h"
 #include "trainer/scaling/outlook.h"
 
 namespace lockstep::scaling {
@@ -36,19 +37,22 @@ std::string title_of(Mode mode, const std::vector<Row>& rows) {
 std::string csv_number(double value) { return std::isfinite(value) ? fmt::format("{:.6g}", value) : ""; }
 
 std::string csv_row(const Row& row) {
-  std::string line = fmt::format("{},{},{},{},{},{}", mode_name(row.curve->mode),
-                                 csv_cell(settings_text(row.curve->settings)), row.point->ranks,
-                                 row.point->batch, row.reference ? 1 : 0, row.point->launches.size());
+  std::vector<std::string> cells{std::string(mode_name(row.curve->mode)),
+                                 settings_text(row.curve->settings),
+                                 std::to_string(row.point->ranks),
+                                 std::to_string(row.point->batch),
+                                 row.reference ? "1" : "0",
+                                 std::to_string(row.point->launches.size())};
   for (const Estimate& each : {row.step_ms, row.speedup, row.efficiency, row.serial_fraction, row.exposed_ms})
-    for (const double value : {each.value, each.low, each.high}) line += "," + csv_number(value);
+    for (const double value : {each.value, each.low, each.high}) cells.push_back(csv_number(value));
   const Factors& factors = row.factors;
   const Phases& phases = row.phases;
   for (const double value :
        {row.p95_ms, row.samples_per_s, factors.global(), factors.parallel(), factors.load_balance,
         factors.communication, factors.data_supply, factors.computation, phases.data, phases.forward,
         phases.backward, phases.update, phases.exposed, phases.other, phases.encoding, phases.communication})
-    line += "," + csv_number(value);
-  return line + "\n";
+    cells.push_back(csv_number(value));
+  return csv_line(cells);
 }
 
 constexpr const char* kCsvNames =
