@@ -41,6 +41,7 @@ lockstep_library(
     command_output.cpp
     slurm_queue.cpp
     # Text formats.
+    boolean.cpp
     csv.cpp
   ALONE backends.cpp
   LINKS Threads::Threads spdlog::spdlog

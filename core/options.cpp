@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <optional>
 
+#include "core/boolean.h"
 #include "core/excerpt.h"
 #include "core/path_text.h"
 #include "core/setting_value.h"
@@ -78,7 +79,8 @@ double Options::real(std::string_view key) const {
 }
 std::string Options::text(std::string_view key) const {
   const std::string text = parsed(read_text(value(key, SettingType::text)), where(key));
-  return find(settings_, key)->choices == kPath ? expand_path(text) : text;
+  const std::string_view choices = find(settings_, key)->choices;
+  return choices == kPath ? expand_path(text) : boolean_choice(choices, text);
 }
 std::vector<std::int64_t> Options::integers(std::string_view key) const {
   return parsed(read_integers(value(key, SettingType::integers)), where(key));

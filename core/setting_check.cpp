@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <limits>
 
+#include "core/boolean.h"
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/path_text.h"
@@ -103,7 +104,7 @@ std::string cure_of(const Setting& setting, const std::string& word, const std::
 void check_words(const Setting& setting, const Given& given, const std::string& full_key) {
   const std::vector<std::string> choices = split(setting.choices, '|');
   for (const std::string& word : words_of(setting, given.value)) {
-    if (std::find(choices.begin(), choices.end(), word) != choices.end()) continue;
+    if (std::ranges::find(choices, boolean_choice(setting.choices, word)) != choices.end()) continue;
     throw Error(Fault::config,
                 given.origin + ": '" + full_key + "' must be one of " + std::string(setting.choices) +
                     ", not '" + excerpt(word) + "'",

@@ -7,6 +7,7 @@
 #include <limits>
 #include <utility>
 
+#include "core/boolean.h"
 #include "core/error.h"
 #include "core/yaml_text.h"
 
@@ -27,13 +28,7 @@ std::optional<T> number(std::string_view text) {
 
 std::optional<bool> as_boolean(const YamlScalar& scalar) {
   if (scalar.quoted) return std::nullopt;
-  for (const char* yes : {"true", "yes", "on", "True"}) {
-    if (scalar.text == yes) return true;
-  }
-  for (const char* no : {"false", "no", "off", "False"}) {
-    if (scalar.text == no) return false;
-  }
-  return std::nullopt;
+  return parse_boolean(scalar.text);
 }
 
 std::optional<double> as_real(const YamlScalar& scalar) {

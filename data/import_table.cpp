@@ -16,7 +16,7 @@ namespace lockstep::data {
 namespace {
 
 constexpr Setting kOwnSettings[] = {
-    {"input", SettingType::text, nullptr, "CSV or TSV file, gzipped or not", kPath},
+    {"input", SettingType::text, nullptr, "CSV or TSV file, plain or compressed (gzip, xz, zstd)", kPath},
     {"target", SettingType::text, nullptr,
      "column to predict: its name, or its number where columns have no names"},
     {"test", SettingType::text, "", "table to test on; none: rows drawn from the input", kPath},

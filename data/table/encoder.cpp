@@ -4,6 +4,7 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "core/boolean.h"
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/table/numbers.h"
@@ -19,11 +20,16 @@ std::optional<double> plain_number(const std::string& cell) {
 }
 
 /// The place of a cell among words; "1.0" is also found as "1", and "1" as the only word that is the same
-/// number. Their number when it is none of them.
+/// number; a boolean matches in any spelling. Their number when it is none of them.
 std::size_t word_of(const TableColumn& column, const std::string& cell) {
   const auto& words = column.words;
   const std::string text = says_missing(cell) ? "" : cell;
   auto found = std::ranges::find(words, text);
+  if (found == words.end() && all_booleans(words)) {
+    found = std::ranges::find(words, in_small_letters(text), in_small_letters);
+    const auto value = text == "0" || text == "1" ? std::optional(text == "1") : parse_boolean(text);
+    if (found == words.end() && value.has_value()) found = std::ranges::find(words, value, parse_boolean);
+  }
   for (const char sign : {'.', ','}) {
     const auto number = found == words.end() ? number_in(cell, sign) : std::nullopt;
     if (number) found = std::ranges::find(words, number_text(*number));

@@ -7,6 +7,8 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "core/boolean.h"
+
 namespace lockstep::data {
 namespace {
 
@@ -65,6 +67,11 @@ std::optional<double> number_in(std::string_view cell, char decimal) {
 
 bool says_missing(std::string_view cell) {
   return std::ranges::find(kMissingWords, cell) != kMissingWords.end();
+}
+
+bool all_booleans(const std::vector<std::string>& texts) {
+  return std::ranges::all_of(
+      texts, [](const std::string& text) { return text.empty() || parse_boolean(text).has_value(); });
 }
 
 bool looks_like_date(std::string_view cell) {

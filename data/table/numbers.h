@@ -5,6 +5,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <vector>
 
 namespace lockstep::data {
 
@@ -15,6 +16,9 @@ namespace lockstep::data {
 /// Whether a cell says that there is no value: it is empty, or "NA", "NaN", "null", "?", ... as pandas and
 /// the UCI repository write it.
 [[nodiscard]] bool says_missing(std::string_view cell);
+
+/// Whether every non-empty text is a boolean. "NO" among country codes is not one.
+[[nodiscard]] bool all_booleans(const std::vector<std::string>& texts);
 
 /// Whether a cell looks like "2024-05-01", "1.5.24" or "5/1/2024", with or without a time behind it.
 [[nodiscard]] bool looks_like_date(std::string_view cell);

@@ -2,11 +2,13 @@
 #include <algorithm>
 #include <array>
 #include <map>
+#include <set>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "data/name_words.h"
 #include "data/table/numbers.h"
 #include "data/table/schema.h"
 
@@ -17,6 +19,23 @@ namespace {
 constexpr std::size_t kMostCountedClasses = 20;
 /// How programs call the column that only counts rows.
 constexpr std::array<std::string_view, 6> kRowNames{"column 1", "Unnamed: 0", "id", "ID", "Id", "index"};
+
+/// With fewer rows, ordinary features are often unique or sorted by chance.
+constexpr std::int64_t kFewestIdentifierRows = 20;
+/// The same for unique integers that have neither the name nor the order of an identifier.
+constexpr std::int64_t kFewestUnnamedIdentifierRows = 100;
+
+enum class Identifier { no, possible, certain };
+
+/// The distinct values of a column. Booleans that differ only in letter case are one value.
+std::vector<std::string> categories_of(const ColumnSurvey& column) {
+  std::vector<std::string> values(column.texts.begin(), column.texts.end());
+  if (!all_booleans(values)) return values;
+  std::set<std::string> seen;
+  std::erase_if(values,
+                [&](const std::string& value) { return !seen.insert(in_small_letters(value)).second; });
+  return values;
+}
 
 /// Words of one look are easily taken for one: "Paris" and "paris", "Other" and "other.".
 std::string look_of(const std::string& word, bool marks) {
@@ -49,6 +68,7 @@ class TablePlan {
         note_alike(schema.inputs.back());
         note_dates(survey_.columns[i]);
         note_units(survey_.columns[i]);
+        note_identifier(i);
         continue;
       }
       if (lists(wishes_.columns, survey_.columns[i].name)) throw refused(survey_.columns[i], why);
@@ -82,6 +102,38 @@ class TablePlan {
     return sign == ',' ? survey_.columns[place].comma : survey_.columns[place].point;
   }
 
+  /// Identifiers leak the target when they were assigned class by class. Only name and values together are
+  /// conclusive: a sorted "year" and a repeating "store_id" can be features.
+  [[nodiscard]] Identifier identifier(std::size_t place) const {
+    const ColumnSurvey& column = survey_.columns[place];
+    if (lists(wishes_.columns, column.name) || lists(wishes_.categories, column.name)) return Identifier::no;
+    const char sign = decimal(place);
+    const bool numeric = sign != '\0';
+    const NumberSurvey& values = numbers(place, sign);
+    if (numeric && !values.whole) return Identifier::no;
+    const bool enough_rows = column.cells >= kFewestIdentifierRows;
+    // Real tables contain a few duplicate records.
+    const bool unique = enough_rows && 10 * column.repeats <= std::ssize(column.texts);
+    const bool sorted = enough_rows && numeric && (values.increasing || values.decreasing);
+    const bool id_name = has_word(column.name, {"id", "uid", "uuid", "guid", "identifier"}) ||
+                         std::ranges::find(kRowNames, column.name) != kRowNames.end();
+    const bool counter_name = has_word(column.name, {"no", "nr", "num", "number", "index", "idx", "row",
+                                                     "key", "code", "serial"}) ||
+                              in_small_letters(column.name).ends_with("id");
+    if (id_name && unique) return Identifier::certain;
+    const bool never_repeats = column.repeats == 0 && column.cells >= kFewestUnnamedIdentifierRows;
+    const bool possible = numeric ? id_name || sorted || never_repeats || (counter_name && unique) : unique;
+    return possible ? Identifier::possible : Identifier::no;
+  }
+
+  void note_identifier(std::size_t place) {
+    if (identifier(place) != Identifier::possible) return;
+    notes_.push_back(
+        fmt::format("column '{0}' is used as a feature but looks like an identifier, which can leak the "
+                    "target: --leave-out '{0}' excludes it",
+                    survey_.columns[place].name));
+  }
+
   /// Why a column teaches nothing; empty when it may.
   [[nodiscard]] std::string left_out(std::size_t place) const {
     const ColumnSurvey& column = survey_.columns[place];
@@ -90,14 +142,15 @@ class TablePlan {
     if (different == 1 && column.missing == 0)
       return fmt::format("all its cells are '{}'", excerpt(*column.texts.begin()));
     const char sign = decimal(place);
-    if (sign == '\0') {
-      if (static_cast<std::int64_t>(different) <= wishes_.most_categories) return "";
+    if (sign == '\0' && static_cast<std::int64_t>(different) > wishes_.most_categories) {
       return fmt::format("it has more than {} different words, such as '{}'", wishes_.most_categories,
                          excerpt(*column.texts.begin()));
     }
-    const bool counts =
-        numbers(place, sign).counts_rows && column.missing == 0 && !lists(wishes_.columns, column.name);
-    return counts && std::ranges::find(kRowNames, column.name) != kRowNames.end() ? "it counts the rows" : "";
+    const bool counts = sign != '\0' && numbers(place, sign).counts_rows && column.missing == 0 &&
+                        !lists(wishes_.columns, column.name);
+    if (counts && std::ranges::find(kRowNames, column.name) != kRowNames.end()) return "it counts the rows";
+    return identifier(place) == Identifier::certain ? "it is an identifier (list it in --columns to use it)"
+                                                    : "";
   }
 
   /// Tells of "Paris" beside "paris", and of accents that are written in two ways.
@@ -143,7 +196,7 @@ class TablePlan {
   [[nodiscard]] TableColumn input_column(std::size_t place) const {
     const ColumnSurvey& column = survey_.columns[place];
     if (const char sign = decimal(place); sign != '\0') return number_column(place, sign);
-    TableColumn words{.name = column.name, .words = {column.texts.begin(), column.texts.end()}};
+    TableColumn words{.name = column.name, .words = categories_of(column)};
     if (column.missing > 0) words.words.insert(words.words.begin(), "");
     return words;
   }
@@ -167,8 +220,7 @@ class TablePlan {
                   fmt::format("'{}' has no row with a '{}' below its names", survey_.path, column.name),
                   "check that it is the whole table, and the right column for --target");
     const char sign = decimal(place);
-    TableColumn target{
-        .name = column.name, .words = {column.texts.begin(), column.texts.end()}, .decimal = sign};
+    TableColumn target{.name = column.name, .words = categories_of(column), .decimal = sign};
     if (sign != '\0') {
       const bool few = column.texts.size() <= kMostCountedClasses && numbers(place, sign).whole;
       if (wishes_.task == "numbers" || (wishes_.task == "auto" && !few)) {

@@ -36,7 +36,7 @@ void add_cell(ColumnSurvey& column, const std::string& cell, std::int64_t row, b
     column.differing = cell;
   }
   if (column.texts.size() > kMostTexts) return;
-  column.texts.insert(cell.size() > kLongestText ? cell.substr(0, kLongestText) : cell);
+  if (!column.texts.insert(cell.substr(0, kLongestText)).second) ++column.repeats;
 }
 
 bool all_numbers(const ColumnSurvey& column, const NumberSurvey& numbers) {
@@ -62,6 +62,9 @@ void NumberSurvey::add(double number, bool measure) {
   if (count == 1) counts_rows = number == 0 || number == 1;
   if (count == 1) first = number;
   counts_rows = counts_rows && number == first + place;
+  increasing = increasing && (count == 1 || number > last);
+  decreasing = decreasing && (count == 1 || number < last);
+  last = number;
   if (!measure) return;
   const double beyond = number - mean;
   mean += beyond / static_cast<double>(++measured);

@@ -19,9 +19,10 @@ struct NumberSurvey {
   std::int64_t measured = 0;     ///< of them, those that mean and squares are of
   double mean = 0, squares = 0;  ///< squares: the sum of (x - mean)^2
   bool whole = true;
-  double first = 0;
-  bool counts_rows = true;   ///< 0, 1, 2, ... or 1, 2, 3, ...
-  std::int64_t odd_row = 0;  ///< of the first cell that is no number; 0: all are
+  double first = 0, last = 0;
+  bool increasing = true, decreasing = true;  ///< strictly
+  bool counts_rows = true;                    ///< 0, 1, 2, ... or 1, 2, 3, ...
+  std::int64_t odd_row = 0;                   ///< of the first cell that is no number; 0: all are
   std::string odd;
 
   void add(double number, bool measure);
@@ -37,6 +38,7 @@ struct ColumnSurvey {
       0;  ///< of the first cell that is one number with a point, another with a comma
   std::string differing;
   std::set<std::string> texts;  ///< different cells, up to kMostTexts; then there are more
+  std::int64_t repeats = 0;     ///< cells that were already in `texts`, until it was full
 };
 inline constexpr std::size_t kMostTexts = 1000;
 
