@@ -8,7 +8,8 @@ packages=(
   openmpi-bin libopenmpi-dev
   libhdf5-dev libdnnl-dev ocl-icd-opencl-dev
   libcxxopts-dev libspdlog-dev libyaml-cpp-dev nlohmann-json3-dev
-  libpcre2-dev zlib1g-dev liblzma-dev libzip-dev libjpeg-dev libpng-dev
+  libpcre2-dev zlib1g-dev liblzma-dev libzstd-dev libzip-dev
+  libjpeg-dev libpng-dev
   libgtest-dev iproute2
 )
 

@@ -100,6 +100,7 @@ lockstep_library(
     tokenizer_json.cpp
     zip_archive.cpp
     name_words.cpp
+    json_documents.cpp
   ALONE import_cifar.cpp import_hdf5.cpp import_idx.cpp import_table.cpp import_text.cpp import_tokens.cpp loader_settings.cpp noise.cpp weather.cpp
         # A test puts others in their place.
         ${codecs}
@@ -111,5 +112,6 @@ lockstep_library(
     nlohmann_json::nlohmann_json
     PkgConfig::PCRE2
     PkgConfig::LIBZIP
+    PkgConfig::ZSTD
     $<$<BOOL:${JPEG_FOUND}>:JPEG::JPEG>
     $<$<BOOL:${PNG_FOUND}>:PNG::PNG>)

@@ -8,6 +8,7 @@
 
 #include <lzma.h>
 #include <zlib.h>
+#include <zstd.h>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -31,6 +32,7 @@ namespace {
 constexpr int kGzipWindow = 15 + 16;  ///< zlib's way to say: the largest window, gzip header
 /// `xz -9` needs 65 MB to unpack; more is a damaged or hostile header.
 constexpr std::uint64_t kXzMemory = std::uint64_t{1} << 30;
+constexpr int kZstdWindowLog = 31;  ///< large corpora are published with `zstd --long=31`
 
 Error damaged(const std::string& path, const char* format) {
   return {Fault::data, fmt::format("'{}' is a damaged or truncated {} file", path, format),
@@ -148,12 +150,43 @@ class Xz final : public Packed {
   bool last_ = false, ended_ = false;
 };
 
+class Zstd final : public Packed {
+ public:
+  Zstd(std::unique_ptr<StoredFile> file, const std::string& path) : Packed(std::move(file), path) {
+    if (!context_) throw std::bad_alloc();
+    ZSTD_DCtx_setParameter(context_.get(), ZSTD_d_windowLogMax, kZstdWindowLog);
+  }
+  [[nodiscard]] std::size_t read(std::span<std::byte> into) override {
+    ZSTD_outBuffer output{into.data(), into.size(), 0};
+    while (output.pos == 0) {
+      if (input_.pos == input_.size) {
+        const auto packed = refill();
+        input_ = {packed.data(), packed.size(), 0};
+      }
+      if (input_.size == 0 && frame_ended_) break;
+      const std::size_t status = ZSTD_decompressStream(context_.get(), &output, &input_);
+      frame_ended_ = status == 0;
+      const bool truncated = input_.size == 0 && output.pos == 0 && !frame_ended_;
+      if (ZSTD_isError(status) != 0 || truncated) throw damaged(path_, "zstd");
+    }
+    return output.pos;
+  }
+
+ private:
+  std::unique_ptr<ZSTD_DCtx, decltype(&ZSTD_freeDCtx)> context_{ZSTD_createDCtx(), ZSTD_freeDCtx};
+  ZSTD_inBuffer input_{};
+  bool frame_ended_ = false;
+};
+
 std::unique_ptr<ByteStream::Source> open(const std::string& path) {
   auto file = std::make_unique<StoredFile>(path);
   // The third byte says deflate; without it, the first could be a token of 16 bits.
   if (file->starts_with("\x1f\x8b\x08")) return std::make_unique<Gzip>(std::move(file), path);
   constexpr std::string_view kXz("\xfd\x37zXZ\0", 6);
   if (file->starts_with(kXz)) return std::make_unique<Xz>(std::move(file), path);
+  // pzstd starts with a skippable frame.
+  if (file->starts_with("\x28\xb5\x2f\xfd") || file->starts_with({"P*M\x18\4\0\0\0", 8}))
+    return std::make_unique<Zstd>(std::move(file), path);
   return file;
 }
 
@@ -205,6 +238,12 @@ std::vector<std::byte> read_bytes(const std::string& path, std::uint64_t most) {
   if (stream.read({&next, 1}) == 0) return bytes;
   throw Error(Fault::data, fmt::format("'{}' holds more than the {} bytes that it may have", path, most),
               "check that it is the right file");
+}
+
+std::string without_compression_suffix(const std::string& path) {
+  for (const std::string_view suffix : {".gz", ".xz", ".zst", ".zstd"})
+    if (path.ends_with(suffix)) return path.substr(0, path.size() - suffix.size());
+  return path;
 }
 
 std::string read_text(const std::string& path, std::uint64_t most) {

@@ -1,5 +1,5 @@
-// Files as bytes, unpacked when they are gzip or xz (told by their first bytes, not their names): in blocks,
-// so that memory does not grow with the file, or whole.
+// Files as bytes, unpacked when they are gzip, xz or zstd (told by their first bytes, not their names): in
+// blocks, so that memory does not grow with the file, or whole.
 #pragma once
 
 #include <cstddef>
@@ -49,6 +49,9 @@ class ByteStream {
 [[nodiscard]] std::vector<std::byte> read_bytes(const std::string& path, std::uint64_t most = UINT64_MAX);
 /// The same as text.
 [[nodiscard]] std::string read_text(const std::string& path, std::uint64_t most = UINT64_MAX);
+
+/// "a.jsonl" for "a.jsonl.gz"; likewise for .xz, .zst and .zstd.
+[[nodiscard]] std::string without_compression_suffix(const std::string& path);
 
 /// Bytes as text.
 [[nodiscard]] inline std::string_view as_characters(std::span<const std::byte> bytes) {

@@ -11,5 +11,7 @@ struct FileKind {
 };
 
 [[nodiscard]] FileKind kind_of(std::string_view first_bytes);
+/// For files that should be text. Also uses signatures that are too short to rule out a file of raw tokens.
+[[nodiscard]] FileKind non_text_kind(std::string_view first_bytes);
 
 }  // namespace lockstep::data

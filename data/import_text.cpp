@@ -16,7 +16,7 @@ namespace lockstep::data {
 namespace {
 
 constexpr Setting kOwnSettings[] = {
-    {"input", SettingType::texts, nullptr, "text files or globs, joined in order", kPath},
+    {"input", SettingType::texts, nullptr, "text or JSON Lines files, or globs, joined in order", kPath},
     {"validation", SettingType::texts, "[]", "text files to validate on; empty: the end of the input", kPath},
     {"validation_fraction", SettingType::real, "0.1", "part of the input's end kept back when there are none",
      "[0,1)"},
@@ -28,6 +28,10 @@ constexpr Setting kOwnSettings[] = {
     {"line_ends", SettingType::text, "auto",
      "lf turns \\r\\n and \\r into \\n; auto: lf, but keep for the tokenizer bytes and binary files",
      "auto|lf|keep"},
+    {"format", SettingType::text, "auto",
+     "jsonl: one JSON object per document; auto: detect it for each file", "auto|plain|jsonl"},
+    {"text_key", SettingType::texts, "[]",
+     "JSON keys that contain the text; empty: 'text', 'content' or the only key"},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 
@@ -35,8 +39,12 @@ TextForm form_of(const Options& settings) {
   const bool bytes = settings.text("tokenizer") == "bytes";
   const std::string encoding = settings.text("encoding"), ends = settings.text("line_ends");
   const bool text = !bytes && encoding != "binary";
-  return {
-      .encoding = encoding, .unify_line_ends = ends == "lf" || (ends == "auto" && text), .any_bytes = bytes};
+  return {.encoding = encoding,
+          .unify_line_ends = ends == "lf" || (ends == "auto" && text),
+          .any_bytes = bytes,
+          .format = settings.text("format"),
+          .text_keys = settings.texts("text_key"),
+          .document_separator = std::string(settings.text("tokenizer") == "gpt2" ? kEndOfText : "\n\n")};
 }
 
 /// A text and what reading it once tells.
@@ -153,7 +161,7 @@ Written import_text(const Options& settings) {
 
 }  // namespace
 
-const DataTool kTextImporter{"text", "text as bytes, characters or GPT-2's byte pairs", kSettings,
-                             import_text};
+const DataTool kTextImporter{"text", "text or JSON Lines as bytes, characters or GPT-2's byte pairs",
+                             kSettings, import_text};
 
 }  // namespace lockstep::data

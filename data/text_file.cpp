@@ -105,7 +105,7 @@ void TextFile::detect(const std::string& encoding) {
   encoding_ = encoding;
   if (encoding == "binary") return;
   const std::string_view start = as_characters(block_);
-  if (const FileKind kind = kind_of(start); !kind.name.empty()) {
+  if (const FileKind kind = non_text_kind(start); !kind.name.empty()) {
     throw Error(Fault::data, fmt::format("'{}' is {}, not a text", path(), kind.name),
                 std::string(kind.cure));
   }

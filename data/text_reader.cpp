@@ -23,6 +23,18 @@ bool is_marked_text(const std::string& path) {
   }
 }
 
+/// The first block of a file, or as much of it as can be decoded. Throws for known binary formats.
+std::string first_text_block(const std::string& path, const std::string& encoding) {
+  TextFile file(path, encoding);
+  std::string start;
+  try {
+    (void)file.read(start);
+  } catch (const Error&) {
+    // Reported when the file is read, unless it is read as raw bytes.
+  }
+  return start;
+}
+
 /// Where the first byte that is not UTF-8 stands, at or behind `from`; the size of the text when there is
 /// none.
 std::size_t first_foreign(std::string_view text, std::size_t from) {
@@ -61,7 +73,14 @@ TextReader::TextReader(std::vector<std::string> paths, TextForm form)
 bool TextReader::next_file() {
   if (opened_ == paths_.size()) return false;
   const std::string& path = paths_[opened_++];
-  const bool raw = form_.any_bytes && form_.encoding == "auto" && !is_marked_text(path);
+  const bool inspect = form_.encoding != "binary" && (form_.any_bytes || form_.format == "auto");
+  const std::string start = inspect ? first_text_block(path, form_.encoding) : "";
+  if (form_.format == "jsonl" || (form_.format == "auto" && has_json_records(path, start))) {
+    documents_.emplace(path, form_.text_keys, form_.document_separator);
+  } else if (start.find('\0') != std::string::npos) {
+    changes_.files.add("contains NUL bytes and is probably a binary file, not text", path);
+  }
+  const bool raw = !documents_ && form_.any_bytes && form_.encoding == "auto" && !is_marked_text(path);
   file_.emplace(path, raw ? "binary" : form_.encoding);
   lines_ = 0;
   const bool plain = file_->encoding() == "UTF-8" || file_->encoding() == "binary";
@@ -89,10 +108,22 @@ void TextReader::check(std::string_view text, std::size_t from, std::size_t end)
       "single damaged bytes; the tokenizer 'bytes' takes any");
 }
 
+/// Appends the next part of the current file; false at its end.
+bool TextReader::read_file(std::string& text) {
+  if (!documents_) return file_->read(text);
+  if (std::string block; file_->read(block)) {
+    documents_->feed(block, text);
+    return true;
+  }
+  for (const std::string& note : documents_->finish()) changes_.files.add(note, file_->path());
+  documents_.reset();
+  return false;
+}
+
 /// Appends the next part of any file; false at the end of the last, which stays open for messages.
 bool TextReader::pull(std::string& text) {
   while (file_ || next_file()) {
-    if (file_->read(text)) return true;
+    if (read_file(text)) return true;
     if (opened_ == paths_.size()) return false;
     file_.reset();
   }
@@ -105,8 +136,8 @@ bool TextReader::read(std::string& text) {
   const bool more = pull(text);
   const bool is_text = form_.encoding != "binary" && !(form_.any_bytes && form_.encoding == "auto");
   std::size_t end = text.size();
-  if (more) end = whole_characters(text);
-  if (more && text.ends_with('\r')) --end;
+  if (more) end = std::max(from, whole_characters(text));
+  if (more && end > from && text.ends_with('\r')) --end;
   carried_ = text.substr(end);
   if (is_text) check(text, from, end);
   text.resize(end);

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "data/file_notes.h"
+#include "data/json_documents.h"
 #include "data/text_file.h"
 
 namespace lockstep::data {
@@ -16,6 +17,9 @@ struct TextForm {
   std::string encoding = "auto";  ///< see TextFile
   bool unify_line_ends = true;    ///< "\r\n" and "\r" become "\n"
   bool any_bytes = false;         ///< a file counts as text only when it has a byte-order mark and fits it
+  std::string format = "plain";   ///< or "jsonl", or "auto" to decide for each file
+  std::vector<std::string> text_keys;  ///< see JsonDocuments
+  std::string document_separator;      ///< see JsonDocuments
 };
 
 /// What was done to the text on its way, to be told.
@@ -38,6 +42,7 @@ class TextReader {
 
  private:
   [[nodiscard]] bool next_file();
+  [[nodiscard]] bool read_file(std::string& text);
   [[nodiscard]] bool pull(std::string& text);
   void check(std::string_view text, std::size_t from, std::size_t end) const;
 
@@ -45,8 +50,9 @@ class TextReader {
   TextForm form_;
   std::size_t opened_ = 0;
   std::optional<TextFile> file_;
-  std::uint64_t lines_ = 0;  ///< ended in this file so far
-  std::string carried_;      ///< the start of a character or of a line end, to be completed
+  std::optional<JsonDocuments> documents_;  ///< set while a file of JSON records is read
+  std::uint64_t lines_ = 0;                 ///< ended in this file so far
+  std::string carried_;                     ///< the start of a character or of a line end, to be completed
   TextChanges changes_;
 };
 
