@@ -101,6 +101,7 @@ lockstep_library(
     zip_archive.cpp
     name_words.cpp
     json_documents.cpp
+    label_list.cpp
   ALONE import_cifar.cpp import_hdf5.cpp import_idx.cpp import_table.cpp import_text.cpp import_tokens.cpp loader_settings.cpp noise.cpp weather.cpp
         # A test puts others in their place.
         ${codecs}

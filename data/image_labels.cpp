@@ -1,42 +1,16 @@
 #include "data/image_labels.h"
 
-#include <algorithm>
+#include <unordered_set>
 #include <vector>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
-#include "data/bytes_file.h"
+#include "core/excerpt.h"
 #include "data/image_tree.h"
 
 namespace lockstep::data {
 namespace {
-
-constexpr std::string_view kByteOrderMark = "\xef\xbb\xbf";
-constexpr std::size_t kMostShown = 80;  ///< characters of a line in an error
-
-/// A separator within double quotes belongs to the cell.
-std::vector<std::string> cells_of(const std::string& line) {
-  char separator = ' ';
-  for (const char candidate : {';', ',', '\t'})
-    if (line.find(candidate) != std::string::npos) separator = candidate;
-  std::vector<std::string> cells(1);
-  bool quoted = false;
-  for (const char c : line) {
-    if (c == '"') {
-      quoted = !quoted;
-    } else if (c == separator && !quoted) {
-      cells.emplace_back();
-    } else {
-      cells.back() += c;
-    }
-  }
-  for (auto& cell : cells) {
-    cell.erase(0, cell.find_first_not_of(" \r"));
-    cell.erase(cell.find_last_not_of(" \r") + 1);
-  }
-  return cells;
-}
 
 /// How a list and a folder name the same image alike.
 std::string key_of(std::string path) {
@@ -47,33 +21,29 @@ std::string key_of(std::string path) {
 
 }  // namespace
 
-ImageLabels::ImageLabels(const std::string& source) : source_(source) {
+ImageLabels::ImageLabels(const std::string& source, const LabelColumns& columns,
+                         const std::vector<std::string>& images)
+    : source_(source) {
   if (source == "names") return;
-  std::string text = read_text(source);
-  if (text.starts_with(kByteOrderMark)) text.erase(0, kByteOrderMark.size());
-  std::int64_t number = 0;
-  for (std::size_t at = 0; at < text.size();) {
-    const std::size_t end = std::min(text.find('\n', at), text.size());
-    add(text.substr(at, end - at), ++number);
-    at = end + 1;
+  std::unordered_set<std::string> keys;
+  for (const std::string& image : images) {
+    const std::string key = "/" + key_of(image);
+    for (std::size_t slash = 0; slash != std::string::npos; slash = key.find('/', slash + 1))
+      keys.insert(key.substr(slash + 1));
   }
-  if (lines_.empty()) {
-    throw Error(Fault::data,
-                fmt::format("'{}' has no line of a file name and a class: '{}'", source,
-                            text.substr(0, std::min(text.find('\n'), kMostShown))),
-                "write lines such as 'a.jpg,cat'");
-  }
+  const LabelList list =
+      read_label_list(source, columns, [&](const std::string& cell) { return keys.contains(key_of(cell)); });
+  for (const LabelList::Entry& entry : list.entries) add(entry);
+  note_ = list.note;
 }
 
-void ImageLabels::add(const std::string& line, std::int64_t number) {
-  const auto cells = cells_of(line);
-  if (line.starts_with('#') || cells.size() < 2 || cells[0].empty() || cells[1].empty()) return;
-  const auto [known, is_new] = lines_.try_emplace(key_of(cells[0]), Line{cells[1], number, {}});
-  if (is_new || known->second.label == cells[1]) return;
+void ImageLabels::add(const LabelList::Entry& entry) {
+  const auto [known, is_new] = lines_.try_emplace(key_of(entry.file), Line{entry.label, entry.line, {}});
+  if (is_new || known->second.label == entry.label) return;
   throw Error(Fault::data,
               fmt::format("'{}' gives '{}' two classes, '{}' in line {} and '{}' in line {}", source_,
-                          cells[0].substr(0, kMostShown), known->second.label.substr(0, kMostShown),
-                          known->second.number, cells[1].substr(0, kMostShown), number),
+                          excerpt(entry.file), excerpt(known->second.label), known->second.number,
+                          excerpt(entry.label), entry.line),
               "an image has one class; keep one of the lines");
 }
 

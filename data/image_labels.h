@@ -6,14 +6,19 @@
 #include <string>
 #include <string_view>
 #include <unordered_map>
+#include <vector>
+
+#include "data/label_list.h"
 
 namespace lockstep::data {
 
 class ImageLabels {
  public:
-  /// `source` is "names" or the path of a list. Throws Fault::data when the list has no line of a name and a
-  /// class, or two classes for one name.
-  explicit ImageLabels(const std::string& source);
+  /// `source` is "names" or the path of a list; `images` are the paths within the data set. Throws
+  /// Fault::data like read_label_list(), and if the list has two classes for one name.
+  ImageLabels(const std::string& source, const LabelColumns& columns, const std::vector<std::string>& images);
+  /// How the list was read; may be empty.
+  [[nodiscard]] const std::string& note() const noexcept { return note_; }
   /// The class of the image at `path`, within the data set; empty when there is none. A list may name it with
   /// or without its folders and its ending. Throws Fault::data when one line stands for two images.
   [[nodiscard]] std::string class_of(const std::string& path);
@@ -24,8 +29,8 @@ class ImageLabels {
     std::int64_t number = 0;
     std::string image;  ///< that it stood for
   };
-  void add(const std::string& line, std::int64_t number);
-  std::string source_;
+  void add(const LabelList::Entry& entry);
+  std::string source_, note_;
   std::unordered_map<std::string, Line> lines_;
 };
 

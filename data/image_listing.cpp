@@ -40,11 +40,11 @@ class Lister {
  public:
   Lister(const std::string& root, const std::string& labels) : root_(root), source_(labels) {
     while (root_.size() > 1 && root_.ends_with('/')) root_.pop_back();
-    if (!labels.empty()) labels_.emplace(labels);
   }
-  ImageListing list();
+  ImageListing list(const LabelColumns& columns);
 
  private:
+  void read_labels(const ImageTree& tree, const LabelColumns& columns);
   void add_split(const SplitFolder& split);
   Named by_folders(const ImageTree& folder);
   Named by_labels(const ImageTree& folder);
@@ -212,11 +212,24 @@ void Lister::add_split(const SplitFolder& split) {
   note_missing(listing_.splits.back());
 }
 
-ImageListing Lister::list() {
+void Lister::read_labels(const ImageTree& tree, const LabelColumns& columns) {
+  if ((source_.empty() || source_ == "names") && !(columns.file.empty() && columns.labels.empty()))
+    throw Error(Fault::config, "--file-column and --label-column need a label list", "add --labels FILE");
+  if (source_.empty()) return;
+  std::vector<std::string> images;
+  tree.each([&](const ImageTree& here, const std::string& image) {
+    images.push_back((here.path + "/" + image).substr(root_.size() + 1));
+  });
+  labels_.emplace(source_, columns, images);
+  if (!labels_->note().empty()) listing_.notes.push_back(labels_->note());
+}
+
+ImageListing Lister::list(const LabelColumns& columns) {
   LeftOut left_out;
   const ImageTree tree = read_image_tree(root_, left_out);
   auto found = find_split_folders(tree);
   listing_.notes = std::move(found.notes);
+  read_labels(tree, columns);
   listing_.has_splits = !found.splits.empty();
   if (found.splits.empty()) found.splits.push_back({"train", found.root});
   for (const auto& split : found.splits) add_split(split);
@@ -228,8 +241,8 @@ ImageListing Lister::list() {
 
 }  // namespace
 
-ImageListing list_images(const std::string& folder, const std::string& labels) {
-  return Lister(folder, labels).list();
+ImageListing list_images(const std::string& folder, const std::string& labels, const LabelColumns& columns) {
+  return Lister(folder, labels).list(columns);
 }
 
 }  // namespace lockstep::data

@@ -6,6 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "data/label_list.h"
+
 namespace lockstep::data {
 
 struct ListedImage {
@@ -27,6 +29,7 @@ struct ImageListing {
 
 /// `labels` is empty, or what ImageLabels takes. Throws Fault::data when images have no class, or one that
 /// the training split lacks.
-[[nodiscard]] ImageListing list_images(const std::string& folder, const std::string& labels);
+[[nodiscard]] ImageListing list_images(const std::string& folder, const std::string& labels,
+                                       const LabelColumns& columns = {});
 
 }  // namespace lockstep::data

@@ -29,6 +29,9 @@ constexpr Setting kOwnSettings[] = {
     {"labels", SettingType::text, "",
      "classes of images in no class folder: a file of lines 'file name, class', or 'names' for cat.0.jpg",
      kPath},
+    {"label_column", SettingType::texts, "[]",
+     "class column of the label list, by header or position from 1; several: one-hot; empty: detect"},
+    {"file_column", SettingType::text, "", "file name column of the label list; none: detect"},
     {"test_fraction", SettingType::real, "0.1",
      "part of the images that becomes the test split when the folder has no splits of its own", "[0,1)"},
     {"seed", SettingType::integer, "1", "of the choice of test images", "[0,inf)"},
@@ -171,7 +174,9 @@ void ImagesImporter::write_split(SetWriter& writer, const ListedSplit& split) {
 }
 
 Written ImagesImporter::run() {
-  auto listing = list_images(settings_.text("input"), settings_.text("labels"));
+  auto listing =
+      list_images(settings_.text("input"), settings_.text("labels"),
+                  {.file = settings_.text("file_column"), .labels = settings_.texts("label_column")});
   if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing);
   SetWriter writer(settings_);
   for (const auto& split : listing.splits) write_split(writer, split);
