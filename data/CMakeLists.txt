@@ -1,5 +1,5 @@
 # Floor 1: data sets in and out, sharding, augmentation, prefetch, tokenizers. Knows no ranks and no models.
-foreach(codec IN ITEMS jpeg png)
+foreach(codec IN ITEMS jpeg png tiff webp bmp)
   string(TOUPPER ${codec} package)
   if(${package}_FOUND)
     list(APPEND codecs codec/${codec}.cpp)
@@ -102,6 +102,7 @@ lockstep_library(
     name_words.cpp
     json_documents.cpp
     label_list.cpp
+    image_depth.cpp
   ALONE import_cifar.cpp import_hdf5.cpp import_idx.cpp import_table.cpp import_text.cpp import_tokens.cpp loader_settings.cpp noise.cpp weather.cpp
         # A test puts others in their place.
         ${codecs}
@@ -115,4 +116,7 @@ lockstep_library(
     PkgConfig::LIBZIP
     PkgConfig::ZSTD
     $<$<BOOL:${JPEG_FOUND}>:JPEG::JPEG>
-    $<$<BOOL:${PNG_FOUND}>:PNG::PNG>)
+    $<$<BOOL:${PNG_FOUND}>:PNG::PNG>
+    $<$<BOOL:${TIFF_FOUND}>:TIFF::TIFF>
+    $<$<BOOL:${WEBP_FOUND}>:PkgConfig::WEBP>
+    $<$<BOOL:${BMP_FOUND}>:lockstep_stb>)

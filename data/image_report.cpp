@@ -18,7 +18,10 @@ void ImageReport::add(const std::string& path, const ImageTraits& traits) {
   const std::array<bool, kTraits> has{traits.grey,
                                       traits.cmyk,
                                       traits.palette,
-                                      traits.sixteen_bits,
+                                      traits.dtype == Dtype::u8,
+                                      traits.dtype == Dtype::u16,
+                                      traits.more_frames,
+                                      traits.extra_band,
                                       traits.transparent,
                                       traits.orientation != 1,
                                       !traits.warning.empty()};
@@ -29,7 +32,8 @@ void ImageReport::add(const std::string& path, const ImageTraits& traits) {
 }
 
 void ImageReport::add_broken(std::string_view format, const Error& why) {
-  const bool known = format == "JPEG" || format == "PNG";
+  const bool known =
+      has_decoder(format) && std::string_view(why.what()).find("is a damaged") != std::string_view::npos;
   ++kinds_[std::string(format.empty() ? "no image" : known ? "damaged" : format)];
   if (std::ranges::find(cures_, why.hint()) == cures_.end()) cures_.push_back(why.hint());
   if (reasons_.size() < kMostReasons) reasons_.emplace_back(why.what());
@@ -59,12 +63,18 @@ void ImageReport::refuse_broken() const {
               fmt::format("{}; or go on without by --skip-broken", fmt::join(cures_, "; ")));
 }
 
-std::vector<std::string> ImageReport::notes(const std::string& background, std::int64_t channels) const {
+std::vector<std::string> ImageReport::notes(const std::string& background, std::int64_t channels,
+                                            Dtype dtype) const {
   const std::array<std::string, kTraits> sentences{
       channels == 1 ? "" : "are grey and get three equal channels; --channels 1 stores one",
       "are CMYK and were converted to RGB",
       "have a palette and were stored as the colours it names",
-      "have 16 bits a value and were scaled to 8",
+      dtype == Dtype::u8    ? ""
+      : dtype == Dtype::u16 ? "are 8-bit and were scaled to 0..65535"
+                            : "are 8-bit and keep their range of 0..255",
+      dtype == Dtype::u8 ? "have 16 bits a value and were scaled to 8; --dtype u16 keeps all bits" : "",
+      "have several pages or frames, of which only the first was imported",
+      "have a fourth band that is not alpha and was dropped",
       fmt::format("are transparent in parts: {} shines through; --background sets it", background),
       "were turned upright, as their EXIF data says",
       "made the decoder warn and were kept"};

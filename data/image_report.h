@@ -23,11 +23,24 @@ class ImageReport {
 
   /// Throws Fault::data naming the first broken images and counting all.
   void refuse_broken() const;
-  /// A sentence for each thing that happened. `background` and `channels` are the settings.
-  [[nodiscard]] std::vector<std::string> notes(const std::string& background, std::int64_t channels) const;
+  /// A sentence for each thing that happened. The arguments are the settings.
+  [[nodiscard]] std::vector<std::string> notes(const std::string& background, std::int64_t channels,
+                                               Dtype dtype) const;
 
  private:
-  enum Trait : std::size_t { kGrey, kCmyk, kPalette, kSixteenBits, kTransparent, kTurned, kWarned, kTraits };
+  enum Trait : std::size_t {
+    kGrey,
+    kCmyk,
+    kPalette,
+    kEightBits,
+    kSixteenBits,
+    kMoreFrames,
+    kExtraBand,
+    kTransparent,
+    kTurned,
+    kWarned,
+    kTraits
+  };
   struct Seen {
     std::int64_t images = 0;
     std::string first;

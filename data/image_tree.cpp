@@ -10,6 +10,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/bytes_file.h"
 #include "data/codec/codec.h"
 
 namespace lockstep::data {
@@ -28,16 +29,16 @@ std::string lower(std::string text) {
 
 /// Files with another ending are images when they begin as those do that can be read.
 bool is_image(const fs::path& path) {
-  fs::path name = path.filename();
-  if (const auto packed = lower(name.extension().string()); packed == ".gz" || packed == ".xz")
-    name = name.stem();
+  const fs::path name = without_compression_suffix(lower(path.filename().string()));
   if (std::ranges::find(kEndings, lower(name.extension().string())) != kEndings.end()) return true;
   std::array<char, 16> start{};
   std::ifstream file(path, std::ios::binary);
   file.read(start.data(), start.size());
   const auto format =
       image_format(std::as_bytes(std::span(start).first(static_cast<std::size_t>(file.gcount()))));
-  return format == "JPEG" || format == "PNG";
+  // Text can start with "BM", and camera raw files and map overviews are TIFF containers.
+  if (format == "BMP") return start[6] == 0 && start[14] != 0 && start[15] == 0;
+  return has_decoder(format) && (format != "TIFF" || !name.has_extension());
 }
 
 std::string kind_of_file(const fs::path& path) {

@@ -1,5 +1,5 @@
-// Imports folders of JPEG or PNG images, one folder per class: each image is resized so that its shorter side
-// fits, cropped to the square in the middle, and stored as 8-bit planes.
+// Imports folders of images, one folder per class: each image is resized so that its shorter side
+// fits, cropped to the square in the middle, and stored as planes.
 #include <algorithm>
 #include <array>
 #include <atomic>
@@ -12,6 +12,7 @@
 
 #include "core/error.h"
 #include "core/path_text.h"
+#include "data/image_depth.h"
 #include "data/image_listing.h"
 #include "data/image_report.h"
 #include "data/labelled_images.h"
@@ -36,6 +37,9 @@ constexpr Setting kOwnSettings[] = {
      "part of the images that becomes the test split when the folder has no splits of its own", "[0,1)"},
     {"seed", SettingType::integer, "1", "of the choice of test images", "[0,inf)"},
     {"channels", SettingType::text, "3", "3: RGB; 1: brightness", "1|3"},
+    {"dtype", SettingType::text, "auto",
+     "stored type; auto: u8, u16 for 16-bit images with a narrow range, f32 for signed or float TIFF",
+     "auto|u8|u16|f32"},
     {"background", SettingType::text, "black", "what shines through transparent images", "black|white"},
     {"skip_broken", SettingType::boolean, "false", "leaves out images that cannot be read, and names them"},
     {"threads", SettingType::integer, "2", "threads that decode", "[1,256]"},
@@ -43,6 +47,7 @@ constexpr Setting kOwnSettings[] = {
 constexpr auto kSettings = with_output(kOwnSettings);
 constexpr std::size_t kBatch = 64;               ///< images decoded together
 constexpr std::size_t kBatchBytes = 256U << 20;  ///< fewer when large ones are stored
+constexpr std::size_t kSurveyedImages = 128;     ///< decide the stored type
 
 /// Runs work(i) for i in [0, count) on several threads; throws the first failure.
 template <class Work>
@@ -75,15 +80,25 @@ struct Outcome {
   std::optional<Error> failure;
 };
 
+std::vector<TensorSpec> stored_tensors(const Options& settings, std::int64_t channels,
+                                       const ImageListing& listing) {
+  auto tensors = labelled_image_tensors(Shape{channels, settings.integer("size"), settings.integer("size")});
+  std::vector<std::string> paths;
+  for (const ListedSplit& split : listing.splits)
+    for (const ListedImage& image : split.images) paths.push_back(image.path);
+  const std::string dtype = settings.text("dtype");
+  tensors[0].dtype = dtype == "auto" ? survey_depth(paths, kSurveyedImages).needed : dtype_named(dtype);
+  return tensors;
+}
+
 class ImagesImporter {
  public:
-  explicit ImagesImporter(const Options& settings)
+  ImagesImporter(const Options& settings, const ImageListing& listing)
       : settings_(settings),
         channels_(settings.text("channels") == "1" ? 1 : 3),
-        tensors_(
-            labelled_image_tensors(Shape{channels_, settings.integer("size"), settings.integer("size")})),
+        tensors_(stored_tensors(settings, channels_, listing)),
         statistics_(tensors_[0]) {}
-  Written run();
+  Written run(ImageListing& listing);
 
  private:
   void draw_test(ImageListing& listing) const;
@@ -126,7 +141,8 @@ Outcome ImagesImporter::load(const std::string& path, std::byte* into) const {
     outcome.empty = bytes.empty();
     if (outcome.empty) return outcome;
     const std::uint8_t background = settings_.text("background") == "white" ? 255 : 0;
-    outcome.traits = load_square(bytes, path, {settings_.integer("size"), channels_, background}, into);
+    outcome.traits =
+        load_square(bytes, path, {settings_.integer("size"), channels_, background, tensors_[0].dtype}, into);
   } catch (const Error& error) {
     outcome.format = image_format(bytes);
     outcome.failure = error;
@@ -173,27 +189,35 @@ void ImagesImporter::write_split(SetWriter& writer, const ListedSplit& split) {
   }
 }
 
-Written ImagesImporter::run() {
-  auto listing =
-      list_images(settings_.text("input"), settings_.text("labels"),
-                  {.file = settings_.text("file_column"), .labels = settings_.texts("label_column")});
+Written ImagesImporter::run(ImageListing& listing) {
   if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing);
   SetWriter writer(settings_);
   for (const auto& split : listing.splits) write_split(writer, split);
   if (!settings_.boolean("skip_broken")) report_.refuse_broken();
   for (const auto& note : listing.notes) writer.note(note);
-  for (const auto& note : report_.notes(settings_.text("background"), channels_)) writer.note(note);
+  const Dtype dtype = tensors_[0].dtype;
+  if (dtype != Dtype::u8 && settings_.text("dtype") == "auto")
+    writer.note(
+        fmt::format("images are stored as {} with their original values, because 8 bits would lose most grey "
+                    "levels; --dtype selects the type",
+                    name_of(dtype)));
+  for (const auto& note : report_.notes(settings_.text("background"), channels_, dtype)) writer.note(note);
   write_image_facts(writer, statistics_, static_cast<std::int64_t>(listing.class_names.size()),
                     listing.class_names);
   writer.fact("background", settings_.text("background"));
   return writer.finish();
 }
 
-Written import_images(const Options& settings) { return ImagesImporter(settings).run(); }
+Written import_images(const Options& settings) {
+  auto listing =
+      list_images(settings.text("input"), settings.text("labels"),
+                  {.file = settings.text("file_column"), .labels = settings.texts("label_column")});
+  return ImagesImporter(settings, listing).run(listing);
+}
 
 }  // namespace
 
-const DataTool kImagesImporter{"images", "a folder of JPEG or PNG images per class", kSettings,
-                               import_images};
+const DataTool kImagesImporter{"images", "a folder of JPEG, PNG, TIFF, WebP or BMP images per class",
+                               kSettings, import_images};
 
 }  // namespace lockstep::data

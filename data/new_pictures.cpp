@@ -5,6 +5,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/image_depth.h"
 #include "data/image_tree.h"
 #include "data/known_samples.h"
 #include "data/new_samples.h"
@@ -13,11 +14,17 @@
 namespace lockstep::data {
 namespace {
 
+constexpr std::size_t kComparedImages = 8;  ///< enough to detect files of another bit depth
+
 /// [height, width] is one channel.
 Shape planes_of(const Shape& shape) { return shape.rank() == 2 ? Shape{1, shape[0], shape[1]} : shape; }
 
-bool is_square_picture(const TensorSpec& input) {
-  if (input.dtype != Dtype::u8 || input.shape.rank() < 2 || input.shape.rank() > 3) return false;
+bool is_square_picture(const KnownSamples& known) {
+  const TensorSpec& input = known.input();
+  // The scale of floats is known only if the image importer, which sets "background", wrote them.
+  const bool pixels = input.dtype == Dtype::u8 || input.dtype == Dtype::u16 ||
+                      (input.dtype == Dtype::f32 && !known.fact("background").empty());
+  if (!pixels || input.shape.rank() < 2 || input.shape.rank() > 3) return false;
   const Shape planes = planes_of(input.shape);
   return planes[1] == planes[2] && (planes[0] == 1 || planes[0] == 3);
 }
@@ -25,7 +32,9 @@ bool is_square_picture(const TensorSpec& input) {
 class Pictures final : public NewSamples {
  public:
   Pictures(const std::vector<std::string>& paths, const KnownSamples& known)
-      : planes_(planes_of(known.input().shape)), background_(known.fact("background") == "white" ? 255 : 0) {
+      : planes_(planes_of(known.input().shape)),
+        background_(known.fact("background") == "white" ? 255 : 0),
+        dtype_(known.input().dtype) {
     LeftOut left_out;
     for (const std::string& path : paths) {
       if (!std::filesystem::is_directory(path)) {
@@ -38,13 +47,19 @@ class Pictures final : public NewSamples {
     }
     for (const auto& [kind, count] : left_out)
       notes_.push_back(fmt::format("{} file(s) that are no pictures are left out: {}", count, kind));
+    const ImageDepth depth = survey_depth(files_, kComparedImages);
+    if ((dtype_ == Dtype::u8 ? depth.needed : depth.widest) != dtype_)
+      notes_.push_back(fmt::format(
+          "the images are {}, but the model was trained on {}: check that their brightness ranges match",
+          name_of(depth.widest), name_of(dtype_)));
   }
 
   [[nodiscard]] std::int64_t size() const noexcept override {
     return static_cast<std::int64_t>(files_.size());
   }
   void read(std::int64_t index, std::byte* into) const override {
-    (void)load_square(read_image(file(index)), file(index), {planes_[1], planes_[0], background_}, into);
+    (void)load_square(read_image(file(index)), file(index), {planes_[1], planes_[0], background_, dtype_},
+                      into);
   }
   [[nodiscard]] Origin origin(std::int64_t index) const override { return {.file = file(index)}; }
   [[nodiscard]] std::string_view numbered_by() const noexcept override { return ""; }
@@ -57,6 +72,7 @@ class Pictures final : public NewSamples {
 
   Shape planes_;
   std::uint8_t background_;
+  Dtype dtype_;
   std::vector<std::string> files_, notes_;
 };
 
@@ -65,12 +81,12 @@ class Pictures final : public NewSamples {
 std::shared_ptr<const NewSamples> new_pictures(const std::vector<std::string>& paths,
                                                const KnownSamples& known, const NewSamplesForm&) {
   const TensorSpec& input = known.input();
-  if (is_square_picture(input)) return std::make_shared<Pictures>(paths, known);
+  if (is_square_picture(known)) return std::make_shared<Pictures>(paths, known);
   throw Error(
       Fault::data,
       fmt::format("'{}' is no HDF5 file, and the model learned from '{}' {} {}, not from square pictures",
                   paths.front(), input.name, name_of(input.dtype), input.shape.text()),
-      "put such arrays into an HDF5 file");
+      "put such arrays into an HDF5 or NumPy file");
 }
 
 }  // namespace lockstep::data

@@ -1,4 +1,5 @@
-// What is stored of an image: the middle square, resized, as planes of bytes.
+// What is stored of an image: the middle square, resized, as planes of u8, u16 or f32. Conversions
+// between u8 and u16 preserve white; f32 keeps the values of the file.
 #pragma once
 
 #include <cstddef>
@@ -16,15 +17,20 @@ namespace lockstep::data {
 class SquareImage final : public RowReceiver {
  public:
   /// `channels` is 3, or 1 for the brightness (ITU-R BT.601, as Pillow's "L").
-  SquareImage(std::int64_t size, std::int64_t channels);
+  SquareImage(std::int64_t size, std::int64_t channels, Dtype dtype = Dtype::u8);
   void begin(std::int64_t height, std::int64_t width) override;
   void row(const std::uint8_t* pixels) override;
-  /// Writes channels x size x size bytes, turned upright from an EXIF orientation.
+  void typed_row(std::span<const float> pixels, Dtype dtype) override;
+  /// Writes channels x size x size elements, turned upright from an EXIF orientation.
   void store(int orientation, std::byte* into) const;
 
  private:
+  template <class T>
+  void add_row(const T* pixels, Dtype dtype);
+
   std::int64_t size_;
   std::size_t channels_;
+  Dtype dtype_;
   std::optional<Resampler> resampler_;
   std::int64_t next_row_ = 0;
   std::vector<float> line_;    ///< one channel of a row
@@ -36,12 +42,13 @@ struct SquareForm {
   std::int64_t size = 224;
   std::int64_t channels = 3;
   std::uint8_t background = 0;  ///< grey level behind transparent pixels
+  Dtype dtype = Dtype::u8;
 };
 
 /// The bytes of an image file. Throws Fault::data when it is missing, or larger than images are.
 [[nodiscard]] std::vector<std::byte> read_image(const std::string& path);
 /// Writes the upright square of an image. Thread-safe. Throws Fault::data naming `path` as decode_rows()
-/// does.
+/// does, and if the image needs f32 but `form` has an integer type.
 ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareForm& form,
                         std::byte* into);
 

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cmath>
 #include <cstring>
 
 #include <spdlog/fmt/fmt.h>
@@ -39,6 +40,20 @@ constexpr std::array kMagics{
     Magic{"BMP", 0, "BM"sv},  // the weakest comes last
 };
 
+struct ImageDecoder {
+  std::string_view format;
+  decltype(&decode_rows) decode;
+};
+
+constexpr std::array kDecoders{
+    ImageDecoder{"JPEG", [](std::span<const std::byte> bytes, const std::string& path, std::uint8_t,
+                            RowReceiver& rows) { return decode_jpeg(bytes, path, rows); }},
+    ImageDecoder{"PNG", decode_png},
+    ImageDecoder{"TIFF", decode_tiff},
+    ImageDecoder{"WebP", decode_webp},
+    ImageDecoder{"BMP", decode_bmp},
+};
+
 struct Collector final : RowReceiver {
   Image image;
   void begin(std::int64_t height, std::int64_t width) override {
@@ -54,15 +69,50 @@ Error foreign(std::span<const std::byte> bytes, const std::string& path) {
   const std::string_view format = image_format(bytes);
   const std::string text(reinterpret_cast<const char*>(bytes.data()), std::min<std::size_t>(bytes.size(), 1));
   if (!format.empty()) {
-    return {Fault::data, fmt::format("'{}' is neither a JPEG nor a PNG image but {}", path, format),
-            "convert it to PNG (ImageMagick: mogrify -format png FILES)"};
+    return {Fault::data, fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image but {}", path, format),
+            kConvertImageHint};
   }
   const char* what = bytes.empty() ? ": it is empty" : text == "<" ? " but a web page or XML" : "";
-  return {Fault::data, fmt::format("'{}' is neither a JPEG nor a PNG image{}", path, what),
+  return {Fault::data, fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image{}", path, what),
           "download it again, or take it out of the folder"};
 }
 
 }  // namespace
+
+void RowReceiver::typed_row(std::span<const float> pixels, Dtype dtype) {
+  const float divisor = dtype == Dtype::u16 ? kSixteenToEightBits : 1;
+  std::vector<std::uint8_t> bytes(pixels.size());
+  for (std::size_t i = 0; i < pixels.size(); ++i)
+    bytes[i] = static_cast<std::uint8_t>(std::lround(std::clamp(pixels[i] / divisor, 0.0F, 255.0F)));
+  row(bytes.data());
+}
+
+Error damaged_image(const std::string& path, std::string_view format, std::string_view reason) {
+  return {Fault::data, fmt::format("'{}' is a damaged {} file: {}", path, format, reason),
+          "replace it, or take it out of the folder"};
+}
+
+Error missing_codec(const std::string& path, std::string_view format, std::string_view package) {
+  return {Fault::data, fmt::format("'{}' is a {} image, which this build cannot read", path, format),
+          fmt::format("install {} and build again", package)};
+}
+
+bool flatten_rgba(std::uint8_t* row, std::int64_t width, std::uint8_t background) {
+  bool transparent = false;
+  for (std::int64_t pixel = 0; pixel < width; ++pixel) {
+    const std::uint8_t* from = row + 4 * pixel;
+    const unsigned alpha = from[3];
+    transparent |= alpha != 255;
+    for (int i = 0; i < 3; ++i)
+      row[3 * pixel + i] =
+          static_cast<std::uint8_t>((from[i] * alpha + background * (255 - alpha) + 127) / 255);
+  }
+  return transparent;
+}
+
+bool has_decoder(std::string_view format) {
+  return std::ranges::find(kDecoders, format, &ImageDecoder::format) != kDecoders.end();
+}
 
 std::string_view image_format(std::span<const std::byte> bytes) {
   const auto is_it = [&](const Magic& magic) {
@@ -85,8 +135,8 @@ void expect_room(const std::string& path, std::int64_t height, std::int64_t widt
 ImageTraits decode_rows(std::span<const std::byte> bytes, const std::string& path, std::uint8_t background,
                         RowReceiver& rows) {
   const std::string_view format = image_format(bytes);
-  if (format == "JPEG") return decode_jpeg(bytes, path, rows);
-  if (format == "PNG") return decode_png(bytes, path, background, rows);
+  for (const ImageDecoder& decoder : kDecoders)
+    if (decoder.format == format) return decoder.decode(bytes, path, background, rows);
   throw foreign(bytes, path);
 }
 

@@ -7,8 +7,6 @@
 #include <jerror.h>
 #include <jpeglib.h>
 
-#include <spdlog/fmt/fmt.h>
-
 #include "core/error.h"
 #include "data/codec/codec.h"
 #include "data/codec/exif.h"
@@ -144,9 +142,7 @@ bool decode(Decompressor& decompressor, std::span<const std::byte> bytes, const 
 ImageTraits decode_jpeg(std::span<const std::byte> bytes, const std::string& path, RowReceiver& rows) {
   Decompressor decompressor;
   if (!decode(decompressor, bytes, path, rows)) {
-    throw Error(Fault::data,
-                fmt::format("'{}' is a damaged JPEG file: {}", path, decompressor.failure.message),
-                "replace it, or take it out of the folder");
+    throw damaged_image(path, "JPEG", decompressor.failure.message);
   }
   if (decompressor.failure.manager.num_warnings > 0)
     decompressor.traits.warning = decompressor.failure.message;

@@ -8,8 +8,6 @@
 
 #include <png.h>
 
-#include <spdlog/fmt/fmt.h>
-
 #include "core/error.h"
 #include "data/codec/codec.h"
 #include "data/codec/exif.h"
@@ -29,6 +27,9 @@ struct Decompressor {
   std::uint8_t background = 0;
   std::int64_t height = 0, width = 0;
   std::vector<png_byte> pixels;  ///< RGBA: a row, or the whole of an interlaced image
+  std::vector<float> line;       ///< RGB of a 16-bit row
+
+  [[nodiscard]] std::int64_t stride() const { return (traits.dtype == Dtype::u16 ? 8 : 4) * width; }
 
   Decompressor() = default;
   Decompressor(const Decompressor&) = delete;
@@ -55,41 +56,45 @@ void read(png_structp codec, png_bytep into, std::size_t count) {
   rest = rest.subspan(count);
 }
 
-/// Asks for 8-bit RGBA of whatever the file holds.
+/// Asks for 8-bit or 16-bit RGBA of whatever the file holds.
 void read_header(Decompressor& decompressor) {
   png_structp codec = decompressor.codec;
   png_read_info(codec, decompressor.info);
   const int kind = png_get_color_type(codec, decompressor.info);
   decompressor.traits.palette = kind == PNG_COLOR_TYPE_PALETTE;
   decompressor.traits.grey = (kind & PNG_COLOR_MASK_COLOR) == 0;
-  decompressor.traits.sixteen_bits = png_get_bit_depth(codec, decompressor.info) == 16;
+  decompressor.traits.dtype = png_get_bit_depth(codec, decompressor.info) == 16 ? Dtype::u16 : Dtype::u8;
   decompressor.height = png_get_image_height(codec, decompressor.info);
   decompressor.width = png_get_image_width(codec, decompressor.info);
   const auto stored =
       static_cast<std::size_t>(decompressor.height) * png_get_rowbytes(codec, decompressor.info);
   if (stored / kMostDeflated > decompressor.rest.size()) png_error(codec, "the file ends early");
   png_set_expand(codec);
-  png_set_scale_16(codec);
   png_set_gray_to_rgb(codec);
-  png_set_add_alpha(codec, 0xff, PNG_FILLER_AFTER);
+  png_set_add_alpha(codec, 0xffff, PNG_FILLER_AFTER);
 }
 
-/// RGBA on the background becomes RGB in place.
+/// Composites RGBA over the background. Overwrites `row`.
 void hand_over(Decompressor& decompressor, png_byte* row, RowReceiver& rows) {
-  const unsigned behind = decompressor.background;
-  for (std::int64_t pixel = 0; pixel < decompressor.width; ++pixel) {
-    const png_byte* from = row + 4 * pixel;
-    const unsigned alpha = from[3];
-    decompressor.traits.transparent |= alpha != 255;
-    for (int i = 0; i < 3; ++i)
-      row[3 * pixel + i] = static_cast<png_byte>((from[i] * alpha + behind * (255 - alpha) + 127) / 255);
+  if (decompressor.traits.dtype == Dtype::u8) {
+    decompressor.traits.transparent |= flatten_rgba(row, decompressor.width, decompressor.background);
+    return rows.row(row);
   }
-  rows.row(row);
+  const auto sample = [&](std::int64_t i) { return static_cast<float>(row[2 * i] << 8 | row[2 * i + 1]); };
+  const auto background = static_cast<float>(decompressor.background * kSixteenToEightBits);
+  decompressor.line.clear();
+  for (std::int64_t pixel = 0; pixel < decompressor.width; ++pixel) {
+    const float opacity = sample(4 * pixel + 3) / 65535;
+    decompressor.traits.transparent |= opacity != 1;
+    for (int i = 0; i < 3; ++i)
+      decompressor.line.push_back(sample(4 * pixel + i) * opacity + background * (1 - opacity));
+  }
+  rows.typed_row(decompressor.line, Dtype::u16);
 }
 
 /// The passes of an interlaced image write into one another, so its rows are complete only at the end.
 void read_rows(Decompressor& decompressor, int passes, RowReceiver& rows) {
-  const auto stride = static_cast<std::size_t>(4 * decompressor.width);
+  const auto stride = static_cast<std::size_t>(decompressor.stride());
   const std::int64_t held = passes > 1 ? decompressor.height : 1;
   decompressor.pixels.resize(stride * static_cast<std::size_t>(held));
   for (std::int64_t line = 0; line < passes * decompressor.height; ++line) {
@@ -116,7 +121,7 @@ bool decode(Decompressor& decompressor, const std::string& path, RowReceiver& ro
   read_header(decompressor);
   const int passes = png_set_interlace_handling(codec);
   const std::int64_t held = passes > 1 ? decompressor.height : 1;
-  expect_room(path, decompressor.height, decompressor.width, 4 * decompressor.width * held);
+  expect_room(path, decompressor.height, decompressor.width, decompressor.stride() * held);
   png_read_update_info(codec, decompressor.info);
   rows.begin(decompressor.height, decompressor.width);
   read_rows(decompressor, passes, rows);
@@ -137,8 +142,7 @@ ImageTraits decode_png(std::span<const std::byte> bytes, const std::string& path
   decompressor.codec = png_create_read_struct(PNG_LIBPNG_VER_STRING, &decompressor, fail, warn);
   if (decompressor.codec != nullptr) decompressor.info = png_create_info_struct(decompressor.codec);
   if (decompressor.info == nullptr || !decode(decompressor, path, rows)) {
-    throw Error(Fault::data, fmt::format("'{}' is a damaged PNG file: {}", path, decompressor.message.data()),
-                "replace it, or take it out of the folder");
+    throw damaged_image(path, "PNG", decompressor.message.data());
   }
   return decompressor.traits;
 }

@@ -46,7 +46,8 @@ lockstep_test(
 lockstep_test(
   data_codec_absent
   SOURCES codec_absent_test.cpp ${PROJECT_SOURCE_DIR}/data/codec/no_jpeg.cpp
-          ${PROJECT_SOURCE_DIR}/data/codec/no_png.cpp
+          ${PROJECT_SOURCE_DIR}/data/codec/no_png.cpp ${PROJECT_SOURCE_DIR}/data/codec/no_tiff.cpp
+          ${PROJECT_SOURCE_DIR}/data/codec/no_webp.cpp ${PROJECT_SOURCE_DIR}/data/codec/no_bmp.cpp
   LINKS lockstep::data)
 if(JPEG_FOUND AND PNG_FOUND)
   lockstep_test(

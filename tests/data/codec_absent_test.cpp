@@ -1,4 +1,4 @@
-// A build without libjpeg or libpng refuses such images by name and says what to install. This program links
+// A build without an image library refuses such images by name and says what to install. This program links
 // the stand-ins in place of the library's decoders.
 #include <gtest/gtest.h>
 
@@ -19,11 +19,17 @@ TEST(CodecAbsent, images_are_refused_with_the_package_to_install) {
   EXPECT_TRUE(mentions(jpeg, "a.jpg") && jpeg.hint().find("libjpeg-dev") != std::string::npos);
   const auto png = error_of([] { (void)decode_image(bytes_of_text("\x89PNG\r\n\x1a\n"), "a.png"); });
   EXPECT_TRUE(mentions(png, "a.png") && png.hint().find("libpng-dev") != std::string::npos);
+  const auto hint = [](std::string_view start) {
+    return error_of([&] { (void)decode_image(bytes_of_text(start), "a"); }).hint();
+  };
+  EXPECT_EQ(hint({"II*\0", 4}), "install libtiff-dev and build again");
+  EXPECT_EQ(hint("RIFF1234WEBP"), "install libwebp-dev and build again");
+  EXPECT_EQ(hint("BM"), "install libstb-dev and build again");
 }
 
 TEST(CodecAbsent, other_formats_are_refused) {
-  EXPECT_TRUE(mentions(error_of([] { (void)decode_image(bytes_of_text("GIF89a"), "a.gif"); }), "neither"));
-  EXPECT_TRUE(mentions(error_of([] { (void)decode_image({}, "empty.png"); }), "neither"));
+  EXPECT_TRUE(mentions(error_of([] { (void)decode_image(bytes_of_text("GIF89a"), "a.gif"); }), "not a JPEG"));
+  EXPECT_TRUE(mentions(error_of([] { (void)decode_image({}, "empty.png"); }), "not a JPEG"));
 }
 
 }  // namespace

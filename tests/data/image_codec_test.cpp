@@ -121,7 +121,7 @@ TEST(ImageCodec, sixteen_bits_are_scaled_to_eight) {
   const Bytes samples{0x00, 0x00, 0x80, 0x80, 0xff, 0xff, 0x01, 0x01, 0x7f, 0x00, 0x40, 0x40};
   const auto rgb = decode(png_file(1, 2, samples, {.bits = 16}));
   EXPECT_EQ(rgb.pixels, (Bytes{0, 128, 255, 1, 127, 64}));
-  EXPECT_TRUE(rgb.traits.sixteen_bits);
+  EXPECT_EQ(rgb.traits.dtype, Dtype::u16);
   const auto grey =
       decode(png_file(1, 2, {0x80, 0x80, 0xff, 0xff}, {.color = PNG_COLOR_TYPE_GRAY, .bits = 16}));
   EXPECT_EQ(grey.pixels, (Bytes{128, 128, 128, 255, 255, 255}));
@@ -173,8 +173,7 @@ TEST(ImageCodec, orientation_is_read_in_either_byte_order_and_damage_means_none)
 }
 
 TEST(ImageCodec, other_formats_are_named) {
-  for (const auto& [format, start] :
-       {std::pair("GIF", "GIF89a"), {"BMP", "BM1234"}, {"WebP", "RIFF1234WEBPVP8 "}}) {
+  for (const auto& [format, start] : {std::pair("GIF", "GIF89a"), {"AVIF", "1234ftypavif"}}) {
     EXPECT_TRUE(mentions(refusal(start), format));
     EXPECT_NE(refusal(start).hint().find("convert"), std::string::npos);
   }

@@ -113,10 +113,10 @@ TEST_F(ImageImport, broken_images_are_named_all_at_once_or_left_out) {
 }
 
 TEST_F(ImageImport, many_broken_images_are_counted) {
-  for (int i = 0; i < 130; ++i) put("a/" + std::to_string(100 + i) + ".webp", "RIFF1234WEBPVP8 ");
+  for (int i = 0; i < 130; ++i) put("a/" + std::to_string(100 + i) + ".avif", "1234ftypavif");
   put("a/1.png", flat_png(1));
   const auto error = refused("images", given());
-  EXPECT_TRUE(mentions(error, "130 of 131 images") && mentions(error, "130 WebP") &&
+  EXPECT_TRUE(mentions(error, "130 of 131 images") && mentions(error, "130 AVIF") &&
               mentions(error, "and 110 more"));
 }
 
