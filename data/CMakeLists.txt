@@ -103,7 +103,10 @@ lockstep_library(
     json_documents.cpp
     label_list.cpp
     image_depth.cpp
+    numpy_array.cpp
+    numpy_hdf5.cpp
   ALONE import_cifar.cpp import_hdf5.cpp import_idx.cpp import_table.cpp import_text.cpp import_tokens.cpp loader_settings.cpp noise.cpp weather.cpp
+        import_numpy.cpp
         # A test puts others in their place.
         ${codecs}
   LINKS lockstep::core

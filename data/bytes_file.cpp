@@ -14,6 +14,7 @@
 
 #include "core/error.h"
 #include "core/input_file.h"
+#include "data/zip_archive.h"
 
 namespace lockstep::data {
 
@@ -178,6 +179,15 @@ class Zstd final : public Packed {
   bool frame_ended_ = false;
 };
 
+class Zipped final : public ByteStream::Source {
+ public:
+  explicit Zipped(ZipReader member) : member_(std::move(member)) {}
+  [[nodiscard]] std::size_t read(std::span<std::byte> into) override { return member_.read(into); }
+
+ private:
+  ZipReader member_;
+};
+
 std::unique_ptr<ByteStream::Source> open(const std::string& path) {
   auto file = std::make_unique<StoredFile>(path);
   // The third byte says deflate; without it, the first could be a token of 16 bits.
@@ -193,6 +203,8 @@ std::unique_ptr<ByteStream::Source> open(const std::string& path) {
 }  // namespace
 
 ByteStream::ByteStream(const std::string& path) : path_(path), source_(open(path)) {}
+ByteStream::ByteStream(ZipReader member, std::string name)
+    : path_(std::move(name)), source_(std::make_unique<Zipped>(std::move(member))) {}
 ByteStream::ByteStream(ByteStream&&) noexcept = default;
 ByteStream& ByteStream::operator=(ByteStream&&) noexcept = default;
 ByteStream::~ByteStream() = default;

@@ -13,6 +13,8 @@
 
 namespace lockstep::data {
 
+class ZipReader;
+
 /// What readers take at a time: large enough for the disk, small beside the program.
 inline constexpr std::size_t kStreamBlock = 1 << 20;
 
@@ -21,6 +23,8 @@ class ByteStream {
  public:
   /// Throws Fault::data naming the file when it is missing or unreadable.
   explicit ByteStream(const std::string& path);
+  /// A member of a ZIP archive; `name` is its path().
+  ByteStream(ZipReader member, std::string name);
   ByteStream(ByteStream&&) noexcept;
   ByteStream& operator=(ByteStream&&) noexcept;
   ~ByteStream();

@@ -14,6 +14,7 @@
 #include "core/input_file.h"
 #include "core/output.h"
 #include "data/hdf5_types.h"
+#include "data/numpy_hdf5.h"
 #include "data/other_formats.h"
 
 namespace lockstep::data {
@@ -143,7 +144,10 @@ Hdf5File Hdf5File::open_as(const std::string& path, Access access) {
   if (std::error_code unknown; std::filesystem::is_directory(path, unknown)) throw not_hdf5(path);
   expect_file(path, kHdf5Input);
   const Hdf5Guard guard;  // before the first constant: HDF5's constants are calls that start the library
-  if (H5Fis_hdf5(path.c_str()) <= 0) throw not_hdf5(path);
+  if (H5Fis_hdf5(path.c_str()) <= 0) {
+    if (access == Access::read && is_numpy_file(path)) return Hdf5File(open_numpy_as_hdf5(path));
+    throw not_hdf5(path);
+  }
   const bool edited = access == Access::edit;
   auto handle = edited ? owned(H5Fopen(path.c_str(), H5F_ACC_RDWR, unlocked_access().id()), H5Fclose)
                        : open_to_read(path);

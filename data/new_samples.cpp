@@ -6,6 +6,7 @@
 
 #include "core/error.h"
 #include "data/known_samples.h"
+#include "data/numpy_array.h"
 
 namespace lockstep::data {
 namespace {
@@ -25,9 +26,9 @@ std::shared_ptr<const NewSamples> open_new_samples(const std::vector<std::string
     if (!std::filesystem::exists(path, unknown))
       throw Error(Fault::data, "there is no file '" + path + "'", "check its name and the working directory");
   }
-  const auto open = is_hdf5(paths.front())        ? new_arrays
-                    : known.fact("table").empty() ? new_pictures
-                                                  : new_rows;
+  const auto open = is_hdf5(paths.front()) || is_numpy_file(paths.front()) ? new_arrays
+                    : known.fact("table").empty()                          ? new_pictures
+                                                                           : new_rows;
   auto samples = open(paths, known, form);
   if (samples->size() > 0) return samples;
   throw Error(Fault::data, "'" + paths.front() + "' holds no samples", "check that it is the right file");

@@ -1,21 +1,21 @@
-// The header of an array of NumPy: magic, version, length, and a Python dictionary such as
-// {'descr': '<u2', 'fortran_order': False, 'shape': (3000,), }.
+#include "data/numpy_header.h"
+
 #include <algorithm>
 #include <charconv>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
-#include "core/shape.h"
-#include "data/token_file.h"
+#include "core/excerpt.h"
 
 namespace lockstep::data {
 namespace {
 
+constexpr std::int64_t kLargestNumpyBytes = std::int64_t{1} << 50;
+constexpr int kMostNumpyAxes = 32;  ///< as in HDF5
+
 Error bad_array(const std::string& path, const std::string& why) {
-  return {
-      Fault::data, fmt::format("'{}' {}", path, why),
-      "write it with numpy.save(path, tokens.astype(numpy.uint16)), or uint32 for a vocabulary beyond 65536"};
+  return {Fault::data, fmt::format("'{}' {}", path, why), "copy the file again, or write it with numpy.save"};
 }
 
 /// What follows 'key': in the dictionary; empty when it lacks the key.
@@ -27,15 +27,16 @@ std::string_view value_of(std::string_view dictionary, std::string_view key) {
   return dictionary;
 }
 
-TokenType type_of(std::string_view value, const std::string& path) {
-  const std::string_view name = value.substr(0, value.find(value.starts_with('\'') ? '\'' : ',', 1));
-  const bool number = name.size() == 4 && (name[2] == 'u' || name[2] == 'i') &&
-                      (name[3] == '1' || name[3] == '2' || name[3] == '4' || name[3] == '8');
-  if (!number) {
-    throw bad_array(path, fmt::format("holds elements of NumPy's type {}'; tokens are whole numbers",
-                                      name.substr(0, 40)));
-  }
-  return {.bytes = name[3] - '0', .is_signed = name[2] == 'i', .big_endian = name[1] == '>'};
+void parse_numpy_type(std::string_view value, NumpyHeader& header) {
+  header.descr = value.starts_with('\'') ? excerpt(value.substr(1, value.find('\'', 1) - 1)) : "structured";
+  const std::string& descr = header.descr;
+  if (descr.size() < 3 || descr.find_first_of("<>|=") != 0) return;
+  std::uint32_t size = 0;
+  const char* const end = descr.data() + descr.size();
+  if (std::from_chars(descr.data() + 2, end, size).ptr != end || size == 0) return;
+  header.kind = descr[1];
+  header.item_bytes = std::size_t{size} * (header.kind == 'U' ? 4 : 1);
+  header.big_endian = descr[0] == '>';
 }
 
 Shape shape_of(std::string_view value, const std::string& path) {
@@ -54,13 +55,15 @@ Shape shape_of(std::string_view value, const std::string& path) {
     good = failure == std::errc();
     at = static_cast<std::size_t>(next - value.data());
   }
-  if (!good) throw bad_array(path, "has a header of NumPy whose shape cannot be read");
+  if (!good || std::ssize(extents) > kMostNumpyAxes)
+    throw bad_array(path, "has a header of NumPy whose shape cannot be read");
   return Shape(extents);
 }
 
 }  // namespace
 
-TokenHeader read_numpy_header(std::string_view start, const std::string& path) {
+NumpyHeader parse_numpy_header(std::string_view start, const std::string& path) {
+  if (!start.starts_with(kNumpyMagic)) throw bad_array(path, "is not a NumPy file");
   const auto byte = [&](std::size_t at) { return std::size_t{static_cast<unsigned char>(start[at])}; };
   const std::size_t first = start.size() < 12 ? 0 : byte(6) == 1 ? 10 : 12;
   if (first == 0) throw bad_array(path, "ends inside its header");
@@ -71,17 +74,18 @@ TokenHeader read_numpy_header(std::string_view start, const std::string& path) {
   if (first == 12) length |= byte(10) << 16 | byte(11) << 24;
   if (length > start.size() - first) throw bad_array(path, "ends inside its header");
   const std::string_view dictionary = start.substr(first, length);
-  const Shape shape = shape_of(value_of(dictionary, "'shape':"), path);
-  TokenHeader header{type_of(value_of(dictionary, "'descr':"), path), first + length, 1, 0, {}};
+  NumpyHeader header{.shape = shape_of(value_of(dictionary, "'shape':"), path),
+                     .data_offset = first + length};
+  parse_numpy_type(value_of(dictionary, "'descr':"), header);
+  auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, header.item_bytes));
   int long_axes = 0;
-  for (const std::int64_t extent : shape.extents()) {
-    if (__builtin_mul_overflow(header.tokens, extent, &header.tokens))
-      throw bad_array(path, fmt::format("announces {} tokens, more than there can be", shape.text()));
+  for (const std::int64_t extent : header.shape.extents()) {
+    if (__builtin_mul_overflow(bytes, extent, &bytes) || bytes > kLargestNumpyBytes)
+      throw bad_array(path,
+                      fmt::format("announces {} elements, more than there can be", header.shape.text()));
     long_axes += extent > 1 ? 1 : 0;
   }
-  if (long_axes > 1 && value_of(dictionary, "'fortran_order':").starts_with("True"))
-    throw bad_array(path, fmt::format("holds {} tokens column by column", shape.text()));
-  if (long_axes > 1) header.note = fmt::format("the rows of {} tokens follow each other", shape.text());
+  header.column_major = long_axes > 1 && value_of(dictionary, "'fortran_order':").starts_with("True");
   return header;
 }
 

@@ -23,13 +23,10 @@ constexpr Format kFormats[] = {
     {"CDF\x05"sv, "a NetCDF-3 file (CDF-5)", "convert it to NetCDF-4: nccopy -k nc4 {0} {1}.nc"},
     {"GRIB"sv, "a GRIB file", "convert it to NetCDF-4: cdo -f nc4 copy {0} {1}.nc"},
     {"\x0e\x03\x13\x01"sv, "an HDF4 file", "convert it to HDF5: h4toh5 {0} {1}.h5"},
-    {"\x93NUMPY"sv, "a NumPy array",
-     "write it as HDF5 in Python: h5py.File('{1}.h5', 'w')['train/image'] = numpy.load('{0}')"},
     {"MATLAB 5.0"sv, "a MATLAB file older than version 7.3",
      "save it again in MATLAB: load('{0}'); save('{1}.mat', '-v7.3')"},
     {"\x1f\x8b"sv, "a file packed by gzip", "unpack it: gunzip {0}"},
-    {"PK\x03\x04"sv, "a ZIP archive, as numpy.savez writes",
-     "unpack it, or write its arrays as HDF5 with h5py"},
+    {"PK\x03\x04"sv, "a ZIP archive", "unpack it: unzip {0}"},
 };
 
 bool is_zarr(const std::filesystem::path& path) {

@@ -7,7 +7,7 @@
 
 namespace lockstep::data {
 
-/// The error for the file or folder `path`, which is not HDF5: NetCDF-3, GRIB, Zarr, NumPy, MATLAB, HDF4 or
+/// The error for the file or folder `path`, which is not HDF5: NetCDF-3, GRIB, Zarr, MATLAB, HDF4 or
 /// unknown.
 [[nodiscard]] Error not_hdf5(const std::string& path);
 

@@ -31,8 +31,6 @@ struct TokenHeader {
 /// where raw numbers can be read in two ways.
 [[nodiscard]] TokenHeader read_token_header(std::string_view start, const std::string& path,
                                             const std::string& dtype);
-/// The header of an array of NumPy, which starts with "\x93NUMPY".
-[[nodiscard]] TokenHeader read_numpy_header(std::string_view start, const std::string& path);
 
 class TokenFile {
  public:

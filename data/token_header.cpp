@@ -1,12 +1,14 @@
 // What the first bytes of a token file say: llm.c's header (256 numbers of 32 bits: magic, version, count),
 // NumPy's (https://numpy.org/doc/stable/reference/generated/numpy.lib.format.html), or none.
 #include <algorithm>
+#include <bit>
 #include <string>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "data/file_kind.h"
+#include "data/numpy_header.h"
 #include "data/token_file.h"
 #include "data/utf8.h"
 
@@ -35,6 +37,28 @@ TokenHeader llm_c_header(std::string_view start, const std::string& path) {
   TokenHeader header{
       {.bytes = llama ? 4 : 2}, kHeaderBytes, little_endian(start, 8), llama ? 128256 : 50257, {}};
   header.note = fmt::format("llm.c's header, then {}-bit tokens", 8 * header.type.bytes);
+  return header;
+}
+
+TokenHeader numpy_token_header(std::string_view start, const std::string& path) {
+  constexpr const char* kHint =
+      "write it with numpy.save(path, tokens.astype(numpy.uint16)), or uint32 for a vocabulary beyond 65536";
+  const NumpyHeader array = parse_numpy_header(start, path);
+  if ((array.kind != 'u' && array.kind != 'i') || array.item_bytes > 8 ||
+      !std::has_single_bit(array.item_bytes))
+    throw Error(
+        Fault::data,
+        fmt::format("'{}' holds elements of NumPy's type '{}'; tokens are whole numbers", path, array.descr),
+        kHint);
+  if (array.column_major)
+    throw Error(Fault::data, fmt::format("'{}' holds {} tokens column by column", path, array.shape.text()),
+                kHint);
+  const TokenType type{.bytes = static_cast<int>(array.item_bytes),
+                       .is_signed = array.kind == 'i',
+                       .big_endian = array.big_endian};
+  TokenHeader header{type, array.data_offset, array.shape.count(), 0, {}};
+  if (std::ranges::count_if(array.shape.extents(), [](std::int64_t extent) { return extent > 1; }) > 1)
+    header.note = fmt::format("the rows of {} tokens follow each other", array.shape.text());
   return header;
 }
 
@@ -82,7 +106,7 @@ TokenHeader raw_header(std::string_view start, const std::string& path) {
 }  // namespace
 
 TokenHeader read_token_header(std::string_view start, const std::string& path, const std::string& dtype) {
-  if (start.starts_with("\x93NUMPY")) return read_numpy_header(start, path);
+  if (start.starts_with(kNumpyMagic)) return numpy_token_header(start, path);
   const std::uint32_t magic = start.size() < 4 ? 0 : little_endian(start, 0);
   if (magic == kGpt2 || magic == kLlama3) return llm_c_header(start, path);
   if (dtype != "auto") {

@@ -7,7 +7,7 @@ namespace lockstep::data {
 
 std::span<const DataTool> importers() {
   static const std::array kRows{kTableImporter, kIdxImporter,    kCifarImporter, kImagesImporter,
-                                kTextImporter,  kTokensImporter, kHdf5Importer};
+                                kTextImporter,  kTokensImporter, kHdf5Importer,  kNumpyImporter};
   return kRows;
 }
 

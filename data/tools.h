@@ -55,6 +55,7 @@ extern const DataTool kCifarImporter;
 extern const DataTool kHdf5Importer;
 extern const DataTool kIdxImporter;
 extern const DataTool kImagesImporter;
+extern const DataTool kNumpyImporter;
 extern const DataTool kTableImporter;
 extern const DataTool kTextImporter;
 extern const DataTool kTokensImporter;

@@ -17,7 +17,7 @@ TEST(OtherFormats, are_named_with_the_way_out) {
                             {"CDF\x02", "NetCDF-3 file (64-bit offset)", "nccopy -k nc4"},
                             {"CDF\x05", "NetCDF-3 file (CDF-5)", "nccopy -k nc4"},
                             {"GRIB", "GRIB", "cdo -f nc4"},
-                            {"\x93NUMPY\x01", "NumPy array", "h5py"},
+                            {"PK\3\4", "ZIP archive", "unzip"},
                             {"MATLAB 5.0 MAT-file", "MATLAB file older than version 7.3", "-v7.3"},
                             {"nothing known", "is not an HDF5 file", "lockstep data import"}}) {
     const std::string path = folder.file("in.nc");

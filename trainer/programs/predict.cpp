@@ -23,7 +23,7 @@ cxxopts::Options predict_usage() {
   options.add_options()  //
       ("config", "a run directory, one of its checkpoints, or a recipe with --weights",
        cxxopts::value<std::string>())  //
-      ("files", "pictures and folders of them, CSV and TSV tables, HDF5 files, texts",
+      ("files", "pictures and folders of them, CSV and TSV tables, HDF5 and NumPy files, texts",
        cxxopts::value<std::vector<std::string>>())  //
       ("o,output", "file to write: .csv, .jsonl or .h5 (default: the terminal)",
        cxxopts::value<std::string>()->default_value(""))                                                  //
