@@ -5,6 +5,8 @@
 #include <cstdint>
 #include <numeric>
 
+#include <spdlog/fmt/fmt.h>
+
 #include "core/error.h"
 #include "data/square_image.h"
 
@@ -66,6 +68,20 @@ ImageDepth survey_depth(std::span<const std::string> paths, std::size_t most) {
   // A few stray 16-bit files do not double the size of a set of photographs.
   if (4 * low_contrast > count) depth.needed = Dtype::u16;
   return depth;
+}
+
+void require_same_depth(const std::string& path, const TensorSpec& tensor, bool imported,
+                        const Dataset& trained) {
+  for (const TensorSpec& learned : trained.sample()) {
+    if (tensor.name != "image" || learned.name != "image" ||
+        (tensor.dtype == Dtype::u8) == (learned.dtype == Dtype::u8))
+      continue;
+    if (learned.dtype == Dtype::u8 ? !imported : trained.fact("background").empty()) continue;
+    throw Error(Fault::data,
+                fmt::format("'{}' stores images as {}, but the training data stores them as {}", path,
+                            name_of(tensor.dtype), name_of(learned.dtype)),
+                fmt::format("import the images again with --dtype {}", name_of(learned.dtype)));
+  }
 }
 
 }  // namespace lockstep::data

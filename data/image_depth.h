@@ -7,6 +7,7 @@
 #include <string>
 
 #include "core/dtype.h"
+#include "data/dataset.h"
 
 namespace lockstep::data {
 
@@ -17,5 +18,11 @@ struct ImageDepth {
 
 /// Inspects up to `most` evenly spaced files. Unreadable files are ignored.
 [[nodiscard]] ImageDepth survey_depth(std::span<const std::string> paths, std::size_t most);
+
+/// Throws Fault::data if `tensor` of the file `path` and the training data are images on different scales:
+/// one is 8-bit, and the other was imported with more bits. `imported` says whether the image importer wrote
+/// `path`.
+void require_same_depth(const std::string& path, const TensorSpec& tensor, bool imported,
+                        const Dataset& trained);
 
 }  // namespace lockstep::data

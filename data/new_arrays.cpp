@@ -10,6 +10,7 @@
 #include "core/error.h"
 #include "data/assemble.h"
 #include "data/hdf5_samples.h"
+#include "data/image_depth.h"
 #include "data/known_samples.h"
 #include "data/layout.h"
 #include "data/missing.h"
@@ -94,7 +95,7 @@ class Arrays final : public NewSamples {
         factor_(std::max<std::int64_t>(1, form.settings.integer("downsample"))),
         byte_unit_(byte_unit(known, form.settings)),
         cache_(cache_bytes_of(form.settings)) {
-    for (const std::string& path : paths) open(path, form);
+    for (const std::string& path : paths) open(path, known, form);
   }
 
   [[nodiscard]] std::int64_t size() const noexcept override { return size_; }
@@ -165,13 +166,14 @@ class Arrays final : public NewSamples {
                 "give the array that name");
   }
 
-  void open(const std::string& path, const NewSamplesForm& form) {
+  void open(const std::string& path, const KnownSamples& known, const NewSamplesForm& form) {
     const Hdf5File file = Hdf5File::open(path);
     const ChosenSplit split = choose_evaluation_split({path}, form.split, "/");
     const SplitPlace place = find_split(file, split.name).value_or(SplitPlace{.group = "/", .tensors = {}});
     require_same_columns({path, SplitPart{file, place.group, {}, {}, {}}.fact("table")}, columns_);
     auto tensors = open_tensors(file, place, {asked_.name, ""}, cache_).tensors;
     StoredTensor tensor = std::move(tensors[choose(tensors, path)]);
+    require_same_depth(path, tensor.spec, file.attribute("/", "background").has_value(), known);
     if (factor_ > 1) {
       order_axes(tensor, form.settings.text("layout"));
     } else {

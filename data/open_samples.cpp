@@ -12,6 +12,7 @@
 #include "data/check_labels.h"
 #include "data/class_labels.h"
 #include "data/hdf5_samples.h"
+#include "data/image_depth.h"
 #include "data/layout.h"
 #include "data/read_inputs.h"
 #include "data/read_targets.h"
@@ -230,6 +231,8 @@ void settle(Hdf5Samples& set, const std::optional<Pair>& pair, const TargetAnswe
   if (how.trained != nullptr) {
     keep_normalisation(set, *how.trained);
     compare_units(set, *how.trained);
+    for (const TensorSpec& tensor : set.sample())
+      require_same_depth(set.files().front().path, tensor, !set.fact("background").empty(), *how.trained);
   }
   if (set.size() == 0) return;
   if (!pair && how.trained == nullptr && how.settings.integer("downsample") > 1)
