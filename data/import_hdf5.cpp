@@ -36,6 +36,7 @@ constexpr Setting kOwnSettings[] = {
      "part that becomes the validation split: of each class, or without labels the end of the first axis",
      "[0,1)"},
     {"seed", SettingType::integer, "1", "chooses the samples that validation gets", "[0,inf)"},
+    {"task", SettingType::text, "auto", "without tensors: what the targets are", "auto|classes|numbers"},
     {"classes", SettingType::integer, "0", "number of classes; 0: as the file tells", "[0,inf)"},
     {"first_label", SettingType::integer, "0", "number of the first class; 1 for labels from 1 on"},
     {"ignore_label", SettingType::integer, "-100", "label that does not count, such as 255 in masks"},

@@ -10,7 +10,6 @@
 
 #include "core/error.h"
 #include "data/image_tree.h"
-#include "data/name_words.h"
 #include "data/numpy_hdf5.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
@@ -29,6 +28,8 @@ constexpr Setting kOwnSettings[] = {
     {"validation_fraction", SettingType::real, "0",
      "fraction of each class for the validation split; without labels, the last samples", "[0,1)"},
     {"seed", SettingType::integer, "1", "seed of the validation split", "[0,inf)"},
+    {"task", SettingType::text, "auto", "what the targets are; auto: integers are classes",
+     "auto|classes|numbers"},
     {"classes", SettingType::integer, "0", "number of classes; 0: infer it", "[0,inf)"},
     {"first_label", SettingType::integer, "0", "label of the first class"},
     {"ignore_label", SettingType::integer, "-100", "label to ignore, such as 255 in masks"},
@@ -58,25 +59,6 @@ std::vector<std::string> numpy_files(const std::vector<std::string>& patterns) {
   return files;
 }
 
-std::string file_stem(const std::string& path) {
-  return fs::path(without_compression_suffix(path)).stem().string();
-}
-
-/// The split and tensor that a path such as "kmnist-train-imgs.npz" or "val/x_003.npy" indicates.
-SplitTensorName parse_file_name(const std::string& path) {
-  SplitTensorName result{split_kind(fs::path(path).parent_path().filename().string()), file_stem(path)};
-  bool target = false;
-  for (const std::string& word : name_words(file_stem(path))) {
-    if (split_kind(word) != SplitKind::none) result.kind = split_kind(word);
-    if (!is_sample_name(word)) continue;
-    const SplitTensorName part = take_apart(word);
-    if (part.kind != SplitKind::none) result.kind = part.kind;
-    if (!target) result.tensor = part.tensor;  // "y_data" is a target
-    target = target || is_target_name(word);
-  }
-  return result;
-}
-
 /// Tensor names by array name, as --tensors gives them.
 class Renaming {
  public:
@@ -84,7 +66,10 @@ class Renaming {
     for (const std::string& mapping : mappings) {
       const std::size_t equals = mapping.find('=');
       if (equals == 0 || equals == std::string::npos ||
-          !tensors_.emplace(mapping.substr(equals + 1), mapping.substr(0, equals)).second)
+          !tensors_
+               .emplace(mapping.substr(equals + (mapping[equals + 1] == '/' ? 2 : 1)),
+                        mapping.substr(0, equals))
+               .second)
         throw Error(Fault::config, fmt::format("invalid entry '{}' in --tensors", mapping),
                     "write TENSOR=ARRAY once per array, for example input=arr_0");
     }

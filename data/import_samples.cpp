@@ -148,6 +148,8 @@ Written import_samples(const Options& settings) {
   const std::vector<std::string> files{settings.text("input")};
   const ChosenSplit training = choose_training_split(files, "train");
   ReadingOptions how{.settings = reading_settings(settings), .note = training.note};
+  if (const std::string task = settings.text("task"); task != "auto")
+    how.targets = task == "classes" ? Targets::classes : Targets::numbers;
   const auto trained = open_samples(files, training.name, how);
   SetWriter writer(settings);
   SplitCopier copier(writer, *trained);

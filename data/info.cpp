@@ -15,6 +15,7 @@
 
 #include "data/assemble.h"
 #include "data/hdf5_file.h"
+#include "data/numpy_array.h"
 #include "data/row_reader.h"
 
 namespace lockstep::data {
@@ -100,7 +101,7 @@ class Description {
  public:
   explicit Description(const std::string& path) : file_(Hdf5File::open(path)) {
     std::error_code ignored;
-    out_ << fmt::format("{}: HDF5, {}\n", path,
+    out_ << fmt::format("{}: {}, {}\n", path, is_numpy_file(path) ? "NumPy" : "HDF5",
                         bytes_text(static_cast<std::int64_t>(std::filesystem::file_size(path, ignored))));
     for (const auto& each : file_.walk()) group(each);
   }

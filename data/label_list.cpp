@@ -130,6 +130,12 @@ class LabelTable {
     take_header(exists);
     if (has_header_) file_ = detect_file_column(exists);
     if (!selected.file.empty()) file_ = column_named(selected.file);
+    // Totals, units and repeated headers must not influence the choice of the label column.
+    std::erase_if(rows_, [&](const LabelRow& row) { return !exists(row[file_]); });
+    if (rows_.empty())
+      throw Error(Fault::data,
+                  fmt::format("'{}': column {} names none of the images", path_, quoted({file_})),
+                  "select another with --file-column");
     for (const std::string& name : selected.labels) labels_.push_back(column_named(name));
     if (labels_.empty()) labels_ = detect_label_columns();
   }
@@ -140,7 +146,7 @@ class LabelTable {
     std::map<std::string, std::string> spellings;
     for (const LabelRow& row : rows_) {
       std::string label = labels_.size() == 1 ? row[labels_[0]] : one_hot_label(row);
-      if (label.empty() || row[file_].empty()) continue;
+      if (label.empty()) continue;
       if (booleans && labels_.size() == 1)
         label = spellings.try_emplace(in_small_letters(label), label).first->second;
       result.entries.push_back({row[file_], label, row.line});

@@ -20,7 +20,7 @@ struct LabelList {
     std::string file, label;
     std::int64_t line = 0;
   };
-  std::vector<Entry> entries;  ///< without rows that have no label
+  std::vector<Entry> entries;  ///< without rows that lack an image or a label
   std::string note;            ///< which columns were used, if there was a choice
 };
 

@@ -15,6 +15,7 @@
 
 #include "core/error.h"
 #include "data/hdf5_types.h"
+#include "data/name_words.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {
@@ -71,7 +72,33 @@ void copy_numpy_parts(Hdf5File& file, const std::string& name, const NumpyParts&
   }
 }
 
+std::string sole_array_name(const std::string& path) {
+  // The folder is ignored because stage-in does not preserve it.
+  const auto [split, tensor] = parse_file_name(std::filesystem::path(path).filename().string());
+  const std::string name = is_sample_name(tensor) ? take_apart(tensor).tensor : "data";
+  return split == SplitKind::none ? name : fmt::format("{}/{}", split_name(split), name);
+}
+
 }  // namespace
+
+std::string file_stem(const std::string& path) {
+  return std::filesystem::path(without_compression_suffix(path)).stem().string();
+}
+
+SplitTensorName parse_file_name(const std::string& path) {
+  SplitTensorName result{split_kind(std::filesystem::path(path).parent_path().filename().string()),
+                         file_stem(path)};
+  bool target = false;
+  for (const std::string& word : name_words(file_stem(path))) {
+    if (split_kind(word) != SplitKind::none) result.kind = split_kind(word);
+    if (!is_sample_name(word)) continue;
+    const SplitTensorName part = take_apart(word);
+    if (part.kind != SplitKind::none) result.kind = part.kind;
+    if (!target) result.tensor = part.tensor;  // "y_data" is a target
+    target = target || is_target_name(word);
+  }
+  return result;
+}
 
 NumpyCopy::NumpyCopy(const std::string& folder) : path_(folder + "/lockstep-numpy-XXXXXX") {
   const int descriptor = ::mkstemp(path_.data());
@@ -125,7 +152,7 @@ std::shared_ptr<Hdf5File::State> open_numpy_as_hdf5(const std::string& path) {
   if (cached.file && cached.version == version) return cached.file;
 
   std::vector<NumpyArray> arrays = list_numpy_arrays(path);
-  if (arrays.front().name.empty()) arrays.front().name = "data";
+  if (arrays.front().name.empty()) arrays.front().name = sole_array_name(path);
   const std::string folder = std::filesystem::temp_directory_path(ignored).string();
   const NumpyCopy copy(arrays, folder.empty() ? "/tmp" : folder);
   Hdf5Handle handle = open_to_read(copy.path());

@@ -8,8 +8,14 @@
 
 #include "data/hdf5_file.h"
 #include "data/numpy_array.h"
+#include "data/split_names.h"
 
 namespace lockstep::data {
+
+/// "x" for "a/x.npy" and "a/x.npy.gz".
+[[nodiscard]] std::string file_stem(const std::string& path);
+/// The split and tensor that a path such as "kmnist-train-imgs.npz" or "val/x_003.npy" indicates.
+[[nodiscard]] SplitTensorName parse_file_name(const std::string& path);
 
 /// An uncompressed HDF5 file that is removed with this object.
 class NumpyCopy {
@@ -32,7 +38,7 @@ class NumpyCopy {
 };
 
 /// Implements Hdf5File::open() for NumPy files. Each is copied once per process to an unlinked file in
-/// $TMPDIR. The array of a .npy file is named "data". Thread-safe.
+/// $TMPDIR. The array of a .npy file is named after the file ("x_train.npy"), or else "data". Thread-safe.
 [[nodiscard]] std::shared_ptr<Hdf5File::State> open_numpy_as_hdf5(const std::string& path);
 
 }  // namespace lockstep::data

@@ -28,7 +28,8 @@ bool are_classes(const StoredTensor& target, const TargetQuestion& question) {
   throw Error(
       Fault::config,
       fmt::format("{} holds whole numbers as floats: are they classes, or numbers to predict?", target.where),
-      "for classes set data.classes to how many there are; for numbers set loss.name to mse");
+      "for classes set data.classes to how many there are; for numbers set loss.name to mse; when importing, "
+      "add --task classes or --task numbers");
 }
 
 Names names_of(const StoredTensor& file) {
