@@ -23,8 +23,9 @@ lockstep_test(
   data_import
   SOURCES import_cifar_test.cpp import_hdf5_test.cpp import_idx_test.cpp import_odd_test.cpp import_test.cpp
           import_text_test.cpp statistics_test.cpp table_test.cpp text_encodings_test.cpp token_files_test.cpp
+          columns_test.cpp json_lines_test.cpp numpy_test.cpp
   ALONE damaged_files_test.cpp
-  LINKS lockstep::data ZLIB::ZLIB LibLZMA::LibLZMA nlohmann_json::nlohmann_json)
+  LINKS lockstep::data ZLIB::ZLIB LibLZMA::LibLZMA PkgConfig::LIBZIP PkgConfig::ZSTD nlohmann_json::nlohmann_json)
 lockstep_test(
   data_hdf5
   LABELS sanitize
@@ -54,6 +55,10 @@ if(JPEG_FOUND AND PNG_FOUND)
     data_images
     SOURCES image_codec_test.cpp image_folders_test.cpp image_import_test.cpp image_kinds_test.cpp images_test.cpp
     LINKS lockstep::data JPEG::JPEG PNG::PNG ZLIB::ZLIB)
+  if(TIFF_FOUND AND WEBP_FOUND AND BMP_FOUND)
+    target_sources(test_data_images PRIVATE image_formats_test.cpp)
+    target_link_libraries(test_data_images PRIVATE TIFF::TIFF PkgConfig::WEBP)
+  endif()
 endif()
 lockstep_test(
   data_climate

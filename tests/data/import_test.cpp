@@ -126,7 +126,7 @@ TEST(Tools, every_row_has_a_summary_settings_and_an_output) {
       EXPECT_NE(tool.run, nullptr);
     }
   }
-  EXPECT_EQ(importers().size(), 7U);
+  EXPECT_EQ(importers().size(), 8U);
 }
 
 }  // namespace
