@@ -6,6 +6,7 @@ set -euo pipefail
 packages=(
   g++ cmake ninja-build pkg-config
   openmpi-bin libopenmpi-dev
+  liblzf-dev libzstd-dev hdf5-filter-plugin hdf5-filter-plugin-blosc-serial
   libhdf5-dev libdnnl-dev ocl-icd-opencl-dev
   libcxxopts-dev libspdlog-dev libyaml-cpp-dev nlohmann-json3-dev
   libpcre2-dev zlib1g-dev liblzma-dev libzstd-dev libzip-dev

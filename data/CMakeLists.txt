@@ -105,8 +105,14 @@ lockstep_library(
     image_depth.cpp
     numpy_array.cpp
     numpy_hdf5.cpp
+    grid.cpp
+    cf_grid.cpp
+    grid_alignment.cpp
+    set_alignment.cpp
+    hdf5_gaps.cpp
+    unwritten_data.cpp
   ALONE import_cifar.cpp import_hdf5.cpp import_idx.cpp import_table.cpp import_text.cpp import_tokens.cpp loader_settings.cpp noise.cpp weather.cpp
-        import_numpy.cpp
+        hdf5_filters.cpp import_numpy.cpp
         # A test puts others in their place.
         ${codecs}
   LINKS lockstep::core
@@ -123,3 +129,14 @@ lockstep_library(
     $<$<BOOL:${TIFF_FOUND}>:TIFF::TIFF>
     $<$<BOOL:${WEBP_FOUND}>:PkgConfig::WEBP>
     $<$<BOOL:${BMP_FOUND}>:lockstep_stb>)
+# Optional decoders of HDF5 chunks. Without one, HDF5 looks for a plugin.
+foreach(codec IN ITEMS lzf zstd)
+  string(TOUPPER HDF5_${codec} package)
+  pkg_check_modules(${package} QUIET IMPORTED_TARGET GLOBAL lib${codec})
+  if(${package}_FOUND)
+    target_link_libraries(lockstep_data PRIVATE PkgConfig::${package})
+    set_property(SOURCE hdf5_filters.cpp APPEND PROPERTY COMPILE_DEFINITIONS LOCKSTEP_${package})
+  else()
+    message(STATUS "lib${codec} not found: HDF5 files compressed with ${codec} will need a plugin (install lib${codec}-dev)")
+  endif()
+endforeach()

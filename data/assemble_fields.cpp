@@ -47,6 +47,7 @@ class FieldPairs final : public Assembler {
       spec.target_offset.push_back(-scale * static_cast<double>(normalisation_.offset[channel]));
     }
     spec.target_units = dataset_.sample()[static_cast<std::size_t>(tensor_)].units;
+    spec.target_grid = dataset_.sample()[static_cast<std::size_t>(tensor_)].grid;
     spec.samples = dataset_.size();
     return spec;
   }

@@ -77,6 +77,7 @@ class SamplesWithTargets final : public Assembler {
     spec.target = target().shape;
     spec.target_dtype = classes_ > 0 ? Dtype::i32 : Dtype::f32;
     if (classes_ == 0) spec.target_units = target().units;
+    spec.target_grid = target().grid;
     spec.target_offset = target_mean_;
     spec.target_scale = target_deviation_;
     spec.classes = classes_;

@@ -45,6 +45,14 @@ class Conventions {
   [[nodiscard]] const Packing& packing() const noexcept { return packing_; }
   [[nodiscard]] bool has_gaps() const { return nan_ || !packing_.missing.empty() || limited_; }
 
+  [[nodiscard]] bool marks_missing(double value) const {
+    if (std::isnan(value)) return nan_;
+    const auto holds = [stored = as_stored(value)](const NumberRange& range) {
+      return stored >= range.low && stored <= range.high;
+    };
+    return std::ranges::any_of(packing_.missing, holds) || !holds(packing_.valid);
+  }
+
   /// The type that holds every value and a mark for missing ones.
   [[nodiscard]] Dtype unpacked() const {
     const Dtype stored = *array_.storage().dtype;
@@ -202,6 +210,10 @@ void follow_conventions(const Hdf5File& file, const std::string& path, StoredTen
   }
   const bool real = spec.dtype == Dtype::f32 || spec.dtype == Dtype::f64;
   if (real && spec.shape.rank() == 2 && is_netcdf(file)) spec.shape = Shape{1, spec.shape[0], spec.shape[1]};
+}
+
+bool marks_missing(const Hdf5File& file, const std::string& path, double value) {
+  return Conventions(file, path).marks_missing(value);
 }
 
 void join_conventions(std::vector<TensorSpec>& set, const std::vector<StoredTensor>& more,

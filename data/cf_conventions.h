@@ -26,10 +26,8 @@ void follow_conventions(const Hdf5File& file, const std::string& path, StoredTen
 [[nodiscard]] std::string time_note(const Hdf5File& file, const std::vector<std::string>& scales,
                                     const std::string& tensor);
 
-/// Whether dimension scales, one of each file, number rows differently, such as by days of another year.
-/// Where one file has none, nobody knows.
-[[nodiscard]] bool are_other_rows(const Hdf5File& file, const std::string& scale, const Hdf5File& other,
-                                  const std::string& other_scale);
+/// Whether elements of the dataset `path` with this stored value are read as missing.
+[[nodiscard]] bool marks_missing(const Hdf5File& file, const std::string& path, double value);
 
 /// Files of one set may pack their numbers and mark missing ones each in its own way: the set's tensors learn
 /// what another file says. Throws Fault::data when it states other units.

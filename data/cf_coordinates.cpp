@@ -17,6 +17,7 @@ constexpr const char* kTensors[] = {"image", "input", "field", "label", "target"
 
 /// NetCDF keeps facts as scalars and names as texts beside the fields.
 bool is_fact(const Hdf5File& file, const std::string& path) {
+  if (!file.has_dataset(path)) return false;
   const auto array = file.dataset(path);
   return !array.storage().dtype || array.storage().shape.rank() == 0;
 }
@@ -26,20 +27,6 @@ void add_named(const Hdf5File& file, const std::string& object, std::set<std::st
     std::istringstream words(file.attribute(object, key).value_or(""));
     for (std::string word; words >> word;) names.insert(word);
   }
-}
-
-/// Units and values of a coordinate variable; no values for the scale of a dimension without one.
-std::pair<std::string, std::vector<double>> coordinates_in(const Hdf5File& file, const std::string& scale) {
-  if (scale.empty() || !file.has_dataset(scale)) return {};
-  const Hdf5Array array = file.dataset(scale);
-  const std::string name = file.attribute(scale, "NAME").value_or("");
-  if (!array.storage().dtype || name.starts_with("This is a netCDF dimension but not")) return {};
-  std::vector<double> values(static_cast<std::size_t>(array.storage().shape.count()));
-  array.read({values.data(), std::ssize(values), Dtype::f64});
-  std::string units = file.attribute(scale, "units").value_or("");
-  for (const std::string_view midnight : {" 00:00:00", "T00:00:00", " 00:00", " 0:0:0"})
-    if (units.ends_with(midnight)) units.erase(units.size() - midnight.size());
-  return {std::move(units), std::move(values)};
 }
 
 }  // namespace
@@ -62,12 +49,6 @@ std::string time_note(const Hdf5File& file, const std::vector<std::string>& scal
   return fmt::format(
       "'{}' has a sample for each '{}', not for each '{}': `ncpdq -a {} in.nc out.nc` mends it", tensor,
       name(scales.front()), name(*time), order);
-}
-
-bool are_other_rows(const Hdf5File& file, const std::string& scale, const Hdf5File& other,
-                    const std::string& other_scale) {
-  const auto ours = coordinates_in(file, scale), theirs = coordinates_in(other, other_scale);
-  return !ours.second.empty() && !theirs.second.empty() && ours != theirs;
 }
 
 bool is_netcdf(const Hdf5File& file) { return file.attribute("/", "_NCProperties").has_value(); }

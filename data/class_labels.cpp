@@ -140,6 +140,20 @@ std::vector<double> first_numbers(const StoredTensor& tensor) {
   return numbers;
 }
 
+/// Whether a row holds only 0 and `white`. A `white` of 0 is set by the first white pixel.
+bool is_black_and_white(const StoredTensor& tensor, std::int64_t row, double& white) {
+  const Dtype dtype = tensor.spec.dtype;
+  std::vector<std::byte> stored(tensor.spec.bytes() * static_cast<std::size_t>(tensor.samples_per_row));
+  tensor.reader->read(row, 1, stored.data());
+  for (std::size_t i = 0, count = stored.size() / size_of(dtype); i < count; ++i) {
+    const auto value = element_as<double>(stored.data(), dtype, i);
+    if (value == 0 || value == white || is_missing(stored.data(), dtype, i)) continue;
+    if (white != 0 || (value != 255 && value != 65535)) return false;
+    white = value;
+  }
+  return true;
+}
+
 }  // namespace
 
 void read_as_classes(StoredTensor& tensor, const LabelForm& form) {
@@ -166,6 +180,23 @@ bool looks_one_hot(const StoredTensor& tensor) {
       return false;
   }
   return tensor.spec.shape.rank() == 1 && each > 1;
+}
+
+std::int64_t white_of_masks(std::span<StoredTensor* const> files) {
+  constexpr std::int64_t kPixels = 1 << 24;
+  std::int64_t rows = 0;
+  for (const StoredTensor* file : files) rows += file->rows;
+  const std::int64_t stride = std::min(rows, 1 + rows * files.front()->spec.shape.count() / kPixels);
+  double white = 0;
+  for (std::int64_t start = 0; start < stride && white == 0; ++start) {
+    std::int64_t row = start;
+    for (const StoredTensor* file : files) {
+      for (; row < file->rows; row += stride)
+        if (!is_black_and_white(*file, row, white)) return 0;
+      row -= file->rows;
+    }
+  }
+  return static_cast<std::int64_t>(white);
 }
 
 std::vector<std::int32_t> labels_of(const StoredTensor& tensor) {

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <map>
+#include <span>
 
 #include "data/loader.h"
 #include "data/stored_tensor.h"
@@ -40,6 +41,10 @@ void read_as_numbers(StoredTensor& tensor);
 /// Whether the first samples hold whole numbers only, or one 1 each among zeros.
 [[nodiscard]] bool looks_whole(const StoredTensor& tensor);
 [[nodiscard]] bool looks_one_hot(const StoredTensor& tensor);
+
+/// 255 or 65535 if masks hold only 0 and that value; otherwise 0. Reads evenly spaced masks of all files,
+/// about 16 million pixels, and more only while all of them are 0.
+[[nodiscard]] std::int64_t white_of_masks(std::span<StoredTensor* const> files);
 
 /// The class of every sample of a tensor with one label each.
 [[nodiscard]] std::vector<std::int32_t> labels_of(const StoredTensor& tensor);

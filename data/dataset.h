@@ -19,6 +19,8 @@
 
 namespace lockstep::data {
 
+struct Grid;
+
 /// One tensor of a sample: "image" u8 [3, 32, 32], "label" i32 [], "tokens" u16 [], "field" f32 [1, 64, 128].
 struct TensorSpec {
   std::string name;
@@ -26,6 +28,7 @@ struct TensorSpec {
   Shape shape;
   bool missing = false;                        ///< some elements may be missing (data/missing.h)
   std::string units = {}, standard_name = {};  ///< "K", "air_temperature", as the file states them
+  std::shared_ptr<const Grid> grid = {};       ///< coordinates (data/grid.h); null if there are none
   [[nodiscard]] std::size_t bytes() const { return static_cast<std::size_t>(shape.count()) * size_of(dtype); }
 };
 

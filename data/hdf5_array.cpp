@@ -6,6 +6,7 @@
 
 #include "core/error.h"
 #include "data/hdf5_file.h"
+#include "data/hdf5_filters.h"
 #include "data/hdf5_types.h"
 #include "data/hdf5_versions.h"
 
@@ -155,6 +156,9 @@ Hdf5Storage describe_storage(hid_t dataset, const std::string& path) {
   storage.filters = filters_of(properties.id());
   H5D_fill_time_t fill = H5D_FILL_TIME_ERROR;
   storage.no_fill = H5Pget_fill_time(properties.id(), &fill) >= 0 && fill == H5D_FILL_TIME_NEVER;
+  H5D_alloc_time_t allocation = H5D_ALLOC_TIME_ERROR;
+  H5Pget_alloc_time(properties.id(), &allocation);
+  storage.preallocated = allocation != H5D_ALLOC_TIME_INCR;
   const haddr_t offset = H5Dget_offset(dataset);
   if (storage.layout == Hdf5Layout::contiguous && offset != HADDR_UNDEF && lies_in(dataset, path)) {
     storage.offset = static_cast<std::int64_t>(offset);
@@ -185,11 +189,11 @@ void Hdf5Array::read_rows(std::int64_t first, std::int64_t count, FlatSpan into)
   const hid_t all = extents.empty() ? H5S_ALL : memory_space.id();
   if (H5Dread(id, hdf5_type(into.dtype), all, extents.empty() ? H5S_ALL : file_space.id(), H5P_DEFAULT,
               into.data) < 0) {
-    throw Error(
-        Fault::data,
-        fmt::format("cannot read rows [{}, {}) of {}: {}", first, first + count, where(), hdf5_reason()),
-        "the file is truncated or damaged, or uses a filter that this HDF5 lacks: copy it again, or "
-        "repack it with h5repack");
+    const std::string reason = hdf5_reason();
+    require_filters(*this);
+    throw Error(Fault::data,
+                fmt::format("cannot read rows [{}, {}) of {}: {}", first, first + count, where(), reason),
+                "the file is truncated or damaged: copy or make it again");
   }
 }
 

@@ -51,14 +51,51 @@ H5I_type_t kind_of(hid_t file, const std::string& name) {
   return object.valid() ? H5Iget_type(object.id()) : H5I_BADID;
 }
 
-std::vector<std::string> children(hid_t file, const std::string& parent, H5I_type_t kind) {
+std::vector<std::string> children(const Hdf5File::State& file, const std::string& parent, H5I_type_t kind) {
   std::vector<std::string> names;
   hsize_t start = 0;
-  H5Literate_by_name(file, parent.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start, collect_name, &names,
-                     H5P_DEFAULT);
-  std::erase_if(names,
-                [&](const std::string& name) { return kind_of(file, child_path(parent, name)) != kind; });
+  if (kind_of(file.id(), parent) != H5I_GROUP) return names;
+  if (H5Literate_by_name(file.id(), parent.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start, collect_name, &names,
+                         H5P_DEFAULT) < 0)
+    throw cannot("list", file.path, parent);
+  std::erase_if(names, [&](const std::string& name) {
+    const H5I_type_t found = kind_of(file.id(), child_path(parent, name));
+    return (found == H5I_BADID ? H5I_DATASET : found) != kind;
+  });
   return names;
+}
+
+/// Throws if HDF5's reason for not opening something is a format version that it does not know.
+void reject_newer_format(const std::string& object, const std::string& reason) {
+  if (reason.find("version") == std::string::npos) return;
+  throw Error(Fault::data,
+              fmt::format("{} has a newer format than HDF5 {}.{}.{} can read, or is damaged: {}", object,
+                          H5_VERS_MAJOR, H5_VERS_MINOR, H5_VERS_RELEASE, reason),
+              "write the file without libver='latest', or build Lockstep with a newer HDF5");
+}
+
+/// What a soft or external link points to; empty for other names.
+std::string link_target(hid_t file, const std::string& name) {
+  H5L_info_t link{};
+  if (H5Lget_info(file, name.c_str(), &link, H5P_DEFAULT) < 0 || link.type == H5L_TYPE_HARD) return {};
+  std::vector<char> value(link.u.val_size + 1);
+  H5Lget_val(file, name.c_str(), value.data(), link.u.val_size, H5P_DEFAULT);
+  if (link.type == H5L_TYPE_SOFT) return value.data();
+  const char *other = "", *object = "";
+  H5Lunpack_elink_val(value.data(), link.u.val_size, nullptr, &other, &object);
+  return fmt::format("{}:{}", other, object);
+}
+
+[[noreturn]] void reject_dataset(const Hdf5File::State& file, const std::string& name) {
+  const std::string reason = hdf5_reason(), target = link_target(file.id(), name);
+  const std::string what = fmt::format("'{}' has no readable dataset '{}'", file.path, name);
+  if (!target.empty())
+    throw Error(Fault::data,
+                fmt::format("{}: it links to '{}', which cannot be opened ({})", what, target, reason),
+                "restore the target of the link, or remove the link");
+  if (H5Lexists(file.id(), name.c_str(), H5P_DEFAULT) > 0)
+    reject_newer_format(fmt::format("'{}:{}'", file.path, name), reason);
+  throw Error(Fault::data, what + ": " + reason, "`lockstep data info` lists what is in a file");
 }
 
 Hdf5Handle creation_properties(const Shape& shape, const Hdf5Creation& how) {
@@ -149,9 +186,10 @@ Hdf5File Hdf5File::open_as(const std::string& path, Access access) {
     throw not_hdf5(path);
   }
   const bool edited = access == Access::edit;
-  auto handle = edited ? owned(H5Fopen(path.c_str(), H5F_ACC_RDWR, unlocked_access().id()), H5Fclose)
-                       : open_to_read(path);
+  auto handle =
+      edited ? owned(H5Fopen(path.c_str(), H5F_ACC_RDWR, H5P_DEFAULT), H5Fclose) : open_to_read(path);
   if (!handle.valid()) {
+    reject_newer_format("'" + path + "'", hdf5_reason());
     throw Error(Fault::data, fmt::format("'{}' is a damaged or truncated HDF5 file: {}", path, hdf5_reason()),
                 "copy or make the file again and compare sizes");
   }
@@ -166,8 +204,7 @@ Hdf5File Hdf5File::create(const std::string& path) {
   }
   ::close(descriptor);
   const Hdf5Guard guard;
-  const auto access = unlocked_access();
-  auto handle = owned(H5Fcreate(path.c_str(), H5F_ACC_TRUNC, H5P_DEFAULT, access.id()), H5Fclose);
+  auto handle = owned(H5Fcreate(path.c_str(), H5F_ACC_TRUNC, H5P_DEFAULT, H5P_DEFAULT), H5Fclose);
   if (!handle.valid()) throw cannot("create", path, "/");
   return Hdf5File(std::make_shared<State>(path, std::move(handle), true));
 }
@@ -186,22 +223,18 @@ bool Hdf5File::has_dataset(const std::string& name) const {
 
 std::vector<std::string> Hdf5File::groups(const std::string& parent) const {
   const Hdf5Guard guard;
-  return children(state_->id(), parent, H5I_GROUP);
+  return children(*state_, parent, H5I_GROUP);
 }
 
 std::vector<std::string> Hdf5File::datasets(const std::string& parent) const {
   const Hdf5Guard guard;
-  return children(state_->id(), parent, H5I_DATASET);
+  return children(*state_, parent, H5I_DATASET);
 }
 
 Hdf5Array Hdf5File::dataset(const std::string& name) const {
   const Hdf5Guard guard;
   auto handle = owned(H5Dopen2(state_->id(), name.c_str(), H5P_DEFAULT), H5Dclose);
-  if (!handle.valid()) {
-    throw Error(Fault::data,
-                fmt::format("'{}' has no readable dataset '{}': {}", path(), name, hdf5_reason()),
-                "`lockstep data info` lists what is in a file");
-  }
+  if (!handle.valid()) reject_dataset(*state_, name);
   const hid_t id = handle.id();
   auto array = opened(state_, name, std::move(handle));
   const std::string why = impossible_extent(id, array.storage());

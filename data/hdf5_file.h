@@ -58,7 +58,18 @@ struct Hdf5Storage {
   std::vector<Hdf5Filter> filters;
   bool whole_edge_chunks = true;  ///< partial chunks at the edge are filtered like the others
   std::int64_t stored_bytes = 0;
-  bool no_fill = false;  ///< never filled before it is written, as our own writer asks
+  bool no_fill = false;       ///< never filled before it is written, as our own writer asks
+  bool preallocated = false;  ///< storage is allocated all at once, as with parallel HDF5
+};
+
+/// Elements without stored data, which HDF5 reads as the fill value.
+struct Hdf5Gap {
+  std::string where;  ///< the dataset, or the source of a virtual one
+  std::int64_t first_row = 0, last_row = 0;
+  bool solid = false;     ///< these rows have no data at all
+  bool unmapped = false;  ///< a region of a virtual dataset without a source
+  double fill = 0;
+  [[nodiscard]] std::string text() const;
 };
 
 /// The numbers of an attribute.
@@ -91,10 +102,14 @@ class Hdf5Array {
   /// What elements hold that nobody wrote, when the file's maker chose it.
   [[nodiscard]] std::optional<double> chosen_fill() const;
   [[nodiscard]] bool has_unwritten_chunks() const;
+  /// Searches the metadata for elements without data. Throws Fault::data naming a missing filter, or a
+  /// missing or too short source of a virtual or externally stored dataset.
+  [[nodiscard]] std::optional<Hdf5Gap> find_gap() const;
   /// Overwrites rows from `first` on, growing the dataset when it was made to grow.
   void write_rows(std::int64_t first, std::int64_t count, FlatSpan from);
 
  private:
+  class GapSearch;
   std::shared_ptr<const State> state_;
 };
 
@@ -128,7 +143,8 @@ class Hdf5File {
   [[nodiscard]] bool has_dataset(const std::string& name) const;
   /// All groups, each before its children, and the content of each once, whatever links lead to it; 32 deep.
   [[nodiscard]] std::vector<Hdf5Group> walk() const;
-  /// Names (not paths) of the children of a group, sorted. Links that lead nowhere are left out.
+  /// Names (not paths) of the children of a group, sorted. Broken links and other objects that cannot be
+  /// opened count as datasets, so that dataset() reports the reason.
   [[nodiscard]] std::vector<std::string> groups(const std::string& parent = "/") const;
   [[nodiscard]] std::vector<std::string> datasets(const std::string& parent = "/") const;
   /// Throws Fault::data when there is none of that name, or when it states a size that its file cannot hold.
@@ -167,6 +183,9 @@ class Hdf5File {
   explicit Hdf5File(std::shared_ptr<State> state) : state_(std::move(state)) {}
   std::shared_ptr<State> state_;
 };
+
+/// How many files stay open for reading. Further ones are closed, and reopened by name when needed.
+[[nodiscard]] std::size_t max_open_hdf5_files();
 
 /// The files that paths and globs name, in the order given, each glob sorted. Throws Fault::data for one that
 /// matches nothing.

@@ -1,6 +1,7 @@
 // Which HDF5 files are open. Data sets of thousands of files would else need gigabytes, and more descriptors
 // than systems allow.
 #include <algorithm>
+#include <cstdlib>
 #include <list>
 
 #include <sys/resource.h>
@@ -9,6 +10,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/hdf5_filters.h"
 #include "data/hdf5_types.h"
 
 namespace lockstep::data {
@@ -23,12 +25,10 @@ std::list<const Hdf5File::State*>& open_files() {
   return files;
 }
 
-/// An eighth of what the process may have leaves room for others.
-std::size_t most_open() {
-  rlimit allowed{};
-  ::getrlimit(RLIMIT_NOFILE, &allowed);
-  return std::clamp<std::size_t>(allowed.rlim_cur / 8, 1, kMostOpen);
-}
+/// Shared file systems often refuse locks. Access properties are not enough to turn them off: HDF5 1.10 still
+/// locks the sources of virtual datasets, and reads a source that it cannot lock as fill values. It reads
+/// this variable once, so it is set before anything else runs.
+[[gnu::constructor(101)]] void disable_hdf5_locking() { ::setenv("HDF5_USE_FILE_LOCKING", "FALSE", 1); }
 
 /// Tells a file from another that took its name.
 std::string identity_of_file(const std::string& path) {
@@ -39,15 +39,16 @@ std::string identity_of_file(const std::string& path) {
 
 }  // namespace
 
-Hdf5Handle unlocked_access() {
-  auto access = owned(H5Pcreate(H5P_FILE_ACCESS), H5Pclose);
-  H5Pset_file_locking(access.id(), false, true);
-  return access;
+/// An eighth of what the process may have leaves room for others.
+std::size_t max_open_hdf5_files() {
+  rlimit allowed{};
+  ::getrlimit(RLIMIT_NOFILE, &allowed);
+  return std::clamp<std::size_t>(allowed.rlim_cur / 8, 1, kMostOpen);
 }
 
 Hdf5Handle open_to_read(const std::string& path) {
-  const auto unlocked = unlocked_access();
-  return owned(H5Fopen(path.c_str(), H5F_ACC_RDONLY, unlocked.id()), H5Fclose);
+  register_filters();
+  return owned(H5Fopen(path.c_str(), H5F_ACC_RDONLY, H5P_DEFAULT), H5Fclose);
 }
 
 Hdf5File::State::State(std::string file_path, Hdf5Handle open, bool lasting)
@@ -76,7 +77,7 @@ hid_t Hdf5File::State::id() const {
     throw Error(Fault::data, fmt::format("'{}' was changed or taken away while it was read", path),
                 "let data lie as it is until the command is done");
   files.push_front(this);
-  while (files.size() > most_open()) {
+  while (files.size() > max_open_hdf5_files()) {
     files.back()->put_away();
     files.pop_back();
   }

@@ -66,8 +66,6 @@ struct Hdf5Array::State {
 
 /// Opens a file for reading; invalid when HDF5 refuses it.
 [[nodiscard]] Hdf5Handle open_to_read(const std::string& path);
-/// Access properties without file locks: shared file systems of clusters often refuse them.
-[[nodiscard]] Hdf5Handle unlocked_access();
 
 /// Describes an open dataset of the file `path`.
 [[nodiscard]] Hdf5Storage describe_storage(hid_t dataset, const std::string& path);

@@ -1,13 +1,16 @@
 // Imports chosen datasets of foreign HDF5 files: their leading axes become samples, part of them is held
 // back for validation, and statistics for normalisation are added.
 #include <algorithm>
+#include <iterator>
 #include <memory>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "core/path_text.h"
+#include "data/cf_grid.h"
 #include "data/class_labels.h"
+#include "data/grid_alignment.h"
 #include "data/hdf5_file.h"
 #include "data/import_samples.h"
 #include "data/layout.h"
@@ -20,6 +23,7 @@
 #include "data/statistics.h"
 #include "data/tensor_names.h"
 #include "data/tools.h"
+#include "data/unwritten_data.h"
 
 namespace lockstep::data {
 namespace {
@@ -43,6 +47,8 @@ constexpr Setting kOwnSettings[] = {
     {"layout", SettingType::text, "auto",
      "order of the axes of images; auto: names or extents of the axes tell",
      "auto|channels_first|channels_last"},
+    {"unwritten", SettingType::text, "refuse",
+     "parts of datasets that were never written: an error, or read as the fill value", "refuse|fill"},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 
@@ -124,21 +130,41 @@ StoredTensor open_source(const Hdf5File& file, const std::string& path, const st
                                                  : open_tensor(file, path, name, cache, sample_axes);
 }
 
-Source make_source(const Hdf5File& file, const std::string& mapping, const Options& settings) {
+/// Opens the datasets of a mapping and appends them to `datasets`.
+Source open_mapping(const Hdf5File& file, const std::string& mapping, const Options& settings,
+                    std::vector<StoredTensor>& datasets) {
   const int sample_axes = static_cast<int>(settings.integer("sample_axes"));
   const auto [name, paths] = names_in(mapping);
   Source source{.where = fmt::format("'{}:{}'", file.path(), paths)};
-  std::vector<StoredTensor> parts;
   for (const auto& path : datasets_in(file, paths)) {
     // Places are read in order: one block is enough.
     source.caches.push_back(std::make_unique<BlockCache>(0));
-    parts.push_back(open_source(file, path, name, *source.caches.back(), sample_axes));
+    StoredTensor& dataset =
+        datasets.emplace_back(open_source(file, path, name, *source.caches.back(), sample_axes));
+    read_grid(dataset, sample_axes);
+    if (datasets.size() == 1) continue;
+    const std::string mismatch =
+        align_grid(dataset, datasets.front().spec, datasets.front().where, GridRelation::same_samples);
+    if (!mismatch.empty()) dataset.notes.push_back(mismatch);
   }
-  source.tensor = stack_tensors(std::move(parts));
-  if (are_labels(name, settings)) return source;
-  order_axes(source.tensor, settings.text("layout"));
-  add_channel(source.tensor.spec.shape);
   return source;
+}
+
+std::vector<Source> open_mappings(const Hdf5File& file, const Options& settings) {
+  std::vector<Source> sources;
+  std::vector<StoredTensor> datasets;
+  for (const auto& mapping : settings.texts("tensors"))
+    sources.push_back(open_mapping(file, mapping, settings, datasets));
+  require_written(datasets, settings);
+  auto next = std::make_move_iterator(datasets.begin());
+  for (Source& source : sources) {
+    source.tensor = stack_tensors({next, next + std::ssize(source.caches)});
+    next += std::ssize(source.caches);
+    if (are_labels(source.tensor.spec.name, settings)) continue;
+    order_axes(source.tensor, settings.text("layout"));
+    add_channel(source.tensor.spec.shape);
+  }
+  return sources;
 }
 
 void read_all_labels(std::vector<Source>& sources, const Options& settings) {
@@ -155,8 +181,8 @@ void read_all_labels(std::vector<Source>& sources, const Options& settings) {
 
 std::vector<Source> make_sources(const Hdf5File& file, const Options& settings) {
   std::vector<Source> sources;
-  for (const auto& mapping : settings.texts("tensors")) {
-    sources.push_back(make_source(file, mapping, settings));
+  for (Source& source : open_mappings(file, settings)) {
+    sources.push_back(std::move(source));
     const Source &first = sources.front(), &last = sources.back();
     const auto is_it = [&](const Source& each) { return each.tensor.spec.name == last.tensor.spec.name; };
     if (std::ranges::count_if(sources, is_it) > 1) {

@@ -30,6 +30,9 @@ constexpr const char* kFactsOfSamples[] = {
 Options reading_settings(const Options& settings) {
   std::vector<std::pair<std::string, std::string>> given{
       {"layout", settings.text("layout")}, {"cache_mb", "64"}, {"shuffle", "false"}, {"normalise", "false"}};
+  given.emplace_back("unwritten", settings.text("unwritten"));
+  given.emplace_back("grid_mismatch",
+                     "allow");  // each split keeps its coordinates, and training compares them
   for (const char* key : {"classes", "first_label", "ignore_label"})
     given.emplace_back(key, std::to_string(settings.integer(key)));
   return Options::of(loader_settings(), given);

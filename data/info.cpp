@@ -136,6 +136,8 @@ class Description {
       line(depth, fmt::format("{}  {} {}, {}{}, {} stored", name, storage.type, storage.shape.text(),
                               layout_text(storage), filters, bytes_text(storage.stored_bytes)));
       attributes(path, depth + 1);
+      const bool placeholder = file_.attribute_shown(path, "NAME").starts_with("This is a netCDF dimension");
+      if (const auto gap = array.find_gap(); gap && !placeholder) line(depth + 1, gap->text());
       if (storage.dtype && storage.shape.rank() == 0) return single(array, depth + 1);
       if (storage.dtype) contents(path, storage, name, depth + 1);
     } catch (const Error& error) {

@@ -5,6 +5,7 @@
 #include "core/error.h"
 #include "core/json_text.h"
 #include "data/assemble.h"
+#include "data/grid.h"
 
 namespace lockstep::data {
 namespace {
@@ -18,19 +19,23 @@ constexpr const char* kFacts[] = {"class_names",      "channel_names", "mean",
                                   "normalise_target", "background",    "first_label"};
 
 Json json_of(const TensorSpec& tensor) {
-  return {{"name", tensor.name},
-          {"type", std::string(name_of(tensor.dtype))},
-          {"shape", tensor.shape.extents()},
-          {"missing", tensor.missing},
-          {"units", tensor.units}};
+  Json stored{{"name", tensor.name},
+              {"type", std::string(name_of(tensor.dtype))},
+              {"shape", tensor.shape.extents()},
+              {"missing", tensor.missing},
+              {"units", tensor.units}};
+  if (tensor.grid) stored["grid"] = grid_to_text(*tensor.grid);
+  return stored;
 }
 
 TensorSpec tensor_of(const Json& stored) {
+  const std::string grid = stored.value("grid", "");
   return {.name = stored.at("name").get<std::string>(),
           .dtype = dtype_named(stored.at("type").get<std::string>()),
           .shape = Shape(stored.at("shape").get<std::vector<std::int64_t>>()),
           .missing = stored.at("missing").get<bool>(),
-          .units = stored.at("units").get<std::string>()};
+          .units = stored.at("units").get<std::string>(),
+          .grid = grid.empty() ? nullptr : std::make_shared<Grid>(grid_from_text(grid, "the run"))};
 }
 
 }  // namespace

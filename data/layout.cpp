@@ -9,6 +9,8 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "data/grid.h"
+
 namespace lockstep::data {
 namespace {
 
@@ -112,6 +114,8 @@ void order_axes(StoredTensor& tensor, const std::string& layout) {
   if (axes == kFirst) return;
   const Shape stored = shape;
   tensor.reader = std::make_unique<Reordered>(tensor, axes);
+  if (auto& grid = tensor.spec.grid)
+    grid = std::make_shared<Grid>(grid->fitted(stored).transposed({axes.begin(), axes.end()}));
   shape = Shape{stored[axes[0]], stored[axes[1]], stored[axes[2]]};
   tensor.notes.push_back(
       fmt::format("'{}' {} has its {}: it is read as {}{}", tensor.spec.name, stored.text(),

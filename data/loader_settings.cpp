@@ -39,6 +39,13 @@ constexpr std::array kSettings{
         "elements without a value: refused; masked: no loss counts such targets, such inputs are fed as the "
         "mean; or the mean for both",
         "refuse|mask|mean"},
+    Setting{"unwritten", SettingType::text, "refuse",
+            "parts of HDF5 datasets that were never written: an error, or read as the fill value",
+            "refuse|fill"},
+    Setting{"grid_mismatch", SettingType::text, "refuse",
+            "files whose coordinates differ by more than their order: an error, or allowed, as for tiles of "
+            "several regions",
+            "refuse|allow"},
     Setting{"shuffle", SettingType::boolean, "true",
             "another order every epoch when training; false: as stored, every epoch"},
     Setting{"crop", SettingType::text, "none",

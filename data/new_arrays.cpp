@@ -9,6 +9,8 @@
 
 #include "core/error.h"
 #include "data/assemble.h"
+#include "data/cf_grid.h"
+#include "data/grid_alignment.h"
 #include "data/hdf5_samples.h"
 #include "data/image_depth.h"
 #include "data/known_samples.h"
@@ -20,6 +22,7 @@
 #include "data/split_place.h"
 #include "data/split_tensors.h"
 #include "data/tensor_names.h"
+#include "data/unwritten_data.h"
 
 namespace lockstep::data {
 namespace {
@@ -166,6 +169,18 @@ class Arrays final : public NewSamples {
                 "give the array that name");
   }
 
+  /// A model may be applied to another region, so other coordinates are only reported.
+  void align(StoredTensor& tensor) {
+    const bool resized = tensor.spec.shape.count() != asked_.shape.count();
+    const std::size_t notes = tensor.notes.size();
+    const std::string mismatch =
+        align_grid(tensor, asked_, "the training data",
+                   resized ? GridRelation::same_samples : GridRelation::same_variable);
+    if (tensor.notes.size() > notes) tensor.notes.back() += "; predictions are in that order too";
+    if (!mismatch.empty()) notes_.push_back(mismatch);
+    tensor.spec.grid.reset();
+  }
+
   void open(const std::string& path, const KnownSamples& known, const NewSamplesForm& form) {
     const Hdf5File file = Hdf5File::open(path);
     const ChosenSplit split = choose_evaluation_split({path}, form.split, "/");
@@ -174,11 +189,14 @@ class Arrays final : public NewSamples {
     auto tensors = open_tensors(file, place, {asked_.name, ""}, cache_).tensors;
     StoredTensor tensor = std::move(tensors[choose(tensors, path)]);
     require_same_depth(path, tensor.spec, file.attribute("/", "background").has_value(), known);
+    require_written({&tensor, 1}, form.settings);
+    read_grid(tensor);
     if (factor_ > 1) {
       order_axes(tensor, form.settings.text("layout"));
     } else {
       read_inputs(tensor, form.settings);
     }
+    align(tensor);
     const bool coarse = factor_ > 1 && bare(tensor.spec.shape) == bare(coarse_shape(asked_.shape, factor_));
     if (!coarse && bare(tensor.spec.shape) != bare(asked_.shape))
       throw Error(Fault::data,

@@ -9,8 +9,10 @@
 #include "core/error.h"
 #include "data/assemble.h"
 #include "data/cf_conventions.h"
+#include "data/cf_grid.h"
 #include "data/check_labels.h"
 #include "data/class_labels.h"
+#include "data/grid_alignment.h"
 #include "data/hdf5_samples.h"
 #include "data/image_depth.h"
 #include "data/layout.h"
@@ -18,7 +20,9 @@
 #include "data/read_targets.h"
 #include "data/same_meaning.h"
 #include "data/scales.h"
+#include "data/set_alignment.h"
 #include "data/tensor_names.h"
+#include "data/unwritten_data.h"
 
 namespace lockstep::data {
 namespace {
@@ -63,21 +67,26 @@ void keep_pair(SplitPart& part, const Pair& pair) {
 
 /// Some publish images and labels in files of their own: such neighbours are one part.
 void join_halves(std::vector<SplitPart>& parts, std::vector<std::string>& notes) {
-  for (std::size_t i = 0; i + 1 < parts.size(); ++i) {
-    const Hdf5File& file = parts[i].file;
-    auto& tensors = parts[i].tensors;
-    SplitPart& next = parts[i + 1];
-    const bool apart = std::ranges::none_of(
-        tensors, [&](const StoredTensor& each) { return find(next, each.spec.name) != nullptr; });
-    const StoredTensor &ours = tensors.front(), &theirs = next.tensors.front();
-    if (!apart || theirs.rows != ours.rows ||
-        are_other_rows(file, ours.coordinate, next.file, theirs.coordinate))
+  std::vector<SplitPart> joined;
+  for (SplitPart& next : parts) {
+    const auto in_next = [&](const StoredTensor& each) { return find(next, each.spec.name) != nullptr; };
+    const bool apart = !joined.empty() && std::ranges::none_of(joined.back().tensors, in_next);
+    if (apart) align_rows(next.tensors, joined.back().tensors.front());
+    if (!apart || next.tensors.front().rows != joined.back().tensors.front().rows) {
+      joined.push_back(std::move(next));
       continue;
-    notes.push_back(fmt::format("'{}' and '{}' hold different tensors of the same samples", file.path(),
-                                next.file.path()));
-    std::ranges::move(next.tensors, std::back_inserter(tensors));
-    parts.erase(parts.begin() + static_cast<std::ptrdiff_t>(i) + 1);
+    }
+    notes.push_back(fmt::format("'{}' and '{}' hold different tensors of the same samples",
+                                joined.back().file.path(), next.file.path()));
+    std::ranges::move(next.tensors, std::back_inserter(joined.back().tensors));
   }
+  parts = std::move(joined);
+}
+
+/// Checks that the data of the tensors in use exists, and reads their coordinates.
+void inspect_tensors(SplitPart& part, const Options& settings) {
+  require_written(part.tensors, settings);
+  for (StoredTensor& tensor : part.tensors) read_grid(tensor);
 }
 
 void name_classes(const SplitPart& part, StoredTensor& target) {
@@ -95,7 +104,8 @@ std::int64_t stated_by(const std::vector<SplitPart>& parts) {
   return classes;
 }
 
-TargetAnswer read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const ReadingOptions& how) {
+TargetAnswer read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const ReadingOptions& how,
+                        SetAlignment& alignment) {
   const Options& settings = how.settings;
   std::vector<StoredTensor*> targets;
   for (SplitPart& part : parts) {
@@ -103,9 +113,11 @@ TargetAnswer read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const R
     StoredTensor* const input = find(part, pair.input);
     StoredTensor* const target = find(part, pair.target);
     if (input == nullptr || target == nullptr) continue;  // joining the parts tells which is unlike
+    inspect_tensors(part, settings);
     read_inputs(*input, settings);
     if (how.targets == Targets::numbers) order_axes(*target, settings.text("layout"));
     if (how.targets != Targets::numbers) name_classes(part, *target);
+    alignment.add(*input, *target);
     targets.push_back(target);
   }
   TargetQuestion question{.kind = how.targets,
@@ -113,6 +125,7 @@ TargetAnswer read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const R
                           .ignored = settings.integer("ignore_label"),
                           .first = settings.integer("first_label"),
                           .input = find(parts.front(), pair.input)->spec.shape};
+  if (how.trained != nullptr) question.trained_classes = how.trained->classes();
   std::istringstream names(how.trained == nullptr ? "" : how.trained->fact("class_names"));
   for (std::string name; std::getline(names, name);) question.names.push_back(name);
   TargetAnswer answer = read_targets(targets, question);
@@ -248,8 +261,8 @@ void settle(Hdf5Samples& set, const std::optional<Pair>& pair, const TargetAnswe
 }
 
 /// Super-resolution needs the field alone: files may differ in what lies beside it.
-void read_fields(std::vector<SplitPart>& parts, const Options& settings) {
-  if (settings.integer("downsample") == 1) return;
+void read_fields(std::vector<SplitPart>& parts, const Options& settings, SetAlignment& alignment) {
+  const bool refined = settings.integer("downsample") > 1;
   std::vector<std::string> names;
   for (const auto& tensor : parts.front().tensors) names.push_back(tensor.spec.name);
   const std::string given = settings.text("target");
@@ -257,8 +270,12 @@ void read_fields(std::vector<SplitPart>& parts, const Options& settings) {
   const std::string name = names[static_cast<std::size_t>(std::max(found, 0))];
   for (SplitPart& part : parts) {
     const bool known = found >= 0 || given.empty();
-    if (known && find(part, name) != nullptr) keep_pair(part, {name, name});
-    for (StoredTensor& field : part.tensors) order_axes(field, settings.text("layout"));
+    if (refined && known && find(part, name) != nullptr) keep_pair(part, {name, name});
+    inspect_tensors(part, settings);
+    for (StoredTensor& field : part.tensors) {
+      if (refined) order_axes(field, settings.text("layout"));
+      alignment.add(field);
+    }
   }
 }
 
@@ -275,11 +292,13 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   check_meaning(parts, how.trained);
   const auto pair = find_pair(parts.front(), settings);
   TargetAnswer answer;
+  SetAlignment alignment(how);
   if (pair) {
-    answer = read_pairs(parts, *pair, how);
+    answer = read_pairs(parts, *pair, how, alignment);
   } else {
-    read_fields(parts, settings);
+    read_fields(parts, settings, alignment);
   }
+  alignment.describe(parts.front());
   std::ranges::move(notes_of(parts), std::back_inserter(notes));
   if (how.trained == nullptr) notes.push_back(order_note(parts, settings));
   notes.push_back(answer.note);

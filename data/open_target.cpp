@@ -23,7 +23,8 @@ void each_text(const Hdf5Array& array, const Use& use) {
   }
 }
 
-StoredTensor open_texts(const Hdf5Array& array, const std::string& name) {
+StoredTensor open_texts(const Hdf5File& file, const std::string& path, const std::string& name) {
+  const Hdf5Array array = file.dataset(path);
   std::map<std::string, std::int32_t> numbers;
   each_text(array, [&](const std::string& text) { numbers[text] = 0; });
   StoredTensor tensor;
@@ -38,6 +39,9 @@ StoredTensor open_texts(const Hdf5Array& array, const std::string& name) {
   tensor.spec = {name, Dtype::i32, Shape{}};
   tensor.rows = array.storage().shape[0];
   tensor.where = array.where();
+  tensor.file = file;
+  tensor.path = path;
+  if (const auto scales = file.scales(path); !scales.empty()) tensor.coordinate = scales.front();
   tensor.reader = std::make_unique<MemoryRows>(std::move(labels), sizeof(std::int32_t));
   return tensor;
 }
@@ -52,7 +56,7 @@ bool are_booleans(const std::map<std::int64_t, std::string>& names) {
 StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
                          BlockCache& cache) {
   const Hdf5Array array = file.dataset(path);
-  if (array.storage().type == "string") return open_texts(array, name);
+  if (array.storage().type == "string") return open_texts(file, path, name);
   StoredTensor tensor = open_tensor(file, path, name, cache);
   if (auto names = array.enumeration(); !are_booleans(names)) tensor.names = std::move(names);
   return tensor;
@@ -71,6 +75,7 @@ void turn_table(StoredTensor& tensor) {
   tensor.reader = std::make_unique<MemoryRows>(std::move(turned), rows * element);
   tensor.spec.shape = tensor.rows == 1 ? Shape{} : Shape{tensor.rows};
   tensor.rows = static_cast<std::int64_t>(columns);
+  tensor.coordinate.clear();
 }
 
 }  // namespace lockstep::data

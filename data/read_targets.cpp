@@ -122,6 +122,32 @@ std::vector<LabelForm> forms_of(std::span<StoredTensor* const> files, const Targ
   return forms;
 }
 
+/// Makes white the class 1 of black-and-white masks. Returns whether it did.
+bool map_white(std::span<StoredTensor* const> files, const TargetQuestion& question,
+               std::vector<LabelForm>& forms, TargetAnswer& answer) {
+  const std::int64_t classes = question.trained_classes > 0 ? question.trained_classes : question.classes;
+  const LabelForm& form = forms.front();
+  if (form.shape.rank() < 2 || form.one_hot > 0 || form.first != 0 || (classes != 0 && classes != 2))
+    return false;
+  const std::int64_t white = white_of_masks(files);
+  if (white == 0 || files.front()->names.contains(white)) return false;
+  const std::string found = fmt::format("the masks '{}' hold only 0 and {}", files.front()->spec.name, white);
+  if (white == question.ignored) {
+    answer.note = found + ", which is ignored: only one class is left";
+    if (classes > 0) return false;
+    throw Error(Fault::config, answer.note,
+                "remove data.ignore_label to train background and object as two classes");
+  }
+  for (LabelForm& each : forms) {
+    const auto class_of = [&](std::int64_t label) {
+      return each.numbers.contains(label) ? each.numbers.at(label) : label;
+    };
+    each.numbers = {{0, class_of(0)}, {white, class_of(1)}};
+  }
+  answer.note = found + ": they are read as classes 0 and 1";
+  return true;
+}
+
 void read_all_as_numbers(std::span<StoredTensor* const> files) {
   for (StoredTensor* file : files) {
     if (!file->names.empty())
@@ -137,22 +163,23 @@ TargetAnswer read_targets(std::span<StoredTensor* const> files, const TargetQues
   if (question.kind == Targets::numbers) read_all_as_numbers(files);
   if (question.kind == Targets::numbers || !are_classes(*files.front(), question)) return {};
   TargetAnswer answer{.classes = true, .names = question.names.empty() ? united(files) : question.names};
-  const auto forms = forms_of(files, question, answer.names);
+  auto forms = forms_of(files, question, answer.names);
   const bool renumbered =
       std::ranges::any_of(forms, [](const LabelForm& form) { return !form.numbers.empty(); });
+  const bool binary = map_white(files, question, forms, answer);
   const bool one_hot = forms.front().one_hot > 0, shifted = forms.front().first != 0;
   const bool unlike = std::ranges::any_of(files, [&](const StoredTensor* file) {
     return is_float(file->spec.dtype) || file->spec.dtype != files.front()->spec.dtype;
   });
   for (std::size_t i = 0; i < files.size(); ++i) {
-    if (renumbered || one_hot || shifted || unlike) read_as_classes(*files[i], forms[i]);
+    if (renumbered || binary || one_hot || shifted || unlike) read_as_classes(*files[i], forms[i]);
     files[i]->spec.shape = forms[i].shape;
   }
   if (renumbered && question.names.empty()) {
     if (files.size() > 1) check_matchable(files);
     answer.note = fmt::format("labels are matched by class names: {}", fmt::join(answer.names, ", "));
   }
-  answer.count = forms.front().one_hot;
+  answer.count = binary ? 2 : forms.front().one_hot;
   answer.first = forms.front().first;
   if (renumbered || question.classes == 0)
     answer.count = std::max(answer.count, static_cast<std::int64_t>(answer.names.size()));

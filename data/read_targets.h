@@ -15,11 +15,12 @@ namespace lockstep::data {
 /// What is known before the targets are read.
 struct TargetQuestion {
   Targets kind = Targets::any;
-  std::int64_t classes = 0;        ///< that settings or files state; 0: neither
-  std::int64_t ignored = 0;        ///< the label that does not count
-  std::int64_t first = 0;          ///< the number of the first class
-  Shape input;                     ///< of a sample, channels first: masks have its height and width
-  std::vector<std::string> names;  ///< of the classes that a model was trained on; empty: these are they
+  std::int64_t classes = 0;          ///< that settings or files state; 0: neither
+  std::int64_t ignored = 0;          ///< the label that does not count
+  std::int64_t first = 0;            ///< the number of the first class
+  Shape input;                       ///< of a sample, channels first: masks have its height and width
+  std::vector<std::string> names;    ///< of the classes that a model was trained on; empty: these are they
+  std::int64_t trained_classes = 0;  ///< how many that model has; 0 for training data
 };
 
 struct TargetAnswer {

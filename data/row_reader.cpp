@@ -5,20 +5,16 @@
 #include <filesystem>
 #include <ranges>
 
-#include <zlib.h>
-
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/hdf5_filters.h"
 #include "data/offset_file.h"
 
 namespace lockstep::data {
 namespace {
 
-constexpr int kDeflate = 1;  ///< HDF5's registered filter numbers
-constexpr int kShuffle = 2;
-/// Deflate packs a thousand bytes into one at best: a chunk that promises more is damaged.
-constexpr std::size_t kMostDeflated = 1100;
+constexpr int kShuffle = 2;  ///< HDF5's registered filter number
 /// Rows per block of a dataset that is not chunked but needs conversion.
 constexpr std::int64_t kConvertBlockBytes = 1 << 18;
 /// Chunks that are deep but hold parts of rows would make blocks of gigabytes.
@@ -133,21 +129,11 @@ class ChunkReader final : public BlockReader {
     const auto& filters = array_.storage().filters;
     for (std::size_t i = filters.size(); i-- > 0;) {
       if ((skipped >> i & 1U) != 0) continue;
-      chunk = filters[i].id == kShuffle ? unshuffle(chunk, size_of(*array_.storage().dtype)) : inflate(chunk);
+      chunk = filters[i].id == kShuffle ? unshuffle(chunk, size_of(*array_.storage().dtype))
+                                        : decompress_chunk(filters[i].id, chunk, block_bytes());
     }
     if (chunk.size() != block_bytes()) throw damaged(number);
     return chunk;
-  }
-
-  [[nodiscard]] std::vector<std::byte> inflate(const std::vector<std::byte>& stored) const {
-    if (block_bytes() / kMostDeflated > stored.size()) return {};
-    std::vector<std::byte> into(block_bytes());
-    auto length = static_cast<uLongf>(into.size());
-    const int status = ::uncompress(reinterpret_cast<Bytef*>(into.data()), &length,
-                                    reinterpret_cast<const Bytef*>(stored.data()), stored.size());
-    if (status != Z_OK) length = 0;
-    into.resize(length);
-    return into;
   }
 
   [[nodiscard]] Error damaged(std::int64_t number) const {
@@ -165,7 +151,7 @@ bool chunks_decodable(const Hdf5Storage& storage) {
   return storage.exact && storage.layout == Hdf5Layout::chunked && storage.whole_edge_chunks &&
          std::equal(shape.begin() + 1, shape.end(), chunk.begin() + 1) &&
          std::ranges::all_of(storage.filters, [](const Hdf5Filter& filter) {
-           return filter.id == kDeflate || filter.id == kShuffle;
+           return can_decompress(filter.id) || filter.id == kShuffle;
          });
 }
 

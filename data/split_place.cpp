@@ -1,7 +1,9 @@
 #include "data/split_place.h"
 
 #include <algorithm>
+#include <cctype>
 #include <set>
+#include <sstream>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -40,6 +42,22 @@ std::vector<std::string> splits_of_files(const std::vector<std::string>& files) 
   return {all.begin(), all.end()};
 }
 
+/// Points out a file such as "valid_x.h5" among other training files.
+std::string held_out_hint(const std::vector<std::string>& paths) {
+  const auto is_held_out = [](const std::string& path) {
+    std::string name = path.substr(path.rfind('/') + 1);
+    std::ranges::replace_if(
+        name, [](unsigned char c) { return std::isalpha(c) == 0; }, ' ');
+    std::istringstream words(name);
+    for (std::string word; words >> word;)
+      if (split_kind(word) != SplitKind::none) return split_kind(word) != SplitKind::train;
+    return false;
+  };
+  const auto found = std::ranges::find_if(paths, is_held_out);
+  if (found == paths.end() || std::ranges::all_of(paths, is_held_out)) return {};
+  return fmt::format(", including '{}'; to hold files out, move them from data.files to eval.files", *found);
+}
+
 std::string group_path(const std::string& split) {
   if (split.empty() || split == "/") return "/";
   return split.starts_with('/') ? split : "/" + split;
@@ -50,12 +68,19 @@ std::string group_path(const std::string& split) {
 std::optional<SplitPlace> find_split(const Hdf5File& file, const std::string& name) {
   if (const auto group = group_path(name); file.has_group(group)) return group_place(file, group);
   const SplitKind kind = split_kind(name);
+  const auto datasets = file.datasets();
+  // A group that cannot be opened is still the split: reading it reports the reason.
+  for (const auto& each : datasets) {
+    const bool named =
+        "/" + each == group_path(name) || (kind != SplitKind::none && split_kind(each) == kind);
+    if (named && !file.has_dataset("/" + each)) return SplitPlace{"/", {{"/" + each, each}}};
+  }
   if (kind == SplitKind::none) return {};
   for (const auto& group : file.groups()) {
     if (split_kind(group) == kind) return group_place(file, "/" + group);
   }
   SplitPlace place{"/", {}};
-  for (const auto& tensor : file.datasets()) {
+  for (const auto& tensor : datasets) {
     if (split_of_tensor(tensor) == kind) place.tensors.push_back({"/" + tensor, take_apart(tensor).tensor});
   }
   if (place.tensors.empty()) return {};
@@ -81,6 +106,7 @@ std::vector<std::string> splits_of(const Hdf5File& file) {
     if (!is_hidden(group) && !file.datasets("/" + group).empty()) splits.insert(group);
   }
   for (const auto& tensor : file.datasets()) {
+    if (split_kind(tensor) != SplitKind::none && !file.has_dataset("/" + tensor)) splits.insert(tensor);
     const SplitKind kind = split_of_tensor(tensor);
     if (kind != SplitKind::none) splits.insert(std::string(split_name(kind)));
     if (kind == SplitKind::none && is_sample_name(tensor)) splits.insert("/");
@@ -100,7 +126,7 @@ ChosenSplit choose_training_split(const std::vector<std::string>& files, const s
   if (splits.size() != 1 || split_kind(splits.front()) != SplitKind::none) return {wanted, ""};
   if (splits.front() != "/")
     return {splits.front(), fmt::format("training reads '{}', the only split", splits.front())};
-  return {"/", "the data has no splits: training reads all samples"};
+  return {"/", "the data has no splits: training reads all samples" + held_out_hint(expand_globs(files))};
 }
 
 ChosenSplit choose_evaluation_split(const std::vector<std::string>& files, const std::string& wanted,
@@ -118,6 +144,13 @@ ChosenSplit choose_evaluation_split(const std::vector<std::string>& files, const
   if (splits.empty()) return {trained, "there is no other split: evaluation reads the training data"};
   if (usual == splits.end() && splits.size() > 1) return {wanted, ""};
   return {*chosen, fmt::format("there is no split '{}': evaluation reads '{}'", wanted, *chosen)};
+}
+
+ChosenSplit choose_held_out_split(const std::vector<std::string>& files, const std::string& wanted) {
+  if (has_split(files, wanted)) return {wanted, ""};
+  const auto splits = splits_of_files(files);
+  if (splits.size() == 1) return {splits.front(), ""};
+  return splits.empty() ? ChosenSplit{wanted, ""} : choose_evaluation_split(files, wanted, "train");
 }
 
 }  // namespace lockstep::data

@@ -47,5 +47,8 @@ struct ChosenSplit {
 /// trained on when there is no other. `wanted` itself when nothing tells.
 [[nodiscard]] ChosenSplit choose_evaluation_split(const std::vector<std::string>& files,
                                                   const std::string& wanted, const std::string& trained);
+/// The same for files that only evaluation reads: their only split counts, whatever its name.
+[[nodiscard]] ChosenSplit choose_held_out_split(const std::vector<std::string>& files,
+                                                const std::string& wanted);
 
 }  // namespace lockstep::data

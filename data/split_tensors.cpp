@@ -87,6 +87,10 @@ SplitTensors open_tensors(const Hdf5File& file, const SplitPlace& place, const W
   for (std::size_t i = 0; i < place.tensors.size(); ++i) {
     const auto& [path, name] = place.tensors[i];
     const bool counts = roles.counts(static_cast<int>(i));
+    if (!counts && roles.known() && !file.has_dataset(path)) {
+      split.beside.insert(split.beside.begin(), name + " (unreadable, see `lockstep data info`)");
+      continue;
+    }
     if (!counts && roles.known() && !can_be_samples(file.dataset(path).storage())) {
       split.beside.push_back(name);
       continue;

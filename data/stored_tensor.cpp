@@ -8,13 +8,16 @@ namespace lockstep::data {
 StoredTensor open_tensor(const Hdf5File& file, const std::string& path, const std::string& name,
                          BlockCache& cache, int sample_axes) {
   StoredTensor tensor;
+  tensor.file = file;
+  tensor.path = path;
   tensor.reader = make_row_reader(file, path, cache);
   tensor.block_bytes = tensor.reader->block_bytes();
-  const Hdf5Storage storage = file.dataset(path).storage();
+  const Hdf5Array array = file.dataset(path);
+  const Hdf5Storage& storage = array.storage();
   const auto& extents = storage.shape.extents();
   tensor.spec = {name, *storage.dtype, Shape(std::vector(extents.begin() + sample_axes, extents.end()))};
   tensor.rows = storage.shape[0];
-  tensor.where = file.dataset(path).where();
+  tensor.where = array.where();
   tensor.axes = file.attribute(path, "DIMENSION_LABELS").value_or("");
   const auto scales = file.scales(path);
   if (!scales.empty()) tensor.coordinate = scales.front();

@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <map>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -26,6 +27,8 @@ struct StoredTensor {
   bool matlab = false;          ///< MATLAB wrote it: every axis but the first is in reverse order
   std::map<std::int64_t, std::string> names;  ///< of classes, where the elements have names
   std::vector<std::string> notes;             ///< what differs from the stored numbers, a sentence each
+  std::optional<Hdf5File> file;               ///< none for a stack of several datasets
+  std::string path;                           ///< of the dataset in `file`
 };
 
 /// The tensor `name` that the dataset `path` holds; its first `sample_axes` axes, which it must have, count

@@ -31,9 +31,7 @@ herr_t look(hid_t group, const char* name, const Info* link, void* found) {
 std::string object_elsewhere(const std::string& path) {
   static_cast<void>(Hdf5File::open(path));  // tells what is wrong with it
   const Hdf5Guard guard;
-  const auto access = owned(H5Pcreate(H5P_FILE_ACCESS), H5Pclose);
-  H5Pset_file_locking(access.id(), false, true);
-  const auto file = owned(H5Fopen(path.c_str(), H5F_ACC_RDONLY, access.id()), H5Fclose);
+  const auto file = open_to_read(path);
   std::string found;
   H5Lvisit(file.id(), H5_INDEX_NAME, H5_ITER_INC, look<H5L_info_t>, &found);
   return found;

@@ -11,6 +11,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/grid.h"
 #include "data/hdf5_file.h"
 #include "data/missing.h"
 #include "data/output_file.h"
@@ -108,6 +109,7 @@ struct SetWriter::State {
                            tensor, rows);
       if (!tensor.units.empty()) file->set_attribute(path, "units", tensor.units);
       if (!tensor.standard_name.empty()) file->set_attribute(path, "standard_name", tensor.standard_name);
+      if (tensor.grid) file->set_attribute(path, kGridAttribute, grid_to_text(*tensor.grid));
       const void* mark = tensor.missing ? missing_mark(tensor.dtype) : nullptr;
       if (mark != nullptr) file->set_attribute(path, "_FillValue", tensor.dtype, mark);
     }

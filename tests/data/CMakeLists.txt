@@ -69,4 +69,5 @@ lockstep_test(
   data_samples
   LABELS sanitize
   SOURCES files_of_fields_test.cpp import_samples_test.cpp masks_test.cpp open_samples_test.cpp splits_test.cpp
+          grid_test.cpp hdf5_filters_test.cpp unwritten_data_test.cpp
   LINKS lockstep::data lockstep_hdf5 ZLIB::ZLIB)

@@ -20,7 +20,7 @@ TEST_F(FilesOfFields, files_of_other_days_are_not_joined) {
   };
   EXPECT_TRUE(has_note(*join(0), "hold different tensors of the same samples"));
   const auto error = error_of([&] { (void)join(365); });
-  EXPECT_TRUE(mentions(error, "hold different tensors in split")) << error.what();
+  EXPECT_TRUE(mentions(error, "the coordinate 'time'")) << error.what();
 }
 
 TEST_F(FilesOfFields, super_resolution_minds_only_the_units_of_its_field) {

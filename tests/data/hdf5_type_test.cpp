@@ -235,7 +235,7 @@ TEST(ForeignAttribute, class_names_may_be_a_list_of_strings) {
 
 // ---- links
 
-TEST(ForeignLink, links_that_lead_somewhere_are_followed_and_others_left_out) {
+TEST(ForeignLink, links_that_lead_somewhere_are_followed_and_others_reported) {
   const TemporaryFolder folder;
   {
     RawFile other(folder.file("other.h5"));
@@ -248,7 +248,7 @@ TEST(ForeignLink, links_that_lead_somewhere_are_followed_and_others_left_out) {
   H5Lcreate_external("other.h5", "/far", raw.id(), "external", H5P_DEFAULT, H5P_DEFAULT);
   H5Lcreate_external("absent.h5", "/far", raw.id(), "lost", H5P_DEFAULT, H5P_DEFAULT);
   const auto file = raw.reopen();
-  EXPECT_EQ(file.datasets(), (std::vector<std::string>{"external", "soft", "x"}));
+  EXPECT_EQ(file.datasets(), (std::vector<std::string>{"dangling", "external", "lost", "soft", "x"}));
   EXPECT_TRUE(file.groups().empty());
   EXPECT_EQ(rows_by_reader(file, "soft", 0, 2), (std::vector<double>{3, 4}));
   EXPECT_EQ(rows_by_library(file, "external", 0, 2), (std::vector<double>{5, 6}));

@@ -64,6 +64,21 @@ TEST_F(Masks, pixels_of_255_are_asked_about_and_one_key_answers) {
   EXPECT_EQ(feed(*open(given), given).labels[33], 255);
 }
 
+TEST_F(Masks, of_0_and_255_are_two_classes) {
+  auto values = plain();
+  const std::vector<std::int32_t> classes(values.begin(), values.end());
+  for (double& value : values) value *= 255;
+  for (const hid_t type : {H5T_STD_U8LE, H5T_IEEE_F32LE}) {
+    put_masks({5, 6, 1}, type, values);
+    const auto set = open();
+    EXPECT_EQ(set->classes(), 2);
+    EXPECT_EQ(feed(*set).labels, classes);
+    EXPECT_EQ(feed(*open({{"classes", "2"}}, "/", set.get())).labels, classes);
+    EXPECT_EQ(feed(*open({{"classes", "256"}})).labels[0], 255);
+    EXPECT_TRUE(mentions(refused({{"ignore_label", "255"}}), "only one class"));
+  }
+}
+
 TEST_F(Masks, pixels_of_0_beside_classes_from_1_on_do_not_count) {
   auto values = plain();
   for (double& value : values) value += 1;
