@@ -120,7 +120,7 @@ if(LOCKSTEP_CUDA)
 endif()
 lockstep_test(
   data_forms
-  SOURCES data_forms_test.cpp stage_in_test.cpp tiny_run.cpp
+  SOURCES data_forms_test.cpp stage_in_test.cpp tiny_run.cpp evaluation_files_test.cpp
   LINKS lockstep::trainer lockstep_hdf5)
 lockstep_test(
   layers

@@ -53,8 +53,8 @@ void sweep(const std::string& place) {
 
 }  // namespace
 
-ScratchFiles::ScratchFiles(std::string place, std::vector<File> files)
-    : place_(std::move(place)), files_(std::move(files)) {
+ScratchFiles::ScratchFiles(std::string place, std::vector<File> files, Names names)
+    : place_(std::move(place)), files_(std::move(files)), named_(names == Names::kept) {
   sweep(place_);
   check_space();
   try {
@@ -102,6 +102,16 @@ void ScratchFiles::open(std::size_t file) {
   // any.
   if (bytes > 0 && ::fallocate(descriptor, 0, 0, bytes) != 0 && (errno == ENOSPC || errno == EDQUOT))
     throw failure("reserve " + bytes_text(static_cast<std::size_t>(bytes)));
+  if (named_) ::close(std::exchange(descriptors_.back(), -1));
+}
+
+int ScratchFiles::descriptor_of(std::size_t file) const {
+  if (descriptors_[file] >= 0) return descriptors_[file];
+  if (descriptors_[current_] >= 0) ::close(std::exchange(descriptors_[current_], -1));
+  current_ = file;
+  descriptors_[file] = ::open(path_of(file).c_str(), O_RDWR | O_CLOEXEC);
+  if (descriptors_[file] < 0) throw failure("open the copy of '" + files_[file].name + "'");
+  return descriptors_[file];
 }
 
 void ScratchFiles::make_folder() {
@@ -116,7 +126,7 @@ void ScratchFiles::make_folder() {
 
 void ScratchFiles::write(std::size_t file, std::int64_t offset, std::span<const std::byte> bytes) const {
   while (!bytes.empty()) {
-    const ssize_t written = ::pwrite(descriptors_[file], bytes.data(), bytes.size(), offset);
+    const ssize_t written = ::pwrite(descriptor_of(file), bytes.data(), bytes.size(), offset);
     if (written < 0 && errno == EINTR) continue;
     if (written <= 0) throw failure("write the copy of '" + files_[file].name + "'");
     bytes = bytes.subspan(static_cast<std::size_t>(written));
@@ -126,7 +136,7 @@ void ScratchFiles::write(std::size_t file, std::int64_t offset, std::span<const 
 
 void ScratchFiles::read(std::size_t file, std::int64_t offset, std::span<std::byte> into) const {
   while (!into.empty()) {
-    const ssize_t got = ::pread(descriptors_[file], into.data(), into.size(), offset);
+    const ssize_t got = ::pread(descriptor_of(file), into.data(), into.size(), offset);
     if (got < 0 && errno == EINTR) continue;
     if (got <= 0) throw failure("read the copy of '" + files_[file].name + "'");
     into = into.subspan(static_cast<std::size_t>(got));
@@ -147,7 +157,8 @@ std::string ScratchFiles::lend_names() {
 void ScratchFiles::release() noexcept {
   std::error_code ignored;  // what cannot be removed now is swept by the next run
   if (!folder_.empty()) fs::remove_all(std::exchange(folder_, {}), ignored);
-  for (const int descriptor : std::exchange(descriptors_, {})) ::close(descriptor);
+  for (const int descriptor : std::exchange(descriptors_, {}))
+    if (descriptor >= 0) ::close(descriptor);
   if (lock_ >= 0) ::close(std::exchange(lock_, -1));
 }
 

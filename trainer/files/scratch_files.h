@@ -20,8 +20,10 @@ class ScratchFiles {
     std::string name;
     std::int64_t bytes = 0;
   };
+  /// `kept`: the files have names from the start and hold no descriptors, so there can be any number of them.
+  enum class Names : std::uint8_t { lent, kept };
   /// Reserves the space. Throws Fault::data when `place` is no folder that can be written, or has too little.
-  ScratchFiles(std::string place, std::vector<File> files);
+  ScratchFiles(std::string place, std::vector<File> files, Names names = Names::lent);
   ScratchFiles(const ScratchFiles&) = delete;
   ScratchFiles& operator=(const ScratchFiles&) = delete;
   /// Removes what is left of names, and the files once nobody has them open.
@@ -48,14 +50,17 @@ class ScratchFiles {
   void make_folder();
   void check_space() const;
   void open(std::size_t file);
+  /// Valid until the next call.
+  [[nodiscard]] int descriptor_of(std::size_t file) const;
   /// With the system's reason.
   [[nodiscard]] Error failure(const std::string& what) const;
 
   std::string place_, folder_;
   std::vector<File> files_;
-  std::vector<int> descriptors_;
+  mutable std::vector<int> descriptors_;  ///< of named files only the current one is open; the others are -1
+  mutable std::size_t current_ = 0;
   int lock_ = -1;       ///< of the folder: it is in use
-  bool named_ = false;  ///< the file system knows no nameless files
+  bool named_ = false;  ///< by request, or because the file system knows no nameless files
 };
 
 }  // namespace lockstep::trainer

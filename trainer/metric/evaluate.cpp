@@ -170,7 +170,7 @@ std::unique_ptr<data::Loader> open_loader(const data::Dataset& dataset, const Op
 }  // namespace
 
 Judged judged_samples(const data::LoaderSpec& spec) {
-  return {spec.classes, spec.target, spec.input_dtype == Dtype::i32};
+  return {spec.classes, spec.target, spec.input_dtype == Dtype::i32, spec.target_grid};
 }
 
 std::int64_t evaluated_samples(std::int64_t samples, const EvaluationOptions& options) {

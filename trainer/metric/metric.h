@@ -14,6 +14,7 @@
 #include "core/options.h"
 #include "core/registry.h"
 #include "core/shape.h"
+#include "data/dataset.h"
 
 namespace lockstep::trainer {
 
@@ -33,9 +34,10 @@ struct Evaluated {
 
 /// The samples that a metric is to judge.
 struct Judged {
-  std::int64_t classes = 0;  ///< 0: targets are fields
-  Shape target;              ///< of one sample
-  bool tokens = false;       ///< a class for each token of a window
+  std::int64_t classes = 0;                     ///< 0: targets are fields
+  Shape target;                                 ///< of one sample
+  bool tokens = false;                          ///< a class for each token of a window
+  std::shared_ptr<const data::Grid> grid = {};  ///< coordinates of the target; null if there are none
 };
 
 class Metric {
@@ -43,6 +45,8 @@ class Metric {
   virtual ~Metric() = default;
   /// What it needs and these samples are not, such as "one label a sample"; empty: it can judge them.
   [[nodiscard]] virtual std::string_view lacks(const Judged& samples) const noexcept = 0;
+  /// Called once before add(). Throws Fault::data if the samples do not support its settings.
+  virtual void prepare(const Judged& /*samples*/) {}
   /// Adds one microbatch.
   virtual void add(const Evaluated& batch) = 0;
   /// The running sums, to be added over ranks element by element; finish() reads what came back.

@@ -38,7 +38,10 @@ std::unique_ptr<Metric> make_metric(const std::string& name, const Options& sett
   // Settings given for a metric that was not chosen by name have no effect.
   auto metric = metrics().create(chosen, automatic ? Options::of(metrics().row(chosen).settings) : settings);
   const std::string needed(metric->lacks(samples));
-  if (needed.empty()) return metric;
+  if (needed.empty()) {
+    metric->prepare(samples);
+    return metric;
+  }
   throw Error(Fault::config,
               "metric '" + name + "' needs " + needed + ", the data set has " +
                   (samples.classes == 0 ? "fields as targets"

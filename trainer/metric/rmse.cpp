@@ -3,7 +3,9 @@
 #include <cmath>
 #include <cstddef>
 #include <numbers>
+#include <vector>
 
+#include "data/grid.h"
 #include "trainer/metric/rows.h"
 
 namespace lockstep::trainer {
@@ -12,7 +14,8 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"by_area", SettingType::boolean, "false",
-     "rows are latitudes from pole to pole: weigh each by the area of its cells, the cosine of its latitude"},
+     "weight each cell by the cosine of its latitude in the file; without latitudes, rows run from pole to "
+     "pole"},
     {"unit", SettingType::real, "0",
      "multiplies the error; 0: the deviation that targets were divided by, if all channels have the same",
      "[0,inf)"},
@@ -23,6 +26,9 @@ class Rmse final : public Metric {
   explicit Rmse(const Options& options) : unit_(options.real("unit")), by_area_(options.boolean("by_area")) {}
   [[nodiscard]] std::string_view lacks(const Judged& samples) const noexcept override {
     return samples.classes == 0 ? "" : "fields";
+  }
+  void prepare(const Judged& samples) override {
+    if (by_area_ && samples.grid) areas_ = data::area_weights(samples.grid->fitted(samples.target));
   }
   void add(const Evaluated& batch) override {
     losses_.add(batch);
@@ -35,7 +41,9 @@ class Rmse final : public Metric {
     for (std::int64_t i = 0; i < batch.rows * per_sample; ++i) {
       if (std::isnan(target[i])) continue;
       const double error = static_cast<double>(batch.prediction[static_cast<std::size_t>(i)]) - target[i];
-      const double weight = by_area_ ? area(i / width % height, height) : 1;
+      const double weight = !by_area_        ? 1
+                            : areas_.empty() ? area(i / width % height, height)
+                                             : areas_[static_cast<std::size_t>(i) % areas_.size()];
       squares_ += weight * error * error;
       weights_ += weight;
     }
@@ -57,6 +65,7 @@ class Rmse final : public Metric {
 
   double unit_;
   bool by_area_;
+  std::vector<double> areas_;  ///< empty if the data has no latitudes
   LossSums losses_;
   double squares_ = 0, weights_ = 0;
 };

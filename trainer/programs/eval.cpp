@@ -49,6 +49,7 @@ int run_eval(Context& context) {
   const std::string predictions = path_word(*words, "predictions");
   if (!predictions.empty()) {
     std::vector<std::string> inputs = config.section("data").texts("files");
+    for (const std::string& file : config.section("eval").texts("files")) inputs.push_back(file);
     inputs.push_back(weights);
     data::protect_inputs(inputs);
     data::check_ending(predictions, "HDF5", data::kHdf5Endings);

@@ -15,15 +15,23 @@ namespace {
 
 namespace fs = std::filesystem;
 
+/// Whether an override of section "data" does more than turn a check on or off.
+bool affects_samples(const std::string& each) {
+  return each.starts_with("data") && !each.starts_with("data.unwritten=") &&
+         !each.starts_with("data.grid_mismatch=");
+}
+
 /// Overrides of section "data" may mean other samples than those that the run knows.
 bool changes_data(const std::vector<std::string>& overrides) {
-  return std::ranges::any_of(overrides, [](const std::string& each) { return each.starts_with("data"); });
+  return std::ranges::any_of(overrides, [](const std::string& each) {
+    return affects_samples(each) || each.starts_with("eval.files=");
+  });
 }
 
 /// Overrides that read samples in another way, not only others.
 bool changes_reading(const std::vector<std::string>& overrides) {
   return std::ranges::any_of(overrides, [](const std::string& each) {
-    return each.starts_with("data") && !each.starts_with("data.files=") && !each.starts_with("data.split=");
+    return affects_samples(each) && !each.starts_with("data.files=") && !each.starts_with("data.split=");
   });
 }
 
@@ -63,6 +71,11 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
   }
   std::vector<std::string> overrides;
   if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
+  // Files named on the command line replace the run's evaluation files.
+  const auto sets = [&](const char* key) {
+    return std::ranges::any_of(overrides, [&](const std::string& each) { return each.starts_with(key); });
+  };
+  if (sets("data.files=") && !sets("eval.files=")) overrides.emplace_back("eval.files=[]");
   TrainedModel model{.config = Config::load(config, overrides, trainer::config_schema()), .weights = place};
   const std::string run = fs::path(config).parent_path().string();
   if (!changes_data(overrides)) model.run = run;

@@ -1,5 +1,7 @@
 // Opens the splits that a config names: which one where it names none, and what their targets are for.
 #include <algorithm>
+#include <filesystem>
+#include <set>
 
 #include "data/class_labels.h"
 #include "data/split_place.h"
@@ -61,15 +63,19 @@ void expect_target(const Config& config, const data::Dataset& set, const std::st
   };
   const std::string target = target_of(trained);
   if (settings.integer("downsample") > 1 || target.empty() || !target_of(set).empty()) return;
-  throw Error(Fault::config,
-              "split '" + split + "' of '" + set.files().front().path + "' has no '" + target +
-                  "' to compare answers with",
-              "evaluate another: eval.split=" + training_split(config).name + ", or a validation split");
+  throw Error(
+      Fault::config,
+      "split '" + split + "' of '" + set.files().front().path + "' has no '" + target +
+          "' to compare answers with",
+      !config.section("eval").texts("files").empty()
+          ? "add the files that hold the targets to eval.files"
+          : "evaluate another: eval.split=" + training_split(config).name + ", or a validation split");
 }
 
 std::unique_ptr<data::Dataset> open_split(const Config& config, const std::string& section,
                                           const data::ChosenSplit& split, const data::Dataset* trained) {
-  const std::vector<std::string> files = files_of(config);
+  std::vector<std::string> files = config.section(section).texts("files");
+  if (files.empty()) files = files_of(config);
   auto set = data::open_samples(files, split.name,
                                 {.settings = reading_settings(config),
                                  .targets = targets_of(config),
@@ -90,9 +96,30 @@ std::string sample_text(const data::LoaderSpec& spec) {
          " classes";
 }
 
+/// A warning if training reads the same split of one of eval.files.
+std::string overlap_note(const Config& config, const std::string& split, const data::Dataset& trained) {
+  const auto resolved = [](const std::string& path) {
+    std::error_code ignored;
+    return std::filesystem::weakly_canonical(path, ignored);
+  };
+  if (split != "/" && split != config.section("data").text("split")) return {};
+  std::set<std::filesystem::path> training;
+  for (const data::FileRange& file : trained.files()) training.insert(resolved(file.path));
+  for (const std::string& path : data::expand_globs(config.section("eval").texts("files")))
+    if (training.contains(resolved(path)))
+      return "'" + path + "' is in both eval.files and data.files: evaluation reads training data";
+  return {};
+}
+
 std::unique_ptr<data::Dataset> open_evaluation_split(const Config& config, const data::Dataset* trained) {
   const Options settings = config.section("eval");
   const std::string split = settings.text("split");
+  if (const auto files = settings.texts("files"); !files.empty()) {
+    auto chosen =
+        settings.given("split") ? data::ChosenSplit{split, ""} : data::choose_held_out_split(files, split);
+    if (trained != nullptr && chosen.note.empty()) chosen.note = overlap_note(config, chosen.name, *trained);
+    return open_split(config, "eval", chosen, trained);
+  }
   const std::string training = training_split(config).name;
   const data::ChosenSplit chosen = settings.given("split") && split != training
                                        ? data::ChosenSplit{split, ""}
@@ -116,6 +143,7 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
 }
 
 std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config) {
+  if (config.section("data").texts("files").empty()) return open_evaluation_split(config, nullptr);
   const std::string split = training_split(config).name;
   if (!data::has_split(files_of(config), split)) return open_evaluation_split(config, nullptr);
   // Classes and normalisation are those of the training split; its labels are nobody's concern here.
@@ -134,10 +162,12 @@ std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const d
       .expect_from(*make_metric(config.part_name("metric"), config.part("metric"), judged_samples(theirs)));
   static_cast<void>(Views(config.section("eval").integer("views"), theirs, 1));
   if (theirs.input != ours.input || theirs.target != ours.target || theirs.classes != ours.classes) {
+    const Options evaluation = config.section("eval");
+    const std::string source =
+        evaluation.texts("files").empty() ? "eval.split '" + evaluation.text("split") + "'" : "eval.files";
     throw Error(Fault::data,
-                "samples of eval.split '" + config.section("eval").text("split") + "' are " +
-                    sample_text(theirs) + ", those of data.split '" + settings.text("split") + "' " +
-                    sample_text(ours),
+                "samples of " + source + " are " + sample_text(theirs) + ", those of data.split '" +
+                    settings.text("split") + "' " + sample_text(ours),
                 "set eval.split to a split of like samples; data.size brings images to one size");
   }
   return set;

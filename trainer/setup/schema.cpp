@@ -96,6 +96,8 @@ constexpr Setting kOptimizer[] = {
 };
 constexpr Setting kEval[] = {
     {"every_steps", SettingType::integer, "0", "steps between evaluations; 0: at the end only", "[0,inf)"},
+    {"files", SettingType::texts, "[]", "HDF5 files or globs that evaluation reads; empty: data.files",
+     kPath},
     {"split", SettingType::text, "test",
      "split that evaluation reads; not given and missing: validation, or the only other split"},
     {"microbatches", SettingType::integer, "0",

@@ -2,6 +2,7 @@
 
 #include <chrono>
 #include <filesystem>
+#include <map>
 #include <sstream>
 #include <utility>
 #include <vector>
@@ -21,9 +22,9 @@ namespace {
 namespace fs = std::filesystem;
 
 /// What rank 0 found, as text for the others.
-std::string find_sources(const Config& config) {
+std::string find_sources(const Options& section) {
   std::string found;
-  for (const std::string& path : data::expand_globs(config.section("data").texts("files"))) {
+  for (const std::string& path : data::expand_globs(section.texts("files"))) {
     if (const std::string object = data::object_elsewhere(path); !object.empty())
       throw Error(Fault::data,
                   "data.stage_in cannot copy '" + path + "': its " + object + " lies in another file",
@@ -66,11 +67,34 @@ std::string said_on_node(const std::vector<std::string>& said, const comm::Topol
   return said[static_cast<std::size_t>(topology.ranks_of(topology.node_of(rank)).front())];
 }
 
-std::vector<std::string> places_of(const std::vector<ScratchFiles::File>& files, const std::string& folder) {
-  std::vector<std::string> places;
-  for (std::size_t file = 0; file < files.size(); ++file)
-    places.push_back(ScratchFiles::path_in(folder, file, files[file].name));
-  return places;
+/// The distinct files to copy, and for each setting the positions of its files among them.
+struct StagedFiles {
+  std::vector<SourceFile> sources;
+  std::map<std::string, std::vector<std::size_t>> by_setting;
+};
+
+/// Collective.
+StagedFiles list_staged_files(const Config& config, comm::Control& control) {
+  StagedFiles staged;
+  std::map<std::string, std::size_t> positions;
+  for (const std::string section : {"data", "eval"}) {
+    const std::string found =
+        control.broadcast(control.rank() == 0 ? find_sources(config.section(section)) : "");
+    for (const SourceFile& source : read_sources(found)) {
+      const auto [position, fresh] = positions.try_emplace(source.path, staged.sources.size());
+      if (fresh) staged.sources.push_back(source);
+      staged.by_setting[section + ".files"].push_back(position->second);
+    }
+  }
+  return staged;
+}
+
+/// Whether readers will close some of the files and reopen them by name.
+bool are_reopened(const StagedFiles& staged) {
+  constexpr std::size_t kOtherFiles = 32;  // checkpoints and weights
+  std::size_t opened = kOtherFiles;
+  for (const auto& [key, files] : staged.by_setting) opened += 2 * files.size();  // once per split
+  return opened > data::max_open_hdf5_files();
 }
 
 }  // namespace
@@ -85,14 +109,23 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
   auto transport = world.transport(deadline_s);
   const comm::Topology topology = transport->topology();
   control_.emplace(comm::make_collectives(world.transport(deadline_s), schedule));
-  const std::vector<SourceFile> sources =
-      read_sources(control_->broadcast(world.rank() == 0 ? find_sources(config) : ""));
+  const StagedFiles staged = list_staged_files(config, *control_);
+  const std::vector<SourceFile>& sources = staged.sources;
+  keeps_names_ = control_->maximum(are_reopened(staged) ? 1.0 : 0.0) > 0;
   const std::vector<ScratchFiles::File> files = copies_of(sources);
-  if (world.local_rank() == 0) copies_ = std::make_unique<ScratchFiles>(place, files);
+  if (world.local_rank() == 0)
+    copies_ = std::make_unique<ScratchFiles>(
+        place, files, keeps_names_ ? ScratchFiles::Names::kept : ScratchFiles::Names::lent);
   bytes_read_ =
       relay_parts(sources, copies_.get(), comm::make_collectives(std::move(transport), schedule), topology);
   const std::vector<std::string> folders = control_->gather(copies_ ? copies_->lend_names() : "");
-  config_ = with_texts(config, "data.files", places_of(files, said_on_node(folders, topology, world.rank())));
+  const std::string folder = said_on_node(folders, topology, world.rank());
+  for (const auto& [key, positions] : staged.by_setting) {
+    std::vector<std::string> paths;
+    for (const std::size_t file : positions)
+      paths.push_back(ScratchFiles::path_in(folder, file, files[file].name));
+    config_ = with_texts(config_, key, paths);
+  }
   const std::chrono::duration<double> took = std::chrono::steady_clock::now() - began;
   text_ = text_of(sources, place, topology.nodes(), took.count());
 }
@@ -100,7 +133,7 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
 void StageIn::release() {
   if (!control_) return;
   control_->barrier();
-  copies_.reset();
+  if (!keeps_names_) copies_.reset();
   control_.reset();
 }
 

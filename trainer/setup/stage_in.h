@@ -16,15 +16,16 @@ namespace lockstep::trainer {
 
 class StageIn {
  public:
-  /// Collective. Copies data.files into the folder that data.stage_in names on each node; does nothing when
-  /// it names none. Throws Fault::data when a file cannot be read, a folder has too little space, or a copy
-  /// differs.
+  /// Collective. Copies data.files and eval.files into the folder that data.stage_in names on each node; does
+  /// nothing when it names none. Throws Fault::data when a file cannot be read, a folder has too little
+  /// space, or a copy differs.
   StageIn(const Config& config, comm::World& world);
 
-  /// What to open the data with: data.files are the copies.
+  /// What to open the data with: data.files and eval.files are the copies.
   [[nodiscard]] const Config& config() const noexcept { return config_; }
   /// Collective; once every rank has opened the data. The copies lose their names: their space is free when
-  /// the last rank of the node has ended, however it ends.
+  /// the last rank of the node has ended, however it ends. If there are too many to stay open, they keep
+  /// their names until this object is destroyed.
   void release();
   /// What was done, for the log; empty when nothing was.
   [[nodiscard]] const std::string& text() const noexcept { return text_; }
@@ -35,6 +36,7 @@ class StageIn {
   Config config_;
   std::optional<comm::Control> control_;  ///< until release()
   std::unique_ptr<ScratchFiles> copies_;  ///< on the first rank of a node
+  bool keeps_names_ = false;
   std::string text_;
   std::int64_t bytes_read_ = 0;
 };
