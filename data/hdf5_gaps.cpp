@@ -184,7 +184,7 @@ class Hdf5Array::GapSearch {
     for (std::int64_t number = 0; number < per_row * chunks_along(0); ++number) {
       std::int64_t rest = number;
       for (std::size_t axis = chunk.size(); axis-- > 0; rest /= chunks_along(axis)) {
-        low[axis] = static_cast<hsize_t>(rest % chunks_along(axis) * chunk[axis]);
+        low[axis] = static_cast<hsize_t>(rest % chunks_along(axis)) * static_cast<hsize_t>(chunk[axis]);
         high[axis] = low[axis] + static_cast<hsize_t>(chunk[axis]) - 1;
       }
       hsize_t bytes = 0;
