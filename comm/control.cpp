@@ -1,5 +1,7 @@
 #include <algorithm>
+#include <cmath>
 #include <cstdint>
+#include <limits>
 #include <numeric>
 #include <utility>
 
@@ -21,6 +23,40 @@ std::span<std::uint8_t> bytes_of(std::string& text) {
   return {reinterpret_cast<std::uint8_t*>(text.data()), text.size()};
 }
 
+/// Elements that a sum buffers at a time (512 KiB), whatever the number of ranks.
+constexpr std::size_t kSumBlock = std::size_t{1} << 16;
+
+void sum_in_rank_order(Collectives& collectives, Stream& stream, std::span<double> values) {
+  const std::size_t step = std::max<std::size_t>(1, kSumBlock / static_cast<std::size_t>(collectives.size()));
+  for (std::size_t first = 0; first < values.size(); first += step) {
+    const std::span<double> piece = values.subspan(first, std::min(step, values.size() - first));
+    const std::vector<double> all = gather_all(collectives, stream, piece);
+    for (std::size_t i = 0; i < piece.size(); ++i) {
+      piece[i] = all[i];
+      for (std::size_t at = i + piece.size(); at < all.size(); at += piece.size()) piece[i] += all[at];
+    }
+  }
+}
+
+/// Integers add exactly in any order while the total stays below 2^53, so an all-reduce gives the bits of the
+/// sum in rank order. Any other value is sent as NaN, which tells all ranks to add that element in rank
+/// order.
+void sum_by_allreduce(Collectives& collectives, Stream& stream, std::span<double> values) {
+  const double limit = 0x1p53 / collectives.size();
+  std::vector<double> totals(values.size()), inexact;
+  std::ranges::transform(values, totals.begin(), [&](double value) {
+    return std::abs(value) < limit && std::trunc(value) == value ? value
+                                                                 : std::numeric_limits<double>::quiet_NaN();
+  });
+  collectives.sum(flat(std::span(totals)), stream);
+  stream.synchronize();
+  for (std::size_t i = 0; i < values.size(); ++i)
+    if (std::isnan(totals[i])) inexact.push_back(values[i]);
+  sum_in_rank_order(collectives, stream, inexact);
+  auto next = inexact.begin();
+  for (std::size_t i = 0; i < values.size(); ++i) values[i] = std::isnan(totals[i]) ? *next++ : totals[i];
+}
+
 }  // namespace
 
 Control::Control(std::unique_ptr<Collectives> collectives)
@@ -33,12 +69,11 @@ void Control::barrier() {
 }
 
 void Control::sum(std::span<double> values) {
-  const std::vector<double> all = gather_all(*collectives_, *stream_, values);
-  for (std::size_t i = 0; i < values.size(); ++i) {
-    double total = all[i];
-    for (std::size_t at = i + values.size(); at < all.size(); at += values.size()) total += all[at];
-    values[i] = total;
-  }
+  if (values.size() * static_cast<std::size_t>(size()) <= kSumBlock)
+    return sum_in_rank_order(*collectives_, *stream_, values);
+  for (std::size_t first = 0; first < values.size(); first += kSumBlock)
+    sum_by_allreduce(*collectives_, *stream_,
+                     values.subspan(first, std::min(kSumBlock, values.size() - first)));
 }
 
 double Control::sum(double value) {
