@@ -1,7 +1,5 @@
 #include "trainer/outcome_file.h"
 
-#include <cstdlib>
-#include <filesystem>
 #include <fstream>
 #include <new>
 #include <stdexcept>
@@ -14,6 +12,7 @@
 #include "core/launcher.h"
 #include "core/log.h"
 #include "core/output.h"
+#include "trainer/files/checkpoint_folder.h"
 
 namespace lockstep::trainer {
 
@@ -34,10 +33,9 @@ void write(const std::string& directory, Json outcome) {
 
 /// What an earlier process left.
 Standing kept_in(const std::string& directory) {
-  std::error_code none;
-  const std::string name = std::filesystem::read_symlink(directory + "/checkpoints/latest", none).string();
-  if (none || name.rfind("step-", 0) != 0) return {};
-  return {std::strtoll(name.c_str() + 5, nullptr, 10), "checkpoints/" + name};
+  const auto step = newest_step(checkpoints_of(directory));
+  if (!step) return {};
+  return {*step, checkpoint_name(*step)};
 }
 
 /// `at` is empty where this process did no step.

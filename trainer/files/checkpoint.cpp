@@ -17,9 +17,6 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// What became known of the run at this step after the checkpoint was written.
-constexpr const char* kLater = "later.h5";
-
 struct Failure {
   int rank = 0;
   std::string text;  ///< empty: none
@@ -60,17 +57,6 @@ std::string write_own_files(const fs::path& aside, const Checkpoint& checkpoint,
   if (rank == 0) write(kSharedFile, checkpoint.shared);
   write(rank_file(rank), checkpoint.mine);
   return sums_text(files);
-}
-
-bool is_whole(const fs::path& place) {
-  try {
-    if (!fs::exists(place)) return false;
-    const Manifest manifest = complete_manifest(place);
-    for (const auto& [name, sum] : manifest.files) verify_file(place, manifest, name);
-    return true;
-  } catch (const Error&) {
-    return false;
-  }
 }
 
 /// Writes and publishes what is missing when every rank's files lie in `aside`.
@@ -188,6 +174,9 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
                                                  std::vector<std::string>& notes) {
   const fs::path directory = checkpoints_of(run_directory);
   const bool first = control.rank() == 0;
+  all_or_none(control, [&] {
+    if (first) restore_links(directory);
+  });
   const std::vector<std::int64_t> steps = first ? steps_in(directory) : std::vector<std::int64_t>();
   for (std::size_t at = 0;; ++at) {
     const std::string name = control.broadcast(at < steps.size() ? step_name(steps[at]) : "");
@@ -215,10 +204,7 @@ StateMap state_of_rank(const Checkpoint& checkpoint, int old, comm::Control& con
 }
 
 std::string shared_state_file(const std::string& path) {
-  fs::path place = path;
-  if (place.filename() == "manifest.json") place = place.parent_path();
-  std::error_code unknown;
-  if (fs::exists(place / "checkpoints" / "latest", unknown)) place = place / "checkpoints" / "latest";
+  const fs::path place = resolve_checkpoint(path).directory;
   verify_file(place, complete_manifest(place), kSharedFile);
   return (place / kSharedFile).string();
 }

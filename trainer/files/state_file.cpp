@@ -105,6 +105,18 @@ StateMap read_state_file(const std::string& path) {
   });
 }
 
+std::optional<std::int64_t> read_state_integer(const std::string& path, const std::string& key) {
+  return as_checkpoint_fault([&]() -> std::optional<std::int64_t> {
+    const auto file = data::Hdf5File::open(path);
+    if (!file.has_dataset("/" + key)) return std::nullopt;
+    const data::Hdf5Array array = file.dataset("/" + key);
+    if (array.storage().shape.count() != 1) return std::nullopt;
+    std::int64_t value = 0;
+    array.read(flat(std::span(&value, 1)));
+    return value;
+  });
+}
+
 StoredTensors open_model_state(const std::string& path) {
   return as_checkpoint_fault([&] {
     StoredTensors tensors;

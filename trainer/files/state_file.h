@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 
 #include "core/state.h"
@@ -22,6 +23,8 @@ struct FileSum {
 void write_state_file(const std::string& path, const StateMap& state);
 /// Throws Fault::checkpoint naming the file.
 [[nodiscard]] StateMap read_state_file(const std::string& path);
+/// One integer, without reading the rest of the file; empty if the key is absent. Throws Fault::checkpoint.
+[[nodiscard]] std::optional<std::int64_t> read_state_integer(const std::string& path, const std::string& key);
 /// The model in the shared part of a checkpoint: parameters (averaged ones where there are any) and state.
 /// Momenta and the rest stay in the file. Throws Fault::checkpoint naming the file, also when it holds none.
 [[nodiscard]] StoredTensors open_model_state(const std::string& path);
