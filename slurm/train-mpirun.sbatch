@@ -43,7 +43,7 @@ launch=("${deaf[@]}" mpirun -n "$ranks" --map-by "slot:PE=$cpus")
 #launch+=(--container-image=lockstep.sqsh --container-mounts="$PWD" --container-workdir="$PWD")  # enroot and pyxis, with srun
 
 say() { echo "$(date '+%F %T') $*"; }
-newest() { readlink "$run/checkpoints/latest"; }
+newest() { readlink "$run/checkpoints/latest" || (cd "$run/checkpoints" 2>/dev/null && compgen -G 'step-*' | sort -V | tail -n 1 | grep .); }
 
 # Starts that brought no newer checkpoint, this one included. A requeued job keeps its number and so finds its run directory again.
 before=$(newest) starts=1
