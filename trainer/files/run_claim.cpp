@@ -8,6 +8,7 @@
 #include <cerrno>
 #include <chrono>
 #include <cstdio>
+#include <cstring>
 #include <filesystem>
 #include <fstream>
 #include <optional>
@@ -110,7 +111,13 @@ RunClaim::RunClaim(ClaimOptions options) : options_(std::move(options)) {}
 
 /// True when no live process has the lock, as far as this machine knows.
 bool RunClaim::open() {
-  descriptor_ = ::open(file_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644);
+  descriptor_ = ::open(file_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666);
+  writable_ = descriptor_ >= 0;
+  if (!writable_) descriptor_ = ::open(file_.c_str(), O_RDONLY | O_CLOEXEC);  // enough to test the lock
+  std::error_code not_owner;  // whatever the umask, other users must be able to see who holds the claim
+  std::filesystem::permissions(
+      file_, std::filesystem::perms::group_read | std::filesystem::perms::others_read,
+      std::filesystem::perm_options::add | std::filesystem::perm_options::nofollow, not_owner);
   return descriptor_ >= 0 && ::flock(descriptor_, LOCK_EX | LOCK_NB) == 0;
 }
 
@@ -136,26 +143,38 @@ void RunClaim::write(std::int64_t beat) const {
 
 /// Puts a file of this process in the place of the claim.
 void RunClaim::replace() {
-  ::close(descriptor_);
+  const int previous = descriptor_;  // its lock keeps others out until the new file is in place
   const std::string place = file_;
   file_ += "-" + myself().host + "-" + std::to_string(::getpid());
   static_cast<void>(open());
   write(0);
-  std::rename(file_.c_str(), place.c_str());
+  const int failure = std::rename(file_.c_str(), place.c_str()) == 0 ? 0 : errno;
+  if (failure != 0) ::unlink(file_.c_str());
+  if (previous >= 0) ::close(previous);
   file_ = place;
+  if (failure == 0) return;
+  throw Error(Fault::config, "cannot replace '" + file_ + "': " + std::strerror(failure),
+              "ask its owner to remove it, or choose another directory with --run-dir");
 }
 
 void RunClaim::take(const std::string& directory) {
   if (heart_.joinable()) return;
+  if (::access(directory.c_str(), W_OK) != 0) return;  // reported by whoever tries to write there
   file_ = directory + "/.claim";
   const bool free = open();
-  if (descriptor_ < 0) return;  // the directory was found writable: somebody keeps others off this file
   const bool blocked = !free && errno == EWOULDBLOCK;
+  if (descriptor_ < 0) {  // a released claim is empty, which can be seen without read permission
+    std::error_code absent;
+    const bool held = std::filesystem::file_size(file_, absent) > 0;
+    if (absent) return;
+    if (held) throw in_use(file_, std::nullopt);
+  }
   const std::optional<Holder> holder = read_holder(file_);
   const bool near = !holder || ((free || blocked) && holder->boot == myself().boot);
   if (blocked && near) throw in_use(file_, holder);
   if (near) {
-    write(0);
+    if (!stands()) throw in_use(file_, read_holder(file_));  // replaced between opening and locking
+    writable_ ? write(0) : replace();
   } else {
     if (lives(file_, *holder, options_.patience_s)) throw in_use(file_, holder);
     replace();

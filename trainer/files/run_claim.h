@@ -46,6 +46,7 @@ class RunClaim {
   ClaimOptions options_;
   std::string file_;
   int descriptor_ = -1;
+  bool writable_ = false;  ///< false for another user's file
   std::mutex lock_;
   std::condition_variable wake_;
   bool over_ = false;
