@@ -106,6 +106,48 @@ TEST(Mlperf, lines_come_in_the_order_that_its_rules_ask_for) {
   EXPECT_EQ(last.at("metadata").at("status"), "success");
 }
 
+TEST(Tensorboard, resume_writes_a_start_event_that_is_not_the_first_of_the_run) {
+  for (const std::int64_t first : {0, 3}) {
+    const ScratchDirectory scratch;
+    write_run(scratch.path(), {"tensorboard"}, first);
+    const std::string text = content(event_files(scratch.path()).front());
+    const std::string start = restart_event(0, first + 1).substr(9);  // without the time
+    ASSERT_NE(text.find(start), std::string::npos);
+    EXPECT_EQ(text.find(start) != text.rfind(start), first > 0);
+  }
+}
+
+std::vector<nlohmann::json> untimed_mlperf_events(const std::string& directory) {
+  std::vector<nlohmann::json> events;
+  std::ifstream file(directory + "/mlperf.log");
+  for (std::string line; std::getline(file, line);) {
+    auto event = nlohmann::json::parse(line.substr(9));
+    if (event.at("key") != "run_start") event.erase("time_ms");
+    events.insert(event.at("key") == "eval_samples" ? events.begin() : events.end(),
+                  event);  // may be anywhere
+  }
+  return events;
+}
+
+TEST(Mlperf, resumed_log_equals_that_of_an_uninterrupted_run) {
+  const ScratchDirectory scratch;
+  std::ofstream(scratch.path() + "/mlperf.log") << R"(:::MLLOG {"key": "submission_org"})" << '\n';
+  write_run(scratch.path(), {"mlperf"});
+  const auto whole = untimed_mlperf_events(scratch.path());
+  ASSERT_EQ(whole.size(), 17U);
+  for (const std::int64_t first : {0, 3, 4, 5}) {
+    write_run(scratch.path(), {"mlperf"}, first);
+    EXPECT_EQ(untimed_mlperf_events(scratch.path()), whole) << first;
+  }
+}
+
+TEST(Mlperf, clock_starts_when_the_data_is_opened) {
+  const ScratchDirectory scratch;
+  const std::chrono::system_clock::time_point opened(std::chrono::seconds(7));
+  with_sinks(make_silent_log(), {"mlperf"}, {.directory = scratch.path(), .data_opened = opened})->start({});
+  EXPECT_EQ(untimed_mlperf_events(scratch.path()).at(6).at("time_ms"), 7000);
+}
+
 TEST(Sinks, mlperf_calls_a_run_without_its_target_aborted) {
   for (const bool reached : {false, true}) {
     const ScratchDirectory scratch;

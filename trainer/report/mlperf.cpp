@@ -1,8 +1,13 @@
 // mlperf.log: the keys of MLPerf's logging (github.com/mlcommons/logging) that a run knows by itself, so that
 // its tools read times to accuracy. What a submission states besides, such as who submits, is for the user.
+// A resumed run continues the log as one run, with the clock still running.
+#include <algorithm>
 #include <chrono>
+#include <fstream>
+#include <set>
 #include <utility>
 
+#include "core/json_text.h"
 #include "core/log.h"
 #include "trainer/files/line_file.h"
 #include "trainer/report/log_lines.h"
@@ -12,28 +17,34 @@ namespace lockstep::trainer {
 
 namespace {
 
-std::int64_t time_ms() {
-  return std::chrono::duration_cast<std::chrono::milliseconds>(
-             std::chrono::system_clock::now().time_since_epoch())
-      .count();
+constexpr std::string_view kMllog = ":::MLLOG ";
+
+std::int64_t time_ms(std::chrono::system_clock::time_point time = std::chrono::system_clock::now()) {
+  return std::chrono::duration_cast<std::chrono::milliseconds>(time.time_since_epoch()).count();
 }
+
+const std::int64_t kProcessStartMs = time_ms();
 
 class MlperfLog final : public RunLog {
  public:
-  explicit MlperfLog(const SinkPlace& place) : path_(place.directory + "/mlperf.log") {
+  explicit MlperfLog(const SinkPlace& place)
+      : path_(place.directory + "/mlperf.log"), data_opened_ms_(time_ms(place.data_opened)) {
     file_.open(path_);
-    put("INTERVAL_START", "init_start");
   }
 
   void start(const RunFacts& facts) override {
     facts_ = facts;
-    value("seed", facts.seed);
-    value("global_batch_size", facts.global_batch);
-    value("gradient_accumulation_steps", facts.microbatches_per_step / std::max(1, facts.ranks));
-    value("train_samples", facts.samples);
-    put("INTERVAL_END", "init_stop");
-    put("INTERVAL_START", "run_start");
-    open_epoch(facts.first_step);
+    rewind();
+    put_once("INTERVAL_START", "init_start", nullptr, kProcessStartMs);
+    value("seed", facts.seed, data_opened_ms_);
+    value("global_batch_size", facts.global_batch, data_opened_ms_);
+    value("gradient_accumulation_steps", facts.microbatches_per_step / std::max(1, facts.ranks),
+          data_opened_ms_);
+    value("train_samples", facts.samples, data_opened_ms_);
+    // MLPerf starts the clock before the data is touched.
+    put_once("INTERVAL_END", "init_stop", nullptr, data_opened_ms_);
+    put_once("INTERVAL_START", "run_start", nullptr, data_opened_ms_);
+    if (!in_epoch_ && facts.first_step < facts.steps) open_epoch(facts.first_step);
   }
   void step(const StepRecord& record) override {
     const std::int64_t done = record.result.step + 1;
@@ -47,8 +58,7 @@ class MlperfLog final : public RunLog {
     put("INTERVAL_START", "eval_start", nullptr, place_of(step), time_ms() - took);
     put("POINT_IN_TIME", "eval_accuracy", values.begin().value(), place_of(step));
     put("INTERVAL_END", "eval_stop", nullptr, place_of(step));
-    if (values.contains("samples") && !std::exchange(told_samples_, true))
-      value("eval_samples", static_cast<std::int64_t>(values.at("samples")));
+    if (values.contains("samples")) value("eval_samples", static_cast<std::int64_t>(values.at("samples")));
   }
   void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
   void note(std::string_view /*sentence*/) override {}
@@ -60,15 +70,46 @@ class MlperfLog final : public RunLog {
   }
 
  private:
+  /// True for the events that ended the previous process, and for those after the checkpoint.
+  [[nodiscard]] bool is_superseded(const std::string& key, const LogLine& event) const {
+    if (key == "run_stop") return true;
+    if (!event.contains("metadata") || !event["metadata"].contains("samples_count")) return false;
+    const LogLine& samples = event["metadata"]["samples_count"];
+    const std::int64_t resumed_at = facts_.samples_after(facts_.first_step);
+    if (samples != resumed_at) return samples > resumed_at;
+    return key == "epoch_start" || (key == "epoch_stop" && facts_.first_step % facts_.steps_per_epoch != 0);
+  }
+  /// Takes an existing log back to the step where this process starts. Lines that the user added are kept.
+  void rewind() {
+    std::ifstream previous(path_);
+    if (!previous) return;
+    std::string kept;
+    for (std::string line; std::getline(previous, line);) {
+      const auto event = parse_json<LogLine>(line.starts_with(kMllog) ? line.substr(kMllog.size()) : "");
+      if (event.contains("key") && event["key"].is_string()) {
+        const auto key = event["key"].get<std::string>();
+        if (is_superseded(key, event)) continue;
+        logged_keys_.insert(key);
+        if (key == "epoch_start" || key == "epoch_stop") in_epoch_ = key == "epoch_start";
+      }
+      kept += line + "\n";
+    }
+    replace_text(path_, kept);
+  }
   void put(const char* type, const char* key, const LogLine& value = nullptr,
            const LogLine& metadata = LogLine::object(), std::int64_t at_ms = time_ms()) {
     const LogLine line{{"namespace", ""}, {"time_ms", at_ms}, {"event_type", type},
                        {"key", key},      {"value", value},   {"metadata", metadata}};
-    const std::string refusal = file_.put(":::MLLOG " + line.dump());
+    const std::string refusal = file_.put(std::string(kMllog) + line.dump());
     if (!refusal.empty() && !std::exchange(waits_, true))
       log::warn("cannot write {}: {}; its lines wait", path_, refusal);
   }
-  void value(const char* key, std::int64_t number) { put("POINT_IN_TIME", key, number); }
+  void put_once(const char* type, const char* key, const LogLine& value, std::int64_t at_ms) {
+    if (logged_keys_.insert(key).second) put(type, key, value, LogLine::object(), at_ms);
+  }
+  void value(const char* key, std::int64_t number, std::int64_t at_ms = time_ms()) {
+    put_once("POINT_IN_TIME", key, number, at_ms);
+  }
   /// Epochs count from 1, by what has been seen of them.
   [[nodiscard]] LogLine place_of(std::int64_t step) const {
     const std::int64_t epoch = (step + facts_.steps_per_epoch - 1) / facts_.steps_per_epoch;
@@ -88,7 +129,9 @@ class MlperfLog final : public RunLog {
   std::string path_;
   LineFile file_;
   RunFacts facts_;
-  bool told_samples_ = false, in_epoch_ = false, waits_ = false;
+  std::int64_t data_opened_ms_;
+  std::set<std::string> logged_keys_;
+  bool in_epoch_ = false, waits_ = false;
 };
 
 }  // namespace

@@ -2,6 +2,7 @@
 // log hears (run_log.h), and none of them can end a run: what cannot be written is said once and left out.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <memory>
 #include <string>
@@ -15,6 +16,8 @@ namespace lockstep::trainer {
 struct SinkPlace {
   std::string directory;  ///< of the run
   std::int64_t log_every = 1;
+  /// When this process first accessed the data set, which is before its logs are opened.
+  std::chrono::system_clock::time_point data_opened = std::chrono::system_clock::now();
 };
 
 using SinkRegistry = Registry<RunLog, const SinkPlace&>;

@@ -78,6 +78,8 @@ class TensorboardLog final : public RunLog {
                         static_cast<std::int64_t>(now), this_host(), getpid());
     file_.open(path_, std::ios::binary);
     put(version_event(now));
+    put(restart_event(now, facts.first_step + 1));
+    // TensorBoard ignores the first START of a run, and earlier files of this run may have none.
     if (facts.first_step > 0) put(restart_event(now, facts.first_step + 1));
   }
   void step(const StepRecord& record) override {
