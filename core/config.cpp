@@ -128,6 +128,13 @@ Config Config::parse(const std::string& yaml, const std::string& origin,
   return config;
 }
 
+Config Config::with(const std::vector<std::string>& overrides, const std::string& note) const {
+  Config config = *this;
+  apply_overrides(overrides, KnownKeys(config.schema_), config.given_);
+  if (!note.empty()) config.notes_.push_back(note);
+  return config;
+}
+
 void Config::require_all(const std::string& origin) const {
   for (const SectionSchema& section : schema_.sections)
     require_given(section.path, section.settings, given_, origin);

@@ -107,6 +107,9 @@ class Config {
   static Config parse(const std::string& yaml, const std::string& origin,
                       const std::vector<std::string>& overrides, Schema schema);
 
+  /// A copy with more overrides. A `note` that is not empty is added to notes().
+  [[nodiscard]] Config with(const std::vector<std::string>& overrides, const std::string& note = "") const;
+
   [[nodiscard]] Options section(std::string_view path) const;
   /// The selected name of a kind, and its scope.
   [[nodiscard]] std::string part_name(std::string_view kind) const;
