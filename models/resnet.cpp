@@ -61,7 +61,8 @@ Plan plan_of(const Options& options) {
 class ResNet final : public Model {
  public:
   explicit ResNet(const Options& options)
-      : plan_(plan_of(options)),
+      : depth_(options.integer("depth")),
+        plan_(plan_of(options)),
         small_stem_(plan_.cifar || options.text("stem") == "3x3"),
         last_gamma_(options.boolean("zero_last_gamma") ? 0.f : 1.f),
         norm_{.synchronised = options.boolean("synchronised_norm")} {
@@ -82,6 +83,15 @@ class ResNet final : public Model {
     }
     x = builder.apply(GlobalAveragePool{}, {x}, "avgpool");
     builder.predict(linear(builder, x, plan_.cifar ? "linear" : "fc", task.classes));
+  }
+
+  /// Variants in transformers and timm that have the same tensors but compute something else.
+  [[nodiscard]] std::vector<ForeignFact> foreign_facts() const override {
+    const std::string name = fmt::format("resnet{}", depth_);
+    return {{"hidden_act", {"relu"}},
+            {"downsample_in_first_stage", {"false"}},
+            {"downsample_in_bottleneck", {"false"}},
+            {"architecture", {name, "tv_" + name, "ssl_" + name, "swsl_" + name, "gluon_" + name + "_v1b"}}};
   }
 
  private:
@@ -142,6 +152,7 @@ class ResNet final : public Model {
     return conv_norm(builder, x, conv(name + ".0", name + ".1", channels, 1, stride));
   }
 
+  std::int64_t depth_;
   Plan plan_;
   bool small_stem_;
   bool pads_ = false;

@@ -77,8 +77,10 @@ std::size_t export_model(const Config& config, const ExportOptions& options) {
     write_transformers_folder(options.out, graph, tensors, tokenizer.get());
     return tensors.size();
   }
-  const auto facts =
+  auto facts =
       samples ? facts_beside(*samples, config.section("data")) : std::map<std::string, std::string>();
+  if (samples && config.section("init").text("normalisation") == "weights")
+    facts["normalisation"] = "weights";
   const NamedTensors tensors = with_foreign_names(*model, std::move(slots));
   options.format == "hdf5" ? write_state_dict(options.out, tensors, facts)
                            : write_safetensors(options.out, tensors, facts);

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
+#include <numeric>
 #include <utility>
 #include <vector>
 
@@ -16,7 +17,10 @@
 #include "core/output.h"
 #include "data/assemble.h"
 #include "data/same_meaning.h"
+#include "trainer/files/checkpoint_folder.h"
+#include "trainer/files/published_normalisation.h"
 #include "trainer/files/weight_file.h"
+#include "trainer/setup/parts.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::trainer {
@@ -47,11 +51,6 @@ std::optional<data::KnownSamples> learned_by(const std::string& weights) {
   return told ? std::move(told) : read_known_samples(run_around(weights));
 }
 
-/// How inputs are normalised, per channel.
-struct InputScale {
-  std::vector<double> mean, deviation;
-};
-
 /// Settings override what the samples state, where there are `settings`.
 InputScale scale_of(const data::Dataset& samples, const Options* settings) {
   const auto numbers = [&](const char* key, double fallback) {
@@ -79,15 +78,46 @@ bool are_alike(const InputScale& own, const InputScale& learned) {
   return true;
 }
 
-/// What the inputs of weights were normalised by, as their file or their run says.
-std::optional<InputScale> learned_scale(const std::string& weights) {
-  if (const auto told = told_by_export(weights)) return scale_of(*told, nullptr);
-  const std::string run = run_around(weights);
-  const auto samples = read_known_samples(run);
-  if (!samples) return {};
-  const Config config = Config::load(run + "/config.yaml", {}, config_schema());
-  const Options settings = config.section("data");
-  return scale_of(*samples, &settings);
+struct LearnedScale {
+  InputScale scale;
+  bool inherited = false;  ///< it came with pretrained weights and stays with them
+};
+
+/// What the inputs of weights were normalised by, as their file, their published config or their run says.
+std::optional<LearnedScale> learned_scale(const std::string& weights) {
+  if (const auto told = told_by_export(weights))
+    return LearnedScale{scale_of(*told, nullptr), told->fact("normalisation") == "weights"};
+  if (const auto published = published_normalisation(weights)) return LearnedScale{*published, true};
+  try {
+    const std::string run = run_around(weights);
+    const auto samples = read_known_samples(run);
+    if (!samples) return {};
+    const Config config = Config::load(run + "/config.yaml", {}, config_schema());
+    const Options settings = config.section("data");
+    return LearnedScale{scale_of(*samples, &settings),
+                        config.section("init").text("normalisation") == "weights"};
+  } catch (const Error&) {  // damaged, or of another version
+    return {};
+  }
+}
+
+/// Follows the adaptation of the first convolution: the average for one channel, otherwise repeated.
+InputScale fitted_to(InputScale scale, const data::TensorSpec& input) {
+  const auto channels = static_cast<std::size_t>(input.shape.rank() == 3 ? input.shape[0] : 1);
+  for (std::vector<double>* values : {&scale.mean, &scale.deviation}) {
+    const std::vector<double> stated = *values;
+    if (stated.size() == 1) continue;
+    values->resize(channels);
+    for (std::size_t i = 0; i < channels; ++i) (*values)[i] = stated[i % stated.size()];
+    if (channels == 1)
+      *values = {std::accumulate(stated.begin(), stated.end(), 0.0) / static_cast<double>(stated.size())};
+  }
+  return scale;
+}
+
+std::string scale_text(const InputScale& scale) {
+  return fmt::format("data.mean=[{:.6g}] and data.deviation=[{:.6g}]", fmt::join(scale.mean, ","),
+                     fmt::join(scale.deviation, ","));
 }
 
 /// Answers of a model whose targets were normalised stand for other numbers under another mean or deviation.
@@ -162,15 +192,51 @@ std::string other_normalisation(const std::string& weights, const data::Dataset&
     const auto learned = learned_scale(weights);
     if (!learned || dataset.files().empty()) return {};
     const InputScale own = scale_of(dataset, &settings);
-    if (are_alike(own, *learned)) return {};
+    if (are_alike(own, learned->scale)) return {};
+    const data::KnownSamples samples(dataset, settings);
+    const InputScale wanted = fitted_to(learned->scale, samples.input());
+    if (are_alike(own, wanted)) return {};
     return fmt::format(
-        "inputs of '{}' are normalised by mean [{:.6g}] and deviation [{:.6g}], '{}' learned with "
-        "data.mean=[{:.6g}] and data.deviation=[{:.6g}]: set these to feed it as it was trained",
+        "inputs of '{}' are normalised by mean [{:.6g}] and deviation [{:.6g}], '{}' learned with {}: set "
+        "these to feed it as it was trained",
         dataset.files().front().path, fmt::join(own.mean, ","), fmt::join(own.deviation, ","), weights,
-        fmt::join(learned->mean, ","), fmt::join(learned->deviation, ","));
+        scale_text(wanted));
   } catch (const Error&) {  // damaged, or of another version
     return {};
   }
+}
+
+Config with_normalisation_of(const Config& config, const std::string& weights, const std::string& run) {
+  const Options settings = config.section("data");
+  const std::string source = config.section("init").text("normalisation");
+  const bool chosen = !settings.boolean("normalise") || !settings.reals("mean").empty() ||
+                      !settings.reals("deviation").empty();
+  if (weights.empty() || chosen || source == "data") return config;
+  const bool required = source == "weights";
+  const auto learned = learned_scale(weights);
+  if (!learned && required)
+    throw Error(Fault::config,
+                "init.normalisation is 'weights', but no normalisation is stored with '" + weights + "'",
+                "check the path, or set data.mean and data.deviation");
+  if (!learned || (!required && !learned->inherited)) return config;
+  auto samples = read_known_samples(run);
+  if (!samples) samples.emplace(*open_evaluation_set(config), settings);
+  // Only 8-bit images have a known range. Floats may be normalised already: other_normalisation() reports
+  // them.
+  if (samples->is_text() || (!required && samples->input().dtype != Dtype::u8)) return config;
+  const InputScale scale = fitted_to(learned->scale, samples->input());
+  const std::string adapted =
+      scale.mean == learned->scale.mean ? "" : ", adapted from " + scale_text(learned->scale);
+  return config.with(
+      {fmt::format("data.mean=[{}]", fmt::join(scale.mean, ", ")),
+       fmt::format("data.deviation=[{}]", fmt::join(scale.deviation, ", ")), "init.normalisation=weights"},
+      fmt::format("using the input normalisation of '{}': {}{}", weights, scale_text(scale), adapted));
+}
+
+Config with_initial_normalisation(const Config& config, const std::string& resumed) {
+  const std::string weights = config.section("init").text("weights");
+  const bool resumes = !resumed.empty() && !steps_in(checkpoints_of(resumed)).empty();
+  return resumes ? with_normalisation_of(config, resumed, resumed) : with_normalisation_of(config, weights);
 }
 
 void require_same_meaning(const std::string& weights, const data::Dataset& dataset, const Options& settings) {

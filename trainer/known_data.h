@@ -32,6 +32,17 @@ void keep_known_samples(const std::string& run_directory, const data::Dataset& t
 [[nodiscard]] std::string other_normalisation(const std::string& weights, const data::Dataset& dataset,
                                               const Options& settings);
 
+/// `config` with data.mean and data.deviation set to those that `weights` were trained with, if
+/// init.normalisation asks for that; a note of the config reports it. The run's config.yaml then records them
+/// for evaluation, export and resume. Opens the data set unless `run`, a run directory, describes the
+/// samples. Throws Fault::checkpoint for invalid published values, and Fault::config if required ones are
+/// missing.
+[[nodiscard]] Config with_normalisation_of(const Config& config, const std::string& weights,
+                                           const std::string& run = "");
+
+/// The same for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.
+[[nodiscard]] Config with_initial_normalisation(const Config& config, const std::string& resumed);
+
 /// Throws the sentence of other_meaning() as Fault::data: the weights would judge and name wrongly.
 void require_same_meaning(const std::string& weights, const data::Dataset& dataset, const Options& settings);
 

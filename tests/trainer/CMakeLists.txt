@@ -7,14 +7,16 @@ lockstep_test(
           weight_file_test.cpp
           weights_models_test.cpp
           weights_test.cpp
-  ALONE fine_tune_weights_test.cpp weight_names_test.cpp
+          torch_file_test.cpp
+  ALONE copied_run_test.cpp fine_tune_weights_test.cpp pretrained_test.cpp weight_names_test.cpp
   ONE_THREAD fine_tune_weights_test.cpp
              safetensors_damage_test.cpp
              safetensors_test.cpp
+             torch_file_test.cpp
              weight_file_test.cpp
              weight_names_test.cpp
              weights_models_test.cpp
-  LINKS lockstep::trainer)
+  LINKS lockstep::trainer ZLIB::ZLIB)
 lockstep_test(
   resnet20
   SOURCES resnet20_test.cpp
@@ -103,6 +105,7 @@ lockstep_test(
   seeing
   LABELS sanitize threads
   SOURCES confusion_test.cpp examples_test.cpp live_line_test.cpp noise_scale_test.cpp sinks_test.cpp tiny_run.cpp
+          large_sum_test.cpp
   LINKS lockstep::trainer nlohmann_json::nlohmann_json ZLIB::ZLIB)
 lockstep_test(
   forecast

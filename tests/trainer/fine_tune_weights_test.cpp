@@ -44,7 +44,7 @@ struct Case {
 TEST(FineTuneWeights, layers_that_depend_on_the_data_are_drawn_anew_and_named) {
   const std::vector<Case> cases{
       {"resnet", {}, images({3, 32, 32}, 10), images({3, 32, 32}, 4), {"linear.weight", "linear.bias"}},
-      {"resnet", {}, images({3, 32, 32}, 10), images({1, 32, 32}, 10), {"conv1.weight"}},
+      {"resnet", {}, images({2, 32, 32}, 10), images({1, 32, 32}, 10), {"conv1.weight"}},
       {"mlp", {{"hidden", "[7]"}}, images({1, 3, 3}, 4), images({1, 3, 3}, 2), {"fc2.weight", "fc2.bias"}},
       {"unet",
        {{"channels", "3"}, {"levels", "2"}},

@@ -12,6 +12,7 @@
 #include "core/random.h"
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/trainer/torch_files.h"
 #include "trainer/files/safetensors.h"
 
 namespace lockstep::trainer {
@@ -78,18 +79,6 @@ TEST_F(ShardedWeights, shards_of_other_folders_are_refused) {
   }
 }
 
-TEST_F(ShardedWeights, folder_of_pickled_files_is_answered_with_python) {
-  fs::rename(at("model-00001-of-00002.safetensors"), at("pytorch_model-1.bin"));
-  fs::remove(at("model-00002-of-00002.safetensors"));
-  fs::remove(at("model.safetensors.index.json"));
-  std::ofstream(at("pytorch_model-1.bin")) << "PK\3\4 pickles";
-  std::ofstream(at("pytorch_model.bin.index.json")) << R"({"weight_map":{"a":"pytorch_model-1.bin"}})";
-  expect_refused(scratch_.path(), {"pytorch_model.bin.index.json", "not safetensors"});
-  fs::remove(at("pytorch_model.bin.index.json"));
-  fs::rename(at("pytorch_model-1.bin"), at("pytorch_model.bin"));
-  expect_refused(scratch_.path(), {"pytorch_model.bin", "PyTorch"});
-}
-
 TEST_F(ShardedWeights, several_models_in_a_folder_are_a_question) {
   write_safetensors(at("other.safetensors"), {{"a", {Shape{1}, {1}}}});
   expect_refused(scratch_.path(), {"holds 2 models", "other.safetensors"});
@@ -137,15 +126,10 @@ TEST_F(ShardedWeights, nesting_without_end_is_refused) {
 
 TEST(ForeignWeights, are_known_by_their_first_bytes_and_answered_with_python) {
   using namespace std::string_literals;
-  const auto zip = [](const std::string& member) {
-    return "PK\3\4"s + std::string(22, '\0') + static_cast<char>(member.size()) + std::string(3, '\0') +
-           member;
-  };
   const std::vector<std::array<std::string, 3>> cases{
-      {"w.pt", zip("archive/data.pkl"), "torch.load("},
-      {"w.ckpt", "\x80\x02\x8a\x0a\x6c\xfc\x9c\x46"s, "torch.load("},
-      {"w.bin", "\x80\x04}"s, "torch.load("},
-      {"w.npz", zip("a.npy"), "numpy.load("},
+      {"w.pth", "sys_info" + std::string(249, '\0') + "ustar", "torch.load("},
+      {"w.bin", "\x80\x04}"s, "pickle.load("},
+      {"w.npz", stored_zip({{"a.npy", "array"}}), "numpy.load("},
       {"w.onnx", "\x08\x07\x12\x07pytorch"s, "from onnx import load"}};
   const ScratchDirectory scratch;
   for (const auto& [name, bytes, line] : cases) {

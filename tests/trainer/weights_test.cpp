@@ -223,7 +223,7 @@ TEST(Weights, foreign_and_missing_files_are_refused_by_name) {
   const std::string path = scratch("model.pth");
   std::ofstream(path) << "neither of them";
   expect_says(refusal([&] { (void)read_weights(path); }),
-              "neither a checkpoint, a safetensors file nor an HDF5 state dict");
+              "neither a checkpoint, a safetensors or PyTorch file nor an HDF5 state dict");
   std::ofstream(path) << "\x89HDF\r\n\x1a\n and then nothing";
   expect_says(refusal([&] { (void)read_weights(path); }), path);
   std::filesystem::remove(path);

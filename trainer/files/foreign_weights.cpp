@@ -19,10 +19,15 @@ struct Foreign {
 };
 
 constexpr Foreign kTorch{
-    "is pickled by PyTorch",
-    "    import torch, safetensors.torch as st; w = torch.load({0}, map_location=\"cpu\"); "
-    "w = w.get(\"state_dict\", w.get(\"model\", w))\n"
+    "is in the tar format of PyTorch 0.1",
+    "    import torch, safetensors.torch as st; w = torch.load({0}, weights_only=False)  # only if you trust "
+    "it\n"
     "    st.save_file({{k: v.contiguous().clone() for k, v in w.items() if torch.is_tensor(v)}}, {1})"};
+constexpr Foreign kPlainPickle{
+    "is a Python pickle that torch.save did not write",
+    "    import pickle, torch, safetensors.torch as st; w = pickle.load(open({0}, \"rb\"))  # only if you "
+    "trust it\n"
+    "    st.save_file({{k: torch.as_tensor(v).contiguous().clone() for k, v in w.items()}}, {1})"};
 constexpr Foreign kNumpy{"is an archive of NumPy arrays",
                          "    import numpy, safetensors.numpy as st\n"
                          "    st.save_file(dict(numpy.load({0})), {1})"};
@@ -33,7 +38,7 @@ constexpr Foreign kOnnx{
 
 /// The first bytes of a file, as many as there are.
 std::string start_of(const std::string& path) {
-  std::array<char, 256> bytes{};
+  std::array<char, 2048> bytes{};
   std::ifstream file(path, std::ios::binary);
   file.read(bytes.data(), bytes.size());
   return {bytes.data(), static_cast<std::size_t>(file.gcount())};
@@ -53,8 +58,9 @@ bool looks_like_onnx(std::string_view start) {
 }
 
 std::optional<Foreign> recognise(std::string_view start) {
-  if (start.starts_with("PK\3\4")) return first_member(start).ends_with(".npy") ? kNumpy : kTorch;
-  if (start.size() > 1 && start[0] == '\x80' && start[1] >= 2 && start[1] <= 5) return kTorch;
+  if (start.starts_with("PK\3\4") && first_member(start).ends_with(".npy")) return kNumpy;
+  if (start.find("ustar") == 257 && start.find("sys_info") != std::string_view::npos) return kTorch;
+  if (start.size() > 1 && start[0] == '\x80' && start[1] >= 2 && start[1] <= 5) return kPlainPickle;
   if (looks_like_onnx(start)) return kOnnx;
   return std::nullopt;
 }
@@ -78,9 +84,10 @@ void refuse_foreign(const std::string& path) {
     throw Error(Fault::checkpoint, fmt::format("'{}' {}, not a safetensors file", path, kind->what),
                 "make one in Python:\n" + fmt::format(fmt::runtime(kind->lines), quoted(path), quoted(made)));
   }
-  throw Error(Fault::checkpoint,
-              fmt::format("'{}' is neither a checkpoint, a safetensors file nor an HDF5 state dict", path),
-              "save the weights with safetensors.torch.save_file(model.state_dict(), ...)");
+  throw Error(
+      Fault::checkpoint,
+      fmt::format("'{}' is neither a checkpoint, a safetensors or PyTorch file nor an HDF5 state dict", path),
+      "save the weights with safetensors.torch.save_file(model.state_dict(), ...)");
 }
 
 }  // namespace lockstep::trainer

@@ -1,5 +1,5 @@
-// Models in several safetensors files, as Hugging Face writes large ones: model.safetensors.index.json names
-// the shard of every tensor.
+// Sharded models of Hugging Face: model.safetensors.index.json or pytorch_model.bin.index.json names the
+// shard of every tensor.
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
@@ -13,6 +13,7 @@
 #include "core/input_file.h"
 #include "core/json_text.h"
 #include "trainer/files/safetensors.h"
+#include "trainer/files/torch_file.h"
 #include "trainer/files/weight_file.h"
 
 namespace lockstep::trainer {
@@ -20,21 +21,11 @@ namespace {
 
 namespace fs = std::filesystem;
 constexpr InputKind kIndexFile{
-    .fault = Fault::checkpoint, .what = "the index of safetensors files", .most_bytes = kMostJsonBytes};
+    .fault = Fault::checkpoint, .what = "the index of weight files", .most_bytes = kMostJsonBytes};
 
 Error not_an_index(const std::string& path, const std::string& what) {
-  return {Fault::checkpoint, fmt::format("'{}' is not an index of safetensors files: {}", path, what),
+  return {Fault::checkpoint, fmt::format("'{}' is not an index of weight files: {}", path, what),
           "copy it again beside its shards"};
-}
-
-/// pytorch_model.bin.index.json is such an index too.
-Error pickled_shards(const std::string& path, const std::string& shard) {
-  return {Fault::checkpoint,
-          fmt::format("'{}' lists files that are not safetensors, such as '{}'", path, shard),
-          "make one file of them in Python, in their folder:\n"
-          "    import glob, torch, safetensors.torch as st; w = {}\n"
-          "    for f in glob.glob(\"*.bin\"): w.update(torch.load(f, map_location=\"cpu\"))\n"
-          "    st.save_file({k: v.contiguous().clone() for k, v in w.items()}, \"model.safetensors\")"};
 }
 
 /// Names of tensors by shard.
@@ -67,8 +58,8 @@ StoredTensors open_index(const std::string& path) {
                   fmt::format("'{}' lists the shard '{}', which is not beside it", path, file),
                   "copy all shards into the folder of the index");
     }
-    if (!looks_like_safetensors(shard) && !file.ends_with(".safetensors")) throw pickled_shards(path, file);
-    StoredTensors part = open_safetensors(shard);
+    StoredTensors part =
+        looks_like_torch_file(shard) ? open_torch_file(shard).tensors : open_safetensors(shard);
     for (const std::string& name : names) {
       const auto found = part.find(name);
       if (found == part.end())
@@ -88,7 +79,7 @@ std::string index_of_shard(const std::string& path) {
   const fs::path folder = fs::path(path).parent_path().empty() ? "." : fs::path(path).parent_path();
   for (const fs::directory_entry& entry : fs::directory_iterator(folder, unknown)) {
     const std::string index = entry.path().string();
-    if (!index.ends_with(".safetensors.index.json")) continue;
+    if (!index.ends_with(".index.json")) continue;
     try {
       const Shards shards = read_index(index);
       if (shards.size() > 1 && shards.contains(name)) return index;

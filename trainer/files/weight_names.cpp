@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <iterator>
 #include <map>
+#include <regex>
 #include <set>
 #include <utility>
 
@@ -49,6 +50,40 @@ Error several(const std::string& origin, std::string_view one, std::string_view 
           fmt::format("say which one with init.prefix, for instance --set init.prefix={}", one)};
 }
 
+/// The name of a torchvision ResNet parameter in transformers' ResNetModel, or empty. Stages and layers count
+/// from 0 there.
+std::string transformers_resnet_name(const std::string& name) {
+  static const std::regex kLayer(R"((?:layer(\d)\.(\d+)\.)?(conv|bn|downsample\.)(\d)(\.\w+))");
+  std::smatch part;
+  if (!std::regex_match(name, part, kLayer)) return "";
+  const bool shortcut = part[3] == "downsample.", convolution = shortcut ? part[4] == "0" : part[3] == "conv";
+  const std::string leaf = (convolution ? "convolution" : "normalization") + part[5].str();
+  if (!part[1].matched) return part[4] == "1" ? "embedder.embedder." + leaf : "";
+  return fmt::format("encoder.stages.{}.layers.{}.{}.{}", std::stoi(part[1]) - 1, part[2].str(),
+                     shortcut ? "shortcut" : fmt::format("layer.{}", std::stoi(part[4]) - 1), leaf);
+}
+
+std::vector<std::string> aliases_of(const std::string& name) {
+  constexpr std::pair<std::string_view, std::string_view> kAliases[] = {
+      {".shortcut.", ".downsample."},
+      {".downsample.", ".shortcut."},
+      {".linear.", ".fc."},
+      {".fc.", ".linear."},
+      {".fc.", ".classifier.1."},              // transformers
+      {".classifier.0.", ".pre_logits.fc1."},  // timm's VGG
+      {".classifier.3.", ".pre_logits.fc2."},
+      {".classifier.6.", ".head.fc."}};
+  std::vector<std::string> aliases;
+  for (const auto& [ours, theirs] : kAliases) {
+    std::string dotted = "." + name;
+    if (const std::size_t at = dotted.find(ours); at != std::string::npos)
+      aliases.push_back(dotted.replace(at, ours.size(), theirs).substr(1));
+  }
+  if (const std::string backbone = transformers_resnet_name(name); !backbone.empty())
+    aliases.insert(aliases.end(), {backbone, "resnet." + backbone});
+  return aliases;
+}
+
 }  // namespace
 
 std::vector<Place> places_of(const models::Model& model, const ParameterStore& store, bool ours) {
@@ -71,32 +106,37 @@ std::vector<Place> places_of(const models::Model& model, const ParameterStore& s
 }
 
 void add_other_names(std::vector<Place>& places, const StoredTensors& tensors) {
-  constexpr std::pair<std::string_view, std::string_view> kOthers[] = {{".shortcut.", ".downsample."},
-                                                                       {".downsample.", ".shortcut."},
-                                                                       {".linear.", ".fc."},
-                                                                       {".fc.", ".linear."}};
-  const auto is_there = [&](std::string_view name) {  // behind a dot: behind any prefix
-    return std::ranges::any_of(tensors, [&](const auto& each) { return ("." + each.first).ends_with(name); });
+  const auto is_there = [&](const std::string& name) {  // after any prefix
+    const std::string dotted = "." + name;
+    return std::ranges::any_of(
+        tensors, [&](const auto& each) { return each.first == name || each.first.ends_with(dotted); });
   };
   for (Place& place : places) {
-    for (const auto& [ours, theirs] : kOthers) {
-      std::string name = "." + place.name;
-      const std::size_t at = name.find(ours);
-      if (at == std::string::npos || is_there(name)) continue;
-      name.replace(at, ours.size(), theirs);
-      if (is_there(name)) place.candidates.push_back({place.name, name.substr(1)});
-    }
+    if (is_there(place.name)) continue;
+    for (const std::string& alias : aliases_of(place.name))
+      if (is_there(alias)) place.candidates.push_back({place.name, alias});
   }
 }
 
-std::string find_prefix(const StoredTensors& tensors, const std::vector<Place>& places, std::string wanted,
-                        const std::string& origin) {
+std::string existing_prefix(const WeightFile& file, std::string wanted) {
+  if (wanted.empty()) return "";
+  if (!wanted.ends_with('.')) wanted += '.';
+  for (const std::string& prefix : {file.scope + wanted, wanted}) {
+    const auto first = file.tensors.lower_bound(prefix);
+    if (first != file.tensors.end() && first->first.starts_with(prefix)) return prefix;
+  }
+  return "";
+}
+
+std::string find_prefix(const WeightFile& file, const std::vector<Place>& places, const std::string& wanted) {
   std::vector<std::string_view> names;
-  for (const auto& [name, tensor] : tensors) names.emplace_back(name);
+  for (const auto& [name, tensor] : file.tensors)
+    if (name.starts_with(file.scope)) names.emplace_back(name);
   if (!wanted.empty()) {
-    if (!wanted.ends_with('.')) wanted += '.';
-    if (count_behind(wanted, names) > 0) return wanted;
-    throw Error(Fault::checkpoint, fmt::format("no name in '{}' begins with '{}'", origin, wanted),
+    if (std::string prefix = existing_prefix(file, wanted); !prefix.empty()) return prefix;
+    throw Error(Fault::checkpoint,
+                fmt::format("no name in '{}' begins with '{}{}'", file.path, wanted,
+                            wanted.ends_with('.') ? "" : "."),
                 fmt::format("set init.prefix to what names begin with: the first is '{}'",
                             names.empty() ? "" : names.front()));
   }
@@ -111,7 +151,7 @@ std::string find_prefix(const StoredTensors& tensors, const std::vector<Place>& 
   }
   for (const auto& [prefix, filled] : coverage) {
     const bool whole = filled.size() == most && most * 2 >= places.size();
-    if (whole && !prefix.starts_with(best)) throw several(origin, best, prefix);
+    if (whole && !prefix.starts_with(best)) throw several(file.path, best, prefix);
   }
   return std::string(best);
 }

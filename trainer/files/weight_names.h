@@ -8,7 +8,7 @@
 
 #include "core/parameters.h"
 #include "models/model.h"
-#include "trainer/files/named_tensors.h"
+#include "trainer/files/weight_file.h"
 
 namespace lockstep::trainer {
 
@@ -18,21 +18,26 @@ struct Place {
   Shape shape;
   std::vector<models::Model::ForeignName> candidates;
   std::string_view length_setting;  ///< of a table of tokens or positions; else empty
+  bool reads_input = false;         ///< belongs to the first layer
 };
 
 /// Every slot; `ours`: a file calls them as the model does.
 [[nodiscard]] std::vector<Place> places_of(const models::Model& model, const ParameterStore& store,
                                            bool ours);
 
-/// Files of ResNets call shortcuts `shortcut` or `downsample` and the last layer `linear` or `fc`. Where the
-/// tensor of a place is missing and that of the other name is there, the place may be filled by it.
+/// Adds the names that other libraries (timm, transformers, CIFAR scripts) use for the layers of ResNet and
+/// VGG, where the file has such a tensor and none under the model's own name.
 void add_other_names(std::vector<Place>& places, const StoredTensors& tensors);
 
-/// The prefix before the names of most places: any text that ends at a dot, often none. With `wanted` that
-/// one, if names begin with it. `origin` is the file in errors. Throws Fault::checkpoint where the file holds
-/// the model under several prefixes.
-[[nodiscard]] std::string find_prefix(const StoredTensors& tensors, const std::vector<Place>& places,
-                                      std::string wanted, const std::string& origin);
+/// `wanted` with its final dot if names begin with it, at the top of the file or inside its scope. Otherwise
+/// empty.
+[[nodiscard]] std::string existing_prefix(const WeightFile& file, std::string wanted);
+
+/// The prefix before the names of most places, within the file's scope: any text that ends at a dot, often
+/// none. With `wanted`, that one. Throws Fault::checkpoint where the file holds the model under several
+/// prefixes.
+[[nodiscard]] std::string find_prefix(const WeightFile& file, const std::vector<Place>& places,
+                                      const std::string& wanted);
 
 /// Those of `names` that are a second copy of the model (averaged weights): at least half of the places under
 /// a prefix of their own.

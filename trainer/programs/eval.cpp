@@ -21,7 +21,8 @@ cxxopts::Options eval_usage() {
   options.add_options()  //
       ("config", "a run directory, one of its checkpoints, or the recipe that names model and data",
        cxxopts::value<std::string>())  //
-      ("w,weights", "checkpoint or run directory, safetensors file (or index, or folder) or HDF5 state dict",
+      ("w,weights",
+       "checkpoint or run directory, safetensors or PyTorch file (or index, or folder) or HDF5 state dict",
        cxxopts::value<std::string>())                                                                       //
       ("s,set", "override a key: --set eval.split=validation", cxxopts::value<std::vector<std::string>>())  //
       ("predictions",

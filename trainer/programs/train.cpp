@@ -1,4 +1,5 @@
 // lockstep train CONFIG.yaml [--set key=value]... [--run-dir DIR] [--resume] [--dry-run]
+#include <chrono>
 #include <cstdio>
 #include <cxxopts.hpp>
 #include <filesystem>
@@ -9,6 +10,7 @@
 #include "core/log.h"
 #include "trainer/diagnose.h"
 #include "trainer/files/run_claim.h"
+#include "trainer/known_data.h"
 #include "trainer/metric/target.h"
 #include "trainer/outcome_file.h"
 #include "trainer/programs/command.h"
@@ -127,7 +129,8 @@ std::string claim_existing(comm::Control& control, const std::string& directory,
 
 /// What this rank writes to: its own file, and on rank 0 the log of the run.
 std::unique_ptr<trainer::RunLog> open_log(const comm::World& world, const std::string& directory,
-                                          const Config& config) {
+                                          const Config& config,
+                                          std::chrono::system_clock::time_point data_opened) {
   log::configure(
       {.rank = world.rank(), .file = directory + "/rank-" + std::to_string(world.rank()) + ".log"});
   comm::keep_flight_records_in(directory);
@@ -136,7 +139,7 @@ std::unique_ptr<trainer::RunLog> open_log(const comm::World& world, const std::s
   auto log = trainer::make_silent_log();
   if (world.rank() == 0)
     log = trainer::with_sinks(trainer::make_run_log(directory, every), settings.texts("sinks"),
-                              {.directory = directory, .log_every = every});
+                              {.directory = directory, .log_every = every, .data_opened = data_opened});
   for (const std::string& note : config.notes()) log->note(note);
   return log;
 }
@@ -148,12 +151,13 @@ int train(comm::World& world, const Config& config, const cxxopts::ParseResult& 
                                                comm::schedules().create("recursive_doubling", Options())));
   trainer::require_same_settings(config, control);
   if (options.resume) options.run_directory = claim_existing(control, path_word(words, "run-dir"), claim);
+  const auto data_opened = std::chrono::system_clock::now();
   // A run that is refused leaves no directory.
   const auto run = trainer::prepare_run(config, world, !options.run_directory.empty());
   if (!options.run_directory.empty() && nothing_left(control, options.run_directory, config, run->plan()))
     return 0;
   options.run_directory = agree_on_directory(control, config, words, claim);
-  const auto log = open_log(world, options.run_directory, config);
+  const auto log = open_log(world, options.run_directory, config, data_opened);
   const trainer::Outcome outcome = run->run(*log, options);
   if (world.rank() == 0) trainer::write_outcome(options.run_directory, outcome, *options.standing);
   return outcome.exit_code;
@@ -165,7 +169,7 @@ int run_train(Context& context) {
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
   const auto words = parse_words(train_usage(), context);
   if (!words) return 0;
-  const Config config = load_config(*words, short_run(*words));
+  Config config = load_config(*words, short_run(*words));
   trainer::Standing standing;
   trainer::TrainingOptions options{.run_directory = "",
                                    .resume = words->count("resume") > 0,
@@ -180,6 +184,7 @@ int run_train(Context& context) {
   signals.renew();
   if (const std::string made = trainer::make_missing_data(config, world); !made.empty())
     std::printf("%s\n", made.c_str());
+  config = trainer::with_initial_normalisation(config, options.resume ? path_word(*words, "run-dir") : "");
   if (words->count("dry-run") > 0) return dry_run(world, config);
   trainer::RunClaim claim({.on_loss = give_way});
   try {

@@ -2,9 +2,11 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <utility>
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "trainer/files/checkpoint_folder.h"
 #include "trainer/known_data.h"
 #include "trainer/programs/config_file.h"
 #include "trainer/setup/schema.h"
@@ -35,6 +37,14 @@ bool changes_reading(const std::vector<std::string>& overrides) {
   });
 }
 
+/// For a model whose weights were named with --weights.
+TrainedModel with_weights_normalisation(TrainedModel model) {
+  const std::size_t notes = model.config.notes().size();
+  model.config = trainer::with_normalisation_of(model.config, model.weights, model.run);
+  if (model.config.notes().size() > notes) model.note = model.config.notes().back();
+  return model;
+}
+
 }  // namespace
 
 std::string config_beside(const std::string& checkpoint) {
@@ -43,17 +53,9 @@ std::string config_beside(const std::string& checkpoint) {
 }
 
 std::string checkpoint_text(const std::string& path) {
-  std::error_code none;
-  fs::path place = fs::path(path).lexically_normal();
-  if (place.filename() == "manifest.json") place = place.parent_path();
-  if (!place.has_filename()) place = place.parent_path();
-  const bool newest = fs::exists(place / "checkpoints" / "latest", none);
-  if (newest) place = place / "checkpoints" / "latest";
-  const fs::path target = fs::read_symlink(place, none);
-  const std::string link = none     ? ""
-                           : newest ? ", the newest"
-                                    : ", the " + place.filename().string() + " one";
-  return (none ? place : place.parent_path() / target).string() + link;
+  const auto [directory, alias] = trainer::resolve_checkpoint(path);
+  const char* role = alias.empty() ? "" : alias == "best" ? ", the best one" : ", the newest";
+  return directory.lexically_normal().string() + role;
 }
 
 TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
@@ -61,13 +63,15 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
     throw Error(Fault::config, "no run directory was named", "name one, or a recipe with --weights");
   const std::string place = path_word(words, "config");
   std::error_code unknown;
-  const bool trained = fs::is_directory(place, unknown) || fs::path(place).filename() == "manifest.json";
+  const bool trained = fs::is_directory(place, unknown) ||
+                       !trainer::resolve_checkpoint(place).alias.empty() ||
+                       fs::path(place).filename() == "manifest.json";
   const std::string config = trained ? config_beside(place) : "";
   if (config.empty()) {
     if (words.count("weights") == 0)
       throw Error(Fault::config, "'" + excerpt(place) + "' is no run directory",
                   "name one that `lockstep train` wrote, or a recipe with --weights");
-    return {load_config(words), path_word(words, "weights"), "", ""};
+    return with_weights_normalisation({load_config(words), path_word(words, "weights"), "", ""});
   }
   std::vector<std::string> overrides;
   if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
@@ -82,9 +86,9 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
   if (!changes_reading(overrides)) model.learned = run;
   if (words.count("weights") > 0) {
     model.weights = path_word(words, "weights");
-  } else {
-    model.note = "weights of " + checkpoint_text(place);
+    return with_weights_normalisation(std::move(model));
   }
+  model.note = "weights of " + checkpoint_text(place);
   return model;
 }
 

@@ -12,7 +12,7 @@ struct TrainedModel {
   Config config;
   std::string weights;  ///< where they are read from
   std::string run;      ///< the run directory that stands for recipe and data; empty: the recipe names them
-  std::string note;     ///< says which checkpoint is used; empty where the user named the file
+  std::string note;     ///< the checkpoint or the normalisation that was chosen for the user; may be empty
   std::string learned;  ///< the run whose classes and normalisation hold for the config's data; may be empty
 };
 

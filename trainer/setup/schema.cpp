@@ -122,8 +122,8 @@ constexpr Setting kCheckpoint[] = {
 };
 constexpr Setting kInit[] = {
     {"weights", SettingType::text, "",
-     "file to start from: checkpoint, safetensors (also an index of shards, or the folder) or HDF5 state "
-     "dict",
+     "file to start from: checkpoint, safetensors or PyTorch file (also an index of shards, or the folder) "
+     "or HDF5 state dict",
      kPath},
     {"mismatch", SettingType::text, "new_head",
      "when slots do not fit the file: draw those of the first and the last layer anew, or any while half of "
@@ -131,6 +131,10 @@ constexpr Setting kInit[] = {
      "new_head|new_slots|refuse"},
     {"prefix", SettingType::text, "",
      "what names in the file begin with, such as \"ema.\"; empty: found by comparing them with the model's"},
+    {"normalisation", SettingType::text, "auto",
+     "where data.mean and data.deviation come from if neither is set: the weights or the data set; auto: the "
+     "weights, for 8-bit images and weights of timm or transformers or fine-tuned from those",
+     "auto|weights|data"},
 };
 constexpr Setting kSync[] = {
     {"period", SettingType::integer, "0",

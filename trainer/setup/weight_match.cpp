@@ -21,11 +21,18 @@ constexpr std::int64_t kMostPadding = 127;
 
 bool is_matrix(const Shape& shape) { return shape.rank() == 2; }
 
+/// timm stores the hidden layers of VGG as convolutions over the whole feature map, in the same element
+/// order.
+bool is_linear_as_convolution(std::string_view name, const Shape& stored, const Shape& wanted) {
+  return name.starts_with("pre_logits.") && stored.rank() == 4 &&
+         Shape{stored[0], stored[1] * stored[2] * stored[3]} == wanted;
+}
+
 class Matcher {
  public:
-  Matcher(const WeightFile& file, const std::vector<Place>& places, const std::string& wanted_prefix)
-      : file_(file), places_(places) {
-    found_.prefix = find_prefix(file.tensors, places, wanted_prefix, file.path);
+  Matcher(const WeightFile& file, const std::vector<Place>& places, const WeightOptions& options)
+      : file_(file), places_(places), options_(options) {
+    found_.prefix = find_prefix(file, places, file.ours ? "" : options.prefix);
     found_.linear_order = decide_order();
   }
 
@@ -77,7 +84,9 @@ class Matcher {
       const std::string name = found_.prefix + candidate.theirs;
       const bool transposed = candidate.transposed && !found_.linear_order && is_matrix(place.shape);
       const Shape wanted = transposed ? swapped(place.shape) : place.shape;
-      if (!fits(place, *tensor, wanted, match)) {
+      match.from_rgb = adapts_rgb(place, tensor->shape);
+      if (!match.from_rgb && !is_linear_as_convolution(candidate.theirs, tensor->shape, wanted) &&
+          !fits(place, *tensor, wanted, match)) {
         found_.misfits.push_back({&place, name, &tensor->shape, wanted});
         return;
       }
@@ -93,6 +102,13 @@ class Matcher {
     } else {
       found_.matches.push_back(std::move(match));
     }
+  }
+
+  [[nodiscard]] bool adapts_rgb(const Place& place, const Shape& stored) const {
+    const Shape& own = place.shape;
+    if (!place.reads_input || own.rank() != 4 || own == stored || stored != Shape{own[0], 3, own[2], own[3]})
+      return false;
+    return options_.misfits != Misfits::refuse || (options_.grey_from_rgb && own[1] == 1);
   }
 
   /// A table of positions may be longer or shorter there, one of tokens padded: `match` then says so.
@@ -134,6 +150,7 @@ class Matcher {
 
   const WeightFile& file_;
   const std::vector<Place>& places_;
+  const WeightOptions& options_;
   std::set<std::string, std::less<>> used_;
   Matching found_;
 };
@@ -142,7 +159,7 @@ class Matcher {
 
 Matching match_weights(const WeightFile& file, const std::vector<Place>& places,
                        const std::vector<std::string>& ignored, const WeightOptions& options) {
-  return Matcher(file, places, file.ours ? "" : options.prefix).run(ignored);
+  return Matcher(file, places, options).run(ignored);
 }
 
 }  // namespace lockstep::trainer

@@ -19,6 +19,7 @@ struct Match {
   };
   std::vector<Source> sources;
   std::int64_t rows = -1;  ///< of a table with more or fewer rows in the file: how many; -1: it fits
+  bool from_rgb = false;   ///< a first convolution for RGB images, adapted to another number of channels
 };
 
 /// A slot that the file does not fill.

@@ -40,6 +40,10 @@ std::vector<float> values_of(const Match::Source& source) {
 std::string_view layer_of(std::string_view slot) { return slot.substr(0, slot.rfind('.')); }
 std::string_view top_of(std::string_view name) { return name.substr(0, name.find('.')); }
 
+std::string_view first_layer(const SlotLayout& layout) {
+  return layout.slots().empty() ? std::string_view() : layer_of(layout.slots().back().name);
+}
+
 std::string text(const Misfit& misfit) {
   if (misfit.shape == nullptr) return fmt::format("'{}' (missing there)", misfit.place->name);
   return fmt::format("'{}' ({} there, {} here)", misfit.place->name, misfit.shape->text(),
@@ -111,8 +115,7 @@ void expect_most(const Matching& found, const std::vector<Place>& places, const 
                 kChooseModel);
   }
   if (misfits == Misfits::new_slots) return;
-  const std::string_view first = layer_of(layout.slots().back().name),
-                         last = layer_of(layout.slots().front().name);
+  const std::string_view first = first_layer(layout), last = layer_of(layout.slots().front().name);
   std::vector<Misfit> inner;
   std::ranges::copy_if(found.misfits, std::back_inserter(inner), [&](const Misfit& each) {
     return layer_of(each.place->name) != first && layer_of(each.place->name) != last;
@@ -153,8 +156,24 @@ void expect_tied(const Matching& found, const std::string& origin) {
   }
 }
 
+/// As timm's adapt_input_conv: one channel gets the sum over RGB; otherwise the RGB filters are repeated and
+/// scaled by 3 / channels.
+std::vector<float> adapted_from_rgb(const std::vector<float>& rgb, const Shape& shape) {
+  const auto channels = static_cast<std::size_t>(shape[1]),
+             area = static_cast<std::size_t>(shape[2] * shape[3]);
+  std::vector<float> values(static_cast<std::size_t>(shape.count()));
+  for (std::size_t i = 0; i < values.size(); ++i) {
+    const std::size_t filter = i / area / channels, channel = i / area % channels;
+    const auto colour = [&](std::size_t index) { return rgb[(filter * 3 + index) * area + i % area]; };
+    values[i] = channels == 1 ? colour(0) + colour(1) + colour(2)
+                              : colour(channel % 3) * (3 / static_cast<float>(channels));
+  }
+  return values;
+}
+
 void write(const Match& match, ParameterStore& store) {
   std::vector<float> values = values_of(match.sources[0]);
+  if (match.from_rgb) values = adapted_from_rgb(values, match.place->shape);
   if (match.rows >= 0) {
     std::vector<float> table = store.read(match.place->name);
     std::copy_n(values.begin(), std::min(values.size(), table.size()), table.begin());
@@ -172,6 +191,10 @@ std::vector<std::string> notes_on(const Matching& found, const std::string& orig
   if (found.linear_order)
     note("matrices lie as in nn.Linear (nanoGPT), not as in Hugging Face's GPT-2: they are transposed");
   for (const Match& match : found.matches) {
+    if (match.from_rgb)
+      note(fmt::format("'{}' was trained on 3 input channels, the data has {}: its filters are {}",
+                       match.place->name, match.place->shape[1],
+                       match.place->shape[1] == 1 ? "summed over RGB" : "repeated and rescaled"));
     if (match.rows < 0) continue;
     const std::int64_t here = match.place->shape[0];
     note(fmt::format("'{}' has {} rows there, {} here: {}", match.place->name, match.rows, here,
@@ -193,6 +216,7 @@ std::vector<std::string> assign_weights(const WeightFile& file, const models::Mo
                                         ParameterStore& store, const WeightOptions& options) {
   std::vector<std::string> notes = check_facts(file, model);
   std::vector<Place> places = places_of(model, store, file.ours);
+  for (Place& place : places) place.reads_input = layer_of(place.name) == first_layer(store.layout());
   if (!file.ours) add_other_names(places, file.tensors);
   std::vector<std::string> ignored = model.ignored_endings();
   ignored.emplace_back("num_batches_tracked");
@@ -242,12 +266,10 @@ std::vector<std::string> load_initial_weights(const Config& config, const models
 std::vector<std::string> load_trained_weights(const Config& config, const std::string& path,
                                               const models::Model& model, ParameterStore& store) {
   const WeightFile file = open_weights(path);
-  WeightOptions options{Misfits::refuse, config.section("init").text("prefix")};
+  std::string prefix = config.section("init").text("prefix");
   // The recipe may mean the file that the training began with.
-  const bool any = std::ranges::any_of(
-      file.tensors, [&](const auto& each) { return each.first.starts_with(options.prefix); });
-  if (!any) options.prefix.clear();
-  return assign_weights(file, model, store, options);
+  if (existing_prefix(file, prefix).empty()) prefix.clear();
+  return assign_weights(file, model, store, {.prefix = prefix, .grey_from_rgb = !file.ours});
 }
 
 NamedTensors with_foreign_names(const models::Model& model, NamedTensors ours) {

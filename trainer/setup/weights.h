@@ -24,6 +24,7 @@ struct WeightOptions {
   Misfits misfits = Misfits::refuse;
   std::string prefix;  ///< what names in the file begin with; empty: found by comparing them
   std::vector<std::string> frozen = {};  ///< slots that will not train: each must fit
+  bool grey_from_rgb = false;            ///< accept RGB weights for grey images even with Misfits::refuse
 };
 
 /// The tensors of whatever open_weights() takes, under the file's names.
