@@ -1,7 +1,10 @@
 #include "core/launcher.h"
 
+#include <algorithm>
 #include <charconv>
 #include <cstdlib>
+#include <limits>
+#include <span>
 #include <string_view>
 
 #include "core/error.h"
@@ -29,17 +32,49 @@ std::string text(const Variables& variable, const char* name) {
   return value == nullptr ? "" : value;
 }
 
+/// The variables of a launcher: one that identifies it, the rank, and the rank counts of job and node.
+struct LauncherVariables {
+  const char* mark;
+  const char* rank;
+  const char* ranks = "PMI_SIZE";
+  const char* local_ranks = "PMI_LOCAL_SIZE";
+};
+
+/// Under these launchers Slurm's variables describe the daemon that started the rank.
+constexpr LauncherVariables kLaunchers[] = {
+    {"OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"},
+    {"MPI_LOCALNRANKS", "PMI_RANK", "PMI_SIZE", "MPI_LOCALNRANKS"},         // Hydra: MPICH, Intel MPI
+    {"MV2_COMM_WORLD_SIZE", "MV2_COMM_WORLD_RANK", "MV2_COMM_WORLD_SIZE"},  // MVAPICH
+    {"TORCHELASTIC_RUN_ID", "RANK", "WORLD_SIZE"},                          // torchrun
+};
+/// Process management interfaces, most of which srun provides too.
+constexpr LauncherVariables kProcessManagers[] = {
+    {"PMI_SIZE", "PMI_RANK"},
+    {"PALS_RANKID", "PALS_RANKID", "PMI_SIZE", "PALS_LOCAL_SIZE"},  // HPE Cray
+    {"ALPS_APP_PE", "ALPS_APP_PE"},                                 // aprun
+    {"PMIX_RANK", "PMIX_RANK", "PMIX_SIZE"},
+    {"PMI_RANK", "PMI_RANK"},
+};
+
+std::optional<Launch> find_launch(const Variables& variable, std::span<const LauncherVariables> launchers) {
+  for (const LauncherVariables& names : launchers) {
+    if (text(variable, names.mark).empty()) continue;
+    const int rank = std::min(number(variable, {names.rank, "PMIX_RANK", "PMI_RANK", "PMI_ID"}).value_or(0),
+                              std::numeric_limits<int>::max() - 1);
+    const int ranks = number(variable, {names.ranks, names.local_ranks}).value_or(1);
+    return Launch{Launcher::mpirun, rank, std::max(ranks, rank + 1), names.mark};
+  }
+  return std::nullopt;
+}
+
 }  // namespace
 
 const char* environment_variable(const char* name) { return std::getenv(name); }
 
 Launch read_launch(const Variables& variable) {
-  // Under mpirun Slurm's own variables tell of the daemon that started the rank.
-  if (const auto ranks = number(variable, {"OMPI_COMM_WORLD_SIZE", "MPI_LOCALNRANKS"})) {
-    return {.launcher = Launcher::mpirun,
-            .rank = number(variable, {"OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK"}).value_or(0),
-            .ranks = *ranks};
-  }
+  if (const auto launch = find_launch(variable, kLaunchers)) return *launch;
+  const auto managed = find_launch(variable, kProcessManagers);
+  if (managed && managed->ranks > number(variable, {"SLURM_STEP_NUM_TASKS"}).value_or(0)) return *managed;
   const int rank =
       number(variable, {"OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID"}).value_or(0);
   // A batch script has SLURM_NTASKS too, and a SLURM_PROCID of 0.
@@ -49,12 +84,32 @@ Launch read_launch(const Variables& variable) {
 }
 
 void check_launch(const Launch& launch, int ranks_of_mpi) {
-  if (launch.launcher != Launcher::srun || launch.ranks <= ranks_of_mpi) return;
+  if (launch.ranks <= ranks_of_mpi) return;
+  if (launch.launcher != Launcher::srun) {
+    throw Error(Fault::communication,
+                "the launcher started at least " + std::to_string(launch.ranks) + " processes (" +
+                    launch.variable + " is set) but MPI sees " + std::to_string(ranks_of_mpi) +
+                    " rank(s): each would run as an independent copy",
+                "use the mpirun of the MPI library that `lockstep --version` prints; `which mpirun` shows "
+                "the one in use");
+  }
   throw Error(
       Fault::communication,
       "Slurm started " + std::to_string(launch.ranks) + " tasks but MPI sees " +
           std::to_string(ranks_of_mpi) + " rank(s)",
       "start the program with 'srun --mpi=pmix' or with 'mpirun'; alone in a Slurm job use 'srun -n 1'");
+}
+
+int reserved_cores(const Variables& variable) {
+  const int cores = std::max(1, number(variable, {"SLURM_CPUS_PER_TASK"}).value_or(1));
+  const Launch launch = read_launch(variable);
+  if (launch.launcher != Launcher::mpirun) return cores;
+  const long local_ranks =
+      number(variable, {"OMPI_COMM_WORLD_LOCAL_SIZE", "MPI_LOCALNRANKS", "PALS_LOCAL_SIZE"})
+          .value_or(launch.ranks);
+  const long node_cores =
+      std::strtol(text(variable, "SLURM_JOB_CPUS_PER_NODE").c_str(), nullptr, 10);  // "8(x2)"
+  return local_ranks * cores <= node_cores ? cores : 1;
 }
 
 std::optional<SlurmJob> read_slurm_job(const Variables& variable) {

@@ -14,19 +14,25 @@ using Variables = std::function<const char*(const char*)>;
 /// Those of this process.
 [[nodiscard]] const char* environment_variable(const char* name);
 
-/// A job's script that calls the program without either counts as srun.
+/// `mpirun` stands for every launcher other than srun. A job's script that calls the program without either
+/// counts as srun.
 enum class Launcher : std::uint8_t { none, mpirun, srun };
 
 /// Where this process stands among those that were started together.
 struct Launch {
   Launcher launcher = Launcher::none;
   int rank = 0;
-  int ranks = 1;
+  int ranks = 1;              ///< a lower bound where the launcher does not export the total
+  const char* variable = "";  ///< that identified the launcher
 };
 [[nodiscard]] Launch read_launch(const Variables& variable = environment_variable);
-/// Throws Fault::communication when Slurm started more tasks than MPI sees ranks, which happens when MPI was
-/// built without support for `srun`: every task then believes to be alone.
+/// Throws Fault::communication when more processes were started than MPI sees ranks. The launcher then does
+/// not fit the MPI library, and every process would train an independent copy.
 void check_launch(const Launch& launch, int ranks_of_mpi);
+
+/// The cores that Slurm reserved for this rank (--cpus-per-task). 1 outside a job, and when mpirun started
+/// more ranks than the node has such reservations.
+[[nodiscard]] int reserved_cores(const Variables& variable = environment_variable);
 
 /// The Slurm job around this process.
 struct SlurmJob {

@@ -33,6 +33,38 @@ TEST(Launch, matching_counts_pass) {
   EXPECT_NO_THROW(check(2, {{"SLURM_NTASKS", "4"}, {"OMPI_COMM_WORLD_SIZE", "2"}}));
 }
 
+TEST(Launch, independent_copies_under_any_launcher_are_rejected) {
+  const std::map<std::string, const char*> launchers[] = {
+      {{"OMPI_COMM_WORLD_SIZE", "4"}},
+      {{"MPI_LOCALNRANKS", "1"}, {"PMI_SIZE", "4"}, {"SLURM_STEP_NUM_TASKS", "1"}},
+      {{"MPI_LOCALNRANKS", "2"}},
+      {{"MV2_COMM_WORLD_SIZE", "4"}},
+      {{"PMI_SIZE", "4"}, {"PMI_RANK", "0"}},
+      {{"PALS_RANKID", "0"}, {"PALS_LOCAL_SIZE", "2"}},
+      {{"ALPS_APP_PE", "1"}},
+      {{"PMIX_RANK", "3"}},
+      {{"TORCHELASTIC_RUN_ID", "none"}, {"WORLD_SIZE", "4"}}};
+  for (const auto& variables : launchers) {
+    EXPECT_THROW(check(1, variables), Error) << variables.begin()->first;
+    EXPECT_NO_THROW(check(4, variables)) << variables.begin()->first;
+  }
+  EXPECT_NO_THROW(check(1, {{"MPI_LOCALNRANKS", "1"}, {"PMI_SIZE", "1"}, {"WORLD_SIZE", "4"}}));
+  EXPECT_EQ(read_launch(environment({{"PMI_SIZE", "4"}, {"SLURM_STEP_NUM_TASKS", "4"}})).launcher,
+            Launcher::srun);
+}
+
+TEST(Launch, ranks_of_mpirun_get_the_cores_of_a_task_only_if_all_of_them_can) {
+  const auto cores = [](const char* ranks) {
+    return reserved_cores(environment({{"SLURM_CPUS_PER_TASK", "4"},
+                                       {"SLURM_JOB_CPUS_PER_NODE", "8(x2)"},
+                                       {"OMPI_COMM_WORLD_SIZE", ranks}}));
+  };
+  EXPECT_EQ(cores(nullptr), 4);
+  EXPECT_EQ(cores("2"), 4);
+  EXPECT_EQ(cores("8"), 1);
+  EXPECT_EQ(reserved_cores(environment({})), 1);
+}
+
 TEST(Launch, tells_the_rank_before_mpi_starts) {
   const auto rank = [](std::map<std::string, const char*> values) {
     return read_launch(environment(std::move(values))).rank;

@@ -2,6 +2,7 @@
 
 #include <sched.h>
 
+#include <algorithm>
 #include <csignal>
 #include <cstddef>
 #include <string>
@@ -90,8 +91,8 @@ Finding judge_ranks(const Launch& launch, const Places& places) {
   Finding found{.value = std::to_string(ranks) + " rank(s) on " + std::to_string(places.nodes.nodes()) +
                          " node(s)"};
   if (launch.launcher == Launcher::none) return found;
-  found.limit = std::to_string(launch.ranks) + " started by " + started;
-  if (launch.ranks == ranks) return found;
+  found.limit = std::to_string(std::max(launch.ranks, ranks)) + " started by " + started;
+  if (launch.ranks <= ranks) return found;
   found.state = State::bad;
   found.value = "MPI sees " + std::to_string(ranks) + " rank(s)";
   found.cure = launch.launcher == Launcher::srun

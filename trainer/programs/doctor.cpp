@@ -204,9 +204,7 @@ int run_doctor(Context& context) {
                   doctor::interface_cure(doctor::own_interfaces(), doctor::own_choice()));
   int code = 0;
   try {
-    comm::World& world = context.world();
-    const bool apart = world.size() == 1 && launch.ranks > 1;  // each process believes to be alone
-    if (!apart || launch.rank == 0) code = examine(world, *words, beginning, report, watchdog);
+    code = examine(context.world(), *words, beginning, report, watchdog);
   } catch (const Error& error) {
     if (context.started() != nullptr) throw;
     report.add("ranks", {.state = State::bad, .value = error.what(), .cure = error.hint()});
