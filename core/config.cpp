@@ -1,5 +1,6 @@
 // A config: the keys given by file and --set, checked against the schema, and the scopes that read them.
 #include "core/config_keys.h"
+#include "core/config_text.h"
 #include "core/hash.h"
 #include "core/input_file.h"
 #include "core/options.h"
@@ -28,11 +29,9 @@ std::string with_line_feeds(std::string text) {
   return text;
 }
 
-std::string config_text(const std::string& file) {
-  std::string text = read_file(file, kConfigFile);
-  if (text.find('\0') == std::string::npos) return with_line_feeds(std::move(text));
-  throw Error(Fault::config, "cannot read the config '" + file + "': it is no text",
-              std::string(kConfigFile.hint));
+/// Origins that a comment can state.
+bool is_kept_origin(const std::string& comment) {
+  return comment == kDefaultOrigin || comment == kAutomaticOrigin;
 }
 
 /// The given values of one section, by their keys within it.
@@ -56,16 +55,18 @@ void apply_file(const std::vector<YamlLeaf>& leaves, const KnownKeys& known, Giv
                   "keep one of the two");
     }
     known.check(key, place->second);
-    if (leaf.comment == kDefaultOrigin) place->second.origin = kDefaultOrigin;
+    if (is_kept_origin(leaf.comment)) place->second.origin = leaf.comment;
   }
 }
 
 void apply_overrides(const std::vector<std::string>& overrides, const KnownKeys& known, GivenMap& given) {
   for (const std::string& assignment : overrides) {
+    const std::size_t mark = assignment.rfind(" # ");
+    const std::string comment = mark == std::string::npos ? "" : assignment.substr(mark + 3);
     for (const YamlLeaf& leaf : override_leaves(assignment)) {
       const std::string key = known.key_of(leaf);
       if (key.empty()) continue;
-      given[key] = {to_text(leaf.value), leaf.origin};
+      given[key] = {to_text(leaf.value), is_kept_origin(comment) ? comment : leaf.origin};
       known.check(key, given[key]);
     }
   }
@@ -105,8 +106,15 @@ std::string scope_of(const KindSchema& kind, std::string_view name) {
 
 }  // namespace
 
+std::string read_config_text(const std::string& file) {
+  std::string text = read_file(file, kConfigFile);
+  if (text.find('\0') == std::string::npos) return with_line_feeds(std::move(text));
+  throw Error(Fault::config, "cannot read the config '" + file + "': it is no text",
+              std::string(kConfigFile.hint));
+}
+
 Config Config::load(const std::string& file, const std::vector<std::string>& overrides, Schema schema) {
-  return parse(config_text(file), file, overrides, std::move(schema));
+  return parse(read_config_text(file), file, overrides, std::move(schema));
 }
 
 Config Config::parse(const std::string& yaml, const std::string& origin,

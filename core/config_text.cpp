@@ -1,7 +1,14 @@
 // The resolved config as YAML: sections in the order of the schema, one key a line, its origin as a comment.
+#include "core/config_text.h"
+
+#include <algorithm>
+#include <map>
 #include <utility>
 
+#include "core/config_keys.h"
 #include "core/options.h"
+#include "core/setting_value.h"
+#include "core/yaml_text.h"
 
 namespace lockstep {
 namespace {
@@ -29,6 +36,7 @@ void plant(Branch& root, std::string_view path, const Given& given) {
     path.remove_prefix(dot + 1);
   }
   at->given = given;
+  std::ranges::replace(at->given.origin, '\n', ' ');  // a file name must not end the comment
 }
 
 void print(const Branch& branch, std::size_t depth, std::string& text) {
@@ -48,9 +56,43 @@ void print(const Branch& branch, std::size_t depth, std::string& text) {
 std::string Config::resolved() const {
   Branch root;
   for (const Line& line : in_force()) plant(root, line.key, line.given);
+  // Components that are not selected by name can still be used: by compress.rules, or by `auto`.
+  const KnownKeys known(schema_);
+  for (const auto& [key, given] : given_)
+    if (known.at(key).row != nullptr && given.origin != kDefaultOrigin) plant(root, key, given);
   std::string text;
   print(root, 0, text);
   return text;
+}
+
+std::vector<std::string> overrides_between(const std::string& from, const std::string& to) {
+  std::map<std::string, std::string> before;
+  for (const YamlLeaf& leaf : yaml_leaves(from, "the config")) before[leaf.path] = to_text(leaf.value);
+  std::vector<std::string> overrides;
+  for (const YamlLeaf& leaf : yaml_leaves(to, "the config")) {
+    const std::string value = to_text(leaf.value);
+    const bool is_default = leaf.comment == kDefaultOrigin;
+    const auto found = before.find(leaf.path);
+    if (found == before.end() ? is_default : found->second == value) continue;
+    overrides.push_back(leaf.path + "=" + value + (is_default ? " # " + leaf.comment : ""));
+  }
+  return overrides;
+}
+
+std::string annotation(const std::string& label, const std::string& value) {
+  return "# " + label + ": " + to_text(YamlScalar{value, true}) + "\n";
+}
+
+std::string read_annotation(const std::string& yaml, const std::string& label) {
+  const std::string mark = "\n# " + label + ": ";
+  const std::size_t found = yaml.rfind(mark);
+  if (found == std::string::npos) return "";
+  const std::size_t begin = found + mark.size();
+  try {
+    return read_text(yaml.substr(begin, yaml.find('\n', begin) - begin)).value_or("");
+  } catch (const Error&) {  // a damaged comment does not make the config invalid
+    return "";
+  }
 }
 
 }  // namespace lockstep

@@ -1,5 +1,5 @@
 // YAML as the config needs it: dotted paths with scalars or flat lists, each with the line it came from.
-// Private to core's config files; yaml-cpp stays behind it.
+// yaml-cpp stays behind it.
 #pragma once
 
 #include <string>

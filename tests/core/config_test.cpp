@@ -108,6 +108,8 @@ TEST(Config, resolved_lists_every_key_in_force_with_its_origin) {
             "  sgd:\n"
             "    momentum: 0.5  # toy.yaml:10\n"
             "    nesterov: false  # default\n"
+            "  adamw:\n"
+            "    betas: [0.8, 0.9]  # toy.yaml:12\n"
             "data:\n"
             "  name: none  # default\n"
             "sync:\n"
@@ -120,7 +122,7 @@ TEST(Config, resolved_parses_back_to_the_same_config) {
   const Config second = config({}, first.resolved());
   EXPECT_EQ(second.part("data").text("path"), first.part("data").text("path"));
   EXPECT_EQ(second.fingerprint(), first.fingerprint());
-  EXPECT_TRUE(second.notes().empty());
+  EXPECT_EQ(second.part("optimizer", "adamw").reals("betas"), (std::vector<double>{0.8, 0.9}));
   EXPECT_FALSE(second.section("train").given("seed"));
   EXPECT_TRUE(second.section("train").given("steps"));
 }
