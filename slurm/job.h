@@ -7,6 +7,9 @@
 
 namespace lockstep {
 
+/// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
+inline constexpr const char* kSubmissionFile = ".submission.yaml";
+
 /// One member of a sweep.
 struct SweepTask {
   std::string folder;                 ///< its run folder, below that of the sweep
@@ -15,10 +18,11 @@ struct SweepTask {
 
 /// What a batch script is written from. Texts may hold anything that a file name may.
 struct Job {
-  std::string name;                        ///< of the job, its log and its run folder
-  std::string program = "lockstep";        ///< as the nodes find it
-  std::string recipe;                      ///< the config that is trained
-  std::string folder = {};                 ///< that relative paths begin in; empty: where sbatch is typed
+  std::string name;                  ///< of the job, its log and its run folder
+  std::string program = "lockstep";  ///< as the nodes find it
+  std::string recipe = {};    ///< for templates, which have no snapshot: the file that the first start copies
+  std::string snapshot = {};  ///< the resolved recipe (YAML), which the script contains
+  std::string folder = {};    ///< that relative paths begin in; empty: where sbatch is typed
   std::string run_directory = {};          ///< empty: runs/<name>-<job id>
   std::vector<std::string> settings = {};  ///< for --set
   std::vector<SweepTask> sweep = {};       ///< one task of a job array each

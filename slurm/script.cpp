@@ -53,9 +53,31 @@ constexpr auto kPlaces = R"bash(
 #launch+=(--container-image=lockstep.sqsh --container-mounts="$PWD" --container-workdir="$PWD")  # enroot and pyxis, with srun
 )bash";
 
+constexpr auto kSnapshotBegin = R"bash(
+# The recipe as it was when this script was written. Every start of the job trains this snapshot.
+recipe=$run/job-$SLURM_JOB_ID.yaml
+mkdir -p -- "$run" || exit 2
+cat >"$recipe" <<'END_OF_RECIPE' || exit 2
+)bash";
+
+constexpr auto kSnapshotEnd = R"bash(END_OF_RECIPE
+cp -- "$recipe" "$submission.$SLURM_JOB_ID" && mv -f -- "$submission.$SLURM_JOB_ID" "$submission" # for `lockstep slurm --run-dir`
+)bash";
+
+constexpr auto kCopyRecipe = R"bash(
+# The first start copies the recipe, so that later edits do not reach a requeued job.
+snapshot=$run/job-$SLURM_JOB_ID.yaml
+if [ -f "$recipe" ] && [ ! -s "$snapshot" ]; then
+  { mkdir -p -- "$run" && cp -- "$recipe" "$snapshot"; } || exit 2
+fi
+[ ! -s "$snapshot" ] || recipe=$snapshot
+)bash";
+
 constexpr auto kLife = R"bash(
 say() { echo "$(date '+%F %T') $*"; }
-newest() { readlink "$run/checkpoints/latest" || (cd "$run/checkpoints" 2>/dev/null && compgen -G 'step-*' | sort -V | tail -n 1 | grep .); }
+newest() { # without symbolic links: the highest step
+  readlink "$run/checkpoints/latest" || find "$run/checkpoints/" -maxdepth 1 -name 'step-*' -printf '%f\n' 2>/dev/null | sort -V | tail -n 1 | grep .
+}
 
 # Starts that brought no newer checkpoint, this one included. A requeued job keeps its number and so finds its run directory again.
 before=$(newest) starts=1
@@ -112,10 +134,6 @@ class Script {
   void directive(const std::string& option, const std::string& value, const std::string& why = {}) {
     line("#SBATCH --" + option + (value.empty() ? "" : "=" + sbatch_word(value)), why);
   }
-  void number(const std::string& option, int value) { directive(option, std::to_string(value)); }
-  void unless_empty(const std::string& option, const std::string& value) {
-    if (!value.empty()) directive(option, value);
-  }
   void line(std::string text, const std::string& why = {}) {
     constexpr std::size_t kComments = 36;
     if (!why.empty())
@@ -129,39 +147,14 @@ class Script {
   std::string text_;
 };
 
-std::string joined(const std::vector<std::string>& words, const char* between) {
-  std::string text;
-  for (const std::string& word : words) text += (text.empty() ? "" : between) + word;
-  return text;
-}
-
-/// Slurm keeps the last --exclude alone, so the nodes of an option join those of the job. A file of nodes
-/// cannot.
-void join_excluded(Job& job) {
-  const auto theirs = sbatch_value(job.options, "exclude", 'x');
-  if (job.exclude.empty() || !theirs || theirs->find('/') != std::string::npos) return;
-  std::erase_if(job.options, [](const auto& option) { return sbatch_value({option}, "exclude", 'x'); });
-  if (!theirs->empty()) job.exclude.push_back(*theirs);
-}
-
-void add_directives(Job job, Script& script) {
-  join_excluded(job);
+void add_directives(const Job& job, Script& script) {
   script.directive("job-name", job.name);
-  script.number("nodes", job.nodes);
-  script.number("ntasks-per-node", job.ranks_per_node);
-  script.number("cpus-per-task", job.cpus_per_rank);
-  if (job.gpus_per_node > 0) script.number("gpus-per-node", job.gpus_per_node);
-  script.unless_empty("time", job.time);
-  script.unless_empty("account", job.account);
-  script.unless_empty("partition", job.partition);
-  script.unless_empty("exclude", joined(job.exclude, ","));
-  if (!job.sweep.empty()) script.directive("array", "0-" + std::to_string(job.sweep.size() - 1));
   script.directive("output", default_log(job));
   script.directive("open-mode", "append", "a requeued job would empty its log");
   script.directive("requeue", "", "stopped, preempted or broken, it goes on from its newest checkpoint");
   script.directive("signal", "B:USR1@" + std::to_string(job.lead_s),
                    "seconds before the time limit; it comes up to a minute earlier");
-  for (const std::string& option : job.options) script.line("#SBATCH " + option);
+  for (const std::string& option : requested_options(job)) script.line("#SBATCH " + option);
 }
 
 std::string setting_words(const std::vector<std::string>& settings) {
@@ -174,10 +167,15 @@ std::string setting_words(const std::vector<std::string>& settings) {
 void add_run(const Job& job, Script& script) {
   if (!job.folder.empty()) script.line("cd " + shell_word(job.folder) + " || exit 2");
   script.line("program=(" + shell_word(job.program) + ")");
-  script.line("recipe=" + shell_word(job.recipe));
+  if (job.snapshot.empty()) script.line("recipe=" + shell_word(job.recipe));
   const std::string number = job.sweep.empty() ? "$SLURM_JOB_ID" : "$SLURM_ARRAY_JOB_ID";
   script.line("run=" + (job.run_directory.empty() ? shell_word("runs/" + job.name + "-") + number
                                                   : shell_word(job.run_directory)));
+  if (!job.snapshot.empty() && job.run_directory.empty())
+    script.line(
+        R"(while [ -e "$run/config.yaml" ] && [ ! -e "$run/job-$SLURM_JOB_ID.yaml" ]; do run+=-job; done)",
+        "another run has this number");
+  if (!job.snapshot.empty()) script.line(std::string("submission=$run/") + kSubmissionFile);
   script.line("cpus=${SLURM_CPUS_PER_TASK:-1}");
   std::string settings = setting_words(job.settings);
   if (!job.threads_key.empty())
@@ -189,6 +187,14 @@ void add_run(const Job& job, Script& script) {
     script.line("  " + std::to_string(task) + ") run+=/" + shell_word(job.sweep[task].folder) +
                 " settings+=(" + setting_words(job.sweep[task].settings) + ") ;;");
   script.line("esac");
+}
+
+/// No line of a resolved recipe can end the here-document: each holds a colon.
+void add_snapshot(const Job& job, Script& script) {
+  if (job.snapshot.empty()) return script.raw(kCopyRecipe);
+  script.raw(kSnapshotBegin);
+  script.raw(job.snapshot.c_str());
+  script.raw(kSnapshotEnd);
 }
 
 }  // namespace
@@ -203,6 +209,7 @@ std::string batch_script(const Job& job) {
   script.raw(kRanks);
   script.raw(job.mpirun ? kMpirun : kSrun);
   script.raw(kPlaces);
+  add_snapshot(job, script);
   script.raw(kLife);
   return script.text();
 }

@@ -82,12 +82,14 @@ std::vector<std::string> nodes_of_cluster(const std::vector<std::string>& nodes)
   return known;
 }
 
-std::string submit(const std::string& script) {
+std::string submit(const std::string& script, const std::vector<std::string>& flags) {
   constexpr double kPatience_s = 60;
   need_sbatch();
   const ScriptFile file(script);
   std::vector<std::string> words = kSbatch;
-  words.insert(words.end(), {"--parsable", file.name()});
+  words.emplace_back("--parsable");
+  words.insert(words.end(), flags.begin(), flags.end());
+  words.push_back(file.name());
   std::optional<CommandOutput> answer = command_output(words, kPatience_s);
   if (!answer)
     throw Error(Fault::config, "sbatch did not answer within a minute",

@@ -15,9 +15,9 @@ namespace lockstep {
 /// names that it does not know.
 [[nodiscard]] std::vector<std::string> nodes_of_cluster(const std::vector<std::string>& nodes);
 
-/// Submits a batch script and returns the number of the job. Throws Fault::config with
-/// sbatch's own words when it refuses it.
-[[nodiscard]] std::string submit(const std::string& script);
+/// Submits a batch script with the sbatch arguments `flags` and returns the number of the job. Throws
+/// Fault::config with sbatch's own words when it refuses it.
+[[nodiscard]] std::string submit(const std::string& script, const std::vector<std::string>& flags);
 
 /// Leaves a batch script to sbatch, with `flags` such as "--wait", however long that takes: what is printed
 /// is sbatch's, as is the exit code. Throws Fault::config where there is no sbatch.

@@ -1,16 +1,16 @@
 #!/bin/bash
 # A training as a job of Slurm, written by `lockstep slurm`: submit it with sbatch.
 #SBATCH --job-name=sweep
+#SBATCH --output=%x-%A_%a.out
+#SBATCH --open-mode=append          # a requeued job would empty its log
+#SBATCH --requeue                   # stopped, preempted or broken, it goes on from its newest checkpoint
+#SBATCH --signal=B:USR1@120         # seconds before the time limit; it comes up to a minute earlier
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=4
 #SBATCH --cpus-per-task=8
 #SBATCH --gpus-per-node=4
 #SBATCH --time=4:00:00
 #SBATCH --array=0-2
-#SBATCH --output=%x-%A_%a.out
-#SBATCH --open-mode=append          # a requeued job would empty its log
-#SBATCH --requeue                   # stopped, preempted or broken, it goes on from its newest checkpoint
-#SBATCH --signal=B:USR1@120         # seconds before the time limit; it comes up to a minute earlier
 
 # First of all, for a signal that is not caught ends this script and with it the job.
 training='' warned=''
@@ -43,8 +43,17 @@ for ((i = 0; i < ${SLURM_RESTART_COUNT:-0} % 10; i++)); do srun --mpi=none true;
 #program=(apptainer exec --nv --bind "$PWD" lockstep.sif lockstep)                              # Apptainer
 #launch+=(--container-image=lockstep.sqsh --container-mounts="$PWD" --container-workdir="$PWD")  # enroot and pyxis, with srun
 
+# The first start copies the recipe, so that later edits do not reach a requeued job.
+snapshot=$run/job-$SLURM_JOB_ID.yaml
+if [ -f "$recipe" ] && [ ! -s "$snapshot" ]; then
+  { mkdir -p -- "$run" && cp -- "$recipe" "$snapshot"; } || exit 2
+fi
+[ ! -s "$snapshot" ] || recipe=$snapshot
+
 say() { echo "$(date '+%F %T') $*"; }
-newest() { readlink "$run/checkpoints/latest" || (cd "$run/checkpoints" 2>/dev/null && compgen -G 'step-*' | sort -V | tail -n 1 | grep .); }
+newest() { # without symbolic links: the highest step
+  readlink "$run/checkpoints/latest" || find "$run/checkpoints/" -maxdepth 1 -name 'step-*' -printf '%f\n' 2>/dev/null | sort -V | tail -n 1 | grep .
+}
 
 # Starts that brought no newer checkpoint, this one included. A requeued job keeps its number and so finds its run directory again.
 before=$(newest) starts=1

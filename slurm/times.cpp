@@ -1,4 +1,6 @@
 // How long a job may take, and how much of that saving the model needs.
+#include <strings.h>
+
 #include <algorithm>
 #include <cmath>
 #include <fstream>
@@ -39,7 +41,8 @@ std::vector<long> fields(const std::string& text, const std::string& time) {
 }  // namespace
 
 std::optional<long> time_limit_s(const std::string& time) {
-  if (time == "UNLIMITED" || time == "INFINITE" || time == "-1") return std::nullopt;
+  for (const char* none : {"unlimited", "infinite", "-1"})
+    if (::strcasecmp(time.c_str(), none) == 0) return std::nullopt;
   const std::size_t dash = time.find('-');
   if (dash != std::string::npos) {  // days-hours[:minutes[:seconds]]
     const std::vector<long> days = fields(time.substr(0, dash), time);

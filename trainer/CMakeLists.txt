@@ -123,6 +123,7 @@ lockstep_library(
     files/torch_file.cpp
     files/torch_tensors.cpp
     files/published_normalisation.cpp
+    setup/input_paths.cpp
   ALONE device/backends.cpp setup/batch_plan.cpp metric/rmse.cpp optim/adamw.cpp optim/lars.cpp optim/muon.cpp optim/onebit_adam.cpp optim/sgd.cpp setup/placement.cpp
         metric/pictures.cpp metric/predictions.cpp setup/weights.cpp
   LINKS lockstep::comm lockstep::data lockstep::models

@@ -1,6 +1,7 @@
 #include "trainer/run_facts.h"
 
 #include "comm/device_transport.h"
+#include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/training.h"
@@ -23,7 +24,7 @@ RunFacts facts_of(const Config& config, const comm::World& world, const BatchPla
                   const data::LoaderSpec& samples, Device device) {
   const bool tokens = samples.input_dtype == Dtype::i32;
   RunFacts facts;
-  facts.config = config.resolved();
+  facts.config = stored_config_text(config);
   facts.model = config.part_name("model");
   facts.data = config.section("data").texts("files").front();
   facts.device = backend_on(device, config);

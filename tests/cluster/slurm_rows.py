@@ -205,6 +205,25 @@ def swept(launcher: str) -> str:
     return " and ".join(str(each.run.relative_to(HOME)) for each in folders)
 
 
+def resubmitted(launcher: str) -> str:
+    """The recipe is edited while the job is queued, and SBATCH_* variables contradict the typed options."""
+    slurm = f"SBATCH_PARTITION=urgent SBATCH_TIMELIMIT=3 ./lockstep slurm {launcher}.yaml -J q --submit --parsable"
+    user(f"cp q.yaml {launcher}.yaml")
+    first = Job(user(f"{slurm} -N2 -p debug -t 30 --launcher {launcher} --set train.steps=3 --hold").strip())
+    MINE.jobs.append(first)
+    user(f"sed -i s/0.003/0.5/ {launcher}.yaml; scontrol release {first.number}")
+    until("the first job", lambda: "ended with 0" in first.log())
+    run = HOME / f"runs/{launcher}-{first.number}"
+    second = Job(user(f"{slurm} --run-dir {run} --set train.steps=6").strip())
+    MINE.jobs.append(second)
+    until("the second job", lambda: "ended with 0" in second.log())
+    for job in (first, second):
+        granted = [job.show(key) for key in ("NumNodes", "Partition", "TimeLimit")]
+        assert granted == ["2", "debug", "00:30:00"], f"job {job.number} got {granted}"
+    assert "peak: 0.003 " in (run / "config.yaml").read_text(), "the edited recipe was trained"
+    return "2 nodes, debug, 30 minutes and rate.peak 0.003 in both jobs"
+
+
 def ranged(launcher: str) -> str:
     """Submitted within another job, whose count of ranks sbatch hands on."""
     script = f"{launcher}.sbatch"
@@ -286,6 +305,7 @@ ROWS = [
     Row("calm", "USR1 during start-up, USR2 at work: goes on", signalled),
     Row("calm", "scontrol requeue: saved, goes on", requeued),
     Row("calm", "job array: folders named by key and value", swept),
+    Row("calm", "resubmission: the submitted recipe, nodes and time limit", resubmitted),
     Row("calm", "a range of nodes: two ranks on each that it got", ranged),
     Row("preemption", "preemption with grace: saved, goes on", preempted),
     Row("node", "dead node: the job goes on elsewhere", dead_node),

@@ -26,6 +26,7 @@ lockstep_test(
           slurm_test.cpp
           train_test.cpp
           ../trainer/tiny_run.cpp
+          submission_test.cpp
   LINKS lockstep::trainer nlohmann_json::nlohmann_json lockstep_yaml ZLIB::ZLIB)
 # Without oneDNN the commands are still tested, on the reference.
 target_compile_definitions(test_programs PRIVATE LOCKSTEP_TEST_DEVICE="$<IF:$<BOOL:${dnnl_FOUND}>,cpu,reference>")

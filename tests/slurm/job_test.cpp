@@ -20,7 +20,7 @@ TEST(TimeLimit, is_read_as_sbatch_reads_it) {
   EXPECT_EQ(time_limit_s("4:00:00"), 14400);
   EXPECT_EQ(time_limit_s("2-12"), 216000);
   EXPECT_EQ(time_limit_s("1-0:30"), 88200);
-  EXPECT_EQ(time_limit_s("UNLIMITED"), std::nullopt);
+  for (const char* none : {"UNLIMITED", "infinite", "Unlimited"}) EXPECT_EQ(time_limit_s(none), std::nullopt);
   for (const char* wrong : {"", "1h", "1:", "1:2:3:4", "-5", "1-", "a-1", "1-2-3"})
     expect_error(Fault::config, {"no time limit"}, [&] { (void)time_limit_s(wrong); });
 }

@@ -155,6 +155,23 @@ TEST_F(BatchScript, three_starts_without_a_newer_checkpoint_are_enough) {
   EXPECT_EQ(restart(0), 75) << "submitted again, it has three more";
 }
 
+TEST_F(BatchScript, checkpoints_count_without_symbolic_links) {
+  for (const char* step : {"8", "9", "10", "11", "12"})
+    EXPECT_EQ(
+        run(kPlain,
+            std::string("CODE=75 SLURM_RESTART_COUNT=1 MEANWHILE='mkdir -p runs/q-7/checkpoints/step-") +
+                step + "'"),
+        75);
+}
+
+TEST_F(BatchScript, a_template_keeps_the_recipe_of_its_first_start) {
+  for (const char* text : {"first", "edited"}) {
+    std::ofstream(place("work/q.yaml")) << text;
+    EXPECT_EQ(run(kPlain, "CODE=2 MEANWHILE='cp \"$7\" ../trained'"), 2);
+    EXPECT_EQ(read_all(place("trained")), "first");
+  }
+}
+
 TEST_F(BatchScript, a_cancelled_job_stays_cancelled_and_a_preempted_one_goes_on) {
   const std::string told = "CODE=75 MEANWHILE='kill -TERM $PPID' ";
   EXPECT_EQ(run(kPlain, told + "STATE=COMPLETING"), 75);

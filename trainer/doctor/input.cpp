@@ -9,12 +9,16 @@
 #include <cstring>
 #include <filesystem>
 #include <fstream>
+#include <iterator>
 #include <optional>
 
 #include "core/memory.h"
+#include "core/path_text.h"
 #include "data/hdf5_file.h"
 #include "models/bench_rig.h"
 #include "trainer/doctor/gpus.h"
+#include "trainer/setup/input_paths.h"
+#include "trainer/setup/made_data.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
@@ -58,6 +62,11 @@ double step_rate(const Config& config, Device device, int ranks) {
   models::Rig rig(graph, *backend, {.compute = how.compute, .threads = how.threads},
                   {.fuse = true, .reuse_memory = true});
   return rate_of(0, [&] { rig.step(); });
+}
+
+/// Collective. The file that rank 0 will generate when training starts; empty when there is none.
+std::string pending_file(Job& job) {
+  return job.control.broadcast(job.world.rank() == 0 ? trainer::file_to_generate(job.config) : "");
 }
 
 }  // namespace
@@ -129,12 +138,18 @@ Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places)
 
 Finding check_data(Job& job) {
   if (!job.recipe) return {.value = "not looked at: no recipe was named"};
-  const std::vector<std::string> files = job.config.section("data").texts("files");
+  const std::string generated = pending_file(job);
+  std::vector<std::string> files;
+  for (const trainer::InputSetting& setting : trainer::input_settings(job.config))
+    if (!setting.weights) std::ranges::transform(setting.paths, std::back_inserter(files), expand_path);
+  std::erase(files, generated);
+  if (files.empty() && !generated.empty()) return {.value = "training will generate '" + generated + "'"};
   return judge_files(ask(job, Whom::nodes, [=] { return read_files(files); }), job.places);
 }
 
 Finding check_loader(Job& job) {
   if (!job.recipe) return {.value = "not looked at: no recipe was named"};
+  if (!pending_file(job).empty()) return {.value = "not measured: the data is not generated yet"};
   const int rank = job.world.rank(), ranks = job.world.size();
   const Device device = own_device(job);
   auto feeds = ask(job, Whom::ranks, [=, config = job.config] {

@@ -5,12 +5,13 @@
 #include <filesystem>
 #include <regex>
 
+#include "core/config_text.h"
 #include "core/launcher.h"
 #include "core/path_text.h"
+#include "core/usable_cores.h"
 #include "trainer/programs/recipe.h"
 #include "trainer/setup/batch_plan.h"
 #include "trainer/setup/compression.h"
-#include "trainer/setup/schema.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::programs {
@@ -87,14 +88,32 @@ std::string config_word(const cxxopts::ParseResult& words) {
               "name a recipe, such as quickstart, or the config.yaml of a run");
 }
 
+ConfigSource config_source(const cxxopts::ParseResult& words) {
+  const Recipe recipe = find_recipe(config_word(words));
+  if (!recipe.note.empty() && read_launch().rank == 0)
+    std::fprintf(stderr, "note: %s\n", recipe.note.c_str());
+  std::error_code unknown;
+  const bool of_run =
+      words.count("resume") > 0 && words.count("run-dir") > 0 &&
+      std::filesystem::equivalent(recipe.file, path_word(words, "run-dir") + "/config.yaml", unknown);
+  return of_run ? ConfigSource::stored(recipe.file) : ConfigSource::recipe(recipe.file);
+}
+
+Config load_config(const ConfigSource& source, std::vector<std::string> overrides) {
+  const Config config = source.resolve(overrides);
+  if (!threads_unset(config)) return config;
+  const int threads =
+      config.section("train").boolean("reproducible") ? 1 : std::min(reserved_cores(), usable_cores());
+  if (threads == config.part("device").integer("threads")) return config;
+  overrides.push_back(threads_key(config) + "=" + std::to_string(threads) + " # " + kAutomaticOrigin);
+  return source.resolve(overrides);
+}
+
 Config load_config(const cxxopts::ParseResult& words, const std::vector<std::string>& more) {
   std::vector<std::string> overrides;
   if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
   overrides.insert(overrides.end(), more.begin(), more.end());
-  const Recipe recipe = find_recipe(config_word(words));
-  if (!recipe.note.empty() && read_launch().rank == 0)
-    std::fprintf(stderr, "note: %s\n", recipe.note.c_str());
-  return Config::load(recipe.file, overrides, trainer::config_schema());
+  return load_config(config_source(words), overrides);
 }
 
 void check_training(const Config& config, int ranks) {

@@ -6,6 +6,7 @@
 
 #include "core/options.h"
 #include "trainer/programs/command.h"
+#include "trainer/programs/config_source.h"
 
 namespace lockstep::programs {
 
@@ -21,6 +22,12 @@ namespace lockstep::programs {
 /// The config file or ready recipe that the words name: by the option "config", or by a run to "resume" in
 /// "run-dir". Throws Fault::config when they name none.
 [[nodiscard]] std::string config_word(const cxxopts::ParseResult& words);
+
+/// Reads the file of config_word().
+[[nodiscard]] ConfigSource config_source(const cxxopts::ParseResult& words);
+
+/// The config for this process: unless set, its thread count follows the cores that Slurm reserved.
+[[nodiscard]] Config load_config(const ConfigSource& source, std::vector<std::string> overrides);
 
 /// The config that config_word() tells, a path or the name of a ready recipe, with the overrides of
 /// "set", then with `more`. Throws Fault::config when none was named.

@@ -201,6 +201,7 @@ int run_scale(Context& context) {
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
   const auto words = parse_words(scale_usage(), context);
   if (!words) return 0;
+  keep_threads_equal(*words);
   const std::vector<std::string> timing = timing_of(*words);
   const Config config = load_config(*words, timing);
   const std::string name = fs::path((*words)["config"].as<std::string>()).stem().string();

@@ -17,6 +17,8 @@ namespace {
 
 using scaling::Mode;
 
+constexpr std::int64_t kMostStudyRanks = 10'000'000;  // more than the largest machines have
+
 std::string text_of(const cxxopts::ParseResult& words, const std::string& name) {
   return words[name].as<std::string>();
 }
@@ -147,11 +149,15 @@ std::vector<int> numbers_of_ranks(const std::string& option, const std::string& 
               "write " + option + " 1,2,4");
 }
 
+void keep_threads_equal(const cxxopts::ParseResult& words) {
+  const int most = numbers_of_ranks("--ranks", text_of(words, "ranks"), kMostStudyRanks).back();
+  if (text_of(words, "launcher") == "mpirun" && most > read_launch().ranks) ::unsetenv("SLURM_CPUS_PER_TASK");
+}
+
 scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config) {
-  constexpr std::int64_t kMostRanks = 10'000'000;  // more than the largest machines have
   const Options batch = config.section("batch");
   const std::int64_t global = batch.integer("global");
-  scaling::Wanted wanted{.ranks = numbers_of_ranks("--ranks", text_of(words, "ranks"), kMostRanks)};
+  scaling::Wanted wanted{.ranks = numbers_of_ranks("--ranks", text_of(words, "ranks"), kMostStudyRanks)};
   wanted.modes = modes_of(words.count("mode") > 0 ? text_of(words, "mode") : global > 0 ? "strong" : "weak");
   wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.ranks.front();
   if (words.count("sweep") == 0) return wanted;

@@ -22,6 +22,9 @@ namespace lockstep::programs {
 /// "1,2,4" as growing numbers up to `most`; `option` is named in the refusal.
 [[nodiscard]] std::vector<int> numbers_of_ranks(const std::string& option, const std::string& text,
                                                 std::int64_t most);
+/// Gives all points of a study the same thread count: if the largest has more ranks than the Slurm job has
+/// tasks, no launch follows --cpus-per-task. Changes the environment; call it before a config is loaded.
+void keep_threads_equal(const cxxopts::ParseResult& words);
 /// The points that the recipe and the words ask for.
 [[nodiscard]] scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config);
 

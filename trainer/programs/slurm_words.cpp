@@ -39,11 +39,13 @@ cxxopts::Options slurm_usage() {
       "lockstep slurm",
       "Writes a batch script that trains the model of a recipe under Slurm, or submits it. The job saves\n"
       "before its time limit and goes on by itself. Options that are not listed here go to sbatch.\n");
-  options.positional_help("RECIPE.yaml [OPTIONS OF SBATCH]");
+  options.positional_help("RECIPE.yaml | --run-dir RUN [OPTIONS OF SBATCH]");
   auto add = options.add_options();
   add("config", "the recipe; comes first", cxxopts::value<std::string>());
   add("s,set", "override a key: --set train.epochs=20", cxxopts::value<std::vector<std::string>>());
   add("submit", "submit the job");
+  add("force", "submit even if data, weights or the device are missing on this machine");
+  add("reload-recipe", "resubmit a run with the recipe as it is now, ignoring its stored settings and job");
   add("o,script", "write the script to this file", cxxopts::value<std::string>());
   add("h,help", "this text");
   for (const Setting& setting : slurm_settings()) {
@@ -72,7 +74,7 @@ Known look_up(const std::string& word) {
     return {std::string("NtApsoh").find(word[1]) != std::string::npos, !flag && word.size() == 2};
   }
   const std::string name = word.substr(2, word.find('=') - 2);
-  if (name == "submit" || name == "help") return {true, false};
+  if (name == "submit" || name == "help" || name == "force" || name == "reload-recipe") return {true, false};
   bool known = name == "set" || name == "script";
   for (const Setting& setting : slurm_settings())
     known = known || (is_option(setting) && slurm_option(setting) == name);

@@ -17,6 +17,7 @@
 #include "trainer/programs/config_file.h"
 #include "trainer/report/sinks.h"
 #include "trainer/resume.h"
+#include "trainer/setup/input_paths.h"
 #include "trainer/setup/made_data.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/synchronisation.h"
@@ -77,7 +78,7 @@ std::string agree_on_directory(comm::Control& control, const Config& config,
   if (control.rank() == 0) {
     const std::string name = std::filesystem::path(config_word(words)).stem().string();
     directory = trainer::make_run_directory(path_word(words, "run-dir"), name, words.count("resume") > 0,
-                                            config.resolved(), &claim);
+                                            trainer::stored_config_text(config), &claim);
     trainer::open_outcome(directory);
   }
   return control.broadcast(directory);

@@ -9,7 +9,6 @@
 #include "trainer/files/checkpoint_folder.h"
 #include "trainer/known_data.h"
 #include "trainer/programs/config_file.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::programs {
 
@@ -80,7 +79,7 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
     return std::ranges::any_of(overrides, [&](const std::string& each) { return each.starts_with(key); });
   };
   if (sets("data.files=") && !sets("eval.files=")) overrides.emplace_back("eval.files=[]");
-  TrainedModel model{.config = Config::load(config, overrides, trainer::config_schema()), .weights = place};
+  TrainedModel model{.config = load_config(ConfigSource::stored(config), overrides), .weights = place};
   const std::string run = fs::path(config).parent_path().string();
   if (!changes_data(overrides)) model.run = run;
   if (!changes_reading(overrides)) model.learned = run;

@@ -11,6 +11,7 @@
 
 #include "core/hash.h"
 #include "core/log.h"
+#include "core/output.h"
 #include "trainer/files/line_file.h"
 #include "trainer/report/evaluation_file.h"
 #include "trainer/report/live_line.h"
@@ -45,7 +46,8 @@ class TerminalLog final : public RunLog {
     started_ = Clock::now();
     keep_lines_before(facts.first_step);
     metrics_.open(directory_ + "/metrics.jsonl");
-    if (!facts.config.empty()) std::ofstream(directory_ + "/config.yaml") << facts.config;
+    if (!facts.config.empty() && replace_file(directory_ + "/config.yaml", facts.config))
+      log::warn("cannot update {}/config.yaml", directory_);
     print("model    " + facts.model + ", " + std::to_string(facts.parameters) + " parameters, on " +
           facts.device);
     print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) + " steps an epoch");

@@ -147,6 +147,7 @@ std::map<std::string, std::string> settings_in(const std::string& resolved) {
   std::vector<std::string> path;
   std::istringstream lines(resolved);
   for (std::string line; std::getline(lines, line);) {
+    if (line.starts_with('#')) continue;
     const std::size_t indent = line.find_first_not_of(' '), colon = line.find(':');
     if (indent == std::string::npos || colon == std::string::npos || indent / 2 > path.size()) continue;
     path.resize(indent / 2);

@@ -15,7 +15,6 @@ namespace fs = std::filesystem;
 
 std::string make_file(const std::string& generator, const std::string& file) {
   std::error_code error;
-  if (fs::exists(file, error) || file.find_first_of("*?[") != std::string::npos) return "";
   const fs::path folder = fs::path(file).parent_path();
   if (!folder.empty()) fs::create_directories(folder, error);  // writing the file tells what is wrong
   const data::DataTool& tool = data::tool_named(data::generators(), "generator", generator);
@@ -29,6 +28,15 @@ std::string make_file(const std::string& generator, const std::string& file) {
 
 }  // namespace
 
+std::string file_to_generate(const Config& config) {
+  const Options settings = config.section("data");
+  if (settings.text("generate") == "none") return "";
+  const std::vector<std::string> files = settings.texts("files");
+  if (files.size() != 1 || files.front().find_first_of("*?[") != std::string::npos) return "";
+  std::error_code unknown;
+  return fs::exists(files.front(), unknown) ? "" : files.front();
+}
+
 std::string make_missing_data(const Config& config, comm::World& world) {
   const Options settings = config.section("data");
   const std::string generator = settings.text("generate");
@@ -40,7 +48,7 @@ std::string make_missing_data(const Config& config, comm::World& world) {
                 "name one file, or leave out data.generate");
   }
   std::string made;
-  if (world.rank() == 0) made = make_file(generator, files.front());
+  if (world.rank() == 0 && !file_to_generate(config).empty()) made = make_file(generator, files.front());
   // The others look for the file only now: a network file system remembers for a while what was missing.
   comm::Control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                        comm::schedules().create("recursive_doubling", Options())))

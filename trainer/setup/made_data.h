@@ -8,6 +8,9 @@
 
 namespace lockstep::trainer {
 
+/// The file that make_missing_data() would generate; empty when there is none.
+[[nodiscard]] std::string file_to_generate(const Config& config);
+
 /// Collective. Makes the file of `data.files` that is missing, on rank 0, when `data.generate` says how;
 /// the others wait. Returns what to say of it, on rank 0; empty when nothing was made.
 [[nodiscard]] std::string make_missing_data(const Config& config, comm::World& world);

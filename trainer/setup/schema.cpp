@@ -160,7 +160,8 @@ constexpr Setting kDebug[] = {
      "[-1,inf)"},
 };
 constexpr Setting kThreads = {"threads", SettingType::integer, "1",
-                              "library threads of a rank's compute stream", "[1,inf)"};
+                              "compute threads per rank; in a Slurm job the default is --cpus-per-task",
+                              "[1,inf)"};
 constexpr Setting kReferenceSettings[] = {kThreads};
 constexpr Setting kCpuSettings[] = {
     kThreads,
@@ -192,7 +193,8 @@ constexpr Setting kData[] = {
 /// For `lockstep slurm`; no part of what a run computes.
 constexpr Setting kSlurm[] = {
     {"nodes", SettingType::integer, "1", "nodes of the job", "[1,inf)"},
-    {"ranks_per_node", SettingType::integer, "1", "ranks on each node, one a GPU or a few cores", "[1,inf)"},
+    {"ranks_per_node", SettingType::integer, "0",
+     "ranks per node; 0: one per requested GPU, or 1 without GPUs", "[0,inf)"},
     {"cpus_per_rank", SettingType::integer, "1", "cores of a rank; device cpu computes on all of them",
      "[1,inf)"},
     {"gpus_per_node", SettingType::integer, "0", "GPUs of each node; 0: none are asked for", "[0,inf)"},
@@ -204,7 +206,9 @@ constexpr Setting kSlurm[] = {
      "a sweep as a job array: \"rate.peak=0.1,0.2\" trains once with each value; several keys: with each "
      "combination"},
     {"run_dir", SettingType::text, "",
-     "run directory; a run that lies there goes on; empty: runs/<recipe>-<job number>", kPath},
+     "run directory; an existing run resumes with its own settings, nodes and time limit; empty: "
+     "runs/<recipe>-<job number>",
+     kPath},
     {"launcher", SettingType::text, "auto",
      "what starts the ranks; auto: srun where it knows PMIx, else mpirun", "auto|srun|mpirun"},
     {"lead_s", SettingType::integer, "0",

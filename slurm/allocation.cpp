@@ -1,0 +1,69 @@
+#include "slurm/allocation.h"
+
+#include <algorithm>
+#include <charconv>
+#include <cstdint>
+#include <limits>
+#include <sstream>
+
+#include "slurm/sbatch_options.h"
+
+namespace lockstep {
+namespace {
+
+/// The count that `text` holds, else `fallback`: sbatch itself reports malformed values.
+int count_in(const std::string& text, int fallback) {
+  int count = 0;
+  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), count);
+  return error == std::errc() && end == text.data() + text.size() && count >= 0 ? count : fallback;
+}
+
+int saturated(std::int64_t count) {
+  return static_cast<int>(std::clamp<std::int64_t>(count, 0, std::numeric_limits<int>::max()));
+}
+
+int per_node(std::int64_t total, int nodes) { return saturated((total + nodes - 1) / nodes); }
+
+/// The GPUs in a list such as "4", "a100:2,v100:1" or, for --gres, "gpu:a100:4,nvme:1".
+std::int64_t gpus_in(const Job& job, const std::string& option) {
+  std::int64_t gpus = 0;
+  std::istringstream items(effective_value(job, option));
+  for (std::string item; std::getline(items, item, ',');)
+    if (option != "gres" || item == "gpu" || item.starts_with("gpu:"))
+      gpus += count_in(item.substr(item.rfind(':') + 1), 1);
+  return saturated(gpus);
+}
+
+int least_nodes(const Job& job) {
+  const std::string range = effective_value(job, "nodes");
+  return std::max(1, count_in(range.substr(0, range.find('-')), 1));
+}
+
+/// GPUs of the whole job that are requested independently of its ranks.
+std::int64_t job_gpus(const Job& job) {
+  return std::max(gpus_in(job, "gpus"),
+                  least_nodes(job) * std::max(gpus_in(job, "gpus-per-node"), gpus_in(job, "gres")));
+}
+
+}  // namespace
+
+Allocation allocation_of(const Job& job) {
+  const int nodes = least_nodes(job);
+  const int most_per_node = count_in(effective_value(job, "ntasks-per-node"), 1);
+  const int ranks = count_in(effective_value(job, "ntasks"), saturated(std::int64_t{nodes} * most_per_node));
+  const std::int64_t gpus = std::max(job_gpus(job), ranks * gpus_in(job, "gpus-per-task"));
+  return {.ranks = count_in(effective_value(job, "nodes"), 0) > 0 ? ranks : 0,
+          .ranks_per_node = per_node(ranks, nodes),
+          .cpus_per_rank = count_in(effective_value(job, "cpus-per-task"), 1),
+          .gpus_per_node = per_node(gpus, nodes),
+          .idle_gpus = saturated(gpus - ranks)};
+}
+
+int default_ranks_per_node(const Job& job) {
+  const int nodes = least_nodes(job);
+  if (const int tasks = count_in(effective_value(job, "ntasks"), 0); tasks > 0) return per_node(tasks, nodes);
+  const std::int64_t gpus_per_rank = std::max<std::int64_t>(1, gpus_in(job, "gpus-per-task"));
+  return std::max(1, saturated(job_gpus(job) / nodes / gpus_per_rank));
+}
+
+}  // namespace lockstep

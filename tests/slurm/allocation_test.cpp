@@ -1,0 +1,49 @@
+// What sbatch options request, in each of their spellings.
+#include "slurm/allocation.h"
+
+#include <gtest/gtest.h>
+
+#include <random>
+
+#include "slurm/sbatch_options.h"
+#include "slurm/shell_text.h"
+
+namespace lockstep {
+namespace {
+
+Job two_nodes_with(const std::string& line) {
+  return {.name = "q", .nodes = 2, .options = single_options({line})};
+}
+
+TEST(Allocation, has_one_rank_per_gpu_however_gpus_are_requested) {
+  for (const char* line : {"--gres=gpu:4", "--gres nvme:9,gpu:a100:3,gpu:v100", "-G8", "--gpus=a100:8",
+                           "--gpus-per-node=4", "--mem=1G -G 8 # -G 2"}) {
+    Job job = two_nodes_with(line);
+    EXPECT_EQ(allocation_of(job).idle_gpus, 6) << line;
+    job.ranks_per_node = default_ranks_per_node(job);
+    EXPECT_EQ(allocation_of(job).ranks, 8) << line;
+    EXPECT_EQ(allocation_of(job).idle_gpus, 0) << line;
+  }
+  EXPECT_EQ(default_ranks_per_node(two_nodes_with("--gres=nvme:4")), 1);
+  EXPECT_EQ(default_ranks_per_node(two_nodes_with("-n 5")), 3);
+  EXPECT_EQ(allocation_of(two_nodes_with("--gpus-per-task=2 --ntasks-per-node=2")).idle_gpus, 4);
+  EXPECT_EQ(allocation_of(two_nodes_with("--nodes=2-4")).ranks, 0);
+}
+
+TEST(SbatchOptions, random_values_survive_quoting_and_random_lines_give_valid_counts) {
+  const char* const pieces[] = {"-", "--", "N", "G",  "gres", "gpu", "=", ":",
+                                ",", " ",  "'", "\"", "\\",   "#",   "0", "2147483647"};
+  std::mt19937 random(1);
+  for (int trial = 0; trial < 1000; ++trial) {
+    std::string text;
+    for (auto left = random() % 9; left > 0; --left) text += pieces[random() % std::size(pieces)];
+    EXPECT_EQ(sbatch_value(single_options({"--comment=" + sbatch_word(text)}), "comment"), text);
+    const Job job = two_nodes_with(text);
+    EXPECT_EQ(single_options(job.options), job.options) << text;
+    EXPECT_GE(default_ranks_per_node(job), 1) << text;
+    EXPECT_GE(allocation_of(job).ranks, 0) << text;
+  }
+}
+
+}  // namespace
+}  // namespace lockstep

@@ -1,0 +1,167 @@
+#include "trainer/programs/slurm_checks.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+#include <set>
+
+#include "core/backends.h"
+#include "core/input_file.h"
+#include "core/json_text.h"
+#include "core/path_text.h"
+#include "data/hdf5_file.h"
+#include "models/ops/kernel.h"
+#include "slurm/allocation.h"
+#include "slurm/sbatch_options.h"
+#include "trainer/files/checkpoint_folder.h"
+#include "trainer/files/weight_file.h"
+#include "trainer/programs/config_file.h"
+#include "trainer/programs/config_source.h"
+#include "trainer/setup/input_paths.h"
+#include "trainer/setup/made_data.h"
+
+namespace lockstep::programs {
+namespace {
+
+bool build_supports(const std::string& device) {
+  if (device == "cuda") return is_built(DeviceKind::cuda);  // a login node need not have a GPU
+  try {
+    return models::make_backend(device, {}) != nullptr;
+  } catch (const Error&) {
+    return false;
+  }
+}
+
+class JobChecker {
+ public:
+  explicit JobChecker(const Job& job) : allocation_(allocation_of(job)) {}
+
+  void check(const RequestedRun& run) {
+    if (allocation_.ranks > 0) check_training(run.config, allocation_.ranks);
+    check_inputs(run);
+    check_device(run.config);
+    if (!run.directory.empty()) compare_ranks(run.directory);
+  }
+  /// Slurm ends a job without any output when it cannot open the log.
+  void check_log(const Job& job, const std::string& option) {
+    const std::filesystem::path directory = std::filesystem::path(effective_value(job, option)).parent_path();
+    if (directory.empty() || directory.string().find('%') != std::string::npos) return;
+    std::error_code unknown;
+    if (!std::filesystem::is_directory(effective_value(job, "chdir") / directory, unknown))
+      warn("the directory '" + directory.string() + "' of --" + option +
+           " does not exist: create it before the job starts");
+  }
+  [[nodiscard]] const JobFindings& findings() const noexcept { return findings_; }
+
+ private:
+  void warn(const std::string& text) {
+    if (seen_.insert(text).second) findings_.warnings.push_back(text);
+  }
+  void reject(Fault fault, const std::string& what, const std::string& hint) {
+    if (seen_.insert(what).second) findings_.failures.emplace_back(fault, what, hint);
+  }
+
+  void check_inputs(const RequestedRun& run) {
+    const std::vector<trainer::InputSetting> settings = trainer::input_settings(run.config);
+    if (std::ranges::count(settings, "data.files", &trainer::InputSetting::key) == 0)
+      reject(Fault::config, "data.files is empty", "set it to the files of the dataset");
+    // Initial weights are not read once there is a checkpoint.
+    const bool resumes =
+        !run.directory.empty() && !trainer::steps_in(trainer::checkpoints_of(run.directory)).empty();
+    for (const trainer::InputSetting& setting : settings)
+      if (!setting.weights || !resumes) check_input(run.config, setting);
+  }
+
+  /// Reports the first bad path of a setting; a list may have thousands.
+  void check_input(const Config& config, const trainer::InputSetting& setting) {
+    try {
+      const std::string generated = setting.weights ? "" : trainer::file_to_generate(config);
+      for (const std::string& written : setting.paths) {
+        const std::string path = expand_path(written);
+        if (path == generated || !seen_.insert(setting.key + "=" + path).second) continue;
+        if (setting.weights) {
+          static_cast<void>(trainer::open_weights(path));
+        } else {
+          for (const std::string& file : data::expand_globs({path}))
+            expect_file(file, {.what = "the data file"});
+        }
+      }
+    } catch (const Error& error) {
+      if (error.fault() == Fault::config)  // a variable that the job may set
+        warn(setting.key + " was not checked: " + error.what());
+      else
+        reject(error.fault(), setting.key + ": " + error.what(), error.hint());
+    }
+  }
+
+  void check_device(const Config& config) {
+    const std::string named = config.part_name("device");
+    const bool finds_gpu = allocation_.gpus_per_node > 0 && is_built(DeviceKind::cuda);
+    const std::string device = named != "auto" ? named : finds_gpu ? "cuda" : "cpu";
+    if (!build_supports(device))
+      reject(Fault::device, "this build of lockstep does not support device " + device,
+             "choose another device, or submit with a build that has it (docs/install.md)");
+    if (allocation_.idle_gpus > 0)
+      warn(std::to_string(allocation_.idle_gpus) + " GPU(s) would be idle, because each rank uses one GPU: " +
+           "request as many ranks as GPUs (--ranks-per-node " + std::to_string(allocation_.gpus_per_node) +
+           ")");
+    if (device == "cuda")
+      check_gpu_job(config);
+    else
+      check_cpu_job(config);
+  }
+
+  void check_gpu_job(const Config& config) {
+    if (allocation_.gpus_per_node == 0)
+      warn(
+          "the device is cuda, but the job requests no GPUs: add --gpus-per-node unless the partition "
+          "provides them");
+    else if (allocation_.ranks_per_node > allocation_.gpus_per_node &&
+             !config.part("device", "cuda").boolean("share"))
+      reject(Fault::device,
+             std::to_string(allocation_.ranks_per_node) + " ranks per node would share " +
+                 std::to_string(allocation_.gpus_per_node) + " GPU(s)",
+             "request one GPU per rank");
+  }
+
+  void check_cpu_job(const Config& config) {
+    const std::string named = config.part_name("device");
+    if (allocation_.gpus_per_node > 0)
+      warn("no rank would use the " + std::to_string(allocation_.gpus_per_node) +
+           " GPU(s) per node, because " +
+           (is_built(DeviceKind::cuda) ? "the device is " + named + ": set device=cuda"
+                                       : "this build has no CUDA support: submit with a CUDA build") +
+           ", or request no GPUs");
+    const std::int64_t threads = config.part("device").integer("threads");
+    if (!threads_unset(config) && threads != allocation_.cpus_per_rank)
+      warn(threads_key(config) + " is " + std::to_string(threads) + ", but each rank gets " +
+           std::to_string(allocation_.cpus_per_rank) +
+           " core(s): change it with --set, or change --cpus-per-rank");
+  }
+
+  /// The last job may not be the recorded one: scripts get edited, and sbatch takes options of its own.
+  void compare_ranks(const std::string& run) {
+    std::ifstream file(run + "/summary.json");
+    const auto summary = parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
+    const auto before = summary.is_object() ? summary.value("ranks", nlohmann::json()) : nlohmann::json();
+    if (before.is_number_integer() && allocation_.ranks > 0 && before != allocation_.ranks)
+      warn("the run last trained on " + before.dump() + " rank(s); this job has " +
+           std::to_string(allocation_.ranks));
+  }
+
+  Allocation allocation_;
+  JobFindings findings_;
+  std::set<std::string> seen_;  ///< findings and checked paths
+};
+
+}  // namespace
+
+JobFindings check_job(const SlurmRequest& request) {
+  JobChecker checker(request.job);
+  for (const RequestedRun& run : request.runs) checker.check(run);
+  for (const char* option : {"output", "error"}) checker.check_log(request.job, option);
+  return checker.findings();
+}
+
+}  // namespace lockstep::programs
