@@ -68,9 +68,13 @@ std::unique_ptr<Transport> make_automatic(const Options& options, World& world, 
 
 constexpr TransportRegistry::Row kRows[] = {
     {"auto", "NCCL between GPUs when this build has it, else MPI", kAutomatic, make_automatic},
-    {"mpi", "MPI; from and to a GPU directly where it is CUDA-aware, else through page-locked host memory",
-     kMpi, make_world_transport},
-    {"nccl", "NCCL between GPUs", kNccl, kMakeNccl},
+    {"mpi",
+     "MPI; from and to a GPU directly where it is CUDA-aware, else through page-locked host memory",
+     kMpi,
+     make_world_transport,
+     nullptr,
+     {.through_host = true}},
+    {"nccl", "NCCL between GPUs", kNccl, kMakeNccl, nullptr, {.needs_gpu = true}},
 };
 
 }  // namespace

@@ -10,6 +10,12 @@
 #include "core/options.h"
 #include "core/registry.h"
 
+template <>
+struct lockstep::RowTraits<lockstep::comm::Transport> {
+  bool needs_gpu = false;
+  bool through_host = false;  ///< the host sends the messages, so a CUDA graph cannot capture them
+};
+
 namespace lockstep::comm {
 
 /// Which buffers a transport moves, and how long its waits may take.

@@ -64,8 +64,21 @@ struct Found {
 };
 Found find_slot(const ParameterStore& store, std::string_view name) {
   if (const Slot* slot = store.layout().find(name)) return {slot, store.values()};
+  if (const Slot* slot = store.frozen_layout().find(name)) return {slot, store.frozen()};
   if (const Slot* slot = store.state_layout().find(name)) return {slot, store.state()};
   throw Error(Fault::internal, "there is no slot '" + std::string(name) + "'");
+}
+
+template <class Read>
+std::uint64_t canonical_hash(const SlotLayout& layout, const Read& read) {
+  std::uint64_t hash = 0;
+  std::uint64_t first = 0;
+  for (const int index : layout.canonical_order()) {
+    const std::vector<float> values = read(layout.slots()[static_cast<std::size_t>(index)]);
+    hash += hash_floats(values, first);
+    first += values.size();
+  }
+  return hash;
 }
 
 /// The memory of the gradient array: the lent one, checked, or our own.
@@ -94,7 +107,7 @@ SlotLayout::SlotLayout(std::vector<SlotSpec> specs) {
                       .decays = spec.decays,
                       .matrices = spec.matrices,
                       .decay_factor = spec.decay_factor,
-                      .trains = spec.trains,
+                      .role = spec.role,
                       .offset = stored_count_,
                       .stored_count = stored});
     stored_count_ += round_up(stored, kSlotAlignment);
@@ -110,6 +123,16 @@ SlotLayout::SlotLayout(std::vector<SlotSpec> specs) {
                                         [&](int a, int b) { return name(a) == name(b); });
   if (twice != canonical_order_.end())
     throw Error(Fault::internal, "two slots are named '" + name(*twice) + "'");
+}
+
+SlotLayout SlotLayout::select(bool trainable) const {
+  std::vector<SlotSpec> specs;
+  for (const Slot& slot : slots_) {
+    if ((slot.role == Role::trainable) != trainable) continue;
+    specs.push_back(
+        {slot.name, slot.shape, slot.storage, slot.decays, slot.matrices, slot.decay_factor, slot.role});
+  }
+  return SlotLayout(std::move(specs));
 }
 
 const Slot* SlotLayout::find(std::string_view name) const noexcept {
@@ -129,13 +152,16 @@ std::int64_t SlotLayout::canonical_count() const noexcept {
 
 ParameterStore::ParameterStore(SlotLayout parameters, SlotLayout state, Device device, Memory gradient_memory,
                                Dtype gradient_dtype)
-    : parameters_(std::move(parameters)),
+    : all_(std::move(parameters)),
+      parameters_(all_.trainable()),
+      frozen_(all_.frozen()),
       state_(std::move(state)),
       device_(device),
       values_(make_array(device, Dtype::f32, parameters_.stored_count())),
       gradient_memory_(gradient_array(parameters_, device, std::move(gradient_memory), gradient_dtype)),
       gradients_(gradient_memory_.view(gradient_dtype, parameters_.stored_count())),
-      state_values_(make_array(device, Dtype::f32, state_.stored_count())) {}
+      state_values_(make_array(device, Dtype::f32, state_.stored_count())),
+      frozen_values_(make_array(device, Dtype::f32, frozen_.stored_count())) {}
 
 void ParameterStore::move_gradients(Memory lent) {
   const Dtype dtype = gradients_.dtype;
@@ -151,20 +177,43 @@ std::vector<float> ParameterStore::read(std::string_view name) const {
 void ParameterStore::write(std::string_view name, std::span<const float> canonical) {
   const auto [slot, array] = find_slot(*this, name);
   write_slot(*slot, array, canonical);
+  ++frozen_version_;
 }
 
-std::uint64_t ParameterStore::parameter_hash() const { return slot_hash(parameters_, values()); }
+std::uint64_t ParameterStore::parameter_hash() const {
+  return canonical_hash(all_, [this](const Slot& slot) { return read(slot.name); });
+}
 
 std::uint64_t ParameterStore::state_hash() const { return slot_hash(state_, state()); }
 
 void ParameterStore::save(StateWriter& writer) const {
+  save_trained(writer);
+  save_frozen(writer);
+}
+
+void ParameterStore::load(const StateReader& reader) {
+  load_trained(reader);
+  load_frozen(reader);
+}
+
+void ParameterStore::save_frozen(StateWriter& writer) const {
+  StateWriter values_scope = writer.scope("values");
+  save_slots(values_scope, frozen_, frozen());
+}
+
+void ParameterStore::load_frozen(const StateReader& reader) {
+  ++frozen_version_;
+  load_slots(reader.scope("values"), frozen_, frozen());
+}
+
+void ParameterStore::save_trained(StateWriter& writer) const {
   StateWriter values_scope = writer.scope("values");
   save_slots(values_scope, parameters_, values());
   StateWriter state_scope = writer.scope("state");
   save_slots(state_scope, state_, state());
 }
 
-void ParameterStore::load(const StateReader& reader) {
+void ParameterStore::load_trained(const StateReader& reader) {
   load_slots(reader.scope("values"), parameters_, values());
   load_slots(reader.scope("state"), state_, state());
 }
@@ -208,15 +257,13 @@ void load_slots(const StateReader& reader, const SlotLayout& layout, FlatSpan ar
   for (const Slot& slot : layout.slots()) write_slot(slot, array, reader.floats(slot.name, slot.shape));
 }
 
+void load_saved_slots(const StateReader& reader, const SlotLayout& layout, FlatSpan array) {
+  for (const Slot& slot : layout.slots())
+    if (reader.has(slot.name)) write_slot(slot, array, reader.floats(slot.name, slot.shape));
+}
+
 std::uint64_t slot_hash(const SlotLayout& layout, FlatSpan array) {
-  std::uint64_t hash = 0;
-  std::uint64_t first = 0;
-  for (const int index : layout.canonical_order()) {
-    const std::vector<float> values = read_slot(layout.slots()[static_cast<std::size_t>(index)], array);
-    hash += hash_floats(values, first);
-    first += values.size();
-  }
-  return hash;
+  return canonical_hash(layout, [array](const Slot& slot) { return read_slot(slot, array); });
 }
 
 }  // namespace lockstep

@@ -2,7 +2,8 @@
 // non-trained state (batch-norm statistics). A parameter is a named slot: a range of the arrays with a
 // canonical shape and a storage order. Slots lie in the order in which backward completes their gradients
 // (first completed first), 256-byte aligned, gaps zero, so a bucket is a contiguous range and optimizers,
-// clipping and all-reduce are loops over one array.
+// clipping and all-reduce are loops over one array. Frozen parameters are stored in an array of their own and
+// have no gradients.
 #pragma once
 
 #include <cstdint>
@@ -19,6 +20,13 @@
 
 namespace lockstep {
 
+/// Whether a parameter is trained, and if not, who decided so.
+enum class Role : std::uint8_t {
+  trainable,
+  frozen,  ///< by the user
+  fixed,   ///< by the model
+};
+
 /// What a model asks for.
 struct SlotSpec {
   std::string name;              ///< PyTorch's name: "layer1.0.conv1.weight"
@@ -27,7 +35,7 @@ struct SlotSpec {
   bool decays = true;            ///< false for biases and norm parameters: weight decay leaves them alone
   int matrices = 0;              ///< see Slot
   float decay_factor = 1;        ///< of the weight decay, where it decays
-  bool trains = true;            ///< false: no optimizer moves it
+  Role role = Role::trainable;
 };
 
 /// A slot with its place: elements [offset, offset + stored_count) of the flat arrays.
@@ -40,7 +48,7 @@ struct Slot {
   /// optimizer may treat each as a whole; rows are the first extent. 0: it is another kind of parameter.
   int matrices = 0;
   float decay_factor = 1;
-  bool trains = true;
+  Role role = Role::trainable;
   std::int64_t offset = 0;
   std::int64_t stored_count = 0;
 };
@@ -58,10 +66,15 @@ class SlotLayout {
   [[nodiscard]] std::int64_t stored_count() const noexcept { return stored_count_; }
   /// Trainable numbers: the sum of canonical counts.
   [[nodiscard]] std::int64_t canonical_count() const noexcept;
+  /// The trainable slots, or all others, in the same order and laid out from offset 0.
+  [[nodiscard]] SlotLayout trainable() const { return select(true); }
+  [[nodiscard]] SlotLayout frozen() const { return select(false); }
   /// Slot indices sorted by name: the canonical order.
   [[nodiscard]] std::span<const int> canonical_order() const noexcept { return canonical_order_; }
 
  private:
+  [[nodiscard]] SlotLayout select(bool trainable) const;
+
   std::vector<Slot> slots_;
   std::vector<int> canonical_order_;
   std::int64_t stored_count_ = 0;
@@ -82,12 +95,19 @@ class ParameterStore {
   /// values become zero. No stream may be using it.
   void move_gradients(Memory lent);
 
+  /// Names and shapes of all parameters, for read() and write(). Its offsets belong to no array.
+  [[nodiscard]] const SlotLayout& all_parameters() const noexcept { return all_; }
+  /// The trainable parameters: the layout of values() and gradients().
   [[nodiscard]] const SlotLayout& layout() const noexcept { return parameters_; }
+  [[nodiscard]] const SlotLayout& frozen_layout() const noexcept { return frozen_; }
   [[nodiscard]] const SlotLayout& state_layout() const noexcept { return state_; }
   [[nodiscard]] Device device() const noexcept { return device_; }
   [[nodiscard]] FlatSpan values() const noexcept { return values_.span; }
   [[nodiscard]] FlatSpan gradients() const noexcept { return gradients_; }
   [[nodiscard]] FlatSpan state() const noexcept { return state_values_.span; }
+  [[nodiscard]] FlatSpan frozen() const noexcept { return frozen_values_.span; }
+  /// Changes whenever write() or load() may have changed frozen().
+  [[nodiscard]] std::int64_t frozen_version() const noexcept { return frozen_version_; }
 
   /// Canonical host copies by name, for initialisation, import, export and tests. Blocking: the caller makes
   /// sure that no stream is using the arrays. Throws Fault::internal for an unknown name, Fault::checkpoint
@@ -103,15 +123,25 @@ class ParameterStore {
   /// Values and state by name, canonical, under "values" and "state".
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);  ///< a failed load leaves the slots before the refused one loaded
+  /// The same without the frozen parameters.
+  void save_trained(StateWriter& writer) const;
+  void load_trained(const StateReader& reader);
+  /// The same for the frozen parameters only.
+  void save_frozen(StateWriter& writer) const;
+  void load_frozen(const StateReader& reader);
 
  private:
+  SlotLayout all_;
   SlotLayout parameters_;
+  SlotLayout frozen_;
   SlotLayout state_;
   Device device_;
   FlatArray values_;
   Memory gradient_memory_;
   FlatSpan gradients_;
   FlatArray state_values_;
+  FlatArray frozen_values_;
+  std::int64_t frozen_version_ = 0;
 };
 
 /// One slot of any flat array laid out by `layout`, as canonical host elements, and back.
@@ -121,6 +151,8 @@ void write_slot(const Slot& slot, FlatSpan array, std::span<const float> canonic
 /// Saves and loads a whole flat array (a momentum, a residual) slot by slot in canonical form under `scope`.
 void save_slots(StateWriter& writer, const SlotLayout& layout, FlatSpan array);
 void load_slots(const StateReader& reader, const SlotLayout& layout, FlatSpan array);
+/// As load_slots(), but slots that were not saved keep their elements.
+void load_saved_slots(const StateReader& reader, const SlotLayout& layout, FlatSpan array);
 
 /// Hash of a flat array in canonical order.
 [[nodiscard]] std::uint64_t slot_hash(const SlotLayout& layout, FlatSpan array);

@@ -14,6 +14,11 @@
 
 namespace lockstep {
 
+/// What the rows of one kind declare about their components, so that no other code tests their names. A kind
+/// with traits specialises this before it names its registry.
+template <class Interface>
+struct RowTraits {};
+
 template <class Interface, class... Args>
 class Registry {
  public:
@@ -25,6 +30,7 @@ class Registry {
     std::span<const Setting> settings;
     Make make;            ///< null: known, but not in this build
     Fits fits = nullptr;  ///< whether it can be made for this; null: it needs nothing special
+    RowTraits<Interface> traits = {};
   };
 
   constexpr Registry(std::string_view kind, std::span<const Row> rows) : kind_(kind), rows_(rows) {}

@@ -29,6 +29,7 @@ struct StepScalars {
   std::int64_t wait_began_ns = 0;  ///< when the compute stream came to wait for communication
   std::int64_t wait_ended_ns = 0;  ///< when it went on: between those of two steps lies the time of a step
   float waited_s = 0;              ///< how long it waited in this step
+  std::int64_t idle_steps = 0;  ///< earlier steps that had no gradient to apply: bias correction omits them
 };
 
 }  // namespace lockstep

@@ -104,14 +104,17 @@ std::int64_t count_classes(const Dataset& dataset, int target, std::int64_t igno
   return range.most + 1;
 }
 
-void check_labels(const Dataset& dataset, int target, std::int64_t classes, std::int64_t ignored) {
+bool check_labels(const Dataset& dataset, int target, std::int64_t classes, std::int64_t ignored) {
   const auto& spec = dataset.sample()[static_cast<std::size_t>(target)];
+  std::int64_t counted = 0;
   each_label(dataset, target, [&](std::int64_t sample, std::int64_t label) {
+    counted += label == ignored ? 0 : 1;
     if (label == ignored || (label >= 0 && label < classes)) return;
     const Error error = bad_label(dataset, sample, spec, label, classes);
     throw Error(error.fault(), error.what(),
                 hint_for(range_of(dataset, target, ignored), label, classes, spec.shape.rank() > 0));
   });
+  return counted == dataset.size() * spec.shape.count();
 }
 
 }  // namespace lockstep::data

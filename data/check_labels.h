@@ -19,6 +19,7 @@ namespace lockstep::data {
 
 /// Throws Fault::data naming the first sample with a label that is neither in [0, classes) nor `ignored`.
 /// Reads every label of one a sample, and of masks evenly spaced ones, up to 16 million labels.
-void check_labels(const Dataset& dataset, int target, std::int64_t classes, std::int64_t ignored);
+/// Returns true if it read all labels and none is ignored or missing.
+bool check_labels(const Dataset& dataset, int target, std::int64_t classes, std::int64_t ignored);
 
 }  // namespace lockstep::data

@@ -107,16 +107,21 @@ class PrefetchingLoader final : public Loader {
   [[nodiscard]] const LoaderSpec& spec() const noexcept override { return spec_; }
 
   const Microbatch& next() override {
-    const auto start = std::chrono::steady_clock::now();
     std::unique_lock hold(lock_);
-    Slot& slot = slots_[turn_ % slots_.size()];
-    changed_.wait(hold, [&] { return slot.turn == turn_ && slot.state != State::filling; });
-    waited_s_ += std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
+    const Slot& slot = await(turn_, hold);
     if (slot.state == State::failed) std::rethrow_exception(slot.failure);
     ++turn_;
     hold.unlock();
     changed_.notify_all();
     return slot.microbatch;
+  }
+
+  const Microbatch* peek(std::int64_t ahead) override {
+    if (ahead + keep_ >= std::ssize(slots_))
+      throw Error(Fault::internal, "peek beyond the prefetched microbatches");
+    std::unique_lock hold(lock_);
+    const Slot& slot = await(turn_ + static_cast<std::uint64_t>(ahead), hold);
+    return slot.state == State::failed ? nullptr : &slot.microbatch;
   }
 
   void seek(std::int64_t step) override {
@@ -148,6 +153,14 @@ class PrefetchingLoader final : public Loader {
     Memory input, target;
     std::exception_ptr failure;
   };
+
+  const Slot& await(std::uint64_t turn, std::unique_lock<std::mutex>& hold) {
+    const auto start = std::chrono::steady_clock::now();
+    const Slot& slot = slots_[turn % slots_.size()];
+    changed_.wait(hold, [&] { return slot.turn == turn && slot.state != State::filling; });
+    waited_s_ += std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
+    return slot;
+  }
 
   /// The oldest microbatch that must stay valid was handed out `keep` calls ago.
   [[nodiscard]] bool may_claim() const {

@@ -50,6 +50,9 @@ enum class Tail : std::uint8_t { drop, wrap };
 /// The target that no loss counts where no other label is named: the default `ignore_index` of the loss.
 inline constexpr std::int32_t kIgnoredTarget = -100;
 
+/// A fact of a data set, stated once all its labels were read: none is ignored or missing.
+inline constexpr const char* kAllLabelsCount = "all_labels_count";
+
 /// One microbatch, ready to feed: dense [microbatch, ...] host arrays in the dtypes of the model's input and
 /// target.
 struct Microbatch {
@@ -88,6 +91,9 @@ class Loader {
   /// sample of an evaluation come microbatches with no rows, until seek(). Throws what reading threw
   /// (Fault::data), at every further call too, until seek().
   [[nodiscard]] virtual const Microbatch& next() = 0;
+  /// The microbatch that next() will return after `ahead` other calls, `ahead` < LoaderOptions::prefetch.
+  /// Blocks until it is read. Null if reading failed: next() throws that error in its turn.
+  [[nodiscard]] virtual const Microbatch* peek(std::int64_t ahead) = 0;
   /// Goes to the first microbatch of this shard in step `step` without reading what lies before.
   virtual void seek(std::int64_t step) = 0;
   /// Seconds next() has waited for data since the loader was made.

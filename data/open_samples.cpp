@@ -183,7 +183,7 @@ void decide_classes(Hdf5Samples& set, const TargetAnswer& answer, int target, co
   set.state("classes", std::to_string(classes));
   if (!answer.names.empty()) set.state("class_names", fmt::format("{}", fmt::join(answer.names, "\n")));
   set.state("first_label", std::to_string(answer.first));
-  if (how.check_labels) check_labels(set, target, classes, ignored);
+  if (how.check_labels && check_labels(set, target, classes, ignored)) set.state(kAllLabelsCount, "true");
 }
 
 /// Archives store fields in chunks of many times. In order each is unpacked once, in a shuffled order for

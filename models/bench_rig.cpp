@@ -63,10 +63,14 @@ Rig::Rig(const Graph& graph, Backend& backend, const StepBenchOptions& options, 
       stream_(make_stream(backend.device(), {.name = "bench", .threads = options.threads})) {
   initialise(graph, kSeed, store_);
   pass_.values = pass_.working = store_.values();
+  pass_.frozen = pass_.frozen_working = store_.frozen();
   if (options.compute != Dtype::f32) {
     working_ = make_array(backend.device(), options.compute, store_.values().count);
     vector::cast(store_.values(), working_.span, *stream_);
     pass_.working = working_.span;
+    frozen_working_ = make_array(backend.device(), options.compute, store_.frozen().count);
+    vector::cast(store_.frozen(), frozen_working_.span, *stream_);
+    pass_.frozen_working = frozen_working_.span;
   }
   pass_.gradients = store_.gradients();
   pass_.state = store_.state();

@@ -75,7 +75,7 @@ class Rig {
  private:
   std::unique_ptr<Executor> executor_;
   ParameterStore store_;
-  FlatArray statistics_, working_;
+  FlatArray statistics_, working_, frozen_working_;
   Sample input_, target_;
   Backend& backend_;
   bool processor_time_;

@@ -2,10 +2,11 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
 #include <deque>
-#include <limits>
 
 #include "core/error.h"
+#include "core/round_up.h"
 #include "core/trace.h"
 #include "models/fusion.h"
 #include "models/plan.h"
@@ -38,7 +39,9 @@ class PlannedExecutor final : public Executor {
         repeatable_(!options.reuse_memory),
         training_(options.training && graph.loss() >= 0),
         units_(make_units(graph, backend, {.fuse = options.fuse, .training = training_})),
-        slots_(plan_slots(graph, units_)) {
+        slots_(plan_slots(graph, units_)),
+        trainable_(slots_.parameters.trainable()),
+        frozen_(slots_.parameters.frozen()) {
     if (training_) plan_backward_pass(options.recompute);
     memory_ = plan_memory(graph, units_, backward_, options.reuse_memory, line_);
     if (options.plan_only) return;
@@ -46,6 +49,7 @@ class PlannedExecutor final : public Executor {
     if (line_.repeated() > 0)
       unused_statistics_ =
           allocate(backend.device(), static_cast<std::size_t>(slots_.states.stored_count()) * sizeof(double));
+    discarded_ = allocate(backend.device(), discarded_bytes());
     for (std::size_t u = 0; u < units_.units.size(); ++u) bind(u);
   }
 
@@ -91,11 +95,10 @@ class PlannedExecutor final : public Executor {
       if (slots_.ready[u] == complete) continue;
       complete = slots_.ready[u];
       if (ready) ready(complete);
-      if (complete >= wanted_slots_) break;
+      if (complete == std::ssize(trainable_.slots())) break;
     }
     release_after(stream);
   }
-  void end_backward_at(int slots) override { wanted_slots_ = slots; }
 
   void add_loss(float* sum, Stream& stream) override {
     backend_.add_mean_loss(activation(loss()), layout(loss()), sum, stream);
@@ -186,6 +189,21 @@ class PlannedExecutor final : public Executor {
   }
   [[nodiscard]] void* activation(int value) const { return block(memory_.activation[at(value)]); }
 
+  [[nodiscard]] std::size_t discarded_bytes(int parameter) const {
+    const Slot& slot = slots_.parameters.slots()[at(slots_.slot_of_parameter[at(parameter)])];
+    if (slot.role == Role::trainable) return 0;
+    return static_cast<std::size_t>(round_up(slot.stored_count, kSlotAlignment)) * sizeof(float);
+  }
+  [[nodiscard]] std::size_t discarded_bytes() const {
+    std::size_t most = 0;
+    for (const Unit& unit : units_.units) {
+      std::size_t total = 0;
+      for (int p : unit.parameters) total += discarded_bytes(p);
+      most = std::max(most, total);
+    }
+    return most;
+  }
+
   void bind(std::size_t u) {
     const Unit& unit = units_.units[u];
     Bindings bindings{.inputs = {},
@@ -193,6 +211,7 @@ class PlannedExecutor final : public Executor {
                       .output_gradient = block(memory_.gradient[at(unit.output)]),
                       .input_gradients = {},
                       .parameters = {},
+                      .discarded = {},
                       .states = {},
                       .saved = block(memory_.saved[u]),
                       .workspace = block(memory_.workspace)};
@@ -203,8 +222,12 @@ class PlannedExecutor final : public Executor {
       if (!gradient.wanted) continue;
       bindings.input_gradients[i] = {block(memory_.gradient[at(unit.inputs[i])]), gradient.add};
     }
+    auto* discarded = static_cast<std::byte*>(discarded_.data());
     for (int p : unit.parameters) {
-      bindings.parameters.push_back(slots_.parameters.slots()[at(slots_.slot_of_parameter[at(p)])].offset);
+      const ParameterSpec& parameter = graph_.parameters()[at(p)];
+      bindings.parameters.push_back((parameter.trains() ? trainable_ : frozen_).find(parameter.name)->offset);
+      bindings.discarded.push_back(parameter.trains() ? nullptr : discarded);
+      discarded += discarded_bytes(p);
     }
     for (int s : unit.states) bindings.states.push_back(slots_.states.slots()[at(s)].offset);
     unit.kernel->bind(bindings);
@@ -214,13 +237,14 @@ class PlannedExecutor final : public Executor {
   Backend& backend_;
   bool repeatable_;
   bool training_;
-  int wanted_slots_ = std::numeric_limits<int>::max();
   Units units_;
   SlotPlan slots_;
+  SlotLayout trainable_, frozen_;
   std::vector<BackwardStep> backward_;
   Timeline line_;
   MemoryPlan memory_;
   Memory arena_;
+  Memory discarded_;          ///< gradients of the frozen parameters of one unit
   Memory unused_statistics_;  ///< where batch norms write when they run again
   std::deque<Held> held_;
 };

@@ -13,7 +13,7 @@
 
 namespace lockstep::models {
 
-/// Called on the host after a node's backward was enqueued: slots [0, slots) of the layout are then complete
+/// Called on the host after a node's backward was enqueued: trainable slots [0, slots) are then complete
 /// in stream order.
 using ReadyHook = std::function<void(int slots)>;
 
@@ -57,11 +57,9 @@ class Executor {
                     Stream& stream) = 0;
   /// Forward to the loss (or to the prediction when there is no loss). `pass` is copied.
   virtual void forward(const Pass& pass, Stream& stream) = 0;
-  /// Backward of the mean loss of the last forward, times `pass`-independent 1: gradients of the microbatch's
-  /// mean loss.
+  /// Gradients of the mean loss of the last forward, times Pass::loss_scale. Ends after the last trainable
+  /// slot.
   virtual void backward(const Pass& pass, const ReadyHook& ready, Stream& stream) = 0;
-  /// From now on backward ends where slots [0, slots) are complete: nobody wants the gradients of the others.
-  virtual void end_backward_at(int slots) = 0;
   /// Adds the mean loss of the last forward (over rows that count) to *sum_f32 in stream order.
   virtual void add_loss(float* sum, Stream& stream) = 0;
   /// Dense host copies in stream order, f32 (on the double reference backend: f64): per-row losses

@@ -37,7 +37,9 @@ struct ParameterSpec {
   Shape shape;
   Init init = {};
   bool decays = true;
-  int matrices = 0;  ///< see lockstep::Slot
+  int matrices = 0;     ///< see lockstep::Slot
+  bool frozen = false;  ///< by the user
+  [[nodiscard]] bool trains() const noexcept { return !frozen && !init.fixed; }
 };
 struct ValueSpec {
   std::string name;
@@ -66,6 +68,8 @@ class Graph {
     return prediction_;
   }                                                          ///< value that evaluation and generation read
   [[nodiscard]] int loss() const noexcept { return loss_; }  ///< per-row losses, -1 without a loss
+  /// Excludes a parameter from training. Call before an executor is made.
+  void freeze(std::size_t parameter) { parameters_[parameter].frozen = true; }
 
  private:
   friend class GraphBuilder;

@@ -56,6 +56,16 @@ struct LossChoice {
   virtual ~LossChoice() = default;
   [[nodiscard]] virtual OpSpec spec() const = 0;
 };
+
+}  // namespace lockstep::models
+
+template <>
+struct lockstep::RowTraits<lockstep::models::LossChoice> {
+  bool class_labels = false;  ///< its targets are classes, and it has the setting `ignore_index`
+};
+
+namespace lockstep::models {
+
 [[nodiscard]] const Registry<LossChoice>& losses();
 
 /// The whole graph: model, then loss (null: none, for inference). Throws Fault::config when the loss or the

@@ -69,6 +69,11 @@ std::vector<BackwardStep> plan_backward(const Graph& graph, const Units& units) 
 
 namespace {
 
+Role role_of(const ParameterSpec& parameter) {
+  if (parameter.init.fixed) return Role::fixed;
+  return parameter.frozen ? Role::frozen : Role::trainable;
+}
+
 /// Storage order of every parameter, as its kernels want it.
 std::vector<StorageOrderPtr> storage_of_parameters(const Graph& graph, const Units& units) {
   std::vector<StorageOrderPtr> storage(graph.parameters().size());
@@ -104,15 +109,17 @@ SlotPlan plan_slots(const Graph& graph, const Units& units) {
     for (int p : units.units[u].parameters) completes[at(p)] = u;
   }
   std::vector<SlotSpec> slots;
+  int trainable = 0;
   for (std::size_t u = units.units.size(); u-- > 0;) {
     for (int p : units.units[u].parameters) {
       if (completes[at(p)] != u || plan.slot_of_parameter[at(p)] >= 0) continue;
       const ParameterSpec& parameter = graph.parameters()[at(p)];
       plan.slot_of_parameter[at(p)] = static_cast<int>(slots.size());
       slots.push_back({parameter.name, parameter.shape, storage[at(p)], parameter.decays, parameter.matrices,
-                       1, !parameter.init.fixed});
+                       1, role_of(parameter)});
+      if (parameter.trains()) ++trainable;
     }
-    plan.ready[u] = static_cast<int>(slots.size());
+    plan.ready[u] = trainable;
   }
   plan.parameters = SlotLayout(std::move(slots));
   std::vector<SlotSpec> states;

@@ -30,7 +30,7 @@ struct SlotPlan {
   SlotLayout parameters;
   SlotLayout states;
   std::vector<int> slot_of_parameter;  ///< per parameter of the graph
-  std::vector<int> ready;              ///< per unit: slots [0, ready) are complete after its backward
+  std::vector<int> ready;  ///< per unit: trainable slots [0, ready) are complete after its backward
 };
 /// Throws Fault::internal when two kernels want different storage orders of a tied slot.
 [[nodiscard]] SlotPlan plan_slots(const Graph& graph, const Units& units);

@@ -23,8 +23,12 @@ const Registry<Model>& models() {
 const Registry<LossChoice>& losses() {
   using Row = Registry<LossChoice>::Row;
   static const Row rows[] = {
-      {"softmax_cross_entropy", "for classes, tokens and pixel labels", softmax_cross_entropy_settings(),
-       make_softmax_cross_entropy},
+      {"softmax_cross_entropy",
+       "for classes, tokens and pixel labels",
+       softmax_cross_entropy_settings(),
+       make_softmax_cross_entropy,
+       nullptr,
+       {.class_labels = true}},
       {"mse", "mean squared error, for fields and numbers", {}, make_mse},
       {"smooth_l1", "squared near zero, absolute beyond: for fields with outliers", smooth_l1_settings(),
        make_smooth_l1},

@@ -37,7 +37,7 @@ lockstep_library(
     forecast/forecast.cpp
     forecast/load.cpp
     forecast/report.cpp
-    forecast/rhythm.cpp
+    sync/wire_costs.cpp
     forecast/samples.cpp
     known_data.cpp
     metric/accuracy.cpp
@@ -80,6 +80,11 @@ lockstep_library(
     step/own_norm.cpp
     step/recordings.cpp
     step/replica.cpp
+    step/label_counts.cpp
+    step/moving_average.cpp
+    setup/resume_policy.cpp
+    setup/run_plan.cpp
+    state_kinds.cpp
     sync/adasum.cpp
     sync/bounded_staleness.cpp
     sync/bulk.cpp
@@ -124,6 +129,7 @@ lockstep_library(
     files/torch_tensors.cpp
     files/published_normalisation.cpp
     setup/input_paths.cpp
+    refit_statistics.cpp
   ALONE device/backends.cpp setup/batch_plan.cpp metric/rmse.cpp optim/adamw.cpp optim/lars.cpp optim/muon.cpp optim/onebit_adam.cpp optim/sgd.cpp setup/placement.cpp
         metric/pictures.cpp metric/predictions.cpp setup/weights.cpp
   LINKS lockstep::comm lockstep::data lockstep::models

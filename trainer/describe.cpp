@@ -10,7 +10,9 @@
 #include "trainer/setup/compression.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
+#include "trainer/setup/run_plan.h"
 #include "trainer/step/model_update.h"
+#include "trainer/sync/wire_costs.h"
 #include "trainer/training.h"
 
 namespace lockstep::trainer {
@@ -64,13 +66,14 @@ std::string work_lines(const models::Executor& executor, std::int64_t microbatch
 
 std::string memory_lines(const Replica& replica, const Optimizer& optimizer, const BatchPlan& plan,
                          const Options& train, int sharded_over, std::int64_t image_bytes) {
-  const auto elements = static_cast<double>(replica.executor().parameter_layout().stored_count());
-  const double array = 4.0 * elements;
+  const SlotLayout& all = replica.executor().parameter_layout();
+  const SlotLayout layout = all.trainable();
+  const auto elements = static_cast<double>(layout.stored_count());
+  const double array = 4.0 * static_cast<double>(all.stored_count());
   const int gradient_arrays =
       train.boolean("reproducible") ? comm::tree_arrays(static_cast<int>(plan.shard.count)) : 1;
   const double gradient_bytes =
       elements * gradient_arrays * static_cast<double>(size_of(dtype_named(train.text("gradients"))));
-  const SlotLayout& layout = replica.executor().parameter_layout();
   const double optimizer_bytes =
       static_cast<double>(largest_part(layout, sharded_over)) * optimizer.state_bytes_per_parameter();
   const double activations = static_cast<double>(replica.executor().arena_bytes());
@@ -86,46 +89,62 @@ std::string memory_lines(const Replica& replica, const Optimizer& optimizer, con
                                                   static_cast<double>(image_bytes))
                                            .c_str()) +
          format("  saving       %s more on rank 0 while a checkpoint is written\n",
-                bytes_text(array * (train.real("ema") > 0 ? 2 : 1) + optimizer_bytes).c_str());
+                bytes_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes).c_str());
 }
 
-/// What ranks that share the optimizer send besides the sums of gradients.
-std::string sharding_line(const SlotLayout& layout, int ranks) {
-  if (ranks == 1) return "";
-  const StateRange own = cut_parts(layout, ranks).front();
-  return format("  updated values: rank 0 sends %s in %d messages, 1 round\n",
-                bytes_text(4.0 * static_cast<double>(own.count) * (ranks - 1)).c_str(),
-                own.count > 0 ? ranks - 1 : 0);
+std::string bucket_line(const WireCosts& wire, const comm::Bucket& bucket, int ranks, std::int64_t step) {
+  const std::string sent = "; rank 0 sends " + bytes_text(static_cast<double>(wire.payload(bucket, step)));
+  if (wire.compression().stated_bytes(bucket, wire.schedule(), step)) return sent + " after compression";
+  if (wire.schedule().library()) return "";
+  const comm::Cost cost = wire.schedule().stated_cost(0, ranks, bucket.range.count);
+  return sent + format(" in %lld messages, %lld rounds", static_cast<long long>(cost.messages),
+                       static_cast<long long>(cost.rounds));
 }
 
-std::string exchange_lines(const Config& config, const Replica& replica, const BatchPlan& plan, int ranks,
-                           bool one_node) {
-  const comm::ExchangeOptions options = step_options(config, plan, replica.device()).exchange;
-  const auto buckets = comm::cut_buckets(replica.executor().parameter_layout(), options.bucket_bytes,
-                                         options.first_bucket_bytes);
-  const std::string name = schedule_name(config, replica.device(), one_node);
-  const auto schedule = make_schedule(config, replica.device(), one_node);
+/// The mean over the last steps of the run: whole periods, after the uncompressed start.
+std::string traffic_line(const WireCosts& wire, std::int64_t period, std::int64_t steps) {
+  constexpr std::int64_t kSteps = 120;  // a multiple of most intervals
+  const std::int64_t compressed = steps - wire.compression().exact_steps();
+  std::int64_t window = std::min(compressed > 0 ? compressed : steps, std::max(kSteps, period));
+  if (window > period) window -= window % period;
+  double bytes = 0;
+  for (std::int64_t step = steps - window; step < steps; ++step)
+    bytes += static_cast<double>(wire.bytes_in(step));
+  return format("  traffic of rank 0: %s%.0f bytes per step, the mean of the last %lld steps\n",
+                wire.schedule().library() ? "about " : "", bytes / static_cast<double>(window),
+                static_cast<long long>(window));
+}
+
+std::string exchange_lines(const Config& config, const Replica& replica, const BatchPlan& plan,
+                           const RunSite& site) {
+  const int ranks = plan.shard.ranks;
+  const StepOptions options = step_options(config, plan, replica.device(), site.resumed.has_value());
+  const WireCosts wire(replica.executor(), dtype_named(config.section("train").text("gradients")), options,
+                       ranks, make_schedule(config, replica.device(), site.one_node));
+  const std::string name = schedule_name(config, replica.device(), site.one_node);
   std::string lines =
-      format("exchange by %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks, buckets.size());
+      format("exchange by %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks, wire.buckets().size());
   if (name == "auto")
     lines += "  schedule and buckets are measured and chosen when a run starts; these are shared's\n";
-  for (const comm::Bucket& bucket : buckets) {
+  if (options.exchange.compression.name == "auto")
+    lines += "  the compressor is chosen when a run starts; these bytes are uncompressed\n";
+  for (const comm::Bucket& bucket : wire.buckets()) {
     lines += format("  bucket %d: slots %d to %d, %s", bucket.index, bucket.first_slot, bucket.last_slot - 1,
                     bytes_text(4.0 * static_cast<double>(bucket.range.count)).c_str());
-    if (!schedule->library()) {
-      const comm::Cost cost = schedule->stated_cost(0, ranks, bucket.range.count);
-      lines += format("; rank 0 sends %s in %lld messages, %lld rounds",
-                      bytes_text(4.0 * static_cast<double>(cost.elements)).c_str(),
-                      static_cast<long long>(cost.messages), static_cast<long long>(cost.rounds));
-    }
+    if (options.sync.traits.payload != SyncTraits::Payload::parameters)
+      lines += bucket_line(wire, bucket, ranks, plan.steps - 1);
     lines += "\n";
   }
-  return lines;
+  if (options.shard && ranks > 1)
+    lines += format("  updated values: rank 0 sends %s in %d messages, 1 round\n",
+                    bytes_text(static_cast<double>(wire.shard())).c_str(), wire.shard() > 0 ? ranks - 1 : 0);
+  return lines + traffic_line(wire, options.sync.period, plan.steps);
 }
 
 std::string note_lines(const std::vector<std::string>& notes) {
   std::string lines;
-  for (const std::string& note : notes) lines += "note         " + note + "\n";
+  for (const std::string& note : notes)
+    if (!note.empty()) lines += "note         " + note + "\n";
   return lines;
 }
 
@@ -139,20 +158,23 @@ std::int64_t image_bytes_of(const Config& config, const data::Dataset& trained,
 
 }  // namespace
 
-std::string describe_plan(const Config& config, int ranks, bool one_node) {
+std::string describe_plan(const Config& config, int ranks, bool one_node,
+                          const std::optional<SavedBatch>& resumed) {
   const Device device = lone_device(config);
-  check_reproducible(config, device);
-  check_compression(config);
+  const RunSite site{ranks, device.kind, one_node, resumed};
+  const RunPlan run = require_plan(config, site);
   const auto dataset = open_dataset(config);
   const auto evaluated = open_evaluation_set(config, *dataset);  // found missing now, not after training
-  const BatchPlan plan = plan_of(config, *dataset, 0, ranks);
+  const BatchPlan plan = plan_of(config, *dataset, 0, ranks, run.batch);
   const auto loader = open_training_loader(config, *dataset, plan, {});
   ReplicaOptions planned = replica_options(config, device, plan.microbatch, true);
   planned.plan_only = true;
   planned.backend_options.ranks = ranks;
   const Replica replica(loader->spec(), planned);
   const SlotLayout layout = replica.executor().parameter_layout();
-  const auto optimizer = make_optimizer(config, layout, replica.device());
+  require_none(model_conflicts(config, run, layout, ranks));
+  const SlotLayout trainable = layout.trainable();
+  const auto optimizer = make_optimizer(config, layout, trainable, replica.device());
   const int sharded_over = config.section("optimizer").boolean("shard") ? ranks : 1;
   return config.resolved() + "\n" + operations_table(replica.executor()) + "\n" +
          format("parameters   %lld\n", static_cast<long long>(layout.canonical_count())) +
@@ -165,8 +187,8 @@ std::string describe_plan(const Config& config, int ranks, bool one_node) {
              static_cast<long long>(plan.steps_per_epoch)) +
          memory_lines(replica, *optimizer, plan, config.section("train"), sharded_over,
                       image_bytes_of(config, *dataset, *evaluated, device)) +
-         exchange_lines(config, replica, plan, ranks, one_node) +
-         sharding_line(replica.executor().parameter_layout(), sharded_over) +
+         exchange_lines(config, replica, plan, site) + note_lines(run.notes) +
+         note_lines({rates_text(*optimizer, layout)}) +
          note_lines(data_notes(*dataset, *evaluated, loader->spec()));
 }
 

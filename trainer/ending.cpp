@@ -2,8 +2,6 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include "core/error.h"
-
 namespace lockstep::trainer {
 
 namespace {
@@ -13,16 +11,6 @@ double passed_s(Ending::Clock::time_point start) {
 }
 
 }  // namespace
-
-void check_ending(const Config& config) {
-  if (config.section("eval").integer("every_steps") > 0) return;
-  const auto refuse = [](const std::string& who) {
-    throw Error(Fault::config, who + ", but the only one comes at the end",
-                "set eval.every_steps, such as to the steps of an epoch");
-  };
-  if (config.section("train").integer("patience") > 0) refuse("train.patience counts evaluations");
-  if (!Target(config.section("train.until")).text().empty()) refuse("train.until waits for an evaluation");
-}
 
 Ending::Ending(const Config& config, const Progress& at, Clock::time_point began)
     : target_(config.section("train.until")),

@@ -12,9 +12,6 @@
 
 namespace lockstep::trainer {
 
-/// Throws Fault::config where the config waits for evaluations that do not come.
-void check_ending(const Config& config);
-
 class Ending {
  public:
   using Clock = std::chrono::steady_clock;

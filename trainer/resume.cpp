@@ -2,10 +2,16 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <filesystem>
+#include <utility>
+
 #include "core/hash.h"
+#include "trainer/files/manifest.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/optim/rate_schedule.h"
+#include "trainer/setup/resume_policy.h"
 #include "trainer/setup/schema.h"
+#include "trainer/state_kinds.h"
 #include "trainer/step_engine.h"
 
 namespace lockstep::trainer {
@@ -25,73 +31,76 @@ void join_optimizer_parts(Checkpoint& checkpoint, comm::Control& control) {
   }
 }
 
-/// ": train.steps 15, now 30", by the config.yaml of the run's last start; empty when that tells nothing.
-std::string changes_text(const Config& config, const std::string& run_directory) {
-  std::string text;
-  try {
-    const Config before = Config::load(run_directory + "/config.yaml", {}, config_schema());
-    for (const std::string& change : config.changes_since(before))
-      text += (text.empty() ? ": " : "; ") + change;
-  } catch (const Error&) {  // of another version, or gone: the note without keys has to do
-  }
-  return text;
-}
+constexpr auto kBatching = "batching";
 
-/// The optimizer that wrote the checkpoint. One without its name is of the config of the run's last start;
-/// empty when that is gone.
-std::string saved_optimizer(const Checkpoint& checkpoint, const std::string& run_directory) {
-  const StateReader shared(checkpoint.shared);
-  if (shared.has(kOptimizerName)) return shared.text(kOptimizerName);
+/// The config of the run's last start; none if it is gone, or of another version.
+std::optional<Config> stored_config(const std::string& run_directory) {
   try {
-    return Config::load(run_directory + "/config.yaml", {}, config_schema()).part_name("optimizer");
-  } catch (const Error&) {
-    return "";
-  }
-}
-
-/// Collective. Optimizers may name what they remember alike and mean something else by it.
-void require_same_optimizer(const Config& config, const Checkpoint& checkpoint,
-                            const std::string& run_directory, comm::Control& control) {
-  const std::string now = config.part_name("optimizer");
-  const std::string before =
-      control.broadcast(control.rank() == 0 ? saved_optimizer(checkpoint, run_directory) : "");
-  const auto keeps_moments = [](const std::string& name) {
-    return name == "adamw" || name == "lamb" || name == "onebit_adam";
-  };
-  if (before.empty() || before == now || (keeps_moments(before) && keeps_moments(now))) return;
-  throw Error(
-      Fault::checkpoint,
-      fmt::format("the checkpoint holds the momenta of optimizer '{}', which '{}' cannot use", before, now),
-      fmt::format("go on with --set optimizer.name={}, or begin a new run from these weights: --set "
-                  "init.weights={}",
-                  before, run_directory));
-}
-
-/// The rate of the last of `steps` steps under the config of the run's last start; none when that is gone.
-std::optional<double> last_rate(const std::string& run_directory, std::int64_t global_batch,
-                                std::int64_t steps) {
-  try {
-    const Config before = Config::load(run_directory + "/config.yaml", {}, config_schema());
-    return make_rate(before, global_batch, steps).at(steps - 1);
+    return Config::load(run_directory + "/config.yaml", {}, config_schema());
   } catch (const Error&) {
     return std::nullopt;
   }
 }
 
+/// Collective. The same, read by rank 0 only.
+std::optional<Config> stored_config(const std::string& run_directory, comm::Control& control) {
+  const auto read = control.rank() == 0 ? stored_config(run_directory) : std::nullopt;
+  const std::string text = control.broadcast(read ? read->resolved() : "");
+  if (text.empty()) return std::nullopt;
+  return Config::parse(text, "config.yaml", {}, config_schema());
+}
+
+/// Lists the changed settings, and what each change does unless it simply applies.
+void note_changes(const Config& config, const Config& before, std::vector<std::string>& notes) {
+  const std::size_t list = notes.size();
+  notes.emplace_back(
+      "the configuration differs from the one that wrote the checkpoint: the run goes on under the new one");
+  const char* separator = ": ";
+  for (const std::string& change : config.changes_since(before)) {
+    notes[list] += std::exchange(separator, "; ") + change;
+    const std::string key = change.substr(0, change.find(' '));
+    const ResumePolicy& policy = resume_policy(key);
+    if (&policy != &resume_policies().back())
+      notes.push_back(fmt::format("{} changed: {}", key, policy.effect));
+  }
+}
+
+/// What an older checkpoint does not state follows from the config and the ranks that wrote it.
+SavedBatch saved_batch(const StateReader& shared, int ranks, const Config& written_by) {
+  const Options batch = written_by.section("batch");
+  const auto value = [&](const char* scope, const char* key, std::int64_t setting, std::int64_t otherwise) {
+    const StateReader saved = shared.scope(scope);
+    return saved.has(key) ? saved.integer(key) : setting > 0 ? setting : otherwise;
+  };
+  const std::int64_t per_rank = value(kBatching, "per_rank", batch.integer("per_rank"), 0);
+  const std::int64_t global = value("progress", "global_batch", batch.integer("global"), per_rank * ranks);
+  return {{global, value(kBatching, "microbatch", batch.integer("microbatch"), global / ranks)}, per_rank};
+}
+
+/// The rate of the last of `steps` steps under the config of the run's last start; none when that is gone.
+std::optional<double> last_rate(const std::string& run_directory, std::int64_t global_batch,
+                                std::int64_t steps) {
+  const auto before = stored_config(run_directory);
+  if (!before) return std::nullopt;
+  return make_rate(*before, global_batch, steps).at(steps - 1);
+}
+
 }  // namespace
 
-std::string batch_text(const Checkpoint& checkpoint, const BatchPlan& plan, bool stated) {
-  const StateReader progress = StateReader(checkpoint.shared).scope("progress");
-  if (!progress.has("global_batch")) return "";
-  const std::int64_t before = progress.integer("global_batch");
-  if (before == plan.global) return "";
-  if (stated)
-    return fmt::format("steps had {} samples and have {} from here on; epochs count as if they always had",
-                       before, plan.global);
-  throw Error(Fault::config,
-              fmt::format("a step of this run had {} samples over all ranks and would have {} now", before,
-                          plan.global),
-              fmt::format("go on with the same batch: --set batch.global={} --set batch.per_rank=0", before));
+void save_batching(StateWriter& shared, const Config& config, const BatchPlan& plan, std::int64_t samples) {
+  StateWriter batching = shared.scope(kBatching);
+  batching.integer("per_rank", config.section("batch").integer("per_rank"));
+  batching.integer("microbatch", plan.microbatch);
+  batching.integer("samples", samples);
+}
+
+std::string samples_text(const Checkpoint& checkpoint, std::int64_t samples) {
+  const StateReader batching = StateReader(checkpoint.shared).scope(kBatching);
+  if (!batching.any() || batching.integer("samples") == samples) return "";
+  return fmt::format(
+      "the training set had {} samples when the checkpoint was written and has {} now, which changes the "
+      "length and order of epochs; check that data.files finds the intended files",
+      batching.integer("samples"), samples);
 }
 
 std::string unseen_text(const Config& config, const std::string& run_directory, const BatchPlan& plan) {
@@ -106,8 +115,12 @@ std::string unseen_text(const Config& config, const std::string& run_directory, 
 
 std::string judge_text(const Config& config, const data::LoaderSpec& samples) {
   const std::string metric = config.part_name("metric");
-  return (metric == "auto" ? automatic_metric(judged_samples(samples)) : metric) + " of " +
-         config.section("eval").text("split");
+  std::string text = (metric == "auto" ? automatic_metric(judged_samples(samples)) : metric) + " of " +
+                     config.section("eval").text("split");
+  // Without their directories, which change when a run is moved.
+  for (const std::string& file : config.section("eval").texts("files"))
+    text += " " + std::filesystem::path(file).filename().string();
+  return text;
 }
 
 std::string longer_text(const Config& config, const std::string& run_directory, const BatchPlan& plan,
@@ -122,24 +135,29 @@ std::string longer_text(const Config& config, const std::string& run_directory, 
       done, plan.steps, next, last ? fmt::format(", after {:.3g} in the last one", *last) : "");
 }
 
-std::optional<Checkpoint> find_checkpoint(const Config& config, const std::string& run_directory,
-                                          comm::Control& control, RunLog& log) {
-  std::vector<std::string> notes;
-  std::optional<Checkpoint> found = load_latest_checkpoint(run_directory, control, notes);
-  for (const std::string& note : notes) log.note(note);
-  if (!found) {
-    log.note("no checkpoint to resume from: starting at step 0");
-    return found;
+SavedRun find_saved_run(const Config& config, const std::string& run_directory, comm::Control& control) {
+  SavedRun run;
+  run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes);
+  if (!run.checkpoint) return run;
+  Checkpoint& found = *run.checkpoint;
+  const std::optional<Config> before = stored_config(run_directory, control);
+  if (found.fingerprint != hash_text(config.fingerprint()))
+    note_changes(config, before.value_or(config), run.notes);
+  run.batch = saved_batch(StateReader(found.shared), found.ranks, before.value_or(config));
+  add_missing_kinds(found.shared, before);
+  join_optimizer_parts(found, control);
+  return run;
+}
+
+std::optional<SavedBatch> saved_batch_in(const Config& config, const std::string& run_directory) {
+  try {
+    const std::filesystem::path file = shared_state_file(run_directory);
+    const StateMap shared = read_state_file(file.string());
+    return saved_batch(StateReader(shared), complete_manifest(file.parent_path()).ranks,
+                       stored_config(run_directory).value_or(config));
+  } catch (const Error&) {
+    return std::nullopt;
   }
-  if (found->fingerprint != hash_text(config.fingerprint())) {
-    log.note(
-        "the configuration differs from the one that wrote the checkpoint: the run goes on under the new "
-        "one" +
-        changes_text(config, run_directory));
-  }
-  require_same_optimizer(config, *found, run_directory, control);
-  join_optimizer_parts(*found, control);
-  return found;
 }
 
 std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& compression,

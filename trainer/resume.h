@@ -4,6 +4,7 @@
 
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "comm/compress/compression.h"
 #include "core/options.h"
@@ -16,19 +17,27 @@ namespace lockstep::trainer {
 
 class StepEngine;
 
-/// In the shared state of a checkpoint: the optimizer that wrote it.
-inline constexpr auto kOptimizerName = "optimizer_name";
+/// What a run directory offers to resume from.
+struct SavedRun {
+  std::optional<Checkpoint>
+      checkpoint;                   ///< the newest intact one, with the parts of a sharded optimizer joined
+  std::optional<SavedBatch> batch;  ///< of that checkpoint
+  std::vector<std::string> notes;   ///< for the log
+};
 
-/// Collective, blocking. The newest whole checkpoint, its shared state completed by the parts of the
-/// optimizer's state that ranks saved; empty when there is none. Notes what is worth knowing. Throws
-/// Fault::checkpoint where the config's optimizer cannot go on from the state of the one that wrote it.
-[[nodiscard]] std::optional<Checkpoint> find_checkpoint(const Config& config,
-                                                        const std::string& run_directory,
-                                                        comm::Control& control, RunLog& log);
+/// Collective, blocking. Throws Fault::checkpoint if there are checkpoints but none is intact.
+[[nodiscard]] SavedRun find_saved_run(const Config& config, const std::string& run_directory,
+                                      comm::Control& control);
 
-/// What is done is counted in steps. A note where they had another number of samples before, "" where not.
-/// Throws Fault::config unless that batch is `stated` by the recipe.
-[[nodiscard]] std::string batch_text(const Checkpoint& checkpoint, const BatchPlan& plan, bool stated);
+/// SavedRun::batch for commands that only plan. None if there is no readable checkpoint.
+[[nodiscard]] std::optional<SavedBatch> saved_batch_in(const Config& config,
+                                                       const std::string& run_directory);
+
+/// For checkpoints: how batches were made, and from how many training samples.
+void save_batching(StateWriter& shared, const Config& config, const BatchPlan& plan, std::int64_t samples);
+
+/// A note if the training set had another size when the checkpoint was written; otherwise empty.
+[[nodiscard]] std::string samples_text(const Checkpoint& checkpoint, std::int64_t samples);
 
 /// For a run that was done: how many samples of the epochs that the config asks for it did not see, because
 /// its steps had fewer, and the settings that go on to them; empty: it saw all, or nobody knows.

@@ -8,9 +8,6 @@
 
 #include "core/hash.h"
 #include "core/log.h"
-#include "trainer/resume.h"
-#include "trainer/setup/compression.h"
-#include "trainer/setup/tune.h"
 
 namespace lockstep::trainer {
 
@@ -78,9 +75,7 @@ Checkpoint Saver::gather(const Progress& at, bool guard, bool alone, StateMap::E
   if (!alone && run_.control.rank() != 0) return checkpoint;
   StateWriter shared(checkpoint.shared);
   run_.engine.save(shared);
-  shared.text(kOptimizerName, run_.config.part_name("optimizer"));
-  save_start(shared, run_.compressor, run_.engine.compression());
-  save_choice(shared, run_.schedule);
+  shared.all_of(run_.constants);
   StateWriter progress = shared.scope("progress");
   at.save(progress);
   return checkpoint;

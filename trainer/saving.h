@@ -38,8 +38,7 @@ class Saver {
     Stream& compute;
     StepEngine& engine;
     Progress& at;
-    const std::string& compressor;
-    const std::string& schedule;
+    const StateMap& constants;  ///< what every checkpoint of this run states
   };
   explicit Saver(const Subject& run);
 

@@ -4,7 +4,6 @@
 
 #include "core/event_state.h"
 #include "trainer/device/backends.h"
-#include "trainer/optim/slot_rates.h"
 #include "trainer/sync/registry.h"
 
 namespace lockstep::trainer {
@@ -32,15 +31,6 @@ struct StepEngine::Flight {
 
 namespace {
 
-/// In a rank's own part of a checkpoint: its replica, where that is not the settled one.
-constexpr auto kReplica = "replica";
-
-/// Whether another rule of synchronisation than `name` saved this. A checkpoint without a name counts as its
-/// own.
-bool of_another_rule(const StateReader& rule, const std::string& name) {
-  return rule.has("rule") && rule.text("rule") != name;
-}
-
 /// Added to the key of a recording that sends nothing.
 constexpr std::int64_t kUnsent = std::int64_t{1} << 40;
 
@@ -61,22 +51,14 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
                        const StepOptions& options, Stream& compute)
     : site_{replica, collectives, compute, *device_kernels(replica.device()).step},
       options_(options),
-      trained_(trained_part(optimizer, replica.store().layout())),
-      exchange_(layout_of(trained_, replica.store().layout()), collectives, options.exchange),
+      exchange_(replica.store().layout(), collectives, options.exchange),
       agreement_(site_, options.rule),
       model_(site_, beside(exchange_.compression(), optimizer), agreement_, options),
-      synchroniser_(synchronisers().create(options.sync.name, options.sync.settings,
-                                           {.step = site_,
-                                            .exchange = exchange_,
-                                            .elements = trained_.count,
-                                            .agreement = agreement_,
-                                            .model = model_,
-                                            .reproducible = options.reproducible,
-                                            .microbatches = options.microbatches,
-                                            .global_microbatches = options.global_microbatches,
-                                            .period = period_of(options.sync.name, options.sync.period)})),
+      synchroniser_(make_synchroniser(options, site_, exchange_, agreement_, model_)),
+      labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(options_, *synchroniser_)
+                                           : nullptr),
       own_norm_(options.own_norm ? std::make_unique<OwnNorm>(site_) : nullptr),
-      microbatches_(site_, optimizer, trained_, agreement_, own_norm_.get(), options),
+      microbatches_(site_, agreement_, own_norm_.get(), options),
       recordings_(site_) {
   decide_recording();  // before anything is enqueued: it may refuse
   model_.begin();
@@ -95,7 +77,7 @@ void StepEngine::decide_recording() {
     why_not_recorded_ = "the device cannot record";
   } else if (!site_.collectives.capturable()) {
     why_not_recorded_ = "messages go through the host";
-  } else if (!synchroniser_->recordable()) {
+  } else if (!options_.sync.traits.capturable || (options_.sync.traits.bulk() && !compression().plain())) {
     why_not_recorded_ = "compression or synchronisation takes the numbers of a step from the host";
   }
   if (options_.record == StepOptions::Record::always && !why_not_recorded_.empty()) {
@@ -143,13 +125,17 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
   const StepOpening opening{.step = step,
                             .rate = rate,
                             .mean = 1.0f / static_cast<float>(synchroniser_->averaged_microbatches()),
-                            .asks = (stop ? kAskStop : 0) + (asks.save ? kAskSave : 0)};
+                            .asks = (stop ? kAskStop : 0) + (asks.save ? kAskSave : 0),
+                            .idle_steps = model_.idle_steps()};
   if (site_.trace != nullptr) site_.trace->enter(step);
   if (enqueued_ == 0)  // what began the run belongs to no step
     site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });
+  const std::vector<LossWeight> weights =
+      labels_ ? labels_->weights(step, loader) : std::vector<LossWeight>();
   const auto record = open_record(opening, asks_late ? asks : StepAsks{});
   for (std::int64_t j = 0; j < options_.microbatches; ++j) {
     microbatches_.feed(loader);
+    if (labels_) microbatches_.weigh(weights[static_cast<std::size_t>(j)]);
     microbatch(j, opening);
   }
   close_record(record);
@@ -215,7 +201,7 @@ void StepEngine::acknowledge() {
 void StepEngine::settle() {
   if (!synchroniser_->apart() || !own_model_.entries.empty()) return;
   StateWriter own(own_model_);
-  save(own);
+  save_replica(own);
   exchange_.stream().synchronize();
   const std::int64_t of_steps = sent_bytes();
   synchroniser_->settle();
@@ -225,42 +211,48 @@ void StepEngine::settle() {
 
 void StepEngine::part() {
   if (own_model_.entries.empty()) return;
-  load(StateReader(own_model_));
+  load_replica(StateReader(own_model_));
   own_model_.entries.clear();
 }
 
-std::string StepEngine::rule_text() const {
-  std::string text = options_.sync.name;
-  if (synchroniser_->keeps_one_model()) return text;
-  const RateFactors& factors = model_.rate_factors();
-  for (std::size_t i = 0; i < factors.size(); ++i)
-    if (factors[i] == 0) text += " " + site_.replica.store().layout().slots()[i].name;
-  return text;
+std::int64_t StepEngine::drain() {
+  if (enqueued_ == 0) return 0;
+  exchange_.stream().synchronize();
+  const std::int64_t sent = sent_bytes();
+  return sent - std::exchange(counted_bytes_, sent);
 }
 
 void StepEngine::save(StateWriter& writer) const {
-  model_.save(writer);
-  agreement_.save(writer);
-  StateWriter rule = writer.scope("sync");
-  rule.text("rule", rule_text());
-  synchroniser_->save(rule);
+  save_replica(writer);
+  StateWriter model = writer.scope("model");
+  site_.replica.store().save_frozen(model);
 }
 
 void StepEngine::load(const StateReader& reader) {
+  site_.compute.synchronize();
+  site_.replica.store().load_frozen(reader.scope("model"));
+  load_replica(reader);
+}
+
+void StepEngine::save_replica(StateWriter& writer) const {
+  model_.save(writer);
+  agreement_.save(writer);
+  StateWriter rule = writer.scope("sync");
+  synchroniser_->save(rule);
+}
+
+void StepEngine::load_replica(const StateReader& reader) {
   site_.compute.synchronize();  // what the constructor enqueued would overwrite what is loaded
   agreement_.load(reader);
   model_.load(reader);
-  const StateReader rule = reader.scope("sync");
-  const StateMap nothing;
-  synchroniser_->load(of_another_rule(rule, rule_text()) ? StateReader(nothing) : rule);
+  synchroniser_->load(reader.scope("sync"));
   site_.compute.synchronize();
 }
 
 bool StepEngine::load_own(const StateReader& reader) {
-  const StateReader replica = reader.scope(kReplica);
-  if (synchroniser_->keeps_one_model() || !replica.any()) return false;
-  if (of_another_rule(replica.scope("sync"), rule_text())) return false;
-  load(replica);
+  const StateReader replica = reader.scope(kReplicaScope);
+  if (keeps_one_model() || !replica.any()) return false;
+  load_replica(replica);
   synchroniser_->skipped();
   return true;
 }
@@ -269,7 +261,7 @@ void StepEngine::save_own(StateWriter& writer) const {
   StateWriter compression_state = writer.scope("compression");
   compression().save(compression_state);
   model_.save_own(writer);
-  writer.scope(kReplica).all_of(own_model_);
+  writer.scope(kReplicaScope).all_of(own_model_);
 }
 
 std::string overflow_text(const StepResult& result) {

@@ -19,10 +19,14 @@
 
 #include "comm/compress/compression.h"
 #include "comm/exchange.h"
+#include "trainer/step/label_counts.h"
 #include "trainer/step/microbatches.h"
 #include "trainer/step/recordings.h"
 
 namespace lockstep::trainer {
+
+/// In a rank's own part of a checkpoint: its replica, where that is not the settled one.
+inline constexpr auto kReplicaScope = "replica";
 
 class StepEngine {
  public:
@@ -71,17 +75,21 @@ class StepEngine {
   /// Every replica goes on with what it had before settle().
   void part();
 
-  /// Values that evaluation and export use: the averaged ones with ema, else the master values.
-  [[nodiscard]] FlatSpan evaluation_values() const noexcept { return model_.evaluation_values(); }
+  /// What evaluation and export use in place of the model, unless it is empty.
+  [[nodiscard]] const MovingAverage& ema() const noexcept { return model_.ema(); }
+  /// Blocking, while no step is in flight. Waits for exchanges that outlast their steps, and returns the
+  /// bytes that no step has reported yet.
+  [[nodiscard]] std::int64_t drain();
+
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
   /// What differs per rank: what compression remembers, a sharded optimizer's part, and what a settled
   /// replica was before.
   void save_own(StateWriter& writer) const;
-  /// After load(): this rank's replica, if it had one of its own under the same rule.
+  /// After load(): this rank's replica, if it had one of its own.
   bool load_own(const StateReader& reader);
   /// Whether all replicas hold the same parameters after each step.
-  [[nodiscard]] bool keeps_one_model() const noexcept { return synchroniser_->keeps_one_model(); }
+  [[nodiscard]] bool keeps_one_model() const noexcept { return !options_.sync.traits.local(); }
   /// True when there is never anything of the kind: each rank knows all that a checkpoint holds.
   [[nodiscard]] bool ranks_alike() const noexcept {
     return !model_.sharded() && !compression().any() && keeps_one_model();
@@ -100,9 +108,9 @@ class StepEngine {
   struct Record;
   struct Flight;
   void decide_recording();
-  /// What a replica's state belongs to: the rule, and the slots that a relaxed one leaves alone, in which
-  /// replicas that were apart would never meet.
-  [[nodiscard]] std::string rule_text() const;
+  /// All that steps change.
+  void save_replica(StateWriter& writer) const;
+  void load_replica(const StateReader& reader);
   /// Enqueues the start of a step.
   std::shared_ptr<Record> open_record(const StepOpening& opening, const StepAsks& asks);
   /// Enqueues reading back what the step did.
@@ -114,11 +122,11 @@ class StepEngine {
 
   StepSite site_;
   StepOptions options_;
-  StateRange trained_;  ///< backward and what ranks exchange end behind the last slot that is updated
   comm::BucketExchange exchange_;
   Agreement agreement_;
   ModelUpdate model_;
   std::unique_ptr<Synchroniser> synchroniser_;
+  std::unique_ptr<LabelCounts> labels_;  ///< null: all labels count
   std::unique_ptr<OwnNorm> own_norm_;
   Microbatches microbatches_;
   Recordings recordings_;

@@ -1,12 +1,10 @@
 #include "trainer/training.h"
 
 #include <optional>
-
-#include "comm/compress/rules.h"
+#include <utility>
 
 #include "data/store_images.h"
 #include "trainer/diagnose.h"
-#include "trainer/ending.h"
 #include "trainer/known_data.h"
 #include "trainer/optim/slot_rates.h"
 #include "trainer/report/progress.h"
@@ -16,53 +14,46 @@
 #include "trainer/setup/data_weights.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
+#include "trainer/setup/run_plan.h"
 #include "trainer/setup/stage_in.h"
 #include "trainer/setup/synchronisation.h"
 #include "trainer/setup/tune.h"
 #include "trainer/setup/weights.h"
+#include "trainer/state_kinds.h"
 #include "trainer/training_loop.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-/// What it compares are norms of exact gradients of different batches.
-void check_noise_scale(const Config& config, const BatchPlan& plan) {
-  if (!config.section("run").boolean("noise_scale")) return;
-  const auto refuse = [](const std::string& what, const std::string& hint) {
-    throw Error(Fault::config, "run.noise_scale " + what, hint + ", or leave it out");
-  };
-  if (plan.shard.per_step < 2)
-    refuse("compares microbatches with the step, but a step has only one",
-           "set batch.microbatch to a part of it");
-  if (config.part_name("sync") != "bulk")
-    refuse("needs all ranks' gradients in each step", "set sync.name to bulk");
-  if (!comm::SlotRules(exchange_options(config).compression).names().empty())
-    refuse("needs exact gradients", "set compress.name to none");
-}
-
 class Training final : public PreparedRun {
  public:
-  Training(const Config& config, comm::World& world, Device device, bool resumes)
+  Training(const Config& config, comm::World& world, Device device, const std::string& resumed)
       : config_(config),
         world_(world),
+        control_(host_collectives(config, world)),
+        saved_(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control_)),
+        run_plan_(require_plan(config, {world.size(), device.kind, on_one_node(world), saved_.batch})),
         stage_in_(config, world),
         train_set_(open_dataset(stage_in_.config())),
         eval_set_(open_evaluation_set(stage_in_.config(), *train_set_)),
-        plan_(plan_of(config, *train_set_, world.rank(), world.size())),
+        plan_(plan_of(config, *train_set_, world.rank(), world.size(), run_plan_.batch)),
         device_(device),
-        loader_(open_training_loader(config, *train_set_, plan_, device_)),
-        control_(host_collectives(config, world)),
+        label_counts_(counts_labels() ? host_collectives(config, world) : nullptr),
+        loader_(open_training_loader(
+            config, *train_set_, plan_, device_,
+            label_counts_ ? LabelCounts::lookahead(plan_.shard.count, run_plan_.sync.traits) : 0)),
         saving_(host_collectives(config, world)),
         replica_(loader_->spec(), options_with_sum()),
         compute_(compute_stream(config, replica_.device())),
         rate_(make_rate(config, plan_.global, plan_.steps)) {
-    check_noise_scale(config, plan_);
+    const ParameterStore& store = replica_.store();
+    require_none(model_conflicts(config, run_plan_, store.all_parameters(), world.size()));
     stage_in_.release();
     require_same_storage(replica_.store().layout(), control_);
     start_from_data(replica_, *train_set_, config.section("data"), control_);
-    if (!resumes) load_weights();
-    optimizer_ = make_optimizer(config, replica_.store().layout(), replica_.device());
+    if (resumed.empty()) load_weights();
+    optimizer_ = make_optimizer(config, store.all_parameters(), store.layout(), replica_.device());
     if (!chooses_schedule(config)) join(make_schedule(config, device, on_one_node(world)));
   }
 
@@ -70,6 +61,14 @@ class Training final : public PreparedRun {
   Outcome run(RunLog& log, const TrainingOptions& options) override;
 
  private:
+  /// Collective. Whether the microbatches of a step may differ in how many labels count.
+  bool counts_labels() {
+    return plan_.shard.per_step > 1 && control_.maximum(may_mask(config_, *train_set_) ? 1 : 0) > 0;
+  }
+  [[nodiscard]] StateKinds kinds() const {
+    return state_kinds(config_, run_plan_.sync, replica_.store().frozen_layout());
+  }
+  [[nodiscard]] StateMap constants() const;
   ReplicaOptions options_with_sum() {
     ReplicaOptions options = replica_options(config_, device_, plan_.microbatch, true);
     options.backend_options.ranks = world_.size();
@@ -86,19 +85,23 @@ class Training final : public PreparedRun {
   [[nodiscard]] Progress resume();
   void join(std::shared_ptr<const comm::Schedule> schedule);
   void choose_then_join(const StateReader& saved, StepOptions& options);
-  void make_engine(const StateReader& saved);
+  void make_engine(const StateReader& saved, std::int64_t step);
   void introduce(const Progress& from);
 
   const Config& config_;
   comm::World& world_;
   RunLog* log_ = nullptr;
   TrainingOptions options_;
+  comm::Control control_;
+  SavedRun saved_;
+  RunPlan run_plan_;
   StageIn stage_in_;
   std::unique_ptr<data::Dataset> train_set_, eval_set_;
   BatchPlan plan_;
   Device device_;
+  std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
   std::unique_ptr<data::Loader> loader_;
-  comm::Control control_, saving_;
+  comm::Control saving_;
   std::unique_ptr<comm::Collectives> collectives_;     ///< of gradients
   std::unique_ptr<comm::Collectives> batch_norm_sum_;  ///< a duplicate
   Replica replica_;
@@ -131,30 +134,39 @@ void Training::choose_then_join(const StateReader& saved, StepOptions& options) 
   const TuneRun run{config_,  world_,   control_,  *log_,   options_.run_directory, options_.resume,
                     replica_, *loader_, *compute_, records, ranks_per_node,         saved_ranks_};
   const comm::Choice choice = choose_schedule(run, saved, options.exchange.first_bucket_bytes);
-  options.exchange.bucket_bytes = choice.bucket_bytes;
+  // Fragments are made of buckets, and were validated with the configured size.
+  if (options.sync.traits.fragments == 1) options.exchange.bucket_bytes = choice.bucket_bytes;
   schedule_choice_ = choice_text(choice, run);
   join(comm::schedule_called(choice.schedule));
 }
 
 /// What was chosen by measurement stays chosen in a resumed run.
-void Training::make_engine(const StateReader& saved) {
-  StepOptions options = step_options(config_, plan_, device_);
+void Training::make_engine(const StateReader& saved, std::int64_t step) {
+  StepOptions options = step_options(config_, plan_, device_, saved_.batch.has_value());
+  options.mask.host = label_counts_.get();
+  options.ema.first_step = step;
   if (chooses_schedule(config_)) choose_then_join(saved, options);
   choice_ = choose_compressor(saved, options.exchange, replica_.store().layout(), *collectives_, control_);
   tell(choice_.why);
   adopt(choice_.compressor, saved, options.exchange.compression);
+  const std::int64_t updates = step - ModelUpdate::idle_steps(saved);
+  if (const int fresh = step > 0 ? optimizer_->restore_step_counts(saved.scope("optimizer"), updates) : 0;
+      fresh > 0) {
+    log_->note("the optimizer state of " + std::to_string(fresh) + " parameter tensor(s) starts at zero");
+    options.exchange.compression.exact_from = step;
+  }
   engine_ = std::make_unique<StepEngine>(replica_, *optimizer_, *collectives_, options, *compute_);
   for (const std::string& note :
        compression_notes(config_, engine_->compression(), replica_.store().layout()))
     log_->note(note);
-  const std::string undelayed = engine_->delay() > 0 ? warmup_text(config_, plan_.steps) : "";
+  const std::string undelayed = warmup_text(options.sync, plan_.steps);
   tell(undelayed.empty() ? engine_->sync_text() : undelayed);
-  if (world_.size() > 1 && !engine_->keeps_one_model()) tell(period_text(config_, plan_.steps));
+  if (world_.size() > 1) tell(period_text(options.sync, plan_.steps));
   if (world_.size() == 1 && engine_->compression().any())
     log_->note(
         "compression: one rank sends nothing, but trains on what compressors leave, as many ranks do; "
         "compress.name=none is the exact baseline");
-  tell(rates_text(*optimizer_, replica_.store().layout()));
+  tell(rates_text(*optimizer_, replica_.store().all_parameters()));
   if (options.shard) log_->note(sharding_text(*optimizer_, replica_.store().layout(), world_.size()));
 }
 
@@ -187,18 +199,20 @@ void Training::require_same_data() {
 
 /// Where the run goes on.
 Progress Training::resume() {
-  std::optional<Checkpoint> found;
-  if (options_.resume) found = find_checkpoint(config_, options_.run_directory, control_, *log_);
+  std::optional<Checkpoint> found = std::exchange(saved_.checkpoint, std::nullopt);
+  for (const std::string& note : saved_.notes) tell(note);
+  if (options_.resume && !found) tell("no checkpoint to resume from: starting at step 0");
+  for (const std::string& note : run_plan_.notes) tell(note);
   if (found) {
     require_same_data();
-    tell(batch_text(*found, plan_, config_.section("batch").integer("global") > 0));
+    tell(samples_text(*found, loader_->spec().samples));
+    for (const std::string& note : drop_other_kinds(*found, kinds())) tell(note);
     saved_ranks_ = found->ranks;
   }
   if (!found && !weight_notes_) load_weights();
   const StateMap nothing;
   const StateReader shared(found ? found->shared : nothing);
-  if (found) optimizer_->go_on(shared.scope("optimizer"), found->step);
-  make_engine(shared);
+  make_engine(shared, found ? found->step : 0);
   Progress at;
   at.global_batch = plan_.global;
   at.judged_by = judge_text(config_, loader_->spec());
@@ -218,7 +232,7 @@ Progress Training::resume() {
 /// Tells the log what the run is.
 void Training::introduce(const Progress& from) {
   RunFacts facts = facts_of(config_, world_, plan_, loader_->spec(), device_);
-  facts.parameters = replica_.store().layout().canonical_count();
+  facts.parameters = replica_.store().all_parameters().canonical_count();
   facts.first_step = from.first;
   facts.more_samples = from.more_samples;
   facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());
@@ -227,9 +241,20 @@ void Training::introduce(const Progress& from) {
   if (world_.rank() == 0) keep_known_samples(options_.run_directory, *train_set_, config_.section("data"));
   tell(stage_in_.text());
   tell(rate_.note());
+  tell(engine_->ema().warning(plan_.steps));
   for (const std::string& note : data_notes(*train_set_, *eval_set_, loader_->spec())) log_->note(note);
   if (!engine_->why_not_recorded().empty())
     log_->note("steps are enqueued one by one, not as a CUDA graph: " + engine_->why_not_recorded());
+}
+
+StateMap Training::constants() const {
+  StateMap state;
+  StateWriter shared(state);
+  save_kinds(shared, kinds());
+  save_batching(shared, config_, plan_, loader_->spec().samples);
+  save_start(shared, choice_.compressor, engine_->compression());
+  save_choice(shared, schedule_choice_);
+  return state;
 }
 
 Outcome Training::run(RunLog& log, const TrainingOptions& options) {
@@ -238,6 +263,7 @@ Outcome Training::run(RunLog& log, const TrainingOptions& options) {
   const Progress from = resume();
   loader_->seek(from.next);
   introduce(from);
+  const StateMap stated = constants();
   return TrainingLoop({.config = config_,
                        .options = options_,
                        .log = log,
@@ -251,26 +277,20 @@ Outcome Training::run(RunLog& log, const TrainingOptions& options) {
                        .engine = *engine_,
                        .compute = *compute_,
                        .rate = rate_,
-                       .compressor = choice_.compressor,
-                       .schedule = schedule_choice_},
+                       .constants = stated},
                       from)
       .run();
 }
 
 }  // namespace
 
-std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world, bool resumes) {
-  const Device device = device_of(config, world);
-  check_reproducible(config, device);
-  check_ending(config);
-  check_compression(config);
-  check_schedule(config, device, world);
-  check_synchronisation(config, world.size());
-  return std::make_unique<Training>(config, world, device, resumes);
+std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world,
+                                         const std::string& resumed) {
+  return std::make_unique<Training>(config, world, device_of(config, world), resumed);
 }
 
 Outcome train(const Config& config, comm::World& world, RunLog& log, const TrainingOptions& options) {
-  return prepare_run(config, world, options.resume)->run(log, options);
+  return prepare_run(config, world, options.resume ? options.run_directory : "")->run(log, options);
 }
 
 }  // namespace lockstep::trainer

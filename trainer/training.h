@@ -60,10 +60,10 @@ class PreparedRun {
 };
 
 /// Collective. Throws Error for a config, data, weights or device that cannot be trained with. Lends `config`
-/// and `world`, which must outlive the run. `resumes`: run() looks for a checkpoint, and reads the file of
-/// `init.weights` only where there is none.
+/// and `world`, which must outlive the run. `resumed`: the run directory to resume, if any; the file of
+/// `init.weights` is read only where that has no checkpoint.
 [[nodiscard]] std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world,
-                                                       bool resumes = false);
+                                                       const std::string& resumed = "");
 
 /// Collective. prepare_run() and run() at once, in a directory that exists.
 [[nodiscard]] Outcome train(const Config& config, comm::World& world, RunLog& log,
@@ -71,6 +71,7 @@ class PreparedRun {
 
 /// What --dry-run prints: the plan of one rank without running it: nodes with FLOPs, parameters and bytes;
 /// memory; buckets; cost of the exchange.
-[[nodiscard]] std::string describe_plan(const Config& config, int ranks, bool one_node);
+[[nodiscard]] std::string describe_plan(const Config& config, int ranks, bool one_node,
+                                        const std::optional<SavedBatch>& resumed = {});
 
 }  // namespace lockstep::trainer

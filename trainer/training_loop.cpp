@@ -6,6 +6,7 @@
 #include "core/log.h"
 #include "trainer/diagnose.h"
 #include "trainer/metric/evaluate.h"
+#include "trainer/refit_statistics.h"
 #include "trainer/setup/parts.h"
 #include "trainer/signals.h"
 
@@ -32,7 +33,7 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
     : run_(run),
       at_(from),
       saver_({run.config, run.options.run_directory, run.log, run.saving, run.compute, run.engine, at_,
-              run.compressor, run.schedule}),
+              run.constants}),
       trace_(run.config.section("run"), run.plan.steps),
       exchanges_(run.engine.meets_every()),
       straggler_(run.config.section("debug"), run.control.rank(), run.control.size()),
@@ -79,7 +80,7 @@ void TrainingLoop::stop() {
 /// disks take 100 MB/s.
 void TrainingLoop::plan_end() {
   constexpr double kBytes = 12, kBytesPerSecond = 100e6;
-  const auto parameters = static_cast<double>(run_.replica.store().layout().canonical_count());
+  const auto parameters = static_cast<double>(run_.replica.store().all_parameters().canonical_count());
   const double save_s = saver_.save_s() > 0 ? saver_.save_s() : parameters * kBytes / kBytesPerSecond;
   const auto until_heeded = static_cast<double>(run_.engine.agrees_every() + run_.engine.delay());
   limit_->plan_for({.step_s = until_heeded * step_s_, .save_s = save_s});
@@ -123,9 +124,26 @@ void TrainingLoop::heed_stop() {
 /// Makes all replicas one model. Where they train by themselves, one may have stood still since ranks agreed
 /// last, which all learn first.
 void TrainingLoop::settle() {
-  if (!run_.engine.apart()) return;
-  if (run_.control.maximum(bad_step_ ? 1 : 0) > 0) handle_nonfinite(at_.done - 1);
-  run_.engine.settle();
+  at_.wire_bytes += run_.engine.drain();
+  if (run_.engine.apart()) {
+    if (run_.control.maximum(bad_step_ ? 1 : 0) > 0) handle_nonfinite(at_.done - 1);
+    run_.engine.settle();
+  }
+  refit_average();
+}
+
+/// For every step that is evaluated, before its checkpoint is written; for other checkpoints where it costs
+/// little.
+void TrainingLoop::refit_average() {
+  constexpr std::int64_t kRarely = 100;  // steps; a refit costs at most about seven
+  const MovingAverage& ema = run_.engine.ema();
+  if (ema.state().count == 0 || (refitted_ == at_.done && run_.engine.keeps_one_model())) return;
+  const bool evaluated =
+      at_.done >= run_.plan.steps || at_.due(run_.config.section("eval").integer("every_steps"));
+  if (!evaluated && (stop_ || at_.done - refitted_ < kRarely)) return;
+  saver_.finish_writing();
+  refit_statistics(ema, run_.replica, run_.loader, run_.plan, at_.done, run_.control, run_.compute);
+  refitted_ = at_.done;
 }
 
 void TrainingLoop::save_guard() {
@@ -261,8 +279,11 @@ void TrainingLoop::evaluate_now() {
   EvaluationOptions options = evaluation_options(run_.config, run_.plan.microbatch);
   options.images = run_.eval_images;
   options.give_up = [this] { return !stop_reason().empty(); };
-  const Evaluation found = evaluate(run_.replica, run_.engine.evaluation_values(), run_.eval_set,
-                                    run_.config.section("data"), options, run_.control, run_.compute);
+  const MovingAverage& ema = run_.engine.ema();
+  options.state = ema.state();
+  const FlatSpan values = ema.values().count > 0 ? ema.values() : run_.replica.store().values();
+  const Evaluation found = evaluate(run_.replica, values, run_.eval_set, run_.config.section("data"), options,
+                                    run_.control, run_.compute);
   run_.replica.refresh_working(run_.replica.store().values(), run_.compute);
   if (found.values.empty()) return heed_stop();  // a resumed run evaluates
   evaluation_ = found;

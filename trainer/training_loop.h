@@ -48,8 +48,7 @@ class TrainingLoop {
     StepEngine& engine;
     Stream& compute;
     const RateSchedule& rate;
-    const std::string& compressor;
-    const std::string& schedule;
+    const StateMap& constants;  ///< what every checkpoint of this run states
   };
   TrainingLoop(const Parts& run, const Progress& from);
 
@@ -69,6 +68,7 @@ class TrainingLoop {
   void finish_step();
   void handle_nonfinite(std::int64_t step);
   void settle();
+  void refit_average();
   void save_guard();
   void evaluate_now();
   void rescue(Fault fault) noexcept;
@@ -98,6 +98,7 @@ class TrainingLoop {
   std::optional<std::int64_t> bad_step_;  ///< since which this rank stands still: a number was not finite
   bool guard_due_ = false;                ///< all ranks know that rank 0 wants a checkpoint
   std::int64_t guarded_ = 0;              ///< the step of the last one: whoever wanted it before has it
+  std::int64_t refitted_ = 0;             ///< the step at which the statistics of the EMA were last measured
   float last_loss_ = 0;
   double data_waited_ = 0;
 };

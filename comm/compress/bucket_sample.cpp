@@ -10,8 +10,6 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr std::int64_t kSample = 1024;  // 4 KiB, and errors of a few percent show
-
 /// Element indices of the flat array to look at: random, but the same on every rank and in every step.
 std::vector<std::int32_t> sample_places(const Group& group) {
   const RandomSource source(0, "compression sample", static_cast<std::uint64_t>(group.bucket));

@@ -8,6 +8,9 @@
 
 namespace lockstep::comm {
 
+/// Elements of a sample: 4 KiB, and errors of a few percent show.
+inline constexpr std::int64_t kSample = 1024;
+
 class BucketSample {
  public:
   /// Collective, enqueues: remembers elements of the group and their true sum.

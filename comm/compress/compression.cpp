@@ -19,7 +19,21 @@ constexpr std::int64_t kExactPart = 5;
 
 Compression::Compression(const SlotLayout& layout, std::span<const Bucket> buckets, Collectives& collectives,
                          Device device, const CompressionOptions& options)
-    : layout_(layout), collectives_(collectives), options_(options) {
+    : layout_(layout),
+      collectives_(&collectives),
+      rank_(collectives.rank()),
+      ranks_(collectives.size()),
+      options_(options) {
+  add_buckets(buckets, device);
+}
+
+Compression::Compression(const SlotLayout& layout, std::span<const Bucket> buckets, int ranks,
+                         const CompressionOptions& options)
+    : layout_(layout), ranks_(ranks), options_(options) {
+  add_buckets(buckets, Device{});
+}
+
+void Compression::add_buckets(std::span<const Bucket> buckets, Device device) {
   if (!any()) return;
   accepted_ = std::make_shared<FlatArray>(make_array(device, Dtype::i32, 1));
   nonfinite_ = make_array(device, Dtype::i64, 1);
@@ -69,6 +83,7 @@ void Compression::find_start() {
   for (const auto& entry : entries_) {
     for (const auto& group : entry->groups) exact_steps_ = std::max(exact_steps_, wanted(group->start()));
   }
+  exact_steps_ += exact_from();
   for (const auto& entry : entries_) {
     for (const auto& group : entry->groups) group->begin_with(exact_steps_);
   }
@@ -85,14 +100,15 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
     return;
   }
   const CompressorContext context{.group = make_group(bucket.index, slots),
-                                  .rank = collectives_.rank(),
-                                  .ranks = collectives_.size(),
+                                  .rank = rank_,
+                                  .ranks = ranks_,
                                   .device = device,
                                   .seed = options_.seed,
                                   .momentum = options_.momentum,
                                   .residual_decay = options_.residual_decay,
                                   .accepted = accepted_,
-                                  .mapped = collectives_.mapped_memory()};
+                                  .mapped = collectives_ == nullptr ? nullptr : collectives_->mapped_memory(),
+                                  .period = options_.period};
   const auto& row = compressors().row(name);
   const Options settings = options_.settings ? options_.settings(name) : Options::of(row.settings);
   auto compressor = compressors().create(name, settings, context);
@@ -102,6 +118,12 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
   entry.report.bucket = bucket.index;
   entry.report.dense_bytes = bucket.range.count * static_cast<std::int64_t>(sizeof(float));
   entry.groups.insert(largest ? entry.groups.begin() : entry.groups.end(), std::move(compressor));
+}
+
+std::int64_t Compression::exact_from() const noexcept {
+  const bool keeps_second_moment =
+      momentum_ == MomentumKind::refreshed || options_.momentum.kind == MomentumKind::frozen;
+  return keeps_second_moment ? options_.exact_from : 0;
 }
 
 bool Compression::starts_exactly(std::int64_t step) const noexcept {
@@ -146,17 +168,17 @@ bool Compression::exchange(const Bucket& bucket, FlatSpan gradients, Stream& str
     entry.began_s = now_s();
     entry.report.times = {};
     entry.report.sample = nullptr;
-    entry.traffic_before = collectives_.traffic().bytes;
+    entry.traffic_before = collectives_->traffic().bytes;
   });
   const bool sampled = !entry.groups.empty() && samples(numbers_.step);
   if (sampled) {
-    entry.sample.take(entry.groups.front()->group(), gradients, collectives_, stream);
+    entry.sample.take(entry.groups.front()->group(), gradients, *collectives_, stream);
     // The sample is a measurement: its bytes are not the exchange's.
-    note(stream, [this, &entry] { entry.traffic_before = collectives_.traffic().bytes; });
+    note(stream, [this, &entry] { entry.traffic_before = collectives_->traffic().bytes; });
   }
   sum_exact(entry, bucket.index, gradients, stream);
   for (const auto& group : entry.groups)
-    group->exchange(gradients, scratch_.span, numbers_, nonfinite_.span, collectives_, stream);
+    group->exchange(gradients, scratch_.span, numbers_, nonfinite_.span, *collectives_, stream);
   if (sampled) judge_sample(entry, gradients, stream);
   note(stream, [this, &entry] { finish_report(entry); });
   return true;
@@ -173,7 +195,7 @@ void Compression::judge_sample(Entry& entry, FlatSpan gradients, Stream& stream)
 
 void Compression::finish_report(Entry& entry) const {
   entry.ended_s = now_s();
-  entry.report.wire_bytes = collectives_.traffic().bytes - entry.traffic_before;
+  entry.report.wire_bytes = collectives_->traffic().bytes - entry.traffic_before;
   if (nonfinite_.span.device.kind != DeviceKind::cpu) return;
   for (const auto& group : entry.groups) {
     const PhaseTimes times = group->times();
@@ -198,7 +220,7 @@ void Compression::sum_exact(Entry& entry, int bucket, FlatSpan gradients, Stream
   };
   if (values.count == 0) return;
   copy(true);
-  collectives_.sum(values, stream, bucket);
+  collectives_->sum(values, stream, bucket);
   if (momentum_ != MomentumKind::none) give_momentum(entry, stream);
   copy(false);
 }
@@ -254,11 +276,17 @@ std::optional<std::int64_t> Compression::stated_bytes(const Bucket& bucket, cons
   const Entry& entry = *entries_[static_cast<std::size_t>(bucket.index)];
   if (starts_exactly(step)) return std::nullopt;
   if (entry.groups.empty() && momentum_ == MomentumKind::none) return std::nullopt;
-  const Cost exact =
-      schedule.stated_cost(collectives_.rank(), collectives_.size(), entry.exact_values.span.count);
+  const Cost exact = schedule.stated_cost(rank_, ranks_, entry.exact_values.span.count);
   std::int64_t bytes = exact.elements * static_cast<std::int64_t>(sizeof(float));
   for (const auto& group : entry.groups) bytes += group->stated_bytes(schedule, step);
   return bytes;
+}
+
+std::int64_t Compression::sample_bytes(const Bucket& bucket, const Schedule& schedule,
+                                       std::int64_t step) const {
+  if (!any() || starts_exactly(step) || !samples(step)) return 0;
+  if (entries_[static_cast<std::size_t>(bucket.index)]->groups.empty()) return 0;
+  return schedule.stated_cost(rank_, ranks_, kSample).elements * static_cast<std::int64_t>(sizeof(float));
 }
 
 }  // namespace lockstep::comm

@@ -21,6 +21,9 @@ class Compression {
   /// `collectives` must outlive it.
   Compression(const SlotLayout& layout, std::span<const Bucket> buckets, Collectives& collectives,
               Device device, const CompressionOptions& options);
+  /// A plan for rank 0 of `ranks`: it checks the options and states bytes, but cannot exchange.
+  Compression(const SlotLayout& layout, std::span<const Bucket> buckets, int ranks,
+              const CompressionOptions& options);
 
   /// Whether anything may be compressed.
   [[nodiscard]] bool any() const noexcept { return options_.any(); }
@@ -44,6 +47,8 @@ class Compression {
   void waited_from(double began_s);
   /// How many first steps are summed exactly before anything is compressed.
   [[nodiscard]] std::int64_t exact_steps() const noexcept { return exact_steps_; }
+  /// The step from which exact_steps() were counted.
+  [[nodiscard]] std::int64_t exact_from() const noexcept;
   /// The momentum that compressors make: the optimizer must not make it again.
   [[nodiscard]] MomentumKind momentum() const noexcept { return momentum_; }
   /// Compressors in use whose residuals come in bursts (Compressor::bursts()).
@@ -54,6 +59,10 @@ class Compression {
   /// Bytes this rank sends for a bucket; nothing when it has nothing to compress.
   [[nodiscard]] std::optional<std::int64_t> stated_bytes(const Bucket& bucket, const Schedule& schedule,
                                                          std::int64_t step) const;
+
+  /// Additional bytes of the comparison with the true sum, in the steps that make one.
+  [[nodiscard]] std::int64_t sample_bytes(const Bucket& bucket, const Schedule& schedule,
+                                          std::int64_t step) const;
 
   /// Residuals and momenta, different on every rank. Blocking; no stream may be using the exchange.
   void save(StateWriter& writer) const;
@@ -70,6 +79,7 @@ class Compression {
   [[nodiscard]] bool starts_exactly(std::int64_t step) const noexcept;
   [[nodiscard]] bool is_exact(std::int64_t step) const noexcept;
   [[nodiscard]] bool samples(std::int64_t step) const noexcept;
+  void add_buckets(std::span<const Bucket> buckets, Device device);
   void add_group(Entry& entry, const Bucket& bucket, const std::string& name,
                  const std::vector<const Slot*>& slots, Device device);
   void give_momentum(Entry& entry, Stream& stream);
@@ -84,7 +94,8 @@ class Compression {
   [[nodiscard]] std::string signature() const;
 
   SlotLayout layout_;
-  Collectives& collectives_;
+  Collectives* collectives_ = nullptr;  ///< null in a plan
+  int rank_ = 0, ranks_;
   CompressionOptions options_;
   StepNumbers numbers_;  ///< of the step that is being enqueued: what runs in stream order has its own
   MomentumKind momentum_ = MomentumKind::none;

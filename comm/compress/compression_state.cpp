@@ -9,7 +9,7 @@ namespace lockstep::comm {
 
 /// Equal for equal ranks and groups: only then do owners' chunks mean the same.
 std::string Compression::signature() const {
-  std::string text = std::to_string(collectives_.size());
+  std::string text = std::to_string(ranks_);
   for (const auto& entry : entries_) {
     text += "|" + entry->report.compressor;
     for (const auto& group : entry->groups) {
@@ -46,7 +46,7 @@ void Compression::load_momentum(Entry& entry, const StateReader& reader) {
 void Compression::save(StateWriter& writer) const {
   if (!any()) return;
   writer.text("groups", signature());
-  writer.integer("ranks", collectives_.size());
+  writer.integer("ranks", ranks_);
   for (const auto& entry : entries_) {
     for (const auto& group : entry->groups) group->save(writer);
     StateWriter momentum = writer.scope("exact_momentum");

@@ -57,6 +57,7 @@ struct CompressorContext {
   float residual_decay = 1;
   AcceptedFlag accepted;           ///< whether the last step was accepted
   MappedMemory* mapped = nullptr;  ///< what payloads may be written through; outlives the compressor
+  std::int64_t period = 1;         ///< steps between two exchanges
 };
 
 /// What the first steps of a training are: at_once: compressed. exact: summed exactly for a while, unless

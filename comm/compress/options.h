@@ -34,6 +34,10 @@ struct CompressionOptions {
   /// First steps that are summed exactly, but for compressors that see to their own start; with 1-bit Adam
   /// its optimizer's. kExactStart: the fifth of `steps` where a compressor asks for it, else none.
   std::int64_t exact_steps = 0;
+  /// The step at which the exact steps begin again for compressors that send Adam's first moment: parameters
+  /// that start training there need exact gradients for their second moment.
+  std::int64_t exact_from = 0;
+  std::int64_t period = 1;        ///< steps between two exchanges of a bucket
   std::int64_t steps = 0;         ///< of the training
   std::int64_t sample_every = 0;  ///< steps between comparisons with the true sum; 0: never
 

@@ -3,7 +3,7 @@
 //
 // topk: every rank picks for itself and tells all which values and what they are: (p - 1) (4 k + i) bytes, so
 // it pays for few ranks and small densities. Of n elements i = min(4 k, n / 8): indices, or a bitmap where
-// that is shorter. shared_topk (CLT-k of ScaleCom, Chen et al. 2020): rank (step mod p) picks and broadcasts
+// that is shorter. shared_topk (CLT-k of ScaleCom, Chen et al. 2020): each rank in turn picks and broadcasts
 // which, i bytes; all send these k values through the all-reduce: bytes do not grow with p. random_k: indices
 // drawn from a shared seed, one from each of k equal stretches; none are sent. With Adam it has no feedback
 // by default: what waits comes in bursts, which enter the second moment, and unbiased values of half the
@@ -112,7 +112,9 @@ class SharedTopK final : public SharedIndices {
   bool conserves() const noexcept override { return feedback() && filter_ == 1; }
 
  private:
-  [[nodiscard]] int leader(std::int64_t step) const { return static_cast<int>(step % context().ranks); }
+  [[nodiscard]] int leader(std::int64_t step) const {
+    return static_cast<int>(step / context().period % context().ranks);
+  }
   void average(const Turn& turn) override {
     const int root = leader(turn.numbers.step);
     const bool leads = root == context().rank;

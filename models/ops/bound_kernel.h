@@ -44,10 +44,13 @@ class BoundKernel : public Kernel {
   [[nodiscard]] T* workspace(std::size_t offset = 0) const {
     return reinterpret_cast<T*>(static_cast<std::byte*>(bound_.workspace) + offset);
   }
-  /// Slot `i` in one of the pass's arrays, whatever its dtype.
+  /// Parameter `i`: its f32 master values, and its copy in the compute dtype.
+  [[nodiscard]] float* master(const Pass& pass, std::size_t i) const {
+    return static_cast<float*>(bound_.master(pass, i));
+  }
   template <class T>
-  [[nodiscard]] T* slot(const FlatSpan& array, std::size_t i) const {
-    return reinterpret_cast<T*>(array.at(bound_.parameters[i]));
+  [[nodiscard]] T* working(const Pass& pass, std::size_t i) const {
+    return static_cast<T*>(bound_.working(pass, i));
   }
   [[nodiscard]] float* state(const FlatSpan& array, std::size_t i) const {
     return reinterpret_cast<float*>(array.at(bound_.states[i]));

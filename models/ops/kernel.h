@@ -48,12 +48,12 @@ enum class Mode : std::uint8_t { train, evaluate };
 /// offsets. Lives until the enqueued work has run (the executor keeps it).
 struct Pass {
   Mode mode = Mode::train;
-  FlatSpan values;     ///< parameters, f32 (masters)
-  FlatSpan working;    ///< parameters in the compute dtype; equal to `values` when that is f32
-  FlatSpan gradients;  ///< in BackendOptions::gradients; backward writes here, but for fixed parameters if it
-                       ///< likes
-  FlatSpan state;      ///< running statistics, read in evaluation
-  FlatSpan statistics;  ///< like state: forward in training writes this microbatch's statistics
+  FlatSpan values;                  ///< trainable parameters, f32 (masters)
+  FlatSpan working;                 ///< the same in the compute dtype; equal to `values` when that is f32
+  FlatSpan frozen, frozen_working;  ///< likewise for the parameters that are not trained
+  FlatSpan gradients;               ///< of `values`, in BackendOptions::gradients; backward writes here
+  FlatSpan state;                   ///< running statistics, read in evaluation
+  FlatSpan statistics;              ///< like state: forward in training writes this microbatch's statistics
   /// True: parameter gradients and statistics are added to what is there; false: overwritten. The executor
   /// also sets it for every writer but the first of a tied slot, so kernels need not know of tying.
   bool accumulate = false;
@@ -74,6 +74,9 @@ struct Pass {
   bool products_only = false;
   /// Where an executor tells what kernels do when; null: nowhere.
   Trace* trace = nullptr;
+
+  /// The value of `loss_scale`, for kernels that run on the host.
+  [[nodiscard]] float host_loss_scale() const { return loss_scale == nullptr ? 1.0F : *loss_scale; }
 };
 
 /// What a loss kernel writes for a row that does not count (its target is ignored, or its sample lies at or
@@ -94,10 +97,25 @@ struct Bindings {
   };
   std::vector<InputGradient> input_gradients;
   std::vector<std::int64_t> parameters;  ///< element offsets of the node's slots in the flat arrays
+  /// Per parameter: null if it is trainable. Otherwise its offset refers to the frozen arrays, and a kernel
+  /// that computes its gradient anyway writes it here. Empty: all are trainable.
+  std::vector<void*> discarded;
   std::vector<std::int64_t> states;
   void* saved = nullptr;  ///< lives from forward to backward: saved_bytes()
   void* workspace =
       nullptr;  ///< scratch within one call: workspace_bytes(), shared with other kernels of the stream
+
+  [[nodiscard]] bool trains(std::size_t i) const { return discarded.empty() || discarded[i] == nullptr; }
+  /// Parameter `i` in the arrays of a pass.
+  [[nodiscard]] void* master(const Pass& pass, std::size_t i) const {
+    return (trains(i) ? pass.values : pass.frozen).at(parameters[i]);
+  }
+  [[nodiscard]] void* working(const Pass& pass, std::size_t i) const {
+    return (trains(i) ? pass.working : pass.frozen_working).at(parameters[i]);
+  }
+  [[nodiscard]] void* gradient(const Pass& pass, std::size_t i) const {
+    return trains(i) ? pass.gradients.at(parameters[i]) : discarded[i];
+  }
 };
 
 class Kernel {

@@ -26,7 +26,7 @@ struct Site {
   /// Parameter `i` of the node is trained. Of a fixed one nobody reads the gradient.
   [[nodiscard]] bool trains(std::size_t i) const {
     const auto parameter = static_cast<std::size_t>(request.node->parameters[i]);
-    return !request.graph->parameters()[parameter].init.fixed;
+    return request.graph->parameters()[parameter].trains();
   }
   [[nodiscard]] bool bf16() const { return options.compute == Dtype::bf16; }
 };

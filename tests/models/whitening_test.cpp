@@ -43,7 +43,8 @@ std::vector<float> outputs(const Graph& graph, const std::vector<float>& input) 
   std::vector<float> output(
       static_cast<std::size_t>(graph.values()[static_cast<std::size_t>(graph.prediction())].shape.count()));
   const auto stream = make_stream(Device{});
-  const Pass pass{.mode = Mode::evaluate, .values = store.values(), .working = store.values()};
+  const Pass pass{
+      .mode = Mode::evaluate, .values = store.values(), .working = store.values(), .frozen = store.frozen()};
   executor->feed(input.data(), nullptr, *stream);
   executor->forward(pass, *stream);
   executor->read_prediction(output.data(), *stream);

@@ -74,6 +74,10 @@ lockstep_test(
   ALONE elastic_resume_test.cpp
   LINKS lockstep::trainer nlohmann_json::nlohmann_json)
 lockstep_test(
+  combinations
+  SOURCES all_pairs_test.cpp changed_resume_test.cpp masked_loss_test.cpp moving_average_test.cpp run_plan_test.cpp tiny_run.cpp
+  LINKS lockstep::trainer)
+lockstep_test(
   optimizers
   LABELS sanitize threads
   SOURCES muon_test.cpp onebit_adam_test.cpp optimizer_conformance_test.cpp step_decisions_test.cpp

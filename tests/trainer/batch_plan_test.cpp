@@ -11,7 +11,8 @@ namespace {
 
 BatchPlan plan(const std::vector<std::string>& settings, std::int64_t samples, int rank, int ranks) {
   const Config config = Config::parse("model: mlp\n", "test", settings, config_schema());
-  return plan_batches(config.section("batch"), config.section("train"), samples, rank, ranks);
+  return plan_batches(batch_size(config.section("batch"), config.section("train"), ranks),
+                      config.section("train"), samples, rank, ranks);
 }
 
 std::string refusal(const std::vector<std::string>& settings, std::int64_t samples, int ranks) {

@@ -191,7 +191,6 @@ TEST(CompressedTraining, what_does_not_fit_is_refused_by_name) {
   expect_refused({"compress.rules=[\"*\"]"}, "'*'");
   expect_refused({"compress.rules=[\"*=auto\"]"}, "auto");
   expect_refused({"train.reproducible=true", "compress.name=auto"}, "'auto'");
-  expect_refused({"train.precision=f16", "compress.name=int8"}, "'int8'");
 }
 
 }  // namespace

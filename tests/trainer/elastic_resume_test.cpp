@@ -22,11 +22,7 @@ class ElasticResume : public testing::TestWithParam<std::string> {
   [[nodiscard]] Overrides pair_with(const std::string& compressor) const {
     Overrides both = overrides_for(compressor, {"batch.global=24", "compress.exact_steps=0"});
     both.push_back("optimizer.name=" + GetParam());
-    try {
-      check_compression(tiny_config(data(), "images", both));
-    } catch (const Error&) {
-      both.clear();
-    }
+    if (!momentum_conflicts(tiny_config(data(), "images", both)).empty()) both.clear();
     return both;
   }
   Outcome train(const std::string& name, Overrides overrides, int steps, int ranks, Recorded& record) const {

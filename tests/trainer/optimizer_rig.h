@@ -28,7 +28,7 @@ class OptimizerRig {
         optimizer_(optimizers().create(name, Options::of(optimizers().row(name).settings, settings),
                                        store_.layout(), device)) {
     optimizer_->scale_rates(std::move(factors));
-    optimizer_->go_on(StateReader(before), step);
+    optimizer_->restore_step_counts(StateReader(before), step);
     optimizer_->allocate_state(whole_of(store_.layout()));
     for (const Slot& slot : store_.layout().slots()) set_value(slot.name, normals(slot, "values", 0));
   }

@@ -147,8 +147,8 @@ TEST(AdamW, first_step_moves_each_element_by_the_rate) {
 /// 3 updates, 4 steps frozen, then 2 more updates: each run goes on from what the one before it saved.
 TEST(AdamW, corrects_the_bias_of_a_slot_by_its_own_updates) {
   StateMap state;
-  const auto go_on = [&](float factor, std::int64_t step, std::int64_t end) {
-    OptimizerRig rig({{"w", Shape{1}}}, "adamw", {{"weight_decay", "0"}}, {}, {factor}, state, step);
+  const auto go_on = [&](std::int64_t step, std::int64_t end) {
+    OptimizerRig rig({{"w", Shape{1}}}, "adamw", {{"weight_decay", "0"}}, {}, {}, state, step);
     if (step > 0) rig.optimizer().load(StateReader(state));
     rig.set_value("w", {0.0f});
     for (; step < end; ++step) {
@@ -160,11 +160,13 @@ TEST(AdamW, corrects_the_bias_of_a_slot_by_its_own_updates) {
     rig.optimizer().save(writer);
     return rig.value("w")[0];
   };
-  EXPECT_NEAR(go_on(1, 0, 3), -3, 1e-4);
-  EXPECT_EQ(go_on(0, 3, 5), 0);
-  EXPECT_EQ(go_on(0, 5, 7), 0);
-  EXPECT_NEAR(go_on(1, 7, 8), -1, 1e-4);
-  EXPECT_NEAR(go_on(1, 8, 9), -1, 1e-4);
+  EXPECT_NEAR(go_on(0, 3), -3, 1e-4);
+  StateWriter(state).integer("frozen/w", 3);  // version 1 kept the moments of a frozen slot
+  EXPECT_NEAR(go_on(7, 8), -1, 1e-4);
+  EXPECT_NEAR(go_on(8, 9), -1, 1e-4);
+  state = {};  // version 2 keeps nothing
+  EXPECT_NEAR(go_on(12, 13), -1, 1e-4);
+  EXPECT_NEAR(go_on(13, 14), -1, 1e-4);
 }
 
 TEST(Sgd, takes_momentum_and_keeps_its_own_for_the_decay) {

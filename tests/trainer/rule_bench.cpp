@@ -30,15 +30,7 @@ RuleBench::RuleBench(comm::World& world, const std::string& data, const Override
       exchange_(replica_.store().layout(), *collectives_, options_.exchange),
       agreement_(site_, options_.rule),
       model_(site_, *optimizer_, agreement_, options_),
-      rule_(synchronisers().create(options_.sync.name, options_.sync.settings,
-                                   {.step = site_,
-                                    .exchange = exchange_,
-                                    .elements = replica_.store().layout().stored_count(),
-                                    .agreement = agreement_,
-                                    .model = model_,
-                                    .microbatches = options_.microbatches,
-                                    .global_microbatches = options_.global_microbatches,
-                                    .period = period_of(options_.sync.name, options_.sync.period)})) {
+      rule_(make_synchroniser(options_, site_, exchange_, agreement_, model_)) {
   vector::fill(replica_.store().values(), start, *compute_);
   rule_->load(StateReader(StateMap{}));  // some rules copied the model when they were made
   model_.begin();

@@ -7,6 +7,7 @@
 #include <fstream>
 #include <iterator>
 
+#include "trainer/setup/resume_policy.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::trainer {
@@ -58,20 +59,25 @@ std::string default_text(const Setting& setting) {
 
 std::string table(const std::string& path, std::span<const Setting> settings) {
   if (settings.empty()) return "";
-  std::string text = "\n| key | values | default | meaning |\n|---|---|---|---|\n";
+  std::string text = "\n| key | values | default | at resume | meaning |\n|---|---|---|---|---|\n";
   for (const Setting& setting : settings)
-    text += fmt::format("| `{}.{}` | {} | {} | {} |\n", path, setting.key, values_text(setting),
-                        default_text(setting), setting.meaning);
+    text += fmt::format("| `{}.{}` | {} | {} | {} | {} |\n", path, setting.key, values_text(setting),
+                        default_text(setting), resume_policy(path + "." + std::string(setting.key)).name,
+                        setting.meaning);
   return text;
 }
 
 std::string page(const Schema& schema) {
   std::string text = kOpening;
+  text += "\n| at resume | what a changed value does in a resumed run |\n|---|---|\n";
+  for (const ResumePolicy& policy : resume_policies())
+    text += fmt::format("| {} | {} |\n", policy.name, policy.effect);
   for (const SectionSchema& section : schema.sections)
     text += fmt::format("\n## {}\n", section.path) + table(section.path, section.settings);
   for (const KindSchema& kind : schema.kinds) {
     text += fmt::format("\n## {}{}\n\n", kind.kind,
                         kind.fallback.empty() ? " (must be given)" : " (default " + kind.fallback + ")");
+    text += fmt::format("At resume, `{}.name`: {}.\n\n", kind.kind, resume_policy(kind.kind + ".name").name);
     for (const RowSchema& row : kind.rows) text += fmt::format("- `{}`: {}\n", row.name, row.summary);
     for (const RowSchema& row : kind.rows)
       text += table(kind.kind + "." + std::string(row.name), row.settings);

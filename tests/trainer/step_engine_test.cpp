@@ -51,6 +51,24 @@ TEST(StepEngine, goes_when_the_compute_stream_needs_it_no_more) {
   EXPECT_TRUE(end_of_work.complete());
 }
 
+/// Powers of two change no bits in f32.
+TEST(StepEngine, residuals_of_compression_do_not_depend_on_the_loss_scale) {
+  const auto trained = [](const LossScaling& scaling) {
+    Bench bench({"compress={name: topk, min_elements: 1, exact_steps: 0}"});
+    const auto compute = make_stream(Device{});
+    StepOptions options = step_options(bench.config, bench.plan, Device{});
+    options.rule.scaling = scaling;
+    StepEngine engine(bench.replica, *bench.optimizer, *bench.collectives, options, *compute);
+    for (int step = 0; step < 3; ++step) {
+      engine.enqueue(step, 0.1f, *bench.loader);
+      EXPECT_FALSE(engine.collect().skipped);
+    }
+    return bench.replica.store().parameter_hash();
+  };
+  EXPECT_EQ(trained({.dynamic = true, .grow_after = 1, .unscale_early = true}), trained({}));
+  EXPECT_NE(trained({.dynamic = true, .grow_after = 1}), trained({}));
+}
+
 TEST(StepEngine, goes_without_a_word_when_its_work_has_failed) {
   Bench bench({});
   const auto compute = make_stream(Device{});

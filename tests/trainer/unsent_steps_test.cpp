@@ -10,7 +10,7 @@
 #include "tests/support/refusal.h"
 #include "tests/trainer/tiny_run.h"
 #include "trainer/report/run_log.h"
-#include "trainer/setup/synchronisation.h"
+#include "trainer/setup/run_plan.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -54,7 +54,7 @@ TEST(UnsentSteps, are_refused_where_replicas_train_by_themselves) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
   const Config config = tiny_config(scratch.path(), "images", {"debug.unsent_from=5", "sync.name=local_sgd"});
-  expect_error(Fault::config, {"debug.unsent_from", "bulk"}, [&] { check_synchronisation(config, 2); });
+  expect_error(Fault::config, {"debug.unsent_from", "bulk"}, [&] { require_plan(config, {.ranks = 2}); });
 }
 
 }  // namespace

@@ -84,6 +84,11 @@ struct AdamNumbers {
   float epsilon, decoupled_decay, coupled_decay;
   float most;  ///< |m' / sqrt(v')|
 };
+/// The number of this step's update, counted from 1.
+[[nodiscard]] constexpr std::int64_t update_number(const StepScalars& scalars) {
+  return scalars.step + 1 - scalars.idle_steps;
+}
+
 /// `power1` and `power2` are beta1 and beta2 to the power of the step's number, counted from 1.
 [[nodiscard]] constexpr AdamNumbers adam_numbers(const AdamRule& rule, const StepScalars& scalars,
                                                  double power1, double power2, bool decays) {

@@ -20,7 +20,14 @@ struct StepKernels {
   /// Readies the tail of the statistics for a microbatch: no loss yet, and in the `first` one what this
   /// rank asks of all.
   void (*begin_tail)(StepTail* tail, const StepScalars* scalars, bool first, Stream& stream);
-  /// Makes the loss of `tail` not a number unless *nonfinite is 0.
+  /// Stores the weight of the next microbatch, see open_weight().
+  void (*set_weight)(LossWeight* stored, const LossWeight& weight, const StepScalars* scalars,
+                     Stream& stream);
+  /// *sum += weight->reported * weight->loss.
+  void (*add_weighted)(float* sum, const LossWeight* weight, Stream& stream);
+  /// Divides f32 gradients by the loss scale.
+  void (*unscale)(FlatSpan gradients, const StepScalars* scalars, Stream& stream);
+  /// Adds kUnsentGradients to the loss of `tail` unless *nonfinite is 0.
   void (*poison)(StepTail* tail, const std::int64_t* nonfinite, Stream& stream);
   /// Take the time before and after a wait for communication; on the device, so that recordings take it too.
   void (*begin_wait)(StepScalars* scalars, Stream& stream);
@@ -32,8 +39,8 @@ struct StepKernels {
   /// state = (1 - share) state + share * mean of statistics, element by element, unless skipped.
   void (*update_state)(FlatSpan state, FlatSpan statistics, FlatSpan shares, const StepScalars* scalars,
                        Stream& stream);
-  /// average = keep * average + (1 - keep) values, unless skipped.
-  void (*update_average)(FlatSpan average, FlatSpan values, float keep, const StepScalars* scalars,
+  /// average = decay * average + (1 - decay) values, unless skipped.
+  void (*update_average)(FlatSpan average, FlatSpan values, const EmaRule& rule, const StepScalars* scalars,
                          Stream& stream);
   /// Between ranks that decide for themselves: before the sum of their tails, and after it (see rules.h).
   void (*report)(StepTail* tail, const StepScalars* scalars, Stream& stream);

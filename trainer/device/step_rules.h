@@ -30,6 +30,9 @@ struct LossScaling {
   std::int32_t grow_after = 2000;
   float least = 1;
   float most = 16777216;  // 2^24
+  /// Gradients are divided by the scale before they are exchanged: the state of a compressor must not depend
+  /// on it.
+  bool unscale_early = false;
 };
 
 /// What stays the same from step to step.
@@ -43,10 +46,41 @@ struct StepOpening {
   float rate = 0;
   float mean = 1;
   float asks = 0;
+  std::int64_t idle_steps = 0;
 };
+
+/// Factors of a microbatch's mean loss where some labels do not count (trainer/step/label_counts.h).
+struct LossWeight {
+  float gradient = 1;  ///< for backward; on the device, times the loss scale
+  float reported = 1;  ///< for the logged loss
+  float loss = 0;      ///< on the device: the unweighted mean
+};
+
+constexpr void open_weight(LossWeight& stored, const LossWeight& weight, const StepScalars& scalars) {
+  stored = {weight.gradient * scalars.loss_scale, weight.reported, 0};
+}
+
+/// The decay of an exponential moving average (EMA) of the model.
+struct EmaRule {
+  float decay = 0;  ///< 0: there is none
+  bool warmup =
+      false;  ///< at most (1 + n) / (10 + n) after n steps, as in TensorFlow's ExponentialMovingAverage
+  std::int64_t first_step = 0;
+
+  [[nodiscard]] constexpr float decay_in(std::int64_t step) const {
+    const auto n = static_cast<float>(step - first_step);
+    const float early = (1 + n) / (10 + n);
+    return warmup && early < decay ? early : decay;
+  }
+};
+
+/// Added to the loss by a rank whose gradients were not finite and so were not compressed. No loss has this
+/// value, and a loss that is not finite itself turns it into NaN.
+inline constexpr float kUnsentGradients = -std::numeric_limits<float>::infinity();
 
 constexpr void open_step(StepScalars& scalars, const StepOpening& opening) {
   scalars.step = opening.step;
+  scalars.idle_steps = opening.idle_steps;
   scalars.rate = opening.rate;
   scalars.mean = opening.mean;
   scalars.gradient_scale = opening.mean / scalars.loss_scale;
@@ -75,13 +109,16 @@ constexpr void move_loss_scale(StepScalars& scalars, bool overflow, const LossSc
 
 /// `length` is the Euclidean norm of the summed gradients, `tail` the sum over ranks.
 constexpr void finish_step(StepScalars& scalars, double length, const StepTail& tail, const StepRule& rule) {
+  if (rule.scaling.unscale_early) scalars.gradient_scale = scalars.mean;
+  const bool unsent = tail.loss == kUnsentGradients;
   const double norm = length * static_cast<double>(scalars.gradient_scale);
   scalars.gradient_norm = static_cast<float>(norm);
-  scalars.loss = tail.loss * scalars.mean;
+  if (!unsent) scalars.loss = tail.loss * scalars.mean;
   scalars.asked = tail.asked;
   // Sticky: a step enqueued behind a bad one must not move the parameters either.
   if (scalars.skip != kSkipNone) return;
-  const bool finite = is_finite(norm), finite_loss = is_finite(static_cast<double>(scalars.loss));
+  const bool finite = is_finite(norm) && !unsent;
+  const bool finite_loss = unsent || is_finite(static_cast<double>(scalars.loss));
   const bool overflow =
       rule.scaling.dynamic && finite_loss && !finite && scalars.loss_scale > rule.scaling.least;
   if (overflow) {

@@ -21,6 +21,7 @@
 #include "trainer/setup/made_data.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
+#include "trainer/setup/run_plan.h"
 
 namespace lockstep::doctor {
 namespace {
@@ -54,9 +55,11 @@ double step_rate(const Config& config, Device device, int ranks) {
   const std::int64_t microbatch = trainer::plan_of(config, *dataset, 0, ranks).microbatch;
   const auto options = trainer::replica_options(config, device, microbatch, true);
   const auto model = models::models().create(options.model, options.model_settings);
-  const models::OpSpec loss = models::losses().create(options.loss, options.loss_settings)->spec();
   const auto samples = data::describe_samples(*dataset, config.section("data"), true);
-  const models::Graph graph = models::build_graph(*model, trainer::task_of(samples), microbatch, &loss);
+  const models::Graph graph = trainer::graph_of(*model, samples, options);
+  const trainer::Replica planned = trainer::plan_model(config, samples, microbatch, ranks);
+  trainer::require_none(trainer::model_conflicts(config, trainer::plan_run(config, {ranks}),
+                                                 planned.executor().parameter_layout(), ranks));
   const auto backend = models::make_backend(options.backend, options.backend_options);
   const auto& how = options.backend_options;
   models::Rig rig(graph, *backend, {.compute = how.compute, .threads = how.threads},
@@ -133,6 +136,20 @@ Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places)
   found.cure =
       "training waits for data: raise data.threads, give ranks more cores, or copy the files to each node's "
       "own disk";
+  return found;
+}
+
+Finding check_recipe(Job& job) {
+  if (!job.recipe) return {.value = "not checked: no recipe was named"};
+  const trainer::RunPlan plan = trainer::plan_run(
+      job.config, {job.world.size(), own_device(job).kind, trainer::on_one_node(job.world)});
+  if (plan.conflicts.empty()) return {.value = fmt::format("valid on {} rank(s)", job.world.size())};
+  Finding found{.state = State::bad};
+  for (const Error& conflict : plan.conflicts) {
+    const std::string separator = found.value.empty() ? "" : "; ";
+    found.value += separator + conflict.what();
+    found.cure += separator + conflict.hint();
+  }
   return found;
 }
 

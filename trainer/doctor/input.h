@@ -27,6 +27,7 @@ struct Feed {
 };
 [[nodiscard]] Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places);
 
+[[nodiscard]] Finding check_recipe(Job& job);
 [[nodiscard]] Finding check_data(Job& job);
 [[nodiscard]] Finding check_loader(Job& job);
 

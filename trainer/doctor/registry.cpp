@@ -17,6 +17,7 @@ std::span<const Check> checks() {
       {"signals", check_signals},
       {"time left", check_time},
       {"gpus", check_gpus},
+      {"recipe", check_recipe},
       {"data", check_data},
       {"interfaces", check_interfaces},
       {"links", check_links},

@@ -88,7 +88,7 @@ std::vector<std::string> aliases_of(const std::string& name) {
 
 std::vector<Place> places_of(const models::Model& model, const ParameterStore& store, bool ours) {
   std::vector<Place> places;
-  for (const SlotLayout* layout : {&store.layout(), &store.state_layout()}) {
+  for (const SlotLayout* layout : {&store.all_parameters(), &store.state_layout()}) {
     for (const Slot& slot : layout->slots()) places.push_back({slot.name, slot.shape, {}, {}});
   }
   const auto foreign = model.foreign_names();

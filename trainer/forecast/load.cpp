@@ -8,6 +8,8 @@
 #include "core/dtype.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/parts.h"
+#include "trainer/setup/run_plan.h"
+#include "trainer/setup/synchronisation.h"
 #include "trainer/step/agreement.h"
 
 namespace lockstep::trainer {
@@ -16,20 +18,6 @@ namespace {
 
 /// Shares of the work do not depend on it; batch norms need more than one value.
 constexpr std::int64_t kPlannedSamples = 2;
-
-/// The model on the reference backend, which every machine has.
-Replica plan_model(const Config& config, const data::LoaderSpec& samples) {
-  ReplicaOptions options;
-  options.model = config.part_name("model");
-  options.model_settings = config.part("model");
-  options.loss = config.part_name("loss");
-  options.loss_settings = loss_settings(config);
-  options.backend = "reference";
-  options.microbatch = kPlannedSamples;
-  options.recompute = config.section("model").text("recompute") == "blocks";
-  options.plan_only = true;
-  return Replica(samples, options);
-}
 
 /// By name of a parameter: the part of backward after which its gradient is complete. A shared one waits for
 /// the first layer that uses it.
@@ -78,19 +66,26 @@ StepLoad::Sum agreement_of(const Replica& replica) {
 }  // namespace
 
 StepLoad load_of(const Config& config, const GivenSamples& given) {
+  const RunPlan plan = require_plan(config, {});
+  if (!plan.sync.traits.rhythm) {
+    throw Error(Fault::config, "no forecast knows what '" + plan.sync.name + "' sends",
+                "choose bulk, delayed, local_sgd, slowmo, easgd or diloco: --set sync.name=bulk");
+  }
   const PlannedSamples samples = planned_samples(config, given);
-  const Replica replica = plan_model(config, samples.spec);
-  const SlotLayout& layout = replica.executor().parameter_layout();
+  const Replica replica = plan_model(config, samples.spec, kPlannedSamples);
+  const SlotLayout& all = replica.executor().parameter_layout();
+  require_none(model_conflicts(config, plan, all, kSeveralRanks));
+  const SlotLayout layout = all.trainable();
   const std::map<std::string, double> complete = completion_of(replica);
   const comm::ExchangeOptions exchange = exchange_options(config);
   const double narrower =
       static_cast<double>(size_of(dtype_named(config.section("train").text("gradients")))) / sizeof(float);
   const bool overlap = config.section("exchange").boolean("overlap");
   StepLoad load{.sums = {agreement_of(replica)},
-                .parameters = layout.canonical_count(),
+                .parameters = all.canonical_count(),
                 .forward = forward_share(replica),
                 .microbatches = microbatches_of(config.section("batch")),
-                .rhythm = rhythm_of(config, layout),
+                .rhythm = *plan.sync.traits.rhythm,
                 .note = samples.note};
   for (const comm::Bucket& bucket :
        comm::cut_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {

@@ -8,8 +8,8 @@
 
 #include "comm/forecast/wire_shares.h"
 #include "core/options.h"
-#include "trainer/forecast/rhythm.h"
 #include "trainer/forecast/samples.h"
+#include "trainer/step/sync_traits.h"
 
 namespace lockstep::trainer {
 

@@ -79,6 +79,7 @@ class Pass {
         compute_(compute),
         pass_(replica.pass(models::Mode::evaluate, values)),
         views_(options.views, loader.spec(), options.microbatch) {
+    if (options.state.count > 0) pass_.state = options.state;
     const models::Graph& graph = replica_.graph();
     batch_.prediction_shape = graph.values()[static_cast<std::size_t>(graph.prediction())].shape;
     batch_.target_shape = graph.values()[static_cast<std::size_t>(graph.target())].shape;

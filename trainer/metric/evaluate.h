@@ -44,6 +44,7 @@ struct EvaluationOptions {
   std::function<void(const Evaluated&)> show = {};
   /// Asked before every microbatch; true gives the evaluation up, on all ranks.
   std::function<bool()> give_up = {};
+  FlatSpan state = {};  ///< running statistics to use; empty: the replica's
 };
 
 /// What a metric must know of the samples.

@@ -53,6 +53,7 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kAdamW{"adamw", "Adam with decoupled weight decay", kSettings, make};
+const OptimizerRegistry::Row kAdamW{
+    "adamw", "Adam with decoupled weight decay", kSettings, make, nullptr, {.state_kind = "adam"}};
 
 }  // namespace lockstep::trainer

@@ -1,5 +1,6 @@
 #include "trainer/optim/flat_optimizer.h"
 
+#include <algorithm>
 #include <cstddef>
 #include <utility>
 
@@ -10,8 +11,8 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Scopes of the saved state, by slot: updates that a frozen one has seen, steps that one missed which
-/// trains.
+/// Scopes of the saved state, by slot: the updates that it missed; in version 1 also those that a frozen one
+/// saw.
 constexpr auto kFrozen = "frozen", kMissed = "missed";
 
 }  // namespace
@@ -19,18 +20,18 @@ constexpr auto kFrozen = "frozen", kMissed = "missed";
 FlatOptimizer::FlatOptimizer(const SlotLayout& layout, Device device, std::vector<std::string> memories)
     : whole_(layout), device_(device), names_(std::move(memories)) {}
 
-void FlatOptimizer::go_on(const StateReader& saved, std::int64_t step) {
-  const StateReader frozen = saved.scope(kFrozen), late = saved.scope(kMissed);
+int FlatOptimizer::restore_step_counts(const StateReader& saved, std::int64_t updates) {
+  const StateReader moments = saved.scope(names_.front()), frozen = saved.scope(kFrozen),
+                    late = saved.scope(kMissed);
+  const auto missed_by = [&](const std::string& name) -> std::int64_t {
+    if (!moments.has(name)) return updates;
+    if (frozen.has(name)) return updates - frozen.integer(name);
+    return late.has(name) ? late.integer(name) : 0;
+  };
   missed_.clear();
-  for (const Slot& slot : whole_.slots()) {
-    const std::int64_t missed = frozen.has(slot.name) ? step - frozen.integer(slot.name)
-                                : late.has(slot.name) ? late.integer(slot.name)
-                                                      : 0;
-    missed_.push_back(trains(missed_.size()) ? missed : step - missed);
-  }
+  for (const Slot& slot : whole_.slots()) missed_.push_back(missed_by(slot.name));
+  return updates == 0 ? 0 : static_cast<int>(std::ranges::count(missed_, updates));
 }
-
-bool FlatOptimizer::trains(std::size_t slot) const { return factors_.empty() || factors_[slot] != 0; }
 
 void FlatOptimizer::allocate_state(const StateRange& part) {
   part_ = part;
@@ -82,14 +83,13 @@ void FlatOptimizer::save(StateWriter& writer) const {
   }
   for (std::size_t i = part_.first_slot; i < part_.last_slot; ++i) {
     const std::int64_t count = missed_.empty() ? 0 : missed_[i];
-    if (count != 0 || !trains(i))
-      writer.scope(trains(i) ? kMissed : kFrozen).integer(whole_.slots()[i].name, count);
+    if (count != 0) writer.scope(kMissed).integer(whole_.slots()[i].name, count);
   }
 }
 
 void FlatOptimizer::load(const StateReader& reader) {
   for (std::size_t i = 0; i < names_.size(); ++i) {
-    load_slots(reader.scope(names_[i]), layout_, memories_[i].span);
+    load_saved_slots(reader.scope(names_[i]), layout_, memories_[i].span);
   }
 }
 

@@ -22,7 +22,7 @@ class FlatOptimizer : public Optimizer {
   void scale_rates(RateFactors factors) final { factors_ = std::move(factors); }
   void scale_decays(const DecayFactors& factors) final { decays_ = factors; }
   [[nodiscard]] const RateFactors& rate_factors() const noexcept final { return factors_; }
-  void go_on(const StateReader& saved, std::int64_t step) final;
+  int restore_step_counts(const StateReader& saved, std::int64_t updates) final;
   void allocate_state(const StateRange& part) final;
   void take_momentum(std::int64_t after, bool refreshed) override;
   void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
@@ -38,14 +38,10 @@ class FlatOptimizer : public Optimizer {
                       Stream& stream) = 0;
 
  private:
-  [[nodiscard]] bool trains(std::size_t slot) const;
-
   const SlotLayout& whole_;
   RateFactors factors_;  ///< of all slots
   DecayFactors decays_;  ///< likewise
-  /// Likewise; of a frozen slot instead the updates that its moments have seen, which stay as they are.
-  /// Empty: 0 for all.
-  MissedSteps missed_;
+  MissedSteps missed_;   ///< likewise
   StateRange part_;
   SlotLayout layout_;  ///< of the part
   Device device_;

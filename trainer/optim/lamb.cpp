@@ -42,7 +42,8 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kLamb{"lamb", "Adam with layer-wise trust ratios, for large batches", kSettings,
-                                   make};
+const OptimizerRegistry::Row kLamb{"lamb",    "Adam with layer-wise trust ratios, for large batches",
+                                   kSettings, make,
+                                   nullptr,   {.state_kind = "adam"}};
 
 }  // namespace lockstep::trainer

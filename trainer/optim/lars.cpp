@@ -43,7 +43,8 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kLars{"lars", "momentum with layer-wise trust ratios, for large batches",
-                                   kSettings, make};
+const OptimizerRegistry::Row kLars{"lars",    "momentum with layer-wise trust ratios, for large batches",
+                                   kSettings, make,
+                                   nullptr,   {.state_kind = "lars"}};
 
 }  // namespace lockstep::trainer

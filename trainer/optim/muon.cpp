@@ -67,7 +67,8 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kMuon{"muon", "momentum made orthogonal for hidden layers, AdamW beside it",
-                                   kSettings, make};
+const OptimizerRegistry::Row kMuon{"muon",    "momentum made orthogonal for hidden layers, AdamW beside it",
+                                   kSettings, make,
+                                   nullptr,   {.state_kind = "muon"}};
 
 }  // namespace lockstep::trainer

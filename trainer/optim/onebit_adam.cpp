@@ -65,6 +65,8 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 }  // namespace
 
 const OptimizerRegistry::Row kOneBitAdam{
-    "onebit_adam", "Adam with a frozen second moment; needs compress.name onebit_adam", kSettings, make};
+    "onebit_adam", "Adam with a frozen second moment; needs compress.name onebit_adam",
+    kSettings,     make,
+    nullptr,       {.state_kind = "adam"}};
 
 }  // namespace lockstep::trainer

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <memory>
+#include <string_view>
 #include <vector>
 
 #include "comm/compress/momentum.h"
@@ -27,9 +28,10 @@ class Optimizer {
   virtual void scale_decays(const DecayFactors& factors) = 0;
   /// As scale_rates() was told; empty: 1 for all.
   [[nodiscard]] virtual const RateFactors& rate_factors() const noexcept = 0;
-  /// Goes on after `step` steps of a run of which `saved` is what save() wrote of all slots: tells how many
-  /// updates the moments of each have seen. Before allocate_state(); load() brings the moments.
-  virtual void go_on(const StateReader& saved, std::int64_t step) = 0;
+  /// Resumes after `updates` updates; `saved` is what save() wrote of all slots. Returns how many slots have
+  /// no
+  /// moments there: theirs start at zero, with a bias correction of their own. Call before allocate_state().
+  virtual int restore_step_counts(const StateReader& saved, std::int64_t updates) = 0;
   /// Allocates state for these slots, as zeros: step() updates them alone. Once, before anything else but
   /// state_bytes_per_parameter(): a plan that is only printed needs no memory.
   virtual void allocate_state(const StateRange& part) = 0;
@@ -54,6 +56,16 @@ class Optimizer {
   virtual void save(StateWriter& writer) const = 0;
   virtual void load(const StateReader& reader) = 0;
 };
+
+}  // namespace lockstep::trainer
+
+template <>
+struct lockstep::RowTraits<lockstep::trainer::Optimizer> {
+  /// Optimizers of one state kind can resume from each other's checkpoints.
+  std::string_view state_kind;
+};
+
+namespace lockstep::trainer {
 
 /// The table of optimizers. The layout must outlive the optimizer.
 using OptimizerRegistry = Registry<Optimizer, const SlotLayout&, Device>;

@@ -55,8 +55,8 @@ Error matches_nothing(const std::string& pattern, const std::string& setting, co
               "'; an exported checkpoint lists them all"};
 }
 
-/// One factor per slot from rules of which the first that matches counts, none where no rule does; empty
-/// without rules.
+/// One factor per trainable slot from rules of which the first that matches counts, none where no rule does;
+/// empty without rules.
 std::vector<std::optional<float>> factors_of(const std::vector<std::string>& rules,
                                              const std::string& setting, const SlotLayout& layout) {
   if (rules.empty()) return {};
@@ -71,19 +71,31 @@ std::vector<std::optional<float>> factors_of(const std::vector<std::string>& rul
     }
     if (!used) throw matches_nothing(rule.pattern, setting, layout);
   }
-  return found;
+  std::vector<std::optional<float>> trainable;
+  for (std::size_t i = 0; i < found.size(); ++i)
+    if (layout.slots()[i].role == Role::trainable) trainable.push_back(found[i]);
+  return trainable;
 }
 
 }  // namespace
 
-RateFactors rate_factors(const std::vector<std::string>& rules, const SlotLayout& layout) {
+bool freezes(const std::vector<std::string>& rules, const std::string& name) {
+  for (const std::string& text : rules) {
+    const RateRule rule = parse_rate(text, "optimizer.rates");
+    if (comm::matches(rule.pattern, name)) return rule.factor == 0;
+  }
+  return false;
+}
+
+void check_factor_rules(const Options& optimizer) {
+  for (const std::string key : {"rates", "decays"})
+    for (const std::string& rule : optimizer.texts(key)) parse_rate(rule, "optimizer." + key);
+}
+
+RateFactors rate_factors(const std::vector<std::string>& rules, const SlotLayout& all) {
   RateFactors factors;
-  for (const auto& each : factors_of(rules, "optimizer.rates", layout))
-    factors.push_back(each.value_or(1.0f));
-  if (factors.empty() && std::ranges::all_of(layout.slots(), &Slot::trains)) return {};
-  factors.resize(layout.slots().size(), 1.0f);
-  for (std::size_t i = 0; i < factors.size(); ++i)
-    if (!layout.slots()[i].trains) factors[i] = 0;
+  for (const auto& each : factors_of(rules, "optimizer.rates", all)) factors.push_back(each.value_or(1.0f));
+  if (rules.empty() && (all.slots().empty() || !all.trainable().slots().empty())) return {};
   if (std::ranges::all_of(factors, [](float factor) { return factor == 0; })) {
     throw Error(Fault::config, "optimizer.rates freezes every slot: nothing would train",
                 "leave out some slots, or use `lockstep eval`");
@@ -91,35 +103,25 @@ RateFactors rate_factors(const std::vector<std::string>& rules, const SlotLayout
   return factors;
 }
 
-std::unique_ptr<Optimizer> make_optimizer(const Config& config, const SlotLayout& layout, Device device) {
+std::unique_ptr<Optimizer> make_optimizer(const Config& config, const SlotLayout& all,
+                                          const SlotLayout& trainable, Device device) {
   auto optimizer =
-      optimizers().create(config.part_name("optimizer"), config.part("optimizer"), layout, device);
+      optimizers().create(config.part_name("optimizer"), config.part("optimizer"), trainable, device);
   const Options settings = config.section("optimizer");
-  optimizer->scale_rates(rate_factors(settings.texts("rates"), layout));
-  optimizer->scale_decays(factors_of(settings.texts("decays"), "optimizer.decays", layout));
+  optimizer->scale_rates(rate_factors(settings.texts("rates"), all));
+  optimizer->scale_decays(factors_of(settings.texts("decays"), "optimizer.decays", all));
   return optimizer;
 }
 
-std::string rates_text(const Optimizer& optimizer, const SlotLayout& layout) {
-  const RateFactors& factors = optimizer.rate_factors();
-  std::int64_t frozen = 0, scaled = 0, numbers = 0;
-  for (std::size_t i = 0; i < factors.size(); ++i) {
-    frozen += factors[i] == 0 && layout.slots()[i].trains ? 1 : 0;
-    scaled += factors[i] != 0 && factors[i] != 1 ? 1 : 0;
-    numbers += factors[i] == 0 ? 0 : layout.slots()[i].shape.count();
-  }
+std::string rates_text(const Optimizer& optimizer, const SlotLayout& all) {
+  const auto frozen = std::ranges::count(all.slots(), Role::frozen, &Slot::role);
+  const auto scaled =
+      std::ranges::count_if(optimizer.rate_factors(), [](float factor) { return factor != 1; });
   if (frozen + scaled == 0) return "";
-  return "optimizer.rates: of " + std::to_string(factors.size()) + " slots " + std::to_string(frozen) +
+  return "optimizer.rates: of " + std::to_string(all.slots().size()) + " slots " + std::to_string(frozen) +
          " are frozen and " + std::to_string(scaled) + " have a rate of their own; " +
-         std::to_string(numbers) + " of " + std::to_string(layout.canonical_count()) + " parameters train";
-}
-
-StateRange trained_part(const Optimizer& optimizer, const SlotLayout& layout) {
-  StateRange part = whole_of(layout);
-  const RateFactors& factors = optimizer.rate_factors();
-  while (!factors.empty() && part.last_slot > 0 && factors[part.last_slot - 1] == 0) --part.last_slot;
-  if (part.last_slot < layout.slots().size()) part.count = layout.slots()[part.last_slot].offset;
-  return part;
+         std::to_string(all.trainable().canonical_count()) + " of " + std::to_string(all.canonical_count()) +
+         " parameters train";
 }
 
 }  // namespace lockstep::trainer

@@ -10,19 +10,24 @@
 
 namespace lockstep::trainer {
 
-/// One factor per slot from rules such as "fc.*=10", of which the first that matches counts; 0 for slots that
-/// the model holds fixed; empty where all train at the rate. Throws Fault::config for a rule without a
-/// factor, for a pattern that matches nothing (naming the nearest slot), and where nothing would train.
-[[nodiscard]] RateFactors rate_factors(const std::vector<std::string>& rules, const SlotLayout& layout);
+/// Whether the first of the rules, such as "fc.*=10", that matches `name` has the factor 0. Throws
+/// Fault::config for a rule without a factor.
+[[nodiscard]] bool freezes(const std::vector<std::string>& rules, const std::string& name);
 
-/// The optimizer that the config names, with its factors. The layout must outlive it.
-[[nodiscard]] std::unique_ptr<Optimizer> make_optimizer(const Config& config, const SlotLayout& layout,
-                                                        Device device);
+/// Throws Fault::config for a rule of `optimizer.rates` or `optimizer.decays` without a factor.
+void check_factor_rules(const Options& optimizer);
+
+/// One factor per trainable slot of `all`, by the first rule that matches; empty without rules. Throws
+/// Fault::config for a rule without a factor, for a pattern that matches nothing (naming the nearest slot),
+/// and where nothing would train.
+[[nodiscard]] RateFactors rate_factors(const std::vector<std::string>& rules, const SlotLayout& all);
+
+/// The optimizer that the config names, with its factors, for the `trainable` slots of `all`. `trainable`
+/// must outlive it.
+[[nodiscard]] std::unique_ptr<Optimizer> make_optimizer(const Config& config, const SlotLayout& all,
+                                                        const SlotLayout& trainable, Device device);
 
 /// How many slots are frozen or have a rate of their own; empty where none does.
-[[nodiscard]] std::string rates_text(const Optimizer& optimizer, const SlotLayout& layout);
-
-/// The slots up to the last one that trains, and their elements: backward and the sums over ranks end there.
-[[nodiscard]] StateRange trained_part(const Optimizer& optimizer, const SlotLayout& layout);
+[[nodiscard]] std::string rates_text(const Optimizer& optimizer, const SlotLayout& all);
 
 }  // namespace lockstep::trainer

@@ -45,7 +45,7 @@ SlotLayout layout_of(const StateRange& part, const SlotLayout& layout, const Dec
     const bool given = !decays.empty() && decays[i].has_value();
     const float factor = given ? *decays[i] : slot.decay_factor;
     specs.push_back({slot.name, slot.shape, slot.storage, slot.decays || (given && factor > 0), slot.matrices,
-                     factor, slot.trains});
+                     factor, slot.role});
   }
   return SlotLayout(std::move(specs));
 }

@@ -166,7 +166,7 @@ models::StepUpdate update_of(const Config& config) {
   return [&config, parts = std::make_shared<Parts>()](ParameterStore& store, Stream& stream) {
     if (!parts->optimizer) {
       const Device device = store.values().device;
-      parts->optimizer = trainer::make_optimizer(config, store.layout(), device);
+      parts->optimizer = trainer::make_optimizer(config, store.all_parameters(), store.layout(), device);
       parts->optimizer->allocate_state(trainer::whole_of(store.layout()));
       parts->squares = make_array(device, Dtype::f64, 1);
       parts->scalars = make_array(device, Dtype::u8, sizeof(StepScalars));
@@ -198,9 +198,8 @@ int bench_step(Context& context) {
   const trainer::ReplicaOptions options =
       trainer::replica_options(config, trainer::lone_device(config), plan.microbatch, true);
   const auto model = models::models().create(options.model, options.model_settings);
-  const models::OpSpec loss = models::losses().create(options.loss, options.loss_settings)->spec();
   const data::LoaderSpec samples = data::describe_samples(*dataset, config.section("data"), true);
-  const models::Graph graph = models::build_graph(*model, trainer::task_of(samples), plan.microbatch, &loss);
+  const models::Graph graph = trainer::graph_of(*model, samples, options);
   const auto backend = models::make_backend(options.backend, options.backend_options);
   const models::StepBench bench = models::bench_step(graph, *backend,
                                                      {.compute = options.backend_options.compute,

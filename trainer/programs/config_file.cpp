@@ -10,9 +10,6 @@
 #include "core/path_text.h"
 #include "core/usable_cores.h"
 #include "trainer/programs/recipe.h"
-#include "trainer/setup/batch_plan.h"
-#include "trainer/setup/compression.h"
-#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::programs {
 
@@ -114,14 +111,6 @@ Config load_config(const cxxopts::ParseResult& words, const std::vector<std::str
   if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
   overrides.insert(overrides.end(), more.begin(), more.end());
   return load_config(config_source(words), overrides);
-}
-
-void check_training(const Config& config, int ranks) {
-  constexpr std::int64_t kEnough = std::int64_t{1} << 32;  // samples: the data set knows how many there are
-  static_cast<void>(
-      trainer::plan_batches(config.section("batch"), config.section("train"), kEnough, 0, ranks));
-  trainer::check_compression(config);
-  trainer::check_synchronisation(config, ranks);
 }
 
 }  // namespace lockstep::programs

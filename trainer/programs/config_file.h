@@ -34,7 +34,4 @@ namespace lockstep::programs {
 [[nodiscard]] Config load_config(const cxxopts::ParseResult& words,
                                  const std::vector<std::string>& more = {});
 
-/// Throws Fault::config for what training on so many ranks would refuse, as far as settings alone tell.
-void check_training(const Config& config, int ranks);
-
 }  // namespace lockstep::programs

@@ -26,9 +26,8 @@
 #include "trainer/scaling/tables.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/made_data.h"
+#include "trainer/setup/run_plan.h"
 #include "trainer/setup/schema.h"
-#include "trainer/setup/synchronisation.h"
-#include "trainer/sync/registry.h"
 
 namespace lockstep::programs {
 
@@ -53,10 +52,14 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
   std::vector<std::vector<std::string>> possible;
   std::optional<Error> refusal;
   for (const std::vector<std::string>& settings : wanted.settings) {
-    const Config config = load_config(words, settings);
+    std::vector<std::string> timed = timing_of(words);
+    timed.insert(timed.end(), settings.begin(), settings.end());
+    const Config config = load_config(words, timed);
     try {
-      trainer::check_compression(config);
-      trainer::check_synchronisation(config, wanted.ranks.back());
+      if (wanted.ranks.back() > 1)
+        trainer::require_plan(config, {});
+      else
+        trainer::require_none(trainer::momentum_conflicts(config));
       possible.push_back(settings);
     } catch (const Error& error) {
       refusal = error;
@@ -84,10 +87,8 @@ void check_points(const Study& study, const cxxopts::ParseResult& words,
     std::vector<std::string> settings = timing;
     std::ranges::move(scaling::point_settings(config, point), std::back_inserter(settings));
     const Config wanted = load_config(words, settings);
-    check_training(wanted, point.ranks);
-    const std::int64_t period =
-        trainer::period_of(wanted.part_name("sync"), wanted.section("sync").integer("period"));
-    if (point.ranks > 1) scaling::check_period(wanted, period, steps_of(words));
+    const trainer::RunPlan plan = trainer::require_plan(wanted, {.ranks = point.ranks});
+    if (point.ranks > 1) scaling::check_period(wanted, plan.sync.interval(), steps_of(words));
   }
 }
 

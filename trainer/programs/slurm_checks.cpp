@@ -7,6 +7,7 @@
 #include <set>
 
 #include "core/backends.h"
+#include "core/host_clock.h"
 #include "core/input_file.h"
 #include "core/json_text.h"
 #include "core/path_text.h"
@@ -16,10 +17,11 @@
 #include "slurm/sbatch_options.h"
 #include "trainer/files/checkpoint_folder.h"
 #include "trainer/files/weight_file.h"
-#include "trainer/programs/config_file.h"
 #include "trainer/programs/config_source.h"
+#include "trainer/resume.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/made_data.h"
+#include "trainer/setup/run_plan.h"
 
 namespace lockstep::programs {
 namespace {
@@ -38,8 +40,10 @@ class JobChecker {
   explicit JobChecker(const Job& job) : allocation_(allocation_of(job)) {}
 
   void check(const RequestedRun& run) {
-    if (allocation_.ranks > 0) check_training(run.config, allocation_.ranks);
+    const trainer::RunPlan plan = trainer::require_plan(run.config, site_of(run));
+    for (const std::string& note : plan.notes) warn(note);
     check_inputs(run);
+    check_model(run.config, plan);
     check_device(run.config);
     if (!run.directory.empty()) compare_ranks(run.directory);
   }
@@ -60,6 +64,37 @@ class JobChecker {
   }
   void reject(Fault fault, const std::string& what, const std::string& hint) {
     if (seen_.insert(what).second) findings_.failures.emplace_back(fault, what, hint);
+  }
+
+  [[nodiscard]] trainer::RunSite site_of(const RequestedRun& run) const {
+    trainer::RunSite site{.one_node = allocation_.ranks <= allocation_.ranks_per_node};
+    if (allocation_.ranks > 0) site.ranks = allocation_.ranks;
+    // With `auto`, the partition may provide GPUs that the job does not ask for.
+    const std::string named = run.config.part_name("device");
+    if (named != "auto")
+      site.device = named == "cuda" ? DeviceKind::cuda : DeviceKind::cpu;
+    else if (allocation_.gpus_per_node > 0 && is_built(DeviceKind::cuda))
+      site.device = DeviceKind::cuda;
+    else if (allocation_.gpus_per_node == 0 && !is_built(DeviceKind::cuda))
+      site.device = DeviceKind::cpu;
+    if (!run.directory.empty()) site.resumed = trainer::saved_batch_in(run.config, run.directory);
+    return site;
+  }
+
+  /// Needs the data, which takes time to open for every member of a large sweep.
+  void check_model(const Config& config, const trainer::RunPlan& plan) {
+    constexpr double kMost_s = 30;
+    if (!inputs_found_ || allocation_.ranks == 0) return;
+    if (now_s() - began_s_ > kMost_s)
+      return warn("only the first members of the sweep were checked against the data");
+    std::vector<Error> conflicts;
+    try {
+      if (trainer::file_to_generate(config).empty())
+        conflicts = trainer::model_conflicts(config, plan, allocation_.ranks);
+    } catch (const Error& error) {
+      reject(error.fault(), error.what(), error.hint());
+    }
+    trainer::require_none(conflicts);
   }
 
   void check_inputs(const RequestedRun& run) {
@@ -88,6 +123,7 @@ class JobChecker {
         }
       }
     } catch (const Error& error) {
+      inputs_found_ = false;
       if (error.fault() == Fault::config)  // a variable that the job may set
         warn(setting.key + " was not checked: " + error.what());
       else
@@ -152,6 +188,8 @@ class JobChecker {
 
   Allocation allocation_;
   JobFindings findings_;
+  bool inputs_found_ = true;
+  double began_s_ = now_s();
   std::set<std::string> seen_;  ///< findings and checked paths
 };
 

@@ -20,7 +20,8 @@
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/made_data.h"
 #include "trainer/setup/parts.h"
-#include "trainer/setup/synchronisation.h"
+#include "trainer/setup/placement.h"
+#include "trainer/setup/run_plan.h"
 #include "trainer/signals.h"
 #include "trainer/time_limit.h"
 #include "trainer/training.h"
@@ -103,10 +104,14 @@ std::vector<std::string> short_run(const cxxopts::ParseResult& words) {
   return changes;
 }
 
-int dry_run(const comm::World& world, const Config& config) {
-  trainer::check_synchronisation(config, world.size());  // on every rank, so that all end with the same code
+/// `resumed`: the run directory of --resume, or empty.
+int dry_run(const comm::World& world, const Config& config, const std::string& resumed) {
   const bool one_node = trainer::on_one_node(world);
-  if (world.rank() == 0) std::printf("%s", trainer::describe_plan(config, world.size(), one_node).c_str());
+  const auto saved = resumed.empty() ? std::nullopt : trainer::saved_batch_in(config, resumed);
+  // On every rank, so that all end with the same code.
+  trainer::require_plan(config, {world.size(), trainer::lone_device(config).kind, one_node, saved});
+  if (world.rank() == 0)
+    std::printf("%s", trainer::describe_plan(config, world.size(), one_node, saved).c_str());
   return 0;
 }
 
@@ -154,7 +159,7 @@ int train(comm::World& world, const Config& config, const cxxopts::ParseResult& 
   if (options.resume) options.run_directory = claim_existing(control, path_word(words, "run-dir"), claim);
   const auto data_opened = std::chrono::system_clock::now();
   // A run that is refused leaves no directory.
-  const auto run = trainer::prepare_run(config, world, !options.run_directory.empty());
+  const auto run = trainer::prepare_run(config, world, options.run_directory);
   if (!options.run_directory.empty() && nothing_left(control, options.run_directory, config, run->plan()))
     return 0;
   options.run_directory = agree_on_directory(control, config, words, claim);
@@ -185,8 +190,9 @@ int run_train(Context& context) {
   signals.renew();
   if (const std::string made = trainer::make_missing_data(config, world); !made.empty())
     std::printf("%s\n", made.c_str());
-  config = trainer::with_initial_normalisation(config, options.resume ? path_word(*words, "run-dir") : "");
-  if (words->count("dry-run") > 0) return dry_run(world, config);
+  const std::string resumed = options.resume ? path_word(*words, "run-dir") : "";
+  config = trainer::with_initial_normalisation(config, resumed);
+  if (words->count("dry-run") > 0) return dry_run(world, config, resumed);
   trainer::RunClaim claim({.on_loss = give_way});
   try {
     return train(world, config, *words, options, claim);

@@ -89,9 +89,7 @@ std::vector<std::string> timing_settings(const Config& recipe, int steps) {
 
 void check_period(const Config& config, std::int64_t period, int steps) {
   const std::string rule = config.part_name("sync");
-  if (rule == "bulk" || rule == "delayed" || rule == "bounded_staleness") return;  // they meet in every step
-  if (rule == "diloco") period /= config.part("sync").integer("fragments");
-  if (2 * period <= steps) return;
+  if (period == 1 || 2 * period <= steps) return;
   throw Error(
       Fault::config,
       fmt::format("sync.name '{}' exchanges every {} steps, but a launch times {}", rule, period, steps),

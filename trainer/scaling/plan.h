@@ -36,8 +36,8 @@ void take_launches(const Study& before, Study& study);
 /// `config`, which has the overrides above, says that gradients are sent in each.
 [[nodiscard]] std::vector<std::string> point_settings(const Config& config, const Point& point);
 
-/// Throws Fault::config where ranks, which meet every `period` steps if their rule has a period, do so too
-/// rarely for `steps` timed steps to hold two exchanges.
+/// Throws Fault::config where ranks exchange every `period` steps, too rarely for `steps` timed steps to hold
+/// two exchanges.
 void check_period(const Config& config, std::int64_t period, int steps);
 
 }  // namespace lockstep::scaling

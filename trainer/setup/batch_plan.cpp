@@ -2,6 +2,7 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
 #include <cmath>
 #include <string>
 
@@ -53,8 +54,8 @@ std::int64_t microbatch_size(const Options& batch, const Options& train, std::in
       "change batch.microbatch or batch.global so that one divides the other");
 }
 
-void check_work_for_all(const BatchPlan& plan, std::int64_t samples, int ranks, data::Tail tail) {
-  const std::int64_t microbatches = plan.global / plan.microbatch;
+void check_work_for_all(const BatchSize& size, int ranks) {
+  const std::int64_t microbatches = size.global / size.microbatch;
   if (microbatches < ranks) {
     throw Error(
         Fault::config,
@@ -62,6 +63,9 @@ void check_work_for_all(const BatchPlan& plan, std::int64_t samples, int ranks, 
             " microbatches a step: some would have no work",
         "run at most " + number(microbatches) + " ranks, or lower batch.microbatch, or raise batch.global");
   }
+}
+
+void check_samples(const BatchPlan& plan, std::int64_t samples, data::Tail tail) {
   if (samples < plan.global && tail == data::Tail::drop) {
     throw Error(Fault::config,
                 "the training split has " + number(samples) + " samples, fewer than a global batch of " +
@@ -74,13 +78,7 @@ void check_work_for_all(const BatchPlan& plan, std::int64_t samples, int ranks, 
 std::int64_t steps_of_training(const Options& train, std::int64_t steps_per_epoch) {
   const std::int64_t steps = train.integer("steps");
   const double epochs = train.real("epochs");
-  if ((steps > 0) == (epochs > 0)) {
-    throw Error(
-        Fault::config,
-        fmt::format("{} is {} and {} is {}", train.where("steps"), steps, train.where("epochs"), epochs),
-        steps > 0 ? "keep one of the two and set the other to 0, such as --set train.epochs=0"
-                  : "set one of the two above zero");
-  }
+  check_length(train);
   if (steps > 0) return steps;
   const double wanted = std::round(epochs * static_cast<double>(steps_per_epoch));
   if (wanted >= 1 && wanted <= kMostSteps) return static_cast<std::int64_t>(wanted);
@@ -92,12 +90,49 @@ std::int64_t steps_of_training(const Options& train, std::int64_t steps_per_epoc
 
 }  // namespace
 
-BatchPlan plan_batches(const Options& batch, const Options& train, std::int64_t samples, int rank, int ranks,
+void check_length(const Options& train) {
+  const std::int64_t steps = train.integer("steps");
+  const double epochs = train.real("epochs");
+  if ((steps > 0) == (epochs > 0)) {
+    throw Error(
+        Fault::config,
+        fmt::format("{} is {} and {} is {}", train.where("steps"), steps, train.where("epochs"), epochs),
+        steps > 0 ? "keep one of the two and set the other to 0, such as --set train.epochs=0"
+                  : "set one of the two above zero");
+  }
+}
+
+BatchSize batch_size(const Options& batch, const Options& train, int ranks) {
+  const std::int64_t global = global_batch(batch, ranks);
+  const BatchSize size{global, microbatch_size(batch, train, global, ranks)};
+  check_work_for_all(size, ranks);
+  return size;
+}
+
+std::optional<BatchSize> kept_batch_size(const Options& batch, const Options& train, int ranks,
+                                         const SavedBatch& saved, bool equal_shares) {
+  const std::int64_t global = saved.size.global, per_rank = batch.integer("per_rank"),
+                     given = batch.integer("microbatch");
+  const bool same_global =
+      batch.integer("global") == global || (batch.integer("global") == 0 && per_rank > 0);
+  if (!same_global || (per_rank > 0 && per_rank != saved.per_rank) || (given > 0 && global % given != 0))
+    return std::nullopt;
+  // The saved microbatch keeps memory use and batch-norm statistics as they were.
+  const bool one_per_rank = global % ranks == 0 && (per_rank == 0 || equal_shares);
+  const std::int64_t wanted = given > 0      ? given
+                              : one_per_rank ? global
+                              : per_rank > 0 ? per_rank
+                                             : saved.size.microbatch;
+  const bool fixed = train.boolean("reproducible");
+  for (std::int64_t size = std::min(wanted, global / ranks); size > 0 && (!fixed || size == given); --size)
+    if (global % (equal_shares ? size * ranks : size) == 0) return BatchSize{global, size};
+  return std::nullopt;
+}
+
+BatchPlan plan_batches(const BatchSize& size, const Options& train, std::int64_t samples, int rank, int ranks,
                        data::Tail tail, const EpochSteps& epoch) {
-  BatchPlan plan;
-  plan.global = global_batch(batch, ranks);
-  plan.microbatch = microbatch_size(batch, train, plan.global, ranks);
-  check_work_for_all(plan, samples, ranks, tail);
+  BatchPlan plan{.global = size.global, .microbatch = size.microbatch};
+  check_samples(plan, samples, tail);
   plan.shard = data::shard_of(rank, ranks, plan.global / plan.microbatch);
   plan.steps_per_epoch =
       epoch ? epoch(plan.shard, plan.microbatch) : data::steps_of(samples, plan.global, tail);

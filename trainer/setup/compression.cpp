@@ -17,6 +17,7 @@ namespace {
 // In the shared part of a checkpoint.
 constexpr auto kCompressor = "compressor";
 constexpr auto kExactSteps = "exact_steps";
+constexpr auto kExactFrom = "exact_from";
 
 comm::Momentum momentum_of(std::string_view optimizer, const Options& settings) {
   const SlotLayout no_slots;
@@ -51,29 +52,33 @@ std::vector<std::string> idle_rules(const Config& config, const SlotLayout& layo
 }
 
 /// Movements have the momentum of no optimizer in them, and an optimizer sees none of them.
-void check_movements(const Config& config, const std::set<std::string>& compressors) {
+std::vector<Error> delta_conflicts(const Config& config, const std::set<std::string>& compressors) {
+  std::vector<Error> conflicts;
   const std::string rule = config.part_name("sync"), optimizer = config.part_name("optimizer");
   if (momentum_of(optimizer, config.part("optimizer")).kind == comm::MomentumKind::frozen)
-    throw Error(Fault::config,
-                "optimizer '" + optimizer + "' needs a sum in every step, unlike '" + rule + "'",
-                "set optimizer.name to adamw, or sync.name to bulk");
+    conflicts.emplace_back(Fault::config,
+                           "optimizer '" + optimizer + "' needs a sum in every step, unlike '" + rule + "'",
+                           "set optimizer.name to adamw, or sync.name to bulk");
   for (const std::string& name : compressors) {
     if (comm::fits(name, {})) continue;
-    throw Error(Fault::config,
-                "compressor '" + name + "' makes an optimizer's momentum, which '" + rule + "' does not send",
-                "set compress.name to " + compressor_for({}) + ", or sync.name to bulk");
+    conflicts.emplace_back(
+        Fault::config,
+        "compressor '" + name + "' makes an optimizer's momentum, which '" + rule + "' does not send",
+        "set compress.name to " + compressor_for({}) + ", or sync.name to bulk");
   }
+  return conflicts;
 }
 
 }  // namespace
 
 comm::ExchangeOptions exchange_options(const Config& config) {
-  const bool movements = sends_movements(config);
+  const SyncOptions sync = sync_options(config, kSeveralRanks);
+  const bool movements = sync.traits.payload == SyncTraits::Payload::deltas;
   comm::ExchangeOptions options = comm::exchange_options(
       config,
       movements ? comm::Momentum{} : momentum_of(config.part_name("optimizer"), config.part("optimizer")));
-  if (movements)
-    options.compression.residual_decay = static_cast<float>(config.part("sync").real("residual_decay"));
+  options.compression.residual_decay = sync.traits.residual_decay;
+  if (movements) options.compression.period = sync.period;
   options.compression.seed = static_cast<std::uint64_t>(config.section("run").integer("seed"));
   return options;
 }
@@ -96,13 +101,15 @@ comm::CompressorChoice choose_compressor(const StateReader& saved, const comm::E
 
 void adopt(const std::string& compressor, const StateReader& saved, comm::CompressionOptions& options) {
   options.name = compressor;
+  if (saved.has(kExactFrom)) options.exact_from = saved.integer(kExactFrom);
   if (options.exact_steps != comm::kExactStart || !saved.has(kExactSteps)) return;
   if (saved.text(kCompressor) == compressor) options.exact_steps = saved.integer(kExactSteps);
 }
 
 void save_start(StateWriter& shared, const std::string& compressor, const comm::Compression& compression) {
   shared.text(kCompressor, compressor);
-  shared.integer(kExactSteps, compression.exact_steps());
+  shared.integer(kExactSteps, compression.exact_steps() - compression.exact_from());
+  if (compression.exact_from() > 0) shared.integer(kExactFrom, compression.exact_from());
 }
 
 std::string compression_text(const Config& config, const std::string& compressor) {
@@ -114,7 +121,11 @@ std::string compression_text(const Config& config, const std::string& compressor
 std::vector<std::string> compression_notes(const Config& config, const comm::Compression& compression,
                                            const SlotLayout& layout) {
   std::vector<std::string> notes = idle_rules(config, layout);
-  if (const std::int64_t steps = compression.exact_steps(); steps > 0)
+  if (compression.exact_from() > 0)
+    notes.push_back("compression: steps " + std::to_string(compression.exact_from()) + " to " +
+                    std::to_string(compression.exact_steps()) +
+                    " are uncompressed, so that new optimizer state gets its second moment");
+  else if (const std::int64_t steps = compression.exact_steps(); steps > 0)
     notes.push_back(
         "compression: the first " + std::to_string(steps) + " steps are summed exactly" +
         (compression.momentum() == comm::MomentumKind::refreshed ? ", later ones ever more rarely" : ""));
@@ -127,25 +138,37 @@ std::vector<std::string> compression_notes(const Config& config, const comm::Com
   return notes;
 }
 
-void check_compression(const Config& config) {
+std::vector<Error> momentum_conflicts(const Config& config) {
   const comm::CompressionOptions options = exchange_options(config).compression;
   std::set<std::string> names = comm::SlotRules(options).names();
-  if (options.any() && !sends_movements(config) && config.section("train").text("precision") == "f16")
-    throw Error(
-        Fault::config,
-        "compress.name '" + config.part_name("compress") +
-            "' cannot tell a gradient that is no number from one that the loss scale of f16 made too large",
-        "set train.precision to bf16, or compress.name to none and leave compress.rules empty");
   if (names.empty()) names.insert("none");
-  if (sends_movements(config)) return check_movements(config, names);
+  if (sync_options(config, kSeveralRanks).traits.payload == SyncTraits::Payload::deltas)
+    return delta_conflicts(config, names);
+  std::vector<Error> conflicts;
   for (const std::string& name : names) {
     if (comm::fits(name, options.momentum)) continue;
-    throw Error(Fault::config,
-                "compressor '" + name + "' does not fit the momentum of optimizer '" +
-                    config.part_name("optimizer") + "'",
-                "set optimizer.name to " + optimizer_for(name) + ", or compress.name to " +
-                    compressor_for(options.momentum));
+    conflicts.emplace_back(Fault::config,
+                           "compressor '" + name + "' does not fit the momentum of optimizer '" +
+                               config.part_name("optimizer") + "'",
+                           "set optimizer.name to " + optimizer_for(name) + ", or compress.name to " +
+                               compressor_for(options.momentum));
   }
+  return conflicts;
+}
+
+/// Compressors check themselves when they are made: here for one small matrix each.
+bool check_compressors(comm::CompressionOptions options, const std::set<std::string>& names, int ranks) {
+  options.name = "none";
+  options.rules.clear();
+  options.min_elements = 0;
+  std::vector<SlotSpec> matrices;
+  for (const std::string& name : names) {
+    if (name == "auto") continue;
+    matrices.push_back({name, Shape{kSlotAlignment, kSlotAlignment}});
+    options.rules.push_back(name + "=" + name);
+  }
+  const SlotLayout layout(matrices);
+  return comm::Compression(layout, comm::cut_buckets(layout, 1, 1), ranks, options).plain();
 }
 
 }  // namespace lockstep::trainer

@@ -1,6 +1,7 @@
 // Compression as a config asks for it.
 #pragma once
 
+#include <set>
 #include <string>
 #include <vector>
 
@@ -37,7 +38,11 @@ void save_start(StateWriter& shared, const std::string& compressor, const comm::
 /// "int8", or "none but for 2 rules": for the header of a run.
 [[nodiscard]] std::string compression_text(const Config& config, const std::string& compressor);
 
-/// Throws Fault::config where compressor and optimizer do not fit, by name.
-void check_compression(const Config& config);
+/// The compressors that do not fit the optimizer, or what the rule sends.
+[[nodiscard]] std::vector<Error> momentum_conflicts(const Config& config);
+
+/// Throws Fault::config unless the compressors `names` accept their settings and work together on `ranks`.
+/// Returns whether a CUDA graph can capture them.
+bool check_compressors(comm::CompressionOptions options, const std::set<std::string>& names, int ranks);
 
 }  // namespace lockstep::trainer

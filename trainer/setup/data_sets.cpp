@@ -7,6 +7,7 @@
 #include "data/split_place.h"
 #include "data/split_tensors.h"
 #include "data/tensor_names.h"
+#include "models/model.h"
 #include "trainer/metric/target.h"
 #include "trainer/metric/views.h"
 #include "trainer/setup/parts.h"
@@ -16,7 +17,9 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr const char* kCrossEntropy = "softmax_cross_entropy";
+bool has_class_labels(const Config& config) {
+  return models::losses().row(config.part_name("loss")).traits.class_labels;
+}
 
 std::vector<std::string> files_of(const Config& config) {
   const std::vector<std::string> files = config.section("data").texts("files");
@@ -27,7 +30,7 @@ std::vector<std::string> files_of(const Config& config) {
 
 /// What the loss compares with. Cross-entropy says nothing: it is the default, which may have been forgotten.
 data::Targets targets_of(const Config& config) {
-  return config.part_name("loss") == kCrossEntropy ? data::Targets::any : data::Targets::numbers;
+  return has_class_labels(config) ? data::Targets::any : data::Targets::numbers;
 }
 
 /// The same config with one more key given.
@@ -38,7 +41,7 @@ Config with(const Config& config, const std::string& key, std::int64_t value) {
 /// Section "data", with the label that the loss ignores where only the loss names one.
 Options reading_settings(const Config& config) {
   const Options settings = config.section("data");
-  if (settings.given("ignore_label") || config.part_name("loss") != kCrossEntropy) return settings;
+  if (settings.given("ignore_label") || !has_class_labels(config)) return settings;
   const Options loss = config.part("loss");
   if (!loss.given("ignore_index")) return settings;
   return with(config, "data.ignore_label", loss.integer("ignore_index")).section("data");
@@ -131,11 +134,15 @@ std::unique_ptr<data::Dataset> open_evaluation_split(const Config& config, const
 
 Options loss_settings(const Config& config) {
   const Options loss = config.part("loss"), settings = reading_settings(config);
-  if (config.part_name("loss") != kCrossEntropy || !settings.given("ignore_label")) return loss;
+  if (!has_class_labels(config) || !settings.given("ignore_label")) return loss;
   const std::int64_t stored = settings.integer("ignore_label");
   const std::int64_t ignored = data::ignored_class(settings.integer("first_label"), stored);
   if (loss.given("ignore_index") && ignored == stored) return loss;
-  return with(config, "loss.softmax_cross_entropy.ignore_index", ignored).part("loss");
+  return with(config, loss.path() + ".ignore_index", ignored).part("loss");
+}
+
+std::int64_t ignore_index(const Config& config) {
+  return has_class_labels(config) ? loss_settings(config).integer("ignore_index") : data::kIgnoredTarget;
 }
 
 std::unique_ptr<data::Dataset> open_dataset(const Config& config) {

@@ -53,10 +53,6 @@ Dtype gradient_dtype(const Config& config, Device device) {
            "set device: cuda, or train.gradients to f32; compress.name bf16 sends halves anywhere");
   if (compute_dtype(config, device) != Dtype::bf16)
     refuse("needs train.precision bf16 or fp8", "set train.precision to bf16, or train.gradients to f32");
-  if (train.boolean("reproducible"))
-    refuse("cannot be reproducible: sums of halves depend on ranks", "set train.gradients to f32");
-  if (exchange_options(config).compression.any())
-    refuse("cannot be compressed further", "set compress.name to none and leave compress.rules empty");
   return dtype;
 }
 
@@ -68,16 +64,6 @@ StepOptions::Record recording_of(const Config& config, Device device) {
                           : StepOptions::Record::where_possible;
 }
 
-/// Ranks meet in synchronised batch norms once a microbatch.
-void check_equal_shares(const Config& config, const BatchPlan& plan, int ranks) {
-  const std::int64_t microbatches = plan.global / plan.microbatch;
-  if (microbatches % ranks == 0 || !synchronises_norms(config)) return;
-  throw Error(Fault::config,
-              config.part("model").where(kSynchronisedNorm) + " is on, but " + std::to_string(ranks) +
-                  " ranks cannot share " + std::to_string(microbatches) + " microbatches a step equally",
-              "choose batch.global and batch.microbatch so that all ranks take as many, or set it to false");
-}
-
 /// Samples of a microbatch where one rank trains by itself; 0 where section "batch" sets nothing.
 std::int64_t samples_alone(const Options& batch) {
   for (const char* key : {"microbatch", "per_rank"})
@@ -85,19 +71,18 @@ std::int64_t samples_alone(const Options& batch) {
   return batch.integer("global");
 }
 
-/// For reproducible mode: neither batch norm nor the order of samples may know the number of ranks.
-void check_same_samples(const Config& config) {
-  if (synchronises_norms(config)) {
-    throw Error(Fault::config,
-                "reproducible mode cannot use " + config.part("model").where(kSynchronisedNorm) +
-                    ": its statistics depend on the number of ranks",
-                "set it to false, or go on with train.reproducible=false");
-  }
-  if (config.section("data").text("sharding") == "files") {
-    throw Error(Fault::config,
-                "reproducible mode cannot use data.sharding files: the order of samples depends on ranks",
-                "set data.sharding to global, or go on with train.reproducible=false");
-  }
+ReplicaOptions model_options(const Config& config, std::int64_t microbatch, bool training) {
+  ReplicaOptions options;
+  options.model = config.part_name("model");
+  options.model_settings = config.part("model");
+  options.loss = config.part_name("loss");
+  options.loss_settings = loss_settings(config);
+  options.microbatch = microbatch;
+  options.seed = seed_of(config);
+  options.training = training;
+  options.recompute = config.section("model").text("recompute") == "blocks";
+  if (training) options.rates = config.section("optimizer").texts("rates");
+  return options;
 }
 
 }  // namespace
@@ -109,6 +94,12 @@ bool synchronises_norms(const Config& config) {
 }
 
 BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks) {
+  return plan_of(config, dataset, rank, ranks,
+                 batch_size(config.section("batch"), config.section("train"), ranks));
+}
+
+BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks,
+                  const BatchSize& size) {
   const Options settings = config.section("data");
   const std::int64_t samples = data::describe_samples(dataset, settings, true).samples;
   const data::Tail tail = data::tail_of(settings);
@@ -118,14 +109,22 @@ BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, 
       return data::steps_of_files(dataset, samples, microbatch, shard, tail);
     };
   }
-  const BatchPlan plan =
-      plan_batches(config.section("batch"), config.section("train"), samples, rank, ranks, tail, of_files);
-  check_equal_shares(config, plan, ranks);
-  return plan;
+  return plan_batches(size, config.section("train"), samples, rank, ranks, tail, of_files);
+}
+
+bool may_mask(const Config& config, const data::Dataset& dataset) {
+  const Options settings = config.section("data");
+  const data::LoaderSpec samples = data::describe_samples(dataset, settings, true);
+  if (samples.target_dtype == Dtype::f32) return settings.text("missing") == "mask";
+  if (const std::int64_t ignored = ignore_index(config); ignored >= 0 && ignored < samples.classes)
+    return true;
+  const bool token_stream = samples.input_dtype == Dtype::i32 && dataset.sample().size() == 1;
+  return !token_stream && dataset.fact(data::kAllLabelsCount).empty();
 }
 
 std::unique_ptr<data::Loader> open_training_loader(const Config& config, const data::Dataset& dataset,
-                                                   const BatchPlan& plan, Device device) {
+                                                   const BatchPlan& plan, Device device,
+                                                   std::int64_t lookahead) {
   return data::make_loader(
       dataset, config.section("data"),
       {.seed = seed_of(config),
@@ -133,16 +132,22 @@ std::unique_ptr<data::Loader> open_training_loader(const Config& config, const d
        .shard = plan.shard,
        .tail = data::tail_of(config.section("data")),
        .train = true,
+       .prefetch = data::LoaderOptions{}.prefetch + static_cast<int>(lookahead),
        .images = data::store_images(dataset, config.section("data"), true, device),
        .allocate = [device](std::size_t bytes) { return allocate_staging(device, bytes); }});
 }
 
+Replica plan_model(const Config& config, const data::LoaderSpec& samples, std::int64_t microbatch,
+                   int ranks) {
+  ReplicaOptions options = model_options(config, microbatch, true);
+  options.backend = "reference";
+  options.backend_options.ranks = ranks;
+  options.plan_only = true;
+  return {samples, options};
+}
+
 ReplicaOptions replica_options(const Config& config, Device device, std::int64_t microbatch, bool training) {
-  ReplicaOptions options;
-  options.model = config.part_name("model");
-  options.model_settings = config.part("model");
-  options.loss = config.part_name("loss");
-  options.loss_settings = loss_settings(config);
+  ReplicaOptions options = model_options(config, microbatch, training);
   options.backend = backend_on(device, config);
   options.backend_options.device = device;
   options.backend_options.compute = compute_dtype(config, device);
@@ -157,28 +162,18 @@ ReplicaOptions replica_options(const Config& config, Device device, std::int64_t
   if (device.kind == DeviceKind::cuda)
     options.backend_options.tune =
         device_settings(config, device).boolean("tune") && !options.backend_options.repeatable;
-  options.microbatch = microbatch;
-  options.seed = seed_of(config);
-  options.training = training;
-  options.recompute = config.section("model").text("recompute") == "blocks";
   return options;
 }
 
-StepOptions step_options(const Config& config, const BatchPlan& plan, Device device) {
+StepOptions step_options(const Config& config, const BatchPlan& plan, Device device, bool resumed) {
   const Options train = config.section("train");
   StepOptions options;
-  if (plan.shard.count > 1 && train.text("gradients") == "bf16") {
-    throw Error(Fault::config,
-                "train.gradients bf16 cannot add up the " + std::to_string(plan.shard.count) +
-                    " microbatches of a rank: they accumulate in f32",
-                "set batch.microbatch to the batch of a rank, or train.gradients to f32");
-  }
   options.microbatches = plan.shard.count;
   options.global_microbatches = plan.shard.per_step;
   options.reproducible = train.boolean("reproducible");
   options.overlap = config.section("exchange").boolean("overlap");
   options.rule.clip_norm = train.real("clip_norm");
-  options.ema = train.real("ema");
+  options.ema = {.decay = static_cast<float>(train.real("ema")), .warmup = train.boolean("ema_warmup")};
   options.own_norm = config.section("run").boolean("noise_scale");
   options.shard = config.section("optimizer").boolean("shard");
   options.rule.scaling.dynamic = train.text("precision") == "f16";
@@ -187,7 +182,10 @@ StepOptions step_options(const Config& config, const BatchPlan& plan, Device dev
   options.exchange = exchange_options(config);
   options.exchange.device = device;
   options.exchange.compression.steps = plan.steps;
-  options.sync = sync_options(config);
+  options.sync = sync_options(config, plan.shard.ranks, resumed);
+  options.rule.scaling.unscale_early =
+      options.rule.scaling.dynamic && options.sync.traits.bulk() && options.exchange.compression.any();
+  options.mask.ignore_index = ignore_index(config);
   return options;
 }
 
@@ -200,9 +198,7 @@ EvaluationOptions evaluation_options(const Config& config, std::int64_t microbat
   options.microbatches = config.section("eval").integer("microbatches");
   options.counted = samples_alone(config.section("batch"));
   options.views = config.section("eval").integer("views");
-  if (config.part_name("loss") == "softmax_cross_entropy") {
-    options.ignore_index = loss_settings(config).integer("ignore_index");
-  }
+  options.ignore_index = ignore_index(config);
   return options;
 }
 
@@ -225,33 +221,6 @@ std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device devic
 }
 
 bool on_one_node(const comm::World& world) { return world.local_size() == world.size(); }
-
-void check_reproducible(const Config& config, Device device) {
-  if (!config.section("train").boolean("reproducible")) return;
-  const std::string schedule = schedule_name(config, device, true);
-  if (!make_schedule(config, device, true)->layout_invariant()) {
-    throw Error(
-        Fault::config,
-        "reproducible mode cannot use allreduce.name '" + schedule + "': its bits depend on ranks or buckets",
-        "use allreduce.name halving_doubling or recursive_doubling");
-  }
-  if (exchange_options(config).compression.any()) {
-    throw Error(Fault::config,
-                "reproducible mode cannot use compress.name '" + config.part_name("compress") +
-                    "': what is lost depends on ranks and buckets",
-                "set compress.name to none and leave compress.rules empty");
-  }
-  if (threads_of(config, device) != 1) {
-    throw Error(Fault::config,
-                "reproducible mode needs one thread per rank: the number of threads changes the bits of sums",
-                "set device." + config.part_name("device") + ".threads to 1");
-  }
-  check_same_samples(config);
-}
-
-void check_schedule(const Config& config, Device device, const comm::World& world) {
-  static_cast<void>(make_schedule(config, device, on_one_node(world))->plan(world.rank(), world.size(), 1));
-}
 
 std::unique_ptr<comm::Collectives> connect(const Config& config, comm::World& world, Device device,
                                            std::shared_ptr<const comm::Schedule> schedule) {

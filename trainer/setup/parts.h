@@ -37,19 +37,33 @@ namespace lockstep::trainer {
 
 /// The training loader of a shard, with its arrays where `device` copies them from best. Puts the images of a
 /// small set into the memory of a GPU, for which it reads them all (data/store_images.h).
+/// `lookahead`: how many microbatches Loader::peek() must reach.
 [[nodiscard]] std::unique_ptr<data::Loader> open_training_loader(const Config& config,
                                                                  const data::Dataset& dataset,
-                                                                 const BatchPlan& plan, Device device);
+                                                                 const BatchPlan& plan, Device device,
+                                                                 std::int64_t lookahead = 0);
 
 [[nodiscard]] BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks);
+/// The same for a batch size that is already resolved.
+[[nodiscard]] BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks,
+                                const BatchSize& size);
+
+/// The class label that the loss ignores.
+[[nodiscard]] std::int64_t ignore_index(const Config& config);
+/// False if every target of the training set is known to count in the loss.
+[[nodiscard]] bool may_mask(const Config& config, const data::Dataset& dataset);
 
 /// Whether batch norms of the model sum over ranks.
 [[nodiscard]] bool synchronises_norms(const Config& config);
 
 [[nodiscard]] ReplicaOptions replica_options(const Config& config, Device device, std::int64_t microbatch,
                                              bool training);
+/// The model planned without memory on the reference backend, which every machine has.
+[[nodiscard]] Replica plan_model(const Config& config, const data::LoaderSpec& samples,
+                                 std::int64_t microbatch, int ranks = 1);
 
-[[nodiscard]] StepOptions step_options(const Config& config, const BatchPlan& plan, Device device);
+[[nodiscard]] StepOptions step_options(const Config& config, const BatchPlan& plan, Device device,
+                                       bool resumed = false);
 
 [[nodiscard]] EvaluationOptions evaluation_options(const Config& config, std::int64_t microbatch);
 
@@ -63,12 +77,6 @@ namespace lockstep::trainer {
 
 /// The compute stream of a replica.
 [[nodiscard]] std::unique_ptr<Stream> compute_stream(const Config& config, Device device);
-
-/// Refuses combinations that reproducible mode cannot keep (docs/architecture.md), by name.
-void check_reproducible(const Config& config, Device device);
-
-/// Refuses a schedule that cannot sum over these ranks, as it says so itself.
-void check_schedule(const Config& config, Device device, const comm::World& world);
 
 /// Collective. Sums of buffers on `device` by `schedule`, over the transport that the config names.
 [[nodiscard]] std::unique_ptr<comm::Collectives> connect(const Config& config, comm::World& world,

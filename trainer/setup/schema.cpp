@@ -68,6 +68,9 @@ constexpr Setting kTrain[] = {
      "the same bits at 1, 2, 4, 8 ranks and for any bucket size"},
     {"clip_norm", SettingType::real, "0", "bound of the global gradient norm; 0: none", "[0,inf)"},
     {"ema", SettingType::real, "0", "decay of the averaged weights that evaluation uses; 0: none", "[0,1)"},
+    {"ema_warmup", SettingType::boolean, "false",
+     "limit the decay of train.ema to (1 + n) / (10 + n) after n steps, so that the initial weights fade "
+     "quickly"},
     {"on_nonfinite", SettingType::text, "stop",
      "when a gradient is not finite: stop all ranks, or skip the step", "stop|skip"},
     {"patience", SettingType::integer, "0",

@@ -11,7 +11,6 @@
 
 #include "core/error.h"
 #include "trainer/files/safetensors.h"
-#include "trainer/optim/slot_rates.h"
 #include "trainer/setup/weight_facts.h"
 #include "trainer/setup/weight_match.h"
 
@@ -216,7 +215,7 @@ std::vector<std::string> assign_weights(const WeightFile& file, const models::Mo
                                         ParameterStore& store, const WeightOptions& options) {
   std::vector<std::string> notes = check_facts(file, model);
   std::vector<Place> places = places_of(model, store, file.ours);
-  for (Place& place : places) place.reads_input = layer_of(place.name) == first_layer(store.layout());
+  for (Place& place : places) place.reads_input = layer_of(place.name) == first_layer(store.all_parameters());
   if (!file.ours) add_other_names(places, file.tensors);
   std::vector<std::string> ignored = model.ignored_endings();
   ignored.emplace_back("num_batches_tracked");
@@ -224,7 +223,7 @@ std::vector<std::string> assign_weights(const WeightFile& file, const models::Mo
   if (options.misfits == Misfits::refuse) {
     expect_all(found, file.path);
   } else {
-    expect_most(found, places, store.layout(), file.path, options.misfits);
+    expect_most(found, places, store.all_parameters(), file.path, options.misfits);
   }
   expect_frozen(found, options.frozen, file.path);
   expect_tied(found, file.path);
@@ -255,11 +254,8 @@ std::vector<std::string> load_initial_weights(const Config& config, const models
                           : mismatch == "new_head" ? Misfits::new_head
                                                    : Misfits::new_slots;
   WeightOptions options{misfits, init.text("prefix")};
-  const RateFactors factors = rate_factors(config.section("optimizer").texts("rates"), store.layout());
-  for (std::size_t i = 0; i < factors.size(); ++i) {
-    if (factors[i] == 0 && store.layout().slots()[i].trains)
-      options.frozen.push_back(store.layout().slots()[i].name);
-  }
+  for (const Slot& slot : store.frozen_layout().slots())
+    if (slot.role == Role::frozen) options.frozen.push_back(slot.name);
   return load_weights(init.text("weights"), model, store, options);
 }
 
@@ -289,7 +285,7 @@ NamedTensors with_foreign_names(const models::Model& model, NamedTensors ours) {
 
 NamedTensors collect_weights(const models::Model& model, const ParameterStore& store) {
   NamedTensors ours;
-  for (const SlotLayout* layout : {&store.layout(), &store.state_layout()}) {
+  for (const SlotLayout* layout : {&store.all_parameters(), &store.state_layout()}) {
     for (const Slot& slot : layout->slots()) ours[slot.name] = {slot.shape, store.read(slot.name)};
   }
   return with_foreign_names(model, std::move(ours));

@@ -1,24 +1,16 @@
 #include "trainer/step/microbatches.h"
 
-#include <algorithm>
 #include <chrono>
 
 #include "core/recording.h"
-#include "core/vector/vector.h"
 #include "trainer/step/feed.h"
 
 namespace lockstep::trainer {
 
-Microbatches::Microbatches(const StepSite& site, const Optimizer& optimizer, const StateRange& trained,
-                           Agreement& agreement, OwnNorm* own_norm, const StepOptions& options)
-    : site_(site),
-      optimizer_(optimizer),
-      agreement_(agreement),
-      own_norm_(own_norm),
-      options_(options),
-      trained_slots_(static_cast<int>(trained.last_slot)) {
-  if (trained.last_slot < site.replica.store().layout().slots().size())
-    site.replica.executor().end_backward_at(trained_slots_);
+Microbatches::Microbatches(const StepSite& site, Agreement& agreement, OwnNorm* own_norm,
+                           const StepOptions& options)
+    : site_(site), agreement_(agreement), own_norm_(own_norm), options_(options) {
+  if (options.mask.host != nullptr) weight_ = allocate(site.replica.device(), sizeof(LossWeight));
   if (options.reproducible) {
     const int microbatches = static_cast<int>(options.microbatches);
     gradient_tree_ = std::make_unique<comm::TreeAccumulator>(site.replica.store().gradients(), microbatches);
@@ -49,6 +41,10 @@ void Microbatches::feed(data::Loader& loader) {
   }
 }
 
+void Microbatches::weigh(const LossWeight& weight) {
+  site_.kernels.set_weight(this->weight(), weight, agreement_.scalars(), site_.compute);
+}
+
 std::int64_t Microbatches::recording_key(std::int64_t j) const {
   if (gradient_tree_) return j;
   return (j == 0 ? 1 : 0) + (is_last(j) ? 2 : 0);
@@ -63,6 +59,7 @@ models::Pass Microbatches::pass_of(std::int64_t j, FlatSpan statistics) {
   pass.first_sample = first_position_;
   if (position_.span.count > 0) pass.first_sample_at = static_cast<const std::int64_t*>(position_.span.data);
   if (options_.rule.scaling.dynamic) pass.loss_scale = &agreement_.scalars()->loss_scale;
+  if (weight() != nullptr) pass.loss_scale = &weight()->gradient;
   return pass;
 }
 
@@ -74,7 +71,9 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
   if (is_last(j)) synchroniser.begin({.step = opening.step, .rate = opening.rate, .scale = opening.mean});
   if (!pass.accumulate) agreement_.begin_losses(statistics, j == 0);
   executor.forward(pass, site_.compute);
-  executor.add_loss(Agreement::loss_in(statistics), site_.compute);
+  float* const loss = Agreement::loss_in(statistics);
+  executor.add_loss(weight() == nullptr ? loss : &weight()->loss, site_.compute);
+  if (weight() != nullptr) site_.kernels.add_weighted(loss, weight(), site_.compute);
   if (statistics_tree_) statistics_tree_->complete(index, statistics.count, site_.compute);
   if (is_last(j)) synchroniser.losses_ready();
   executor.backward(
@@ -85,34 +84,20 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
 void Microbatches::gradients_ready(std::int64_t j, int complete, Synchroniser& synchroniser) {
   const auto slots = site_.replica.store().layout().slots();
   const int microbatch = static_cast<int>(j);
-  const bool whole = complete >= trained_slots_;
+  const bool whole = complete == std::ssize(slots);
   const FlatSpan gradients =
       gradient_tree_ ? gradient_tree_->target(microbatch) : site_.replica.store().gradients();
   const bool measured = own_norm_ != nullptr && j == 0;
-  if (gradient_tree_ || is_last(j) || measured)
-    clear_frozen(gradients, whole ? static_cast<int>(slots.size()) : complete);
   const std::int64_t elements = whole ? gradients.count : slots[static_cast<std::size_t>(complete)].offset;
   if (measured) own_norm_->add(gradients, elements, whole);
   if (gradient_tree_) gradient_tree_->complete(microbatch, elements, site_.compute);
-  if (is_last(j) && (options_.overlap || whole))
-    synchroniser.gradients_ready(std::min(complete, trained_slots_), site_.compute.record());
-}
-
-void Microbatches::clear_frozen(FlatSpan gradients, int complete) {
-  const RateFactors& factors = optimizer_.rate_factors();
-  if (factors.empty()) return;
-  const auto slots = site_.replica.store().layout().slots();
-  const auto start_of = [&](std::size_t slot) {
-    return slot < slots.size() ? slots[slot].offset : gradients.count;
-  };
-  const auto end = static_cast<std::size_t>(complete);
-  for (auto slot = static_cast<std::size_t>(cleared_); slot < end; ++slot) {
-    const std::size_t first = slot;
-    while (slot < end && factors[slot] == 0) ++slot;
-    if (slot > first)
-      vector::fill(gradients.part(start_of(first), start_of(slot) - start_of(first)), 0, site_.compute);
+  if (!is_last(j) || !(options_.overlap || whole)) return;
+  if (options_.rule.scaling.unscale_early) {
+    site_.kernels.unscale(gradients.part(unscaled_, elements - unscaled_), agreement_.scalars(),
+                          site_.compute);
+    unscaled_ = whole ? 0 : elements;
   }
-  cleared_ = end == slots.size() ? 0 : complete;
+  synchroniser.gradients_ready(complete, site_.compute.record());
 }
 
 }  // namespace lockstep::trainer

@@ -9,7 +9,6 @@
 #include "comm/tree_accumulator.h"
 #include "core/memory.h"
 #include "data/loader.h"
-#include "trainer/optim/optimizer.h"
 #include "trainer/step/agreement.h"
 #include "trainer/step/own_norm.h"
 #include "trainer/step/synchroniser.h"
@@ -18,13 +17,13 @@ namespace lockstep::trainer {
 
 class Microbatches {
  public:
-  /// `trained`: backward ends behind its last slot. `own_norm` measures; null: nobody does. All that is lent
-  /// must outlive it. Enqueues nothing.
-  Microbatches(const StepSite& site, const Optimizer& optimizer, const StateRange& trained,
-               Agreement& agreement, OwnNorm* own_norm, const StepOptions& options);
+  /// `own_norm` measures; null: nobody does. All that is lent must outlive it. Enqueues nothing.
+  Microbatches(const StepSite& site, Agreement& agreement, OwnNorm* own_norm, const StepOptions& options);
 
   /// Enqueues feeding the loader's next microbatch. Blocks for data and for buffers in use.
   void feed(data::Loader& loader);
+  /// Enqueues storing the weight of that microbatch: before each run() where the options have a mask.
+  void weigh(const LossWeight& weight);
   /// Enqueues forward and backward of microbatch j, and behind the last one the synchroniser's update.
   void run(std::int64_t j, const StepOpening& opening, Synchroniser& synchroniser);
   /// Microbatches with equal keys enqueue the same work.
@@ -35,16 +34,14 @@ class Microbatches {
   [[nodiscard]] models::Pass pass_of(std::int64_t j, FlatSpan statistics);
   /// Called during backward when the gradients of slots [0, complete) are final.
   void gradients_ready(std::int64_t j, int complete, Synchroniser& synchroniser);
-  /// Clears the gradients of frozen slots among [cleared_, complete): nobody sums, clips or compresses them.
-  void clear_frozen(FlatSpan gradients, int complete);
+  [[nodiscard]] LossWeight* weight() const noexcept { return static_cast<LossWeight*>(weight_.data()); }
 
   const StepSite& site_;
-  const Optimizer& optimizer_;
   Agreement& agreement_;
   OwnNorm* own_norm_;
   StepOptions options_;
-  int trained_slots_;
-  int cleared_ = 0;
+  Memory weight_;              ///< one LossWeight, where some labels do not count
+  std::int64_t unscaled_ = 0;  ///< gradients of this step that were divided by the loss scale
   /// In reproducible mode.
   std::unique_ptr<comm::TreeAccumulator> gradient_tree_, statistics_tree_;
   FlatArray position_;  ///< on devices that can record: one i64, the microbatch's first sample

@@ -2,11 +2,11 @@
 
 #include <variant>
 
-#include "core/vector/vector.h"
-
 namespace lockstep::trainer {
 
 namespace {
+
+constexpr auto kIdleSteps = "idle_steps";
 
 /// Share of new statistics per element of the state array: the momentum of the batch norm that owns it.
 FlatArray momentum_of_state(const Replica& replica) {
@@ -43,7 +43,7 @@ ModelUpdate::ModelUpdate(const StepSite& site, Optimizer& optimizer, const Agree
       optimizer_(optimizer),
       scalars_(agreement.scalars()),
       statistics_(agreement.statistics().part(0, site.replica.store().state().count)),
-      ema_(options.ema),
+      ema_(site, options.ema),
       shares_(momentum_of_state(site.replica)) {
   const SlotLayout& layout = site.replica.store().layout();
   const comm::Collectives& ranks = site.collectives;
@@ -53,12 +53,18 @@ ModelUpdate::ModelUpdate(const StepSite& site, Optimizer& optimizer, const Agree
 }
 
 void ModelUpdate::begin() {
-  const FlatSpan values = site_.replica.store().values();
-  if (ema_ > 0) {
-    average_ = make_array(site_.replica.device(), Dtype::f32, values.count);
-    vector::cast(values, average_.span, site_.compute);
-  }
-  site_.replica.refresh_working(values, site_.compute);
+  ema_.begin();
+  site_.replica.refresh_working(site_.replica.store().values(), site_.compute);
+}
+
+void ModelUpdate::idle(std::int64_t step) noexcept {
+  if (step <= last_idle_) return;
+  last_idle_ = step;
+  ++idle_steps_;
+}
+
+std::int64_t ModelUpdate::idle_steps(const StateReader& saved) {
+  return saved.has(kIdleSteps) ? saved.integer(kIdleSteps) : 0;
 }
 
 void ModelUpdate::run(FlatSpan gradients, Stream& communication) {
@@ -79,9 +85,7 @@ void ModelUpdate::update(FlatSpan gradients, Stream& communication) {
   if (sharded()) gather_values(communication);
   if (store.state().count > 0)
     site_.kernels.update_state(store.state(), statistics_, shares_.span, scalars_, compute);
-  if (ema_ > 0) {
-    site_.kernels.update_average(average_.span, store.values(), static_cast<float>(ema_), scalars_, compute);
-  }
+  ema_.update(scalars_);
 }
 
 /// A skipped step sends what was there: the host decides nothing within a step.
@@ -129,21 +133,15 @@ bool ModelUpdate::hold() {
   return true;
 }
 
-FlatSpan ModelUpdate::evaluation_values() const noexcept {
-  return ema_ > 0 ? average_.span : site_.replica.store().values();
-}
-
 void ModelUpdate::save(StateWriter& writer) const {
   StateWriter model = writer.scope("model");
-  site_.replica.store().save(model);
+  site_.replica.store().save_trained(model);
   if (!sharded()) {
     StateWriter optimizer = writer.scope("optimizer");
     optimizer_.save(optimizer);
   }
-  if (ema_ > 0) {
-    StateWriter average = writer.scope("average");
-    save_slots(average, site_.replica.store().layout(), average_.span);
-  }
+  ema_.save(writer);
+  if (idle_steps_ > 0) writer.integer(kIdleSteps, idle_steps_);
 }
 
 void ModelUpdate::save_own(StateWriter& writer) const {
@@ -154,9 +152,10 @@ void ModelUpdate::save_own(StateWriter& writer) const {
 
 void ModelUpdate::load(const StateReader& reader) {
   ParameterStore& store = site_.replica.store();
-  store.load(reader.scope("model"));
+  store.load_trained(reader.scope("model"));
   optimizer_.load(reader.scope("optimizer"));
-  if (ema_ > 0) load_slots(reader.scope("average"), store.layout(), average_.span);
+  ema_.load(reader);
+  idle_steps_ = idle_steps(reader);
   site_.replica.refresh_working(store.values(), site_.compute);
 }
 

@@ -11,6 +11,7 @@
 
 #include "trainer/optim/optimizer.h"
 #include "trainer/step/agreement.h"
+#include "trainer/step/moving_average.h"
 
 namespace lockstep::trainer {
 
@@ -28,6 +29,11 @@ class ModelUpdate {
   /// Enqueues one update from `gradients`, unless the agreement was to skip the step. A sharded optimizer
   /// sends new values on `communication`: then it is collective.
   void run(FlatSpan gradients, Stream& communication);
+  /// In place of run(): `step` has no gradient to apply. A step that is enqueued again counts once.
+  void idle(std::int64_t step) noexcept;
+  [[nodiscard]] std::int64_t idle_steps() const noexcept { return idle_steps_; }
+  /// The same of a checkpoint.
+  [[nodiscard]] static std::int64_t idle_steps(const StateReader& saved);
 
   /// For another thread, while steps run on the host: shows it the model between two updates, and how many
   /// were done; none happens meanwhile. False when this took longer than `patience`, or none was done.
@@ -37,16 +43,14 @@ class ModelUpdate {
   [[nodiscard]] bool hold();
   void release() noexcept { updating_.release(); }
 
-  /// Values that evaluation and export use: the averaged ones where there are, else the master values.
-  [[nodiscard]] FlatSpan evaluation_values() const noexcept;
   /// What updates change besides parameters and running statistics: averaged weights, and what the optimizer
   /// remembers, the first moment first.
-  [[nodiscard]] FlatSpan averages() const noexcept { return average_.span; }
+  [[nodiscard]] const MovingAverage& ema() const noexcept { return ema_; }
   [[nodiscard]] std::vector<FlatSpan> memories() const { return optimizer_.memories(); }
   [[nodiscard]] bool sharded() const noexcept { return !parts_.empty(); }
-  /// Of all slots, 0 for frozen ones; empty: 1 for all.
-  [[nodiscard]] const RateFactors& rate_factors() const noexcept { return optimizer_.rate_factors(); }
-  /// What all ranks hold alike. Blocking; nothing is enqueued, as for what follows.
+
+  /// What all ranks hold alike, without frozen parameters. Blocking; nothing is enqueued, as for what
+  /// follows.
   void save(StateWriter& writer) const;
   /// What this rank alone holds.
   void save_own(StateWriter& writer) const;
@@ -62,9 +66,9 @@ class ModelUpdate {
   StepScalars* scalars_;
   FlatSpan statistics_;            ///< new ones of normalisation layers, summed over ranks
   std::vector<StateRange> parts_;  ///< per rank; empty: the optimizer is not sharded
-  double ema_;
-  FlatArray average_;  ///< averaged weights
-  FlatArray shares_;   ///< per element of state: share of the new statistics
+  MovingAverage ema_;
+  std::int64_t idle_steps_ = 0, last_idle_ = -1;
+  FlatArray shares_;  ///< per element of state: share of the new statistics
   std::binary_semaphore updating_{1};
   std::int64_t updates_done_ = 0;  ///< steps of the run, guarded by `updating_`
 };

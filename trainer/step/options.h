@@ -9,6 +9,7 @@
 #include "comm/exchange.h"
 #include "core/options.h"
 #include "trainer/device/step_rules.h"
+#include "trainer/step/sync_traits.h"
 
 namespace lockstep::trainer {
 
@@ -16,7 +17,19 @@ namespace lockstep::trainer {
 struct SyncOptions {
   std::string name = "bulk";
   Options settings = {};
-  std::int64_t period = 0;  ///< steps between exchanges; 0: what the rule suggests
+  std::int64_t period = 1;  ///< steps between exchanges of a parameter
+  SyncTraits traits = {};
+
+  /// Steps between any two exchanges.
+  [[nodiscard]] std::int64_t interval() const noexcept {
+    return traits.local() ? period / traits.fragments : 1;
+  }
+};
+
+/// For data in which some labels do not count (label_counts.h).
+struct MaskOptions {
+  comm::Collectives* host = nullptr;  ///< for host memory, used by nobody else; null: all labels count
+  std::int64_t ignore_index = 0;
 };
 
 struct StepOptions {
@@ -25,7 +38,7 @@ struct StepOptions {
   bool reproducible = false;
   bool overlap = true;
   StepRule rule;
-  double ema = 0;         ///< 0: none
+  EmaRule ema;
   bool own_norm = false;  ///< measure the gradient of the first microbatch too (own_norm.h)
   bool shard = false;     ///< spread the optimizer's state over ranks (trainer/optim/state_range.h)
   /// Whether steps are recorded once and run again as a CUDA graph.
@@ -33,6 +46,7 @@ struct StepOptions {
   Record record = Record::never;
   comm::ExchangeOptions exchange;
   SyncOptions sync;
+  MaskOptions mask;
 };
 
 /// What a finished step reports.

@@ -4,6 +4,7 @@
 
 #include <memory>
 #include <string>
+#include <vector>
 
 #include "core/memory.h"
 #include "core/parameters.h"
@@ -25,9 +26,14 @@ struct ReplicaOptions {
   std::int64_t microbatch = 1;
   std::uint64_t seed = 0;
   bool training = true;
-  bool recompute = false;  ///< as models::ExecutorOptions
-  bool plan_only = false;  ///< as models::ExecutorOptions: no store, for reports
+  bool recompute = false;          ///< as models::ExecutorOptions
+  bool plan_only = false;          ///< as models::ExecutorOptions: no store, for reports
+  std::vector<std::string> rates;  ///< the rules of `optimizer.rates`: a factor of 0 freezes a parameter
 };
+
+/// The model's graph with its loss and its frozen parameters.
+[[nodiscard]] models::Graph graph_of(const models::Model& model, const data::LoaderSpec& task,
+                                     const ReplicaOptions& options);
 
 class Replica {
  public:
@@ -45,7 +51,9 @@ class Replica {
 
   /// The working copy of the parameters; no elements when computing in f32.
   [[nodiscard]] FlatSpan working() const noexcept { return working_.span; }
-  /// Enqueues the cast of `values` into the working copy (nothing when computing in f32).
+  /// Enqueues the cast of `values` into the working copy (nothing when computing in f32), and that of the
+  /// frozen
+  /// parameters if they were written since.
   void refresh_working(FlatSpan values, Stream& stream);
   /// A pass over the given master values with the working copy that belongs to them.
   [[nodiscard]] models::Pass pass(models::Mode mode, FlatSpan values) const;
@@ -56,7 +64,8 @@ class Replica {
   std::unique_ptr<models::Backend> backend_;
   std::unique_ptr<models::Executor> executor_;
   std::unique_ptr<ParameterStore> store_;
-  FlatArray working_;
+  FlatArray working_, frozen_working_;
+  std::int64_t frozen_version_ = -1;  ///< of the store when `frozen_working_` was cast
   Dtype compute_ = Dtype::f32;
   std::uint64_t seed_ = 0;
 };

@@ -20,15 +20,15 @@ namespace lockstep::trainer {
 /// What a rule works with; all of it outlives the rule.
 struct SyncSite {
   const StepSite& step;
-  /// Over all ranks, for arrays that are laid out like the gradients up to the last slot that is updated.
+  /// Over all ranks, for arrays that are laid out like the gradients.
   comm::BucketExchange& exchange;
-  std::int64_t elements = 0;  ///< of such an array
   Agreement& agreement;
   ModelUpdate& model;
   bool reproducible = false;             ///< the bits must not depend on the size of buckets
   std::int64_t microbatches = 1;         ///< of this rank in a step
   std::int64_t global_microbatches = 1;  ///< of all ranks
   std::int64_t period = 1;               ///< steps between exchanges
+  int replica_ranks = 0;                 ///< see SyncTraits
 };
 
 /// Calls come in the order below, the last four while the last microbatch of a step is enqueued. They enqueue
@@ -40,9 +40,7 @@ class Synchroniser {
   Synchroniser& operator=(const Synchroniser&) = delete;
   virtual ~Synchroniser() = default;
 
-  /// Whether steps may be recorded once and run again: they enqueue the same whatever their numbers.
-  [[nodiscard]] virtual bool recordable() const noexcept = 0;
-  /// Whether this holds for `step`, which enqueues the same as every other step for which it holds.
+  /// For a capturable rule: whether `step` enqueues the same work as every other step for which this holds.
   [[nodiscard]] virtual bool recordable_in(std::int64_t step) const noexcept = 0;
   /// Microbatches whose gradients one update takes the mean of.
   [[nodiscard]] virtual std::int64_t averaged_microbatches() const noexcept = 0;
@@ -65,8 +63,6 @@ class Synchroniser {
   /// A sentence for the start of a run: what the rule sends, and how often. Empty: nothing worth telling.
   [[nodiscard]] virtual std::string text() const { return ""; }
 
-  /// Whether replicas are equal after every step.
-  [[nodiscard]] virtual bool keeps_one_model() const noexcept { return true; }
   /// Whether ranks wait for each other's parameters in the steps in which they agree, and for less in others.
   [[nodiscard]] virtual bool meets() const noexcept { return false; }
   /// Bytes that this rank has sent over connections of the rule's own, which StepSite::collectives does not

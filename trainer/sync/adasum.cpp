@@ -31,7 +31,7 @@ namespace {
 
 class Adasum final : public LocalSteps {
  public:
-  explicit Adasum(const SyncSite& site)
+  Adasum(const Options& /*options*/, const SyncSite& site)
       : LocalSteps(site, site.period), start_(site, "start"), heard_(make_values(site)) {}
 
   void begin(const comm::StepNumbers& numbers) override {
@@ -94,21 +94,19 @@ class Adasum final : public LocalSteps {
   FlatArray heard_;  ///< another rank's way
 };
 
-std::unique_ptr<Synchroniser> make_adasum(const Options& /*options*/, const SyncSite& site) {
-  if (site.step.collectives.size() == 1) return kBulk.make({}, site);
-  if (site.step.replica.device().kind != DeviceKind::cpu) {
-    throw Error(Fault::config, "sync.name 'adasum' adds on the CPU, but the model is on a GPU",
-                "set device to cpu, or sync.name to local_sgd");
-  }
-  return std::make_unique<Adasum>(site);
+SyncTraits describe_adasum(const SyncRequest& request) {
+  const int rounds = static_cast<int>(std::bit_width(static_cast<unsigned>(request.ranks - 1)));
+  SyncTraits traits =
+      periodic_traits(request, [rounds](const WireCosts& wire) { return rounds * wire.parameters(); });
+  traits.cpu_only = traits.local();
+  return traits;
 }
 
 }  // namespace
 
 const SyncRegistry::Row kAdasum{
-    "adasum",
-    "replicas add their ways adaptively: the mean where they agree, the sum where they do not",
-    {},
-    make_adasum};
+    "adasum", "replicas add their ways adaptively: the mean where they agree, the sum where they do not",
+    {},       make_rule<Adasum>,
+    nullptr,  {.describe = describe_adasum}};
 
 }  // namespace lockstep::trainer

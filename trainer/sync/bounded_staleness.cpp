@@ -113,9 +113,14 @@ void BoundedStaleness::load(const StateReader& reader) {
   }
 }
 
-std::unique_ptr<Synchroniser> make_bounded_staleness(const Options& options, const SyncSite& site) {
-  if (options.integer("bound") == 0) return kBulk.make({}, site);
-  return std::make_unique<BoundedStaleness>(options, site);
+SyncTraits describe_bounded_staleness(const SyncRequest& request) {
+  const std::int64_t bound = request.settings.integer("bound");
+  if (bound == 0) return {};
+  return {.delay = bound,
+          .lead = bound,
+          .warmup_steps = request.settings.integer("warmup_steps"),
+          .capturable = false,
+          .rhythm = std::nullopt};
 }
 
 }  // namespace
@@ -123,6 +128,9 @@ std::unique_ptr<Synchroniser> make_bounded_staleness(const Options& options, con
 const SyncRegistry::Row kBoundedStaleness{
     "bounded_staleness",
     "a rank goes on while it is at most some steps ahead of the slowest; gradients are as many steps old",
-    kBoundedStalenessSettings, make_bounded_staleness};
+    kBoundedStalenessSettings,
+    make_rule<BoundedStaleness>,
+    nullptr,
+    {.describe = describe_bounded_staleness}};
 
 }  // namespace lockstep::trainer

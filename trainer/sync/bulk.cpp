@@ -11,9 +11,8 @@ namespace {
 
 class Bulk final : public Synchroniser {
  public:
-  explicit Bulk(const SyncSite& site) : site_(site) {}
+  Bulk(const Options& /*options*/, const SyncSite& site) : site_(site) {}
 
-  [[nodiscard]] bool recordable() const noexcept override { return compression().plain(); }
   [[nodiscard]] bool recordable_in(std::int64_t step) const noexcept override {
     return compression().plain_in(step);
   }
@@ -22,9 +21,7 @@ class Bulk final : public Synchroniser {
     return site_.global_microbatches;
   }
 
-  void begin(const comm::StepNumbers& numbers) override {
-    site_.exchange.begin(gradients().part(0, site_.elements), numbers);
-  }
+  void begin(const comm::StepNumbers& numbers) override { site_.exchange.begin(gradients(), numbers); }
 
   /// Ahead of all gradients, so that nobody waits for it; with compression behind them, since a gradient that
   /// is not finite is never compressed and the loss tells all ranks.
@@ -77,12 +74,12 @@ class Bulk final : public Synchroniser {
   SyncSite site_;
 };
 
-std::unique_ptr<Synchroniser> make_bulk(const Options& /*options*/, const SyncSite& site) {
-  return std::make_unique<Bulk>(site);
-}
+SyncTraits describe_bulk(const SyncRequest& /*request*/) { return {}; }
 
 }  // namespace
 
-const SyncRegistry::Row kBulk{"bulk", "every step applies the sum of all ranks' gradients", {}, make_bulk};
+const SyncRegistry::Row kBulk{"bulk",  "every step applies the sum of all ranks' gradients",
+                              {},      make_rule<Bulk>,
+                              nullptr, {.describe = describe_bulk}};
 
 }  // namespace lockstep::trainer

@@ -28,9 +28,14 @@ class Delayed final : public LateGradients {
   Event losses_summed_;
 };
 
-std::unique_ptr<Synchroniser> make_delayed(const Options& options, const SyncSite& site) {
-  if (options.integer("steps") == 0) return kBulk.make({}, site);
-  return std::make_unique<Delayed>(options, site);
+SyncTraits describe_delayed(const SyncRequest& request) {
+  const std::int64_t steps = request.settings.integer("steps");
+  if (steps == 0) return {};
+  // More steps of delay do not make the link carry more.
+  return {.delay = steps,
+          .warmup_steps = request.settings.integer("warmup_steps"),
+          .capturable = false,
+          .rhythm = Rhythm{.with_backward = false, .hidden_steps = 1}};
 }
 
 }  // namespace
@@ -38,6 +43,9 @@ std::unique_ptr<Synchroniser> make_delayed(const Options& options, const SyncSit
 const SyncRegistry::Row kDelayed{
     "delayed",
     "a step applies the sum that was begun a step before, which travels while the next one computes",
-    kDelayedSettings, make_delayed};
+    kDelayedSettings,
+    make_rule<Delayed>,
+    nullptr,
+    {.describe = describe_delayed}};
 
 }  // namespace lockstep::trainer

@@ -43,32 +43,27 @@ OuterRule outer_rule(const Options& options) {
   return {static_cast<float>(options.real("rate")), static_cast<float>(options.real("momentum"))};
 }
 
-/// Steps between two fragments. Throws Fault::config where the settings do not fit each other or the model.
-std::int64_t steps_between(const Options& options, const SyncSite& site) {
-  const std::int64_t period = site.period, fragments = options.integer("fragments");
-  const auto refuse = [](const std::string& what, const std::string& hint) {
-    throw Error(Fault::config, what, hint);
+std::vector<Error> fragment_conflicts(const Options& options, std::int64_t period) {
+  const std::int64_t fragments = options.integer("fragments");
+  std::vector<Error> conflicts;
+  const auto refuse = [&](const std::string& what, const std::string& hint) {
+    conflicts.emplace_back(Fault::config, what, hint);
   };
   if (period % fragments != 0)
     refuse(options.where("fragments") + ": " + std::to_string(fragments) +
                " fragments do not divide a period of " + std::to_string(period) + " steps",
            "set sync.period to a multiple of " + std::to_string(fragments));
-  const auto buckets = static_cast<std::int64_t>(site.exchange.buckets().size());
-  if (buckets < fragments)
-    refuse(options.where("fragments") + ": " + std::to_string(buckets) + " buckets cannot make " +
-               std::to_string(fragments) + " fragments",
-           "lower exchange.bucket_mib or sync.diloco.fragments");
   if (options.integer("delay") >= std::max<std::int64_t>(period / fragments, 1))
     refuse(options.where("delay") + ": a fragment must arrive before the next one is sent, " +
                std::to_string(period / fragments) + " steps later",
            "lower sync.diloco.delay");
-  return period / fragments;
+  return conflicts;
 }
 
 class Diloco final : public LocalSteps {
  public:
   Diloco(const Options& options, const SyncSite& site)
-      : LocalSteps(site, steps_between(options, site)),
+      : LocalSteps(site, site.period / options.integer("fragments")),
         rule_(outer_rule(options)),
         fragments_(options.integer("fragments")),
         delay_(options.integer("delay")),
@@ -150,7 +145,7 @@ bool Diloco::meet(const comm::StepNumbers& numbers) {
   arriving_ = {fragment, numbers.step + delay_};
   if (delay_ == 0) receive();
   return fragments_ == 1 && delay_ == 0 && blend_ == 0 && site().model.memories().empty() &&
-         site().model.averages().count == 0;
+         site().model.ema().values().count == 0;
 }
 
 void Diloco::updated(const comm::StepNumbers& numbers) {
@@ -173,7 +168,7 @@ void Diloco::send(std::int64_t fragment, std::int64_t step) {
     vector::scale(mean().share(), movement, compute);
   }
   judge();
-  exchange.begin(movement_.span.part(0, site().elements), {.step = step}, chosen);
+  exchange.begin(movement_.span, {.step = step}, chosen);
   exchange.complete(exchange.buckets().back().last_slot, compute.record());
   sent_ = true;
 }
@@ -202,7 +197,7 @@ void Diloco::receive() {
 }
 
 void Diloco::apply(std::int64_t fragment) {
-  const FlatSpan work = mean().work_space(site().elements);
+  const FlatSpan work = mean().work_space(values().count);
   for (const int bucket : buckets_of(fragment)) {
     const comm::Range range = site().exchange.buckets()[static_cast<std::size_t>(bucket)].range;
     const auto part = [&](FlatSpan array) { return array.part(range.first, range.count); };
@@ -220,7 +215,7 @@ void Diloco::settle() {
 }
 
 std::string Diloco::text() const {
-  const auto bytes = static_cast<std::size_t>(site().elements / fragments_) * sizeof(float);
+  const auto bytes = static_cast<std::size_t>(values().count / fragments_) * sizeof(float);
   const std::string sum = "diloco: every " + std::to_string(agrees_every()) +
                           " steps ranks sum what they have moved, " + bytes_text(bytes) +
                           (site().exchange.compression().any() ? " before compression" : "");
@@ -266,10 +261,28 @@ void Diloco::load(const StateReader& reader) {
 }
 
 /// One rank that takes its own movements as they are trains plainly.
-std::unique_ptr<Synchroniser> make_diloco(const Options& options, const SyncSite& site) {
-  if (site.step.collectives.size() == 1 && outer_rule(options).neutral() && options.integer("delay") == 0)
-    return kBulk.make({}, site);
-  return std::make_unique<Diloco>(options, site);
+SyncTraits describe_diloco(const SyncRequest& request) {
+  const Options& options = request.settings;
+  const std::int64_t fragments = options.integer("fragments"), delay = options.integer("delay");
+  SyncTraits traits{.payload = SyncTraits::Payload::deltas,
+                    .residual_decay = static_cast<float>(options.real("residual_decay"))};
+  if (request.ranks == 1 && outer_rule(options).neutral() && delay == 0) return traits;
+  const std::int64_t interval = std::max<std::int64_t>(request.period / fragments, 1);
+  traits.replica_ranks = 1;
+  traits.fragments = fragments;
+  traits.capturable = interval > 1;
+  traits.rhythm = {.with_backward = false,
+                   .period = request.period,
+                   .hidden_steps = static_cast<double>(delay * fragments)};
+  traits.conflicts = fragment_conflicts(options, request.period);
+  traits.bytes = [=, ranks = request.ranks](const WireCosts& wire, std::int64_t step) -> std::int64_t {
+    if ((step + 1) % interval != 0) return 0;
+    std::int64_t bytes = wire.loss(ranks) + wire.state_mean();
+    for (const comm::Bucket& bucket : wire.buckets())
+      if (bucket.index % fragments == (step + 1) / interval % fragments) bytes += wire.exchange(bucket, step);
+    return bytes;
+  };
+  return traits;
 }
 
 }  // namespace
@@ -277,6 +290,9 @@ std::unique_ptr<Synchroniser> make_diloco(const Options& options, const SyncSite
 const SyncRegistry::Row kDiloco{
     "diloco",
     "replicas update themselves; every sync.period steps an outer optimizer applies their mean movement",
-    kDilocoSettings, make_diloco};
+    kDilocoSettings,
+    make_rule<Diloco>,
+    nullptr,
+    {.describe = describe_diloco, .period = 100}};
 
 }  // namespace lockstep::trainer

@@ -48,15 +48,13 @@ class Easgd final : public LocalSteps {
   FlatArray mean_;
 };
 
-std::unique_ptr<Synchroniser> make_easgd(const Options& options, const SyncSite& site) {
-  if (site.step.collectives.size() == 1) return kBulk.make({}, site);
-  return std::make_unique<Easgd>(options, site);
-}
+SyncTraits describe_easgd(const SyncRequest& request) { return averaging_traits(request, 1, false); }
 
 }  // namespace
 
 const SyncRegistry::Row kEasgd{
-    "easgd", "replicas are pulled to a common centre, and it to them, every sync.period steps",
-    kEasgdSettings, make_easgd};
+    "easgd",        "replicas are pulled to a common centre, and it to them, every sync.period steps",
+    kEasgdSettings, make_rule<Easgd>,
+    nullptr,        {.describe = describe_easgd, .period = 10}};
 
 }  // namespace lockstep::trainer

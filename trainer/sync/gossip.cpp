@@ -14,6 +14,7 @@
 #include "core/vector/vector.h"
 #include "trainer/sync/links.h"
 #include "trainer/sync/local_steps.h"
+#include "trainer/sync/model_copy.h"
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {
@@ -55,7 +56,6 @@ class Gossip final : public LocalSteps {
   ~Gossip() override { mixed_by_.wait(); }
 
   /// Whom a rank hears changes from step to step.
-  [[nodiscard]] bool recordable() const noexcept override { return false; }
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept override { return false; }
   [[nodiscard]] bool meets() const noexcept override { return false; }
 
@@ -72,15 +72,9 @@ class Gossip final : public LocalSteps {
   }
 
  private:
-  [[nodiscard]] FlatArray make_values() const {
-    return make_array(site().step.replica.device(), Dtype::f32, site().elements);
-  }
   /// Of this step, in device memory.
   [[nodiscard]] FlatSpan rate() const {
     return {&site().agreement.scalars()->rate, 1, Dtype::f32, site().step.replica.device()};
-  }
-  [[nodiscard]] FlatSpan trained_values() const {
-    return site().step.replica.store().values().part(0, site().elements);
   }
 
   void follow(const Links& links) {
@@ -96,14 +90,14 @@ class Gossip final : public LocalSteps {
 
   /// All messages at once, so that nobody waits for a neighbour's neighbour.
   void mix(Stream& communication) {
-    while (heard_.size() < neighbours_.hears.size()) heard_.push_back(make_values());
-    if (mixed_.span.count == 0) mixed_ = make_values();
+    while (heard_.size() < neighbours_.hears.size()) heard_.push_back(make_values(site()));
+    if (mixed_.span.count == 0) mixed_ = make_values(site());
     std::vector<comm::Send> sends;
     std::vector<comm::Recv> receives;
-    for (const int rank : neighbours_.sends_to) sends.push_back({rank, trained_values()});
+    for (const int rank : neighbours_.sends_to) sends.push_back({rank, values()});
     for (const int rank : neighbours_.hears) receives.push_back({rank, heard_[receives.size()].span});
     site().step.collectives.exchange(sends, receives, communication);
-    vector::cast(trained_values(), mixed_.span, communication);
+    vector::cast(values(), mixed_.span, communication);
     vector::scale(neighbours_.own, mixed_.span, communication);
     for (std::size_t i = 0; i < receives.size(); ++i)
       vector::axpy(neighbours_.weights[i], receives[i].data, mixed_.span, communication);
@@ -116,8 +110,7 @@ class Gossip final : public LocalSteps {
     site().agreement.begin_wait();
     site().step.compute.wait(mixed_by_);
     site().agreement.end_wait();
-    site().step.kernels.mix(trained_values(), mixed_.span, 0, site().agreement.scalars(),
-                            site().step.compute);
+    site().step.kernels.mix(values(), mixed_.span, 0, site().agreement.scalars(), site().step.compute);
   }
 
   /// An overflow leaves out the update, which would have renewed the working copy, and not the mixing.
@@ -139,15 +132,45 @@ class Gossip final : public LocalSteps {
   Event mixed_by_;
 };
 
-std::unique_ptr<Synchroniser> make_gossip(const Options& options, const SyncSite& site) {
-  if (site.step.collectives.size() == 1) return kBulk.make({}, site);
-  return std::make_unique<Gossip>(options, site);
+/// How many ranks rank 0 sends to. Throws Fault::config unless the links connect all ranks.
+std::int64_t directed_peers(const Options& options, int ranks) {
+  const Links links = read_links(options, "links", ranks);
+  static_cast<void>(push_sum_weights(links));
+  return std::ssize(links.front());
+}
+
+SyncTraits describe_gossip(const SyncRequest& request) {
+  const int ranks = request.ranks;
+  if (ranks == 1) return {};
+  SyncTraits traits{.payload = SyncTraits::Payload::parameters,
+                    .replica_ranks = 1,
+                    .capturable = false,
+                    .rhythm = std::nullopt};
+  const std::string graph = request.settings.text("graph");
+  std::int64_t peers = 1;
+  try {
+    peers = graph == "directed" ? directed_peers(request.settings, ranks)
+                                : std::ssize(distances(graph, ranks, 0));
+  } catch (const Error& error) {
+    if (request.resumed) {
+      traits.adapted = Options::of(kGossipSettings);
+      traits.note = std::string(error.what()) + "; resuming with sync.gossip.graph=one_peer";
+    } else {
+      traits.misfit = error;
+    }
+  }
+  traits.bytes = [=, period = request.period](const WireCosts& wire, std::int64_t step) {
+    return ((step + 1) % period == 0 ? peers * wire.parameters() : 0) +
+           ((step + 1) % kAgreeEvery == 0 ? wire.loss(ranks) : 0);
+  };
+  return traits;
 }
 
 }  // namespace
 
 const SyncRegistry::Row kGossip{
-    "gossip", "every step a replica mixes its parameters with a neighbour's, and nobody waits for all",
-    kGossipSettings, make_gossip};
+    "gossip",        "every step a replica mixes its parameters with a neighbour's, and nobody waits for all",
+    kGossipSettings, make_rule<Gossip>,
+    nullptr,         {.describe = describe_gossip}};
 
 }  // namespace lockstep::trainer

@@ -9,10 +9,14 @@
 //
 // Words: member (a rank in its group: members with the same number talk to each other across groups), owner
 // (the rank that keeps the newest values of some slots), turn (groups whose movements are applied as one).
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
+#include <cstdlib>
 #include <string>
 #include <vector>
 
+#include "comm/collective_plans.h"
 #include "core/vector/vector.h"
 #include "trainer/optim/state_range.h"
 #include "trainer/sync/local_steps.h"
@@ -52,15 +56,8 @@ struct Places {
   }
 };
 
-Places places_of(const Options& options, const comm::Collectives& ranks) {
-  const int groups = static_cast<int>(options.integer("groups"));
-  if (ranks.size() % groups != 0)
-    throw Error(Fault::config,
-                options.where("groups") + ": " + std::to_string(ranks.size()) + " ranks cannot make " +
-                    std::to_string(groups) + " groups of one size",
-                "set sync.hybrid.groups to a divisor of the number of ranks");
-  const int members = ranks.size() / groups;
-  return {groups, members, ranks.rank() / members, ranks.rank() % members};
+Places places_of(int members, const comm::Collectives& ranks) {
+  return {ranks.size() / members, members, ranks.rank() / members, ranks.rank() % members};
 }
 
 OuterRule owner_rule(const Options& options) {
@@ -71,7 +68,6 @@ class Hybrid final : public LocalSteps {
  public:
   Hybrid(const Options& options, const SyncSite& site);
 
-  [[nodiscard]] bool recordable() const noexcept override { return false; }
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override { return microbatches_; }
   [[nodiscard]] bool meets() const noexcept override { return agrees_every() > 1 || places_.members == 1; }
   [[nodiscard]] std::int64_t sent_bytes() const noexcept override {
@@ -122,7 +118,7 @@ class Hybrid final : public LocalSteps {
 
 Hybrid::Hybrid(const Options& options, const SyncSite& site)
     : LocalSteps(site, site.period),
-      places_(places_of(options, site.step.collectives)),
+      places_(places_of(site.replica_ranks, site.step.collectives)),
       rule_(owner_rule(options)),
       together_(divide_up(places_.groups, static_cast<int>(std::min<std::int64_t>(
                                               options.integer("staleness") + 1, places_.groups)))),
@@ -277,17 +273,63 @@ void Hybrid::save(StateWriter& writer) const {
 void Hybrid::load(const StateReader& reader) {
   const std::vector<std::int64_t> owner{site().step.collectives.rank(), site().step.collectives.size(),
                                         places_.groups};
-  if (!reader.has("owner") || reader.integers("owner") != owner) return start_here();
+  start_here();
+  if (!reader.has("owner") || reader.integers("owner") != owner) return;
+  site().step.compute.synchronize();
   const SlotLayout own = layout_of(owned_by(places_.group), layout());
   load_slots(reader.scope("anchor"), layout(), anchor_.span);
-  load_slots(reader.scope("newest"), own, newest_.span);
-  load_slots(reader.scope("momentum"), own, momentum_.span);
+  // Version 1 also dealt frozen parameters to owners, so some others may have changed theirs.
+  load_saved_slots(reader.scope("newest"), own, newest_.span);
+  load_saved_slots(reader.scope("momentum"), own, momentum_.span);
 }
 
-std::unique_ptr<Synchroniser> make_hybrid(const Options& options, const SyncSite& site) {
-  const bool alone = site.step.collectives.size() == 1 || options.integer("groups") == 1;
-  if (alone && owner_rule(options).neutral()) return kBulk.make({}, site);
-  return std::make_unique<Hybrid>(options, site);
+/// Of two that are as near, the larger.
+int nearest_divisor(int number, std::int64_t wanted) {
+  int best = 1;
+  for (int divisor = 2; divisor <= number; ++divisor)
+    if (number % divisor == 0 && std::abs(divisor - wanted) <= std::abs(best - wanted)) best = divisor;
+  return best;
+}
+
+/// What rank 0 sends when the groups synchronise.
+std::int64_t bytes_across(const WireCosts& wire, int groups, int members) {
+  const std::vector<StateRange> parts = cut_parts(wire.layout(), groups * members);
+  std::vector<std::int64_t> of_member(static_cast<std::size_t>(members));
+  for (std::size_t i = 0; i < parts.size(); ++i)
+    of_member[i / static_cast<std::size_t>(groups)] += parts[i].count;
+  const std::int64_t own = parts.front().count;
+  std::int64_t elements = (of_member.front() - own) + own * (groups - 1);
+  for (int member = 0; member < members; ++member)
+    elements +=
+        comm::broadcast_plan(0, members, member, of_member[static_cast<std::size_t>(member)]).cost().elements;
+  return wire.loss(groups) + wire.state_mean() + elements * std::int64_t{sizeof(float)};
+}
+
+SyncTraits describe_hybrid(const SyncRequest& request) {
+  const Options& options = request.settings;
+  const int ranks = request.ranks;
+  const std::int64_t asked = ranks == 1 ? 1 : options.integer("groups");
+  const int groups = nearest_divisor(ranks, asked);
+  SyncTraits traits;
+  if (groups != asked) {
+    const std::string what =
+        fmt::format("{}: {} ranks cannot make {} groups of one size", options.where("groups"), ranks, asked);
+    if (request.resumed)
+      traits.note = fmt::format("{}; resuming with {} group(s)", what, groups);
+    else
+      traits.misfit.emplace(Fault::config, what,
+                            "set sync.hybrid.groups to a divisor of the number of ranks");
+  }
+  if (groups == 1 && owner_rule(options).neutral() && !traits.misfit) return traits;
+  traits.payload = SyncTraits::Payload::parameters;
+  traits.replica_ranks = ranks / groups;
+  traits.capturable = false;
+  traits.rhythm.reset();
+  traits.bytes = [=, period = request.period](const WireCosts& wire, std::int64_t step) {
+    return wire.group_step(ranks / groups) +
+           ((step + 1) % period == 0 ? bytes_across(wire, groups, ranks / groups) : 0);
+  };
+  return traits;
 }
 
 }  // namespace
@@ -295,6 +337,9 @@ std::unique_ptr<Synchroniser> make_hybrid(const Options& options, const SyncSite
 const SyncRegistry::Row kHybrid{
     "hybrid",
     "groups of ranks sum gradients; owners of slots apply what the groups have moved one after the other",
-    kHybridSettings, make_hybrid};
+    kHybridSettings,
+    make_rule<Hybrid>,
+    nullptr,
+    {.describe = describe_hybrid}};
 
 }  // namespace lockstep::trainer

@@ -59,6 +59,7 @@ void LateGradients::decide(FlatSpan gradients) {
 }
 
 FlatArray LateGradients::apply_nothing() {
+  site_.model.idle(numbers_.step);
   receive_losses(false);
   decide(gradients().part(0, 0));
   return make_gradients();
@@ -89,7 +90,7 @@ FlatArray LateGradients::apply_oldest() {
 /// Begins the sum of this step's gradients.
 void LateGradients::send(FlatArray place) {
   vector::cast(gradients(), place.span, site_.step.compute);
-  site_.exchange.begin(place.span.part(0, site_.elements), numbers_);
+  site_.exchange.begin(place.span, numbers_);
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, site_.step.compute.record());
   sums_.push_back({numbers_.step, std::move(place), site_.exchange.stream().record()});
 }
@@ -120,6 +121,7 @@ void LateGradients::load(const StateReader& reader) {
     const StateReader slots = reader.scope("sum " + std::to_string(i));
     sums_.push_back({i - saved.end, make_gradients(), {}});
     for (const Slot& slot : site_.step.replica.store().layout().slots()) {
+      if (!slots.has(slot.name)) continue;  // it was frozen
       std::vector<float> values = slots.floats(slot.name, slot.shape);
       std::ranges::transform(values, values.begin(), [&](float value) { return value * saved.share; });
       write_slot(slot, sums_.back().gradients.span, values);

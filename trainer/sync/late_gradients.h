@@ -21,7 +21,6 @@ class LateGradients : public Synchroniser {
   ~LateGradients() override;
 
   /// A recording cannot wait for what an earlier one began.
-  [[nodiscard]] bool recordable() const noexcept final { return false; }
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept final { return false; }
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept final {
     return site_.global_microbatches;

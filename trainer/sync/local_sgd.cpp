@@ -34,7 +34,7 @@ class LocalSgd final : public LocalSteps {
       reset(memories.front());
     }
     const bool all = momentum_ == "average" || (momentum_ == "reset" && memories.size() < 2);
-    return (all || memories.empty()) && site().model.averages().count == 0;
+    return (all || memories.empty()) && site().model.ema().values().count == 0;
   }
 
   /// Unless a number was not finite.
@@ -47,16 +47,16 @@ class LocalSgd final : public LocalSteps {
   std::string momentum_;
 };
 
-/// One rank has nobody to meet.
-std::unique_ptr<Synchroniser> make_local_sgd(const Options& options, const SyncSite& site) {
-  if (site.step.collectives.size() == 1) return kBulk.make(options, site);
-  return std::make_unique<LocalSgd>(options, site);
+SyncTraits describe_local_sgd(const SyncRequest& request) {
+  const bool buffers = request.settings.text("momentum") == "average";
+  return averaging_traits(request, 1 + (buffers ? request.optimizer_buffers : 0), true);
 }
 
 }  // namespace
 
 const SyncRegistry::Row kLocalSgd{
     "local_sgd", "replicas update themselves; every sync.period steps all continue from their mean",
-    kSettings, make_local_sgd};
+    kSettings,   make_rule<LocalSgd>,
+    nullptr,     {.describe = describe_local_sgd, .period = 8}};
 
 }  // namespace lockstep::trainer

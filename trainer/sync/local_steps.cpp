@@ -1,5 +1,7 @@
 #include "trainer/sync/local_steps.h"
 
+#include "trainer/sync/wire_costs.h"
+
 namespace lockstep::trainer {
 
 void LocalSteps::begin(const comm::StepNumbers& numbers) { numbers_ = numbers; }
@@ -27,8 +29,32 @@ void LocalSteps::update() {
 
 void LocalSteps::settle() {
   mean_.average_model();
-  mean_.average(site_.model.averages());
+  mean_.average(site_.model.ema().values());
+  mean_.average_state(site_.model.ema().state());
   for (const FlatSpan memory : site_.model.memories()) mean_.average(memory);
+}
+
+SyncTraits periodic_traits(const SyncRequest& request,
+                           const std::function<std::int64_t(const WireCosts&)>& exchange) {
+  if (request.ranks == 1) return {};
+  SyncTraits traits{.payload = SyncTraits::Payload::parameters,
+                    .replica_ranks = 1,
+                    .capturable = request.period > 1,
+                    .rhythm = std::nullopt};
+  traits.bytes = [period = request.period, ranks = request.ranks, exchange](const WireCosts& wire,
+                                                                            std::int64_t step) {
+    return (step + 1) % period == 0 ? wire.loss(ranks) + exchange(wire) : 0;
+  };
+  return traits;
+}
+
+SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state) {
+  SyncTraits traits = periodic_traits(request, [=](const WireCosts& wire) {
+    return arrays * wire.parameter_mean() + (state ? wire.state_mean() : 0);
+  });
+  if (traits.local())
+    traits.rhythm = {.with_backward = false, .period = request.period, .arrays = static_cast<double>(arrays)};
+  return traits;
 }
 
 }  // namespace lockstep::trainer

@@ -14,11 +14,9 @@ class LocalSteps : public Synchroniser {
  public:
   LocalSteps(const SyncSite& site, std::int64_t period) : site_(site), mean_(site), period_(period) {}
 
-  [[nodiscard]] bool recordable() const noexcept override { return period_ > 1; }
   [[nodiscard]] bool recordable_in(std::int64_t step) const noexcept override { return !agrees_in(step); }
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override { return site_.microbatches; }
   [[nodiscard]] std::int64_t agrees_every() const noexcept final { return period_; }
-  [[nodiscard]] bool keeps_one_model() const noexcept final { return false; }
   [[nodiscard]] bool meets() const noexcept override { return true; }
   [[nodiscard]] bool apart() const noexcept final { return apart_; }
 
@@ -50,5 +48,12 @@ class LocalSteps : public Synchroniser {
   comm::StepNumbers numbers_;  ///< of the step that is being enqueued
   bool apart_ = false;
 };
+
+/// The traits of a rule that sends parameters every period-th step, with one replica per rank. `exchange`:
+/// the bytes of that.
+[[nodiscard]] SyncTraits periodic_traits(const SyncRequest& request,
+                                         const std::function<std::int64_t(const WireCosts&)>& exchange);
+/// The same for a rule that averages so many arrays of the model's size, and perhaps the running statistics.
+[[nodiscard]] SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state);
 
 }  // namespace lockstep::trainer

@@ -1,40 +1,35 @@
 #include "trainer/sync/registry.h"
 
-#include <algorithm>
-#include <iterator>
-
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {
 
-namespace {
-
-struct Rule {
-  const SyncRegistry::Row* row;
-  std::int64_t period = 1;  ///< steps between exchanges, unless sync.period says otherwise
-};
-
-constexpr Rule kRules[] = {
-    {&kBulk},      {&kLocalSgd, 8}, {&kDelayed},     {&kSlowMo, 12}, {&kGossip},
-    {&kEasgd, 10}, {&kAdasum},      {&kDiloco, 100}, {&kHybrid},     {&kBoundedStaleness},
-};
-
-}  // namespace
-
 const SyncRegistry& synchronisers() {
-  static const std::vector<SyncRegistry::Row> kRows = [] {
-    std::vector<SyncRegistry::Row> rows;
-    std::ranges::transform(kRules, std::back_inserter(rows), [](const Rule& rule) { return *rule.row; });
-    return rows;
-  }();
+  static const SyncRegistry::Row kRows[] = {kBulk,  kLocalSgd, kDelayed, kSlowMo, kGossip,
+                                            kEasgd, kAdasum,   kDiloco,  kHybrid, kBoundedStaleness};
   static const SyncRegistry kTable("sync", kRows);
   return kTable;
 }
 
 std::int64_t period_of(std::string_view name, std::int64_t asked) {
-  if (asked > 0) return asked;
-  const SyncRegistry::Row& row = synchronisers().row(name);
-  return std::ranges::find_if(kRules, [&](const Rule& rule) { return rule.row->name == row.name; })->period;
+  return asked > 0 ? asked : synchronisers().row(name).traits.period;
+}
+
+std::unique_ptr<Synchroniser> make_synchroniser(const StepOptions& options, const StepSite& step,
+                                                comm::BucketExchange& exchange, Agreement& agreement,
+                                                ModelUpdate& model) {
+  const SyncOptions& sync = options.sync;
+  const SyncSite site{.step = step,
+                      .exchange = exchange,
+                      .agreement = agreement,
+                      .model = model,
+                      .reproducible = options.reproducible,
+                      .microbatches = options.microbatches,
+                      .global_microbatches = options.global_microbatches,
+                      .period = sync.period,
+                      .replica_ranks = sync.traits.replica_ranks};
+  if (sync.traits.bulk()) return kBulk.make({}, site);
+  return synchronisers().create(sync.name, sync.traits.adapted.value_or(sync.settings), site);
 }
 
 }  // namespace lockstep::trainer

@@ -1,10 +1,6 @@
 // The mean over replicas of what each has made of the model by itself. A rank counts by its share of a step's
 // microbatches, so that the mean of one local step each is the step of the whole batch.
-//
-// A frozen slot is the same on all ranks, but the sum of its parts need not be: the mean takes rank 0's.
 #pragma once
-
-#include <vector>
 
 #include "core/memory.h"
 #include "trainer/step/synchroniser.h"
@@ -17,13 +13,14 @@ class ReplicaMean {
   explicit ReplicaMean(const SyncSite& site);
 
   /// Collective. Enqueues array = keep * array + (1 - keep) * mean over ranks, unless a number was not
-  /// finite. `array` is f32 and laid out like the parameters, of which those that are not updated are left
-  /// alone; or empty. Overwrites the gradients.
+  /// finite. `array` is f32 and laid out like the parameters, or empty. Overwrites the gradients.
   void average(FlatSpan array, float keep = 0);
   /// The same for the model's values, with their working copy and the running statistics.
   void average_model(float keep = 0);
   /// The same for the running statistics alone.
-  void average_state(float keep = 0);
+  void average_state() { average_state(site_.step.replica.store().state()); }
+  /// The same for an array that is laid out like them, or empty.
+  void average_state(FlatSpan state, float keep = 0);
 
   /// What this rank counts for: its part of a step's microbatches, unless a rule says otherwise.
   [[nodiscard]] float share() const noexcept { return share_; }
@@ -43,9 +40,8 @@ class ReplicaMean {
 
   SyncSite site_;
   float share_;
-  std::vector<comm::Range> frozen_;  ///< elements of frozen slots among those that are averaged
-  FlatArray own_;                    ///< where the gradient array does not do
-  FlatArray state_;                  ///< for the mean of running statistics
+  FlatArray own_;    ///< where the gradient array does not do
+  FlatArray state_;  ///< for the mean of running statistics
 };
 
 }  // namespace lockstep::trainer

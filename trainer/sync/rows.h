@@ -2,8 +2,14 @@
 #pragma once
 
 #include "trainer/sync/registry.h"
+#include "trainer/sync/wire_costs.h"
 
 namespace lockstep::trainer {
+
+template <class Rule>
+std::unique_ptr<Synchroniser> make_rule(const Options& options, const SyncSite& site) {
+  return std::make_unique<Rule>(options, site);
+}
 
 extern const SyncRegistry::Row kBulk;
 extern const SyncRegistry::Row kLocalSgd;

@@ -58,7 +58,7 @@ class SlowMo final : public LocalSteps {
     follow(rate_ > 0 ? beta_ * numbers.rate / rate_ : 0);
     rate_ = numbers.rate;
     take({&site().agreement.scalars()->rate, 1, Dtype::f32, met_at_.span.device}, met_at_.span);
-    return site().model.averages().count == 0;
+    return site().model.ema().values().count == 0;
   }
 
   /// momentum = keep * momentum + start - mean; start = values = start - alpha * momentum.
@@ -88,15 +88,15 @@ class SlowMo final : public LocalSteps {
   float rate_ = 0;      ///< the same, as soon as a meeting is enqueued
 };
 
-std::unique_ptr<Synchroniser> make_slowmo(const Options& options, const SyncSite& site) {
-  if (site.step.collectives.size() == 1) return kBulk.make({}, site);
-  return std::make_unique<SlowMo>(options, site);
+SyncTraits describe_slowmo(const SyncRequest& request) {
+  return averaging_traits(request, 1 + request.optimizer_buffers, true);
 }
 
 }  // namespace
 
-const SyncRegistry::Row kSlowMo{"slowmo",
-                                "local_sgd with momentum between meetings: replicas go on beyond their mean",
-                                kSlowMoSettings, make_slowmo};
+const SyncRegistry::Row kSlowMo{
+    "slowmo",        "local_sgd with momentum between meetings: replicas go on beyond their mean",
+    kSlowMoSettings, make_rule<SlowMo>,
+    nullptr,         {.describe = describe_slowmo, .period = 12}};
 
 }  // namespace lockstep::trainer

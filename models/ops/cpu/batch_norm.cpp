@@ -143,8 +143,8 @@ class BatchNormKernel final : public CpuKernel {
   }
 
   void coefficients(const Pass& pass) {
-    const float* gamma = slot(pass.values, 0);
-    const float* beta = slot(pass.values, 1);
+    const float* gamma = master(pass, 0);
+    const float* beta = master(pass, 1);
     for (std::int64_t c = 0; c < folded_.channels; ++c) {
       wide(0)[c] = gamma[c] * inverse_deviation()[c];
       wide(1)[c] = beta[c] - mean()[c] * wide(0)[c];
@@ -172,8 +172,8 @@ class BatchNormKernel final : public CpuKernel {
     repeat(2);
     const auto plan = backward_plan();
     for_blocks([&](std::int64_t b) { gradient_sums(plan, folded_, b, partial(b, 0), partial(b, 1)); });
-    float* gamma = slot(pass.gradients, 0);
-    float* beta = slot(pass.gradients, 1);
+    float* gamma = gradient_slot(pass, 0);
+    float* beta = gradient_slot(pass, 1);
     for (std::int64_t c = 0; c < folded_.channels; ++c) {
       exchanged(0)[c] = static_cast<float>(gathered(0, c));
       exchanged(1)[c] = static_cast<float>(gathered(1, c));

@@ -75,8 +75,7 @@ class Convolution final : public CpuKernel {
   }
 
   void run_forward(const Pass& pass) override {
-    const ConvolutionPlan::Weights weights{weight<T>(pass, 0),
-                                           settings_.bias ? slot(pass.values, 1) : nullptr};
+    const ConvolutionPlan::Weights weights{weight<T>(pass, 0), settings_.bias ? master(pass, 1) : nullptr};
     if (!settings_.transposed) return plan_->convolve(in<T>(), weights, out<T>(), bound().workspace);
     plan_->convolve_back(in<T>(), weights, out<T>(), bound().workspace);
     bias_activation_in_place(out<T>(), static_cast<const float*>(weights.bias), rows_, epilogue_, threads());
@@ -96,9 +95,10 @@ class Convolution final : public CpuKernel {
   }
 
   void weight_gradients(const Pass& pass) {
+    if (!bound().trains(0) && !(settings_.bias && bound().trains(1))) return;
     const bool own_bias = settings_.bias && settings_.transposed;
     const ConvolutionPlan::WeightGradients gradients{
-        slot(pass.gradients, 0), settings_.bias ? slot(pass.gradients, 1) : nullptr, pass.accumulate};
+        gradient_slot(pass, 0), settings_.bias ? gradient_slot(pass, 1) : nullptr, pass.accumulate};
     const void* source = settings_.transposed ? bound().output_gradient : bound().inputs[0];
     const void* destination = settings_.transposed ? bound().inputs[0] : bound().output_gradient;
     plan_->weight_gradient(source, destination, gradients, bound().workspace);

@@ -43,7 +43,7 @@ class EmbeddingKernel final : public CpuKernel {
     });
   }
   void run_backward(const Pass& pass) override {
-    float* gradient = slot(pass.gradients, 0);
+    float* gradient = gradient_slot(pass, 0);
     if (!pass.accumulate) std::fill(gradient, gradient + op_.vocabulary * op_.width, 0.0F);
     for (std::int64_t i = 0; i < tokens_; ++i)
       store(out_gradient<T>() + i * op_.width, gradient + in<std::int32_t>()[i] * op_.width, op_.width, true,
@@ -77,7 +77,7 @@ class PositionKernel final : public CpuKernel {
     }
   }
   void run_backward(const Pass& pass) override {
-    float* gradient = slot(pass.gradients, 0);
+    float* gradient = gradient_slot(pass, 0);
     if (!pass.accumulate) std::fill(gradient, gradient + context_, 0.0F);
     for (std::int64_t n = 0; n < samples_; ++n)
       store(out_gradient<T>() + n * elements_, gradient, elements_, true, threads());

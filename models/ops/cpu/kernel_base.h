@@ -31,13 +31,13 @@ class CpuKernel : public BoundKernel {
   }
 
   [[nodiscard]] int threads() const noexcept { return threads_; }
-  [[nodiscard]] float* slot(const FlatSpan& array, std::size_t i) const {
-    return BoundKernel::slot<float>(array, i);
+  [[nodiscard]] float* gradient_slot(const Pass& pass, std::size_t i) const {
+    return static_cast<float*>(bound().gradient(pass, i));
   }
   template <class T>
   [[nodiscard]] const T* weight(const Pass& pass, std::size_t i) const {
-    const FlatSpan& array = sizeof(T) == sizeof(float) ? pass.values : pass.working;
-    return BoundKernel::slot<const T>(array, i);
+    return static_cast<const T*>(sizeof(T) == sizeof(float) ? bound().master(pass, i)
+                                                            : bound().working(pass, i));
   }
 
  private:

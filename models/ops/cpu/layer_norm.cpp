@@ -130,9 +130,9 @@ class LayerNormKernel final : public CpuKernel {
     parallel_for(threads(), blocks_.pieces, [&](std::int64_t block) {
       const std::int64_t first = blocks_.first(block);
       const std::int64_t at = first * rows_.width;
-      normalise_rows<T>({in<T>() + at, out<T>() + at, saved<RowStatistics>() + first, slot(pass.values, 0),
-                         slot(pass.values, 1)},
-                        blocks_.size(block), rows_.width, epsilon_);
+      normalise_rows<T>(
+          {in<T>() + at, out<T>() + at, saved<RowStatistics>() + first, master(pass, 0), master(pass, 1)},
+          blocks_.size(block), rows_.width, epsilon_);
     });
   }
   void run_backward(const Pass& pass) override {
@@ -141,11 +141,11 @@ class LayerNormKernel final : public CpuKernel {
       const std::int64_t at = first * rows_.width;
       T* dx = in_gradient<T>();
       backward_rows<T>({in<T>() + at, out_gradient<T>() + at, dx == nullptr ? nullptr : dx + at, adds(),
-                        saved<RowStatistics>() + first, slot(pass.values, 0), sums(block, 0), sums(block, 1)},
+                        saved<RowStatistics>() + first, master(pass, 0), sums(block, 0), sums(block, 1)},
                        blocks_.size(block), rows_.width);
     });
     for (std::size_t i = 0; i < 2; ++i) {
-      float* gradient = slot(pass.gradients, i);
+      float* gradient = gradient_slot(pass, i);
       for (std::int64_t block = 0; block < blocks_.pieces; ++block)
         store(sums(block, static_cast<std::int64_t>(i)), gradient, rows_.width, pass.accumulate || block > 0,
               1);

@@ -57,7 +57,7 @@ class LinearKernel final : public CpuKernel {
     float* product = workspace<float>(product_offset());
     if constexpr (kWide) product = keeps() ? slopes : out<T>();
     forward_.run(in<T>(), weight<T>(pass, 0), product, false, bound().workspace);
-    const float* bias = bias_ ? slot(pass.values, 1) : nullptr;
+    const float* bias = bias_ ? master(pass, 1) : nullptr;
     if (residual_)
       bias_residual<T>({product, in<T>(1), out<T>(), bias}, out_, threads());
     else if (!kWide || bias_ || epilogue_.activation != Activation::none)
@@ -67,14 +67,15 @@ class LinearKernel final : public CpuKernel {
   void run_backward(const Pass& pass) override {
     T* dz = out_gradient<T>();
     const std::int64_t count = out_.count * out_.width;
-    float* sums = bias_ ? slot(pass.gradients, 1) : nullptr;
+    float* sums = bias_ ? gradient_slot(pass, 1) : nullptr;
     if (keeps()) {
       scale_rows<T>({saved<T>(), dz, sums, pass.accumulate, workspace<float>()}, out_, threads());
     } else {
       activation_gradient(out<T>(), dz, count, epilogue_, threads());
       if (bias_) column_sums(dz, out_, sums, pass.accumulate, workspace<float>(), threads());
     }
-    weights_.run(dz, in<T>(), slot(pass.gradients, 0), pass.accumulate, bound().workspace);
+    if (bound().trains(0))
+      weights_.run(dz, in<T>(), gradient_slot(pass, 0), pass.accumulate, bound().workspace);
     input_gradient(pass, dz);
     if (residual_ && in_gradient<T>(1) != nullptr && (in_gradient<T>(1) != dz || adds(1)))
       store(dz, in_gradient<T>(1), count, adds(1), threads());

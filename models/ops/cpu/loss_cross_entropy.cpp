@@ -113,7 +113,8 @@ class CrossEntropyKernel final : public CpuKernel {
   void run_backward(const Pass& pass) override {
     if (in_gradient<T>() == nullptr) return;
     const auto ignored = std::count(out<float>(), out<float>() + rows_.count, kIgnoredRow);
-    const float share = 1.0F / static_cast<float>(std::max<std::int64_t>(rows_.count - ignored, 1));
+    const float share =
+        pass.host_loss_scale() / static_cast<float>(std::max<std::int64_t>(rows_.count - ignored, 1));
     const float smoothing = smoothing_in(pass);
     for_rows([&](std::int64_t row) { backward_row(row, share, smoothing); });
   }

@@ -119,20 +119,21 @@ class FieldLoss : public CpuKernel {
     targets = count_targets(target, elements_);
     return targets == elements_ ? loss : row_loss_with_gaps<F>(x, target, elements_, targets, beta_);
   }
-  void run_backward(const Pass&) override {
+  void run_backward(const Pass& pass) override {
     if (in_gradient<T>() == nullptr) return;
     const auto ignored = std::count(out<float>(), out<float>() + samples_, kIgnoredRow);
     const auto counted = static_cast<double>(std::max<std::int64_t>(samples_ - ignored, 1));
-    parallel_for(threads(), samples_, [&](std::int64_t n) { backward_row(n, counted); });
+    parallel_for(threads(), samples_,
+                 [&](std::int64_t n) { backward_row(n, counted, pass.host_loss_scale()); });
   }
-  void backward_row(std::int64_t n, double counted) {
+  void backward_row(std::int64_t n, double counted, double scale) {
     const std::int64_t at = n * elements_;
     T* dx = in_gradient<T>() + at;
     const bool counts = out<float>()[n] != kIgnoredRow;
     if (!counts && !adds()) std::fill(dx, dx + elements_, T(0.0F));
     if (!counts) return;
     const std::int64_t targets = saved<std::int64_t>()[n];
-    const auto share = static_cast<float>(1 / (counted * static_cast<double>(targets)));
+    const auto share = static_cast<float>(scale / (counted * static_cast<double>(targets)));
     const bool gaps = targets < elements_;
     const auto run = adds() ? (gaps ? row_gradient<F, T, true, true> : row_gradient<F, T, true, false>)
                             : (gaps ? row_gradient<F, T, false, true> : row_gradient<F, T, false, false>);

@@ -101,7 +101,7 @@ class RmsNormKernel final : public CpuKernel {
 
  private:
   [[nodiscard]] const float* weight_of(const Pass& pass) const {
-    return op_.weight ? slot(pass.values, 0) : ones_.data();
+    return op_.weight ? master(pass, 0) : ones_.data();
   }
   void run_forward(const Pass& pass) override {
     parallel_for(threads(), blocks_.pieces, [&](std::int64_t block) {
@@ -122,7 +122,7 @@ class RmsNormKernel final : public CpuKernel {
     });
     if (!op_.weight) return;
     for (std::int64_t block = 0; block < blocks_.pieces; ++block)
-      store(sums(block), slot(pass.gradients, 0), rows_.width, pass.accumulate || block > 0, 1);
+      store(sums(block), gradient_slot(pass, 0), rows_.width, pass.accumulate || block > 0, 1);
   }
   [[nodiscard]] float* sums(std::int64_t block) const {
     return op_.weight ? workspace<float>() + block * rows_.width : nullptr;

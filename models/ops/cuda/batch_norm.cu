@@ -189,7 +189,7 @@ class BatchNormKernel final : public CudaKernel {
   }
   template <int kWidth>
   [[nodiscard]] Affine<kWidth> affine(const Pass& pass) const {
-    return {kept().mean, kept().inverse, slot<float>(pass.values, 0), slot<float>(pass.values, 1), {}, {}};
+    return {kept().mean, kept().inverse, master(pass, 0), master(pass, 1), {}, {}};
   }
   template <int kWidth, int kUnroll, class Body, class Finish>
   void sums(const Body& body, const Finish& finish, Stream& stream) const {

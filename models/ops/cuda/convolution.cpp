@@ -44,7 +44,7 @@ class Convolution final : public CudaKernel {
 
   void forward(const Pass& pass, Stream& stream) override {
     const On on{device(), lockstep::cuda::native(stream)};
-    auto* weight = slot<void>(pass.working, 0);
+    auto* weight = working<void>(pass, 0);
     if (plans_.folding) {
       fold_image(*plans_.folding, in<void>(), saved<void>(), compute(), on);
       fold_weight(*plans_.folding, weight, fresh(), compute(), on);
@@ -52,9 +52,8 @@ class Convolution final : public CudaKernel {
     }
     plans_.forward->run(arrays(image(), weight, out<void>()), workspace<void>(), on.stream);
     if (settings_.bias || epilogue_.activation != Activation::none)
-      bias_activation(out<void>(), out<void>(), given(),
-                      settings_.bias ? slot<float>(pass.values, 1) : nullptr, rows_, compute(), epilogue_,
-                      on);
+      bias_activation(out<void>(), out<void>(), given(), settings_.bias ? master(pass, 1) : nullptr, rows_,
+                      compute(), epilogue_, on);
   }
 
   void backward(const Pass& pass, Stream& stream) override {
@@ -100,8 +99,8 @@ class Convolution final : public CudaKernel {
     void* dx = in_gradient<void>();
     const bool apart = adds() && plans_.adding == nullptr;
     const ConvolutionPlan& plan = adds() && !apart ? *plans_.adding : *plans_.input_gradient;
-    plan.run(arrays(apart ? fresh() : dx, slot<void>(pass.working, 0), out_gradient<void>()),
-             workspace<void>(), on.stream);
+    plan.run(arrays(apart ? fresh() : dx, working<void>(pass, 0), out_gradient<void>()), workspace<void>(),
+             on.stream);
     if (apart) pass_on(fresh(), dx, input_count_, compute(), true, on);
   }
 

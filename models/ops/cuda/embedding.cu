@@ -83,7 +83,7 @@ class EmbeddingKernel final : public CudaKernel {
   [[nodiscard]] std::size_t workspace_bytes() const override { return 3 * list_bytes() + sort_bytes_; }
 
   void forward(const Pass& pass, Stream& stream) override {
-    const T* weight = slot<T>(pass.working, 0);
+    const T* weight = working<T>(pass, 0);
     with_vectors<T>(op_.width, aligned(weight), [&](auto vector) {
       constexpr int kCount = decltype(vector)::value;
       const std::int64_t vectors_a_row = op_.width / kCount;
@@ -179,7 +179,7 @@ class PositionKernel final : public CudaKernel {
   [[nodiscard]] bool backward_needs_output() const override { return false; }
 
   void forward(const Pass& pass, Stream& stream) override {
-    const T* weight = slot<T>(pass.working, 0);
+    const T* weight = working<T>(pass, 0);
     with_vectors<T>(width_, aligned(weight), [&](auto vector) {
       constexpr int kCount = decltype(vector)::value;
       const std::int64_t vectors = samples_ * sample_ / kCount;

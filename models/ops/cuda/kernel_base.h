@@ -28,7 +28,7 @@ class CudaKernel : public BoundKernel {
   [[nodiscard]] Dtype compute() const noexcept { return compute_; }
   /// Where the gradient of slot `i` goes in this pass.
   [[nodiscard]] GradientSlot gradient_slot(const Pass& pass, std::size_t i) const {
-    return {slot<void>(pass.gradients, i), pass.gradients.dtype == Dtype::bf16, pass.accumulate};
+    return {bound().gradient(pass, i), pass.gradients.dtype == Dtype::bf16, pass.accumulate};
   }
 
  private:

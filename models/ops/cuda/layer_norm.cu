@@ -32,7 +32,7 @@ class LayerNormKernel final : public CudaKernel {
 
   void forward(const Pass& pass, Stream& stream) override {
     const cudaStream_t on = native(stream);
-    const NormWeights weights{slot<float>(pass.values, 0), slot<float>(pass.values, 1)};
+    const NormWeights weights{master(pass, 0), master(pass, 1)};
     const bool held = with_packs([&](auto packs) {
       const auto grid = static_cast<unsigned>((rows_.count + kNormWarps - 1) / kNormWarps);
       rows_forward<T, decltype(packs)::value><<<grid, kNormThreads, 0, on>>>(
@@ -46,7 +46,7 @@ class LayerNormKernel final : public CudaKernel {
 
   void backward(const Pass& pass, Stream& stream) override {
     const cudaStream_t on = native(stream);
-    const float* w = slot<float>(pass.values, 0);
+    const float* w = master(pass, 0);
     auto* partial = workspace<float>();
     const bool held = with_packs([&](auto packs) {
       constexpr int kPacks = decltype(packs)::value;

@@ -82,8 +82,8 @@ class LayersKernel : public CudaKernel {
  protected:
   [[nodiscard]] LinearProducts::Weights weights(const Pass& pass, std::size_t at,
                                                 const LinearShape& shape) const {
-    return {slot<void>(pass.working, at), shape.bias ? slot<void>(pass.working, at + 1) : nullptr,
-            shape.bias ? slot<float>(pass.values, at + 1) : nullptr};
+    return {working<void>(pass, at), shape.bias ? working<void>(pass, at + 1) : nullptr,
+            shape.bias ? master(pass, at + 1) : nullptr};
   }
   [[nodiscard]] GradientSlot bias_gradient(const Pass& pass, std::size_t at, const LinearShape& shape) const {
     return shape.bias ? gradient_slot(pass, at + 1) : GradientSlot{};

@@ -139,9 +139,7 @@ class RmsNormKernel final : public CudaKernel {
     column_sums(workspace<float>(), partial_, Dtype::f32, gradient_slot(pass, 0),
                 workspace<float>(partial_bytes()), {device(), native(stream)});
   }
-  [[nodiscard]] const float* weight(const Pass& pass) const {
-    return op_.weight ? slot<float>(pass.values, 0) : nullptr;
-  }
+  [[nodiscard]] const float* weight(const Pass& pass) const { return op_.weight ? master(pass, 0) : nullptr; }
   [[nodiscard]] int grid() const { return blocks_for(rows_.count * 32, device()); }
   [[nodiscard]] std::size_t partial_bytes() const {
     return padded(static_cast<std::size_t>(partial_.count * partial_.width) * sizeof(float));

@@ -67,8 +67,8 @@ class ReferenceKernel : public Kernel {
       if (target.data != nullptr) store(input_gradients_[i], static_cast<T*>(target.data), target.add);
     }
     for (std::size_t i = 0; i < parameters_.size(); ++i) {
-      T* target = pass_->gradients.as<T>().data() + bindings_.parameters[i];
-      store(parameter_gradients_[i], target, pass_->accumulate);
+      T* target = static_cast<T*>(bindings_.gradient(*pass_, i));
+      if (bindings_.trains(i)) store(parameter_gradients_[i], target, pass_->accumulate);
     }
   }
 
@@ -88,7 +88,7 @@ class ReferenceKernel : public Kernel {
   [[nodiscard]] const T* dy() const { return static_cast<const T*>(bindings_.output_gradient); }
   [[nodiscard]] T* dx(int input = 0) { return input_gradients_[index(input)].data(); }
   [[nodiscard]] const T* parameter(int number) const {
-    return pass_->values.as<T>().data() + bindings_.parameters[index(number)];
+    return static_cast<const T*>(bindings_.master(*pass_, index(number)));
   }
   [[nodiscard]] T* parameter_gradient(int number) { return parameter_gradients_[index(number)].data(); }
   [[nodiscard]] const T* state(int number) const {

@@ -34,10 +34,11 @@ class LossKernel : public ReferenceKernel<T> {
     }
   }
   void differentiate() final {
+    const auto scale = static_cast<T>(this->pass().host_loss_scale());
     const auto ignored = [](T loss) { return loss == static_cast<T>(kIgnoredRow); };
     const auto counted = rows() - std::count_if(this->y(), this->y() + rows(), ignored);
     for (std::int64_t row = 0; row < rows(); ++row) {
-      if (!ignored(this->y()[row])) row_gradient(row, 1 / static_cast<T>(counted));
+      if (!ignored(this->y()[row])) row_gradient(row, scale / static_cast<T>(counted));
     }
   }
 };

@@ -244,6 +244,48 @@ TEST_F(GpuTraining, frozen_slots_and_rates_of_their_own_follow_the_host) {
   EXPECT_EQ(recorded.outcome.end.parameter_hash, enqueued.outcome.end.parameter_hash);
 }
 
+TEST_F(GpuTraining, masked_microbatches_in_a_graph_follow_the_whole_batch_on_the_host) {
+  LOCKSTEP_NEEDS_VISIBLE_GPU();
+  const Overrides masked = with(kMlp, {"data.ignore_label=2"});
+  const Told host = run("images", with(masked, with(kOnHost, {"batch.microbatch=16"})), "host");
+  expect_close(host.losses, run("images", with(masked, kOnGpu), "f32").losses, 1e-4f);
+  const Overrides half = with(kOnGpu, {"train.precision=f16", "train.loss_scale=256"});
+  expect_close(host.losses, run("images", with(masked, half), "f16").losses, 2e-2f);
+}
+
+TEST_F(GpuTraining, compression_in_f16_ignores_the_loss_scale_and_survives_overflows) {
+  LOCKSTEP_NEEDS_VISIBLE_GPU();
+  const Overrides int8 = with(kMlp, with(kOnGpu, {"compress=int8", "compress.min_elements=16"}));
+  const Overrides half = with(int8, {"train.precision=f16"});
+  expect_close(run("images", int8, "f32").losses,
+               run("images", with(half, {"train.loss_scale=256"}), "f16").losses, 3e-2f);
+  const Told large = run("images", with(half, {"train.loss_scale=16777216", "train.steps=40"}), "large");
+  EXPECT_NE(large.notes.back().find("overflowed"), std::string::npos) << large.notes.back();
+  EXPECT_LT(large.losses.back(), 0.5f);
+}
+
+TEST_F(GpuTraining, frozen_layers_delayed_updates_and_an_ema_follow_the_host) {
+  LOCKSTEP_NEEDS_VISIBLE_GPU();
+  const Overrides settings{
+      "model.name=layers",
+      "model.layers.list=[conv 8, norm, relu, conv 8 name=a, norm name=n, relu, flatten, linear]",
+      "optimizer.rates=['a.*=0', 'n.weight=0']",
+      "optimizer=adamw",
+      "rate.peak=0.002",
+      "train.ema=0.9",
+      "train.ema_warmup=true",
+      "sync=delayed",
+      "sync.delayed.warmup_steps=1",
+      "batch.microbatch=8"};
+  const Told host = run("images", with(settings, kOnHost), "host");
+  for (const auto& [precision, tolerance] : {std::pair<std::string, float>{"f32", 2e-3f}, {"bf16", 5e-2f}}) {
+    const Told gpu = run("images", with(settings, with(kEager, {"train.precision=" + precision})), precision);
+    expect_close(host.losses, gpu.losses, tolerance);
+    EXPECT_NEAR(gpu.outcome.evaluation.values.back().second, host.outcome.evaluation.values.back().second,
+                tolerance);
+  }
+}
+
 TEST_F(GpuTraining, an_absent_gpu_is_named_with_the_cure) {
   LOCKSTEP_NEEDS_VISIBLE_GPU();
   try {

@@ -2,7 +2,6 @@
 #include <chrono>
 #include <cmath>
 #include <cstddef>
-#include <limits>
 #include <utility>
 
 #include "trainer/device/cpu/kernels.h"
@@ -23,9 +22,23 @@ void begin_tail(StepTail* tail, const StepScalars* scalars, bool first, Stream& 
   stream.host([=] { *tail = {0, first ? scalars->asks : 0.0f}; });
 }
 
+void set_weight(LossWeight* stored, const LossWeight& weight, const StepScalars* scalars, Stream& stream) {
+  stream.host([=] { open_weight(*stored, weight, *scalars); });
+}
+
+void add_weighted(float* sum, const LossWeight* weight, Stream& stream) {
+  stream.host([=] { *sum += weight->reported * weight->loss; });
+}
+
+void unscale(FlatSpan gradients, const StepScalars* scalars, Stream& stream) {
+  stream.host([=] {
+    for (float& gradient : gradients.as<float>()) gradient /= scalars->loss_scale;
+  });
+}
+
 void poison(StepTail* tail, const std::int64_t* nonfinite, Stream& stream) {
   stream.host([=] {
-    if (*nonfinite != 0) tail->loss = std::numeric_limits<float>::quiet_NaN();
+    if (*nonfinite != 0) tail->loss += kUnsentGradients;
   });
 }
 
@@ -58,10 +71,11 @@ void update_state(FlatSpan state, FlatSpan statistics, FlatSpan shares, const St
   });
 }
 
-void update_average(FlatSpan average, FlatSpan values, float keep, const StepScalars* scalars,
+void update_average(FlatSpan average, FlatSpan values, const EmaRule& rule, const StepScalars* scalars,
                     Stream& stream) {
   stream.host([=] {
     if (scalars->skip != kSkipNone) return;
+    const float keep = rule.decay_in(scalars->step);
     const auto kept = average.as<float>(), fresh = values.as<float>();
     for (std::size_t i = 0; i < kept.size(); ++i) kept[i] = keep * kept[i] + (1.0f - keep) * fresh[i];
   });
@@ -100,6 +114,9 @@ const StepKernels cpu_step_kernels = {
     .open = open,
     .set_position = set_position,
     .begin_tail = begin_tail,
+    .set_weight = set_weight,
+    .add_weighted = add_weighted,
+    .unscale = unscale,
     .poison = poison,
     .begin_wait = begin_wait,
     .end_wait = end_wait,

@@ -99,7 +99,7 @@ void momentum_loop(const SlotArrays& slot, const MuonNumbers& n, std::span<float
 
 AdamNumbers numbers_of(const AdamRule& rule, const StepScalars& scalars, const Slot& slot,
                        const SlotArrays& own) {
-  const auto t = static_cast<double>(scalars.step + 1 - own.missed);
+  const auto t = static_cast<double>(update_number(scalars) - own.missed);
   return adam_numbers(rule, scalars, std::pow(rule.beta1, t), std::pow(rule.beta2, t), slot.decays);
 }
 

@@ -17,8 +17,21 @@ __global__ void begin_tail_kernel(StepTail* tail, const StepScalars* scalars, bo
   tail->asked = first ? scalars->asks : 0.0F;
 }
 
+__global__ void weight_kernel(LossWeight* stored, LossWeight weight, const StepScalars* scalars) {
+  open_weight(*stored, weight, *scalars);
+}
+
+__global__ void add_weighted_kernel(float* sum, const LossWeight* weight) {
+  *sum += weight->reported * weight->loss;
+}
+
+__global__ void unscale_kernel(float* gradients, std::int64_t count, const StepScalars* scalars) {
+  const float factor = 1.0F / scalars->loss_scale;
+  for (std::int64_t i = first_item(); i < count; i += stride()) gradients[i] *= factor;
+}
+
 __global__ void poison_kernel(StepTail* tail, const std::int64_t* nonfinite) {
-  if (*nonfinite != 0) tail->loss = nanf("");
+  if (*nonfinite != 0) tail->loss += kUnsentGradients;
 }
 
 __device__ __forceinline__ std::int64_t now_ns() {
@@ -43,10 +56,10 @@ __global__ void state_kernel(float* state, const float* statistics, const float*
     state[i] = (1.0F - shares[i]) * state[i] + shares[i] * (statistics[i] * mean);
 }
 
-__global__ void average_kernel(float4* average, const float4* values, std::int64_t quads, float keep,
+__global__ void average_kernel(float4* average, const float4* values, std::int64_t quads, EmaRule rule,
                                const StepScalars* scalars) {
   if (scalars->skip != kSkipNone) return;
-  const float take = 1.0F - keep;
+  const float keep = rule.decay_in(scalars->step), take = 1.0F - keep;
   for (std::int64_t i = first_item(); i < quads; i += stride()) {
     float4 kept = average[i];
     const float4 fresh = values[i];
@@ -88,6 +101,23 @@ void begin_tail(StepTail* tail, const StepScalars* scalars, bool first, Stream& 
   check_launch("begin_tail");
 }
 
+void set_weight(LossWeight* stored, const LossWeight& weight, const StepScalars* scalars, Stream& stream) {
+  weight_kernel<<<1, 1, 0, native(stream)>>>(stored, weight, scalars);
+  check_launch("set_weight");
+}
+
+void add_weighted(float* sum, const LossWeight* weight, Stream& stream) {
+  add_weighted_kernel<<<1, 1, 0, native(stream)>>>(sum, weight);
+  check_launch("add_weighted");
+}
+
+void unscale(FlatSpan gradients, const StepScalars* scalars, Stream& stream) {
+  if (gradients.count == 0) return;
+  unscale_kernel<<<blocks_for(gradients.count, gradients.device), kBlockThreads, 0, native(stream)>>>(
+      static_cast<float*>(gradients.data), gradients.count, scalars);
+  check_launch("unscale");
+}
+
 void poison(StepTail* tail, const std::int64_t* nonfinite, Stream& stream) {
   poison_kernel<<<1, 1, 0, native(stream)>>>(tail, nonfinite);
   check_launch("poison");
@@ -118,11 +148,11 @@ void update_state(FlatSpan state, FlatSpan statistics, FlatSpan shares, const St
 }
 
 /// Flat arrays are whole numbers of slot alignments, so they divide by four.
-void update_average(FlatSpan average, FlatSpan values, float keep, const StepScalars* scalars,
+void update_average(FlatSpan average, FlatSpan values, const EmaRule& rule, const StepScalars* scalars,
                     Stream& stream) {
   if (average.count == 0) return;
   average_kernel<<<blocks_for(average.count / 4, average.device), kBlockThreads, 0, native(stream)>>>(
-      static_cast<float4*>(average.data), static_cast<const float4*>(values.data), average.count / 4, keep,
+      static_cast<float4*>(average.data), static_cast<const float4*>(values.data), average.count / 4, rule,
       scalars);
   check_launch("update_average");
 }
@@ -163,6 +193,9 @@ const StepKernels cuda_step_kernels = {
     .open = open,
     .set_position = set_position,
     .begin_tail = begin_tail,
+    .set_weight = set_weight,
+    .add_weighted = add_weighted,
+    .unscale = unscale,
     .poison = poison,
     .begin_wait = begin_wait,
     .end_wait = end_wait,

@@ -33,7 +33,7 @@ struct SgdUpdate {
 
 __device__ inline AdamNumbers adam_numbers_of(const AdamRule& rule, const StepScalars& scalars, bool decays,
                                               std::int64_t missed = 0) {
-  const auto t = static_cast<double>(scalars.step + 1 - missed);
+  const auto t = static_cast<double>(update_number(scalars) - missed);
   return adam_numbers(rule, scalars, pow(rule.beta1, t), pow(rule.beta2, t), decays);
 }
 
@@ -58,7 +58,7 @@ struct AdamShared {
 /// Without bias correction a beta counts as 0.
 __device__ inline AdamShared adam_shared(const AdamRule& rule, const StepScalars& scalars) {
   const bool corrects = rule.freeze_steps == 0;
-  return {adam_numbers_of(rule, scalars, true), adam_numbers_of(rule, scalars, false), scalars.step + 1,
+  return {adam_numbers_of(rule, scalars, true), adam_numbers_of(rule, scalars, false), update_number(scalars),
           static_cast<float>(log(corrects ? rule.beta1 : 0.0)),
           static_cast<float>(log(corrects ? rule.beta2 : 0.0))};
 }

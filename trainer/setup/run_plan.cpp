@@ -1,0 +1,326 @@
+#include "trainer/setup/run_plan.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <functional>
+#include <set>
+#include <string_view>
+#include <utility>
+
+#include "comm/compress/rules.h"
+#include "comm/device_transport.h"
+#include "trainer/metric/target.h"
+#include "trainer/optim/slot_rates.h"
+#include "trainer/setup/compression.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+#include "trainer/setup/synchronisation.h"
+#include "trainer/time_limit.h"
+
+namespace lockstep::trainer {
+namespace {
+
+constexpr auto kNoCompression = "set compress.name to none and leave compress.rules empty";
+
+/// Runs a check that a component makes itself, and adds what it rejects to `conflicts`.
+void collect(std::vector<Error>& conflicts, const std::function<void()>& check) {
+  try {
+    check();
+  } catch (const Error& error) {
+    if (error.fault() != Fault::config) throw;
+    const auto same = [&](const Error& other) { return std::string_view(other.what()) == error.what(); };
+    if (std::ranges::none_of(conflicts, same)) conflicts.push_back(error);
+  }
+}
+
+class RunPlanner {
+ public:
+  RunPlanner(const Config& config, const RunSite& site)
+      : config_(config),
+        site_(site),
+        train_(config.section("train")),
+        exchange_(exchange_options(config)),
+        ranks_(site.ranks.value_or(kSeveralRanks)),
+        device_{site.device.value_or(DeviceKind::cuda)} {
+    plan_.sync = sync_options(config, ranks_, site.resumed.has_value());
+  }
+
+  RunPlan plan() && {
+    plan_batch();
+    check_components();
+    check_reproducible();
+    check_compression();
+    check_rule();
+    check_device();
+    check_measurements();
+    return std::move(plan_);
+  }
+
+ private:
+  void reject_if(bool conflict, const std::string& what, const std::string& hint) {
+    if (conflict) plan_.conflicts.emplace_back(Fault::config, what, hint);
+  }
+  void add(const std::vector<Error>& more) {
+    plan_.conflicts.insert(plan_.conflicts.end(), more.begin(), more.end());
+  }
+  void attempt(const std::function<void()>& check) { collect(plan_.conflicts, check); }
+
+  [[nodiscard]] bool compressed() const { return exchange_.compression.any(); }
+  [[nodiscard]] bool half_gradients() const { return train_.text("gradients") == "bf16"; }
+  [[nodiscard]] std::string norm_key() const {
+    return "model." + config_.part_name("model") + ".synchronised_norm";
+  }
+  /// Of a step over all ranks; 0: unknown.
+  [[nodiscard]] std::int64_t microbatches() const {
+    return plan_.batch.global == 0 ? 0 : plan_.batch.global / plan_.batch.microbatch;
+  }
+
+  void plan_batch();
+  void note_resumed_batch(const BatchSize& before);
+  void check_components();
+  void check_reproducible();
+  void check_compression();
+  [[nodiscard]] std::vector<Error> rule_conflicts(const SyncTraits& rule, int ranks) const;
+  void check_rule();
+  void check_device();
+  void check_measurements();
+
+  const Config& config_;
+  const RunSite& site_;
+  Options train_;
+  comm::ExchangeOptions exchange_;
+  int ranks_;
+  Device device_;  ///< where it is unknown, a GPU: that supports every precision
+  RunPlan plan_;
+};
+
+void RunPlanner::plan_batch() {
+  if (!site_.ranks) return;
+  const Options batch = config_.section("batch");
+  const bool synchronised = synchronises_norms(config_);
+  const auto kept =
+      site_.resumed ? kept_batch_size(batch, train_, ranks_, *site_.resumed, synchronised || half_gradients())
+                    : std::nullopt;
+  attempt([&] { plan_.batch = kept ? *kept : batch_size(batch, train_, ranks_); });
+  attempt([&] { check_length(train_); });
+  if (microbatches() == 0) return;
+  if (site_.resumed) note_resumed_batch(site_.resumed->size);
+  reject_if(
+      synchronised && microbatches() % ranks_ != 0,
+      fmt::format("{} is on, but {} ranks cannot share {} microbatches per step equally", norm_key(), ranks_,
+                  microbatches()),
+      "choose batch.global and batch.microbatch so that all ranks take the same number, or set it to false");
+  reject_if(half_gradients() && microbatches() > ranks_,
+            "train.gradients bf16 does not support gradient accumulation over several microbatches",
+            "set batch.microbatch to the batch of one rank, or train.gradients to f32");
+}
+
+void RunPlanner::note_resumed_batch(const BatchSize& before) {
+  const BatchSize& now = plan_.batch;
+  const std::int64_t per_rank = config_.section("batch").integer("per_rank");
+  const bool uneven = microbatches() % ranks_ != 0;
+  if (before.global != now.global) {
+    plan_.notes.push_back(
+        fmt::format("steps had {} samples and have {} from here on; epochs count as if they always had",
+                    before.global, now.global));
+  } else if (uneven || before.microbatch != now.microbatch ||
+             (per_rank > 0 && per_rank * ranks_ != now.global)) {
+    plan_.notes.push_back(fmt::format(
+        "keeping the global batch of {}: {} microbatch(es) of {} on {} rank(s){}", now.global, microbatches(),
+        now.microbatch, ranks_, uneven ? "; a smaller batch.microbatch balances the ranks better" : ""));
+  }
+}
+
+/// Components check their own settings when they are made.
+void RunPlanner::check_components() {
+  attempt([&] { static_cast<void>(replica_options(config_, device_, 1, true)); });
+  attempt(
+      [&] { static_cast<void>(models::models().create(config_.part_name("model"), config_.part("model"))); });
+  attempt([&] { check_factor_rules(config_.section("optimizer")); });
+  attempt([&] { static_cast<void>(job_end(config_.section("run"), std::nullopt)); });
+  attempt([&] {
+    static_cast<void>(comm::cut_buckets({}, exchange_.bucket_bytes, exchange_.first_bucket_bytes));
+  });
+  if (site_.ranks)
+    attempt([&] { static_cast<void>(make_schedule(config_, device_, site_.one_node)->plan(0, ranks_, 1)); });
+}
+
+void RunPlanner::check_reproducible() {
+  if (!train_.boolean("reproducible")) return;
+  attempt([&] {
+    reject_if(
+        !make_schedule(config_, device_, true)->layout_invariant(),
+        fmt::format("reproducible mode cannot use allreduce.name '{}': its bits depend on ranks or buckets",
+                    schedule_name(config_, device_, true)),
+        "use allreduce.name halving_doubling or recursive_doubling");
+  });
+  reject_if(compressed(),
+            fmt::format("reproducible mode cannot use compress.name '{}': the compression error depends on "
+                        "ranks and buckets",
+                        exchange_.compression.name),
+            kNoCompression);
+  reject_if(half_gradients(),
+            "train.gradients bf16 cannot be reproducible: its rounding depends on the ranks",
+            "set train.gradients to f32");
+  reject_if(device_.kind == DeviceKind::cpu && device_settings(config_, device_).integer("threads") != 1,
+            "reproducible mode needs one thread per rank: the number of threads changes the rounding",
+            "set device." + config_.part_name("device") + ".threads to 1");
+  const auto warn = [&](const std::string& setting) {
+    plan_.notes.push_back("train.reproducible: with " + setting +
+                          " results repeat only on the same number of ranks");
+  };
+  if (synchronises_norms(config_)) warn(norm_key());
+  if (config_.section("data").text("sharding") == "files") warn("data.sharding=files");
+}
+
+void RunPlanner::check_compression() {
+  reject_if(compressed() && half_gradients(), "train.gradients bf16 cannot be compressed further",
+            kNoCompression);
+  attempt([&] {
+    add(momentum_conflicts(config_));
+    for (const std::string& name : comm::SlotRules(exchange_.compression).names())
+      attempt([&] { check_compressors(exchange_.compression, {name}, ranks_); });
+  });
+}
+
+std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks) const {
+  std::vector<Error> conflicts = rule.conflicts;
+  const auto exclude = [&](bool conflict, const std::string& what, const std::string& hint) {
+    if (conflict)
+      conflicts.emplace_back(Fault::config, fmt::format("sync.name '{}' {}", plan_.sync.name, what),
+                             hint + ", or sync.name to bulk");
+  };
+  const bool diverging = rule.local() && ranks > 1, decoupled = diverging || rule.lead > 0;
+  exclude(compressed() && rule.delay > 0, "does not support gradient compression", kNoCompression);
+  exclude(compressed() && rule.payload == SyncTraits::Payload::parameters,
+          "sends parameters, which gradient compressors would corrupt (diloco with rate 1 and momentum 0 is "
+          "local SGD with compression)",
+          kNoCompression);
+  exclude(rule.delay > 0 && train_.text("precision") == "f16",
+          "applies gradients after the loss scale of f16 may have changed", "set train.precision to bf16");
+  exclude(diverging && train_.boolean("reproducible"),
+          "cannot be reproducible: local updates depend on the number of ranks",
+          "set train.reproducible to false");
+  exclude(decoupled && config_.section("optimizer").boolean("shard"),
+          "does not synchronise ranks in every step, which a sharded optimizer (optimizer.shard) needs",
+          "set optimizer.shard to false");
+  exclude(decoupled && synchronises_norms(config_),
+          "does not synchronise ranks in every step, which synchronised norms need",
+          "set " + norm_key() + " to false");
+  exclude(rule.cpu_only && site_.device == DeviceKind::cuda,
+          "runs on the CPU only, but the model is on a GPU", "set device to cpu");
+  return conflicts;
+}
+
+void RunPlanner::check_rule() {
+  const SyncTraits& rule = plan_.sync.traits;
+  if (site_.ranks && rule.misfit) plan_.conflicts.push_back(*rule.misfit);
+  if (!rule.note.empty()) plan_.notes.push_back(rule.note);
+  add(rule_conflicts(rule, ranks_));
+  if (ranks_ > 1) return;
+  for (const Error& conflict : rule_conflicts(sync_options(config_, kSeveralRanks).traits, kSeveralRanks))
+    plan_.notes.push_back(fmt::format("this configuration runs on one rank only: {}", conflict.what()));
+}
+
+void RunPlanner::check_device() {
+  const auto& transport = comm::transports().row(config_.part_name("transport"));
+  reject_if(transport.traits.needs_gpu && site_.device == DeviceKind::cpu,
+            fmt::format("transport '{}' moves GPU buffers, but the device is the CPU", transport.name),
+            "set transport.name to mpi, or device to cuda");
+  if (site_.device != DeviceKind::cuda) return;
+  attempt([&] {
+    reject_if(!site_.one_node && make_schedule(config_, device_, false)->peer() != nullptr,
+              fmt::format("allreduce.name '{}' needs all GPUs in one node", config_.part_name("allreduce")),
+              "set allreduce.name to library or hierarchical");
+  });
+  if (device_settings(config_, device_).text("graph") != "on") return;
+  const auto uncapturable = [&](bool conflict, const std::string& why) {
+    reject_if(conflict, "device.cuda.graph is on, but " + why, "set device.cuda.graph to auto");
+  };
+  uncapturable(transport.traits.through_host && ranks_ > 1, "messages go through the host");
+  uncapturable(!plan_.sync.traits.capturable, "sync.name '" + plan_.sync.name + "' cannot be captured");
+  attempt([&] {
+    const comm::CompressionOptions& compression = exchange_.compression;
+    uncapturable(plan_.sync.traits.bulk() &&
+                     !check_compressors(compression, comm::SlotRules(compression).names(), ranks_),
+                 "this compression cannot be captured");
+  });
+}
+
+void RunPlanner::check_measurements() {
+  if (config_.section("eval").integer("every_steps") == 0) {
+    constexpr auto kHint = "set eval.every_steps, for example to the steps of an epoch";
+    reject_if(train_.integer("patience") > 0,
+              "train.patience counts evaluations, but the only one comes at the end", kHint);
+    reject_if(!Target(config_.section("train.until")).text().empty(),
+              "train.until waits for an evaluation, but the only one comes at the end", kHint);
+  }
+  const bool bulk = plan_.sync.traits.bulk();
+  reject_if(!bulk && config_.section("debug").integer("unsent_from") >= 0,
+            "debug.unsent_from measures the exchanges of sync.name 'bulk' only",
+            "remove it, or set sync.name to bulk");
+  if (!config_.section("run").boolean("noise_scale")) return;
+  reject_if(microbatches() == 1,
+            "run.noise_scale compares microbatches with the step, but a step has only one",
+            "set batch.microbatch to a fraction of the batch, or turn it off");
+  reject_if(!bulk, "run.noise_scale needs all ranks' gradients in each step",
+            "set sync.name to bulk, or turn it off");
+  attempt([&] {
+    reject_if(!comm::SlotRules(exchange_.compression).names().empty(),
+              "run.noise_scale needs exact gradients", "set compress.name to none, or turn it off");
+  });
+}
+
+}  // namespace
+
+RunPlan plan_run(const Config& config, const RunSite& site) { return RunPlanner(config, site).plan(); }
+
+std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, const SlotLayout& parameters,
+                                   int ranks) {
+  const SlotLayout trainable = parameters.trainable();
+  const comm::ExchangeOptions exchange = exchange_options(config);
+  std::vector<Error> conflicts;
+  collect(conflicts, [&] { static_cast<void>(make_optimizer(config, parameters, trainable, Device{})); });
+  std::set<std::string> used;
+  for (const auto& [name, slots] : comm::SlotRules(exchange.compression).deal(trainable.slots()))
+    used.insert(name);
+  collect(conflicts, [&] { check_compressors(exchange.compression, used, ranks); });
+  const auto buckets =
+      std::ssize(comm::cut_buckets(trainable, exchange.bucket_bytes, exchange.first_bucket_bytes));
+  if (const std::int64_t fragments = plan.sync.traits.fragments; fragments > 1 && buckets < fragments) {
+    conflicts.emplace_back(Fault::config,
+                           fmt::format("{}: {} buckets cannot make {} fragments",
+                                       plan.sync.settings.where("fragments"), buckets, fragments),
+                           "lower exchange.bucket_mib and exchange.first_bucket_mib, or use fewer fragments");
+  }
+  return conflicts;
+}
+
+std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, int ranks) {
+  const auto dataset = open_dataset(config);
+  static_cast<void>(open_evaluation_set(config, *dataset));
+  const BatchPlan batches = plan_of(config, *dataset, 0, ranks, plan.batch);
+  const Replica model = plan_model(config, data::describe_samples(*dataset, config.section("data"), true),
+                                   batches.microbatch, ranks);
+  return model_conflicts(config, plan, model.executor().parameter_layout(), ranks);
+}
+
+void require_none(const std::vector<Error>& conflicts) {
+  if (conflicts.empty()) return;
+  if (conflicts.size() == 1) throw Error(conflicts.front());
+  std::string what = fmt::format("the configuration has {} conflicts:", conflicts.size()), hints;
+  for (std::size_t i = 0; i < conflicts.size(); ++i) {
+    what += fmt::format("\n    ({}) {}", i + 1, conflicts[i].what());
+    hints += fmt::format("\n    ({}) {}", i + 1, conflicts[i].hint());
+  }
+  throw Error(Fault::config, what, hints);
+}
+
+RunPlan require_plan(const Config& config, const RunSite& site) {
+  RunPlan plan = plan_run(config, site);
+  require_none(plan.conflicts);
+  return plan;
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,55 @@
+// The loss of a step is the sum over all labels that count, divided by their number, however the batch is
+// split. Loss kernels compute the mean of one microbatch, and the optimizer takes the mean over G
+// microbatches. So a microbatch with c of the step's C labels gets the weight c * G / C, which is exactly 1
+// where all count.
+//
+// The host counts labels in the prefetched microbatches and all-reduces one integer before the step is
+// enqueued. Gradients therefore have their final scale from the start: compression, delayed updates and CUDA
+// graphs need not know of masks.
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <memory>
+#include <vector>
+
+#include "data/loader.h"
+#include "trainer/step/synchroniser.h"
+
+namespace lockstep::trainer {
+
+class LabelCounts {
+ public:
+  /// Collective. `options` and `rule` must outlive it.
+  LabelCounts(const StepOptions& options, const Synchroniser& rule);
+
+  /// How many microbatches the loader must prefetch for a rank with so many per step.
+  [[nodiscard]] static std::int64_t lookahead(std::int64_t microbatches, const SyncTraits& traits) {
+    return microbatches * (1 + traits.lead);
+  }
+
+  /// Collective; blocks for data and for the other ranks' counts. The weights of this rank's microbatches in
+  /// `step`, whose first microbatch is the loader's next.
+  [[nodiscard]] std::vector<LossWeight> weights(std::int64_t step, data::Loader& loader);
+
+ private:
+  struct Count {
+    std::int64_t step = 0;
+    std::vector<std::int64_t> own;  ///< per microbatch
+    std::int64_t replica = 0;       ///< over the ranks that compute one gradient together
+    std::int64_t global = 0;        ///< over all ranks, where replicas report their losses together
+    Event reduced;
+  };
+
+  /// Counts the step after the pending ones and starts its all-reduce.
+  void start(std::int64_t step, data::Loader& loader);
+  [[nodiscard]] bool reports_globally(std::int64_t step) const;
+
+  const StepOptions& options_;
+  const Synchroniser& rule_;
+  std::unique_ptr<comm::Collectives> group_;  ///< of a replica with several ranks, under a local rule
+  std::deque<Count> pending_;                 ///< consecutive steps; a rank that may run ahead counts ahead
+  std::unique_ptr<Stream> stream_;            ///< destroyed first: its tasks use the members above
+};
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,39 @@
+// The exponential moving average (EMA) of a model, which evaluation and export use. Batch-norm statistics are
+// averaged with the weights, as timm's ModelEmaV3 does: those of the newest weights do not fit the average.
+// Before an evaluation they are measured again (trainer/refit_statistics.h).
+#pragma once
+
+#include <cstdint>
+#include <string>
+
+#include "trainer/step/site.h"
+
+namespace lockstep::trainer {
+
+class MovingAverage {
+ public:
+  /// `site` must outlive it. With a decay of 0 it holds and does nothing.
+  MovingAverage(const StepSite& site, const EmaRule& rule);
+
+  /// Enqueues starting the average at the current model.
+  void begin();
+  /// Enqueues one update, unless the step is skipped.
+  void update(const StepScalars* scalars);
+
+  /// The averages of the trainable parameters and of the running statistics; empty without an average.
+  [[nodiscard]] FlatSpan values() const noexcept { return values_.span; }
+  [[nodiscard]] FlatSpan state() const noexcept { return state_.span; }
+  /// A warning if the starting weights still dominate the average after `steps` steps; otherwise empty.
+  [[nodiscard]] std::string warning(std::int64_t steps) const;
+
+  /// Blocking. What the checkpoint lacks starts at the current model, so load that first.
+  void save(StateWriter& writer) const;
+  void load(const StateReader& reader);
+
+ private:
+  const StepSite& site_;
+  EmaRule rule_;
+  FlatArray values_, state_;
+};
+
+}  // namespace lockstep::trainer

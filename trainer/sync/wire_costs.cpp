@@ -1,0 +1,81 @@
+#include "trainer/sync/wire_costs.h"
+
+#include <utility>
+
+#include "trainer/optim/state_range.h"
+#include "trainer/step/agreement.h"
+
+namespace lockstep::trainer {
+namespace {
+
+comm::CompressionOptions without_auto(comm::CompressionOptions options) {
+  if (options.name == "auto") options.name = "none";
+  return options;
+}
+
+}  // namespace
+
+WireCosts::WireCosts(const models::Executor& model, Dtype gradients, const StepOptions& options, int ranks,
+                     std::unique_ptr<comm::Schedule> schedule)
+    : trainable_(model.parameter_layout().trainable()),
+      state_elements_(model.state_layout().stored_count()),
+      gradients_(gradients),
+      traits_(options.sync.traits),
+      sharded_(options.shard),
+      ranks_(ranks),
+      schedule_(std::move(schedule)),
+      buckets_(
+          comm::cut_buckets(layout(), options.exchange.bucket_bytes, options.exchange.first_bucket_bytes)),
+      compression_(layout(), buckets_, ranks, without_auto(options.exchange.compression)) {}
+
+std::int64_t WireCosts::bytes_in(std::int64_t step) const {
+  return traits_.bytes ? traits_.bytes(*this, step) : gradient_step(step);
+}
+
+std::int64_t WireCosts::all_reduce(std::int64_t elements, int ranks, Dtype dtype) const {
+  return schedule_->stated_cost(0, ranks, elements).elements * static_cast<std::int64_t>(size_of(dtype));
+}
+
+std::int64_t WireCosts::by_bucket(int ranks, Dtype dtype) const {
+  std::int64_t bytes = 0;
+  for (const comm::Bucket& bucket : buckets_) bytes += all_reduce(bucket.range.count, ranks, dtype);
+  return bytes;
+}
+
+std::int64_t WireCosts::parameters() const noexcept {
+  return layout().stored_count() * std::int64_t{sizeof(float)};
+}
+
+std::int64_t WireCosts::parameter_mean() const { return by_bucket(ranks_, Dtype::f32); }
+
+std::int64_t WireCosts::state_mean() const { return all_reduce(state_elements_, ranks_); }
+
+std::int64_t WireCosts::loss(int ranks) const { return all_reduce(kTailElements, ranks); }
+
+std::int64_t WireCosts::group_step(int ranks) const {
+  return all_reduce(state_elements_ + kTailElements, ranks) + by_bucket(ranks, gradients_);
+}
+
+std::int64_t WireCosts::payload(const comm::Bucket& bucket, std::int64_t step) const {
+  const Dtype dtype = traits_.local() ? Dtype::f32 : gradients_;
+  return compression_.stated_bytes(bucket, *schedule_, step)
+      .value_or(all_reduce(bucket.range.count, ranks_, dtype));
+}
+
+std::int64_t WireCosts::exchange(const comm::Bucket& bucket, std::int64_t step) const {
+  return payload(bucket, step) + compression_.sample_bytes(bucket, *schedule_, step);
+}
+
+std::int64_t WireCosts::shard() const {
+  if (!sharded_) return 0;
+  return cut_parts(layout(), ranks_).front().count * (ranks_ - 1) * std::int64_t{sizeof(float)};
+}
+
+std::int64_t WireCosts::gradient_step(std::int64_t step) const {
+  std::int64_t bytes = all_reduce(state_elements_ + kTailElements, ranks_);
+  for (const comm::Bucket& bucket : buckets_) bytes += exchange(bucket, step);
+  const bool idle = step >= traits_.warmup_steps && step - traits_.warmup_steps < traits_.delay;
+  return idle ? bytes : bytes + shard();
+}
+
+}  // namespace lockstep::trainer

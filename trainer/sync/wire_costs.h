@@ -1,0 +1,62 @@
+// The bytes that rank 0 sends in a training step, by formula: nothing is connected or run. Rules state their
+// traffic in terms of the collectives below (SyncTraits::bytes).
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <span>
+#include <vector>
+
+#include "comm/compress/compression.h"
+#include "models/executor.h"
+#include "trainer/step/options.h"
+
+namespace lockstep::trainer {
+
+class WireCosts {
+ public:
+  /// Allocates the compressors' state on the host. A compressor that is yet to be chosen counts as none.
+  WireCosts(const models::Executor& model, Dtype gradients, const StepOptions& options, int ranks,
+            std::unique_ptr<comm::Schedule> schedule);
+
+  /// All bytes of a step under the rule of the options.
+  [[nodiscard]] std::int64_t bytes_in(std::int64_t step) const;
+
+  [[nodiscard]] const SlotLayout& layout() const noexcept { return trainable_; }
+  [[nodiscard]] std::span<const comm::Bucket> buckets() const noexcept { return buckets_; }
+  [[nodiscard]] const comm::Schedule& schedule() const noexcept { return *schedule_; }
+  [[nodiscard]] const comm::Compression& compression() const noexcept { return compression_; }
+
+  /// One message with all trainable parameters.
+  [[nodiscard]] std::int64_t parameters() const noexcept;
+  /// All-reduces over all ranks: of an array like the parameters, and of the running statistics.
+  [[nodiscard]] std::int64_t parameter_mean() const;
+  [[nodiscard]] std::int64_t state_mean() const;
+  /// The all-reduce of the loss among so many ranks.
+  [[nodiscard]] std::int64_t loss(int ranks) const;
+  /// The all-reduces of uncompressed gradients, batch statistics and loss within a group.
+  [[nodiscard]] std::int64_t group_step(int ranks) const;
+  /// The exchange of one bucket, compressed as in `step`; and the same with what measures its error.
+  [[nodiscard]] std::int64_t payload(const comm::Bucket& bucket, std::int64_t step) const;
+  [[nodiscard]] std::int64_t exchange(const comm::Bucket& bucket, std::int64_t step) const;
+  /// The updated parameters of a sharded optimizer.
+  [[nodiscard]] std::int64_t shard() const;
+  /// A step that all-reduces gradients over all ranks.
+  [[nodiscard]] std::int64_t gradient_step(std::int64_t step) const;
+
+ private:
+  [[nodiscard]] std::int64_t all_reduce(std::int64_t elements, int ranks, Dtype dtype = Dtype::f32) const;
+  [[nodiscard]] std::int64_t by_bucket(int ranks, Dtype dtype) const;
+
+  SlotLayout trainable_;
+  std::int64_t state_elements_;
+  Dtype gradients_;
+  SyncTraits traits_;
+  bool sharded_;
+  int ranks_;
+  std::unique_ptr<comm::Schedule> schedule_;
+  std::vector<comm::Bucket> buckets_;
+  comm::Compression compression_;
+};
+
+}  // namespace lockstep::trainer
