@@ -61,6 +61,17 @@ def fewest(reads: dict[str, set[str]]) -> list[str]:
     return chosen
 
 
+def without_precompiled_headers(build: str) -> str:
+    """A folder with the build's compile commands, less the precompiled headers of g++, which Clang cannot read."""
+    folder = os.path.join(build, "tidy")
+    os.makedirs(folder, exist_ok=True)
+    with open(os.path.join(build, "compile_commands.json"), encoding="utf-8") as file:
+        commands = re.sub(r" -include \S+/cmake_pch\.hxx", "", file.read())
+    with open(os.path.join(folder, "compile_commands.json"), "w", encoding="utf-8") as file:
+        file.write(commands)
+    return folder
+
+
 def main() -> int:
     commit, build = sys.argv[1:]
     added = added_lines(commit)
@@ -70,9 +81,10 @@ def main() -> int:
     print(f"clang-tidy: {len(added)} changed files by {len(chosen)} sources" + (f"; not in this build: {' '.join(unread)}" if unread else ""))
     gcc_headers = output_of("g++", "-print-file-name=include").strip()  # OpenMP's is part of each compiler
     lines = json.dumps([{"name": name, "lines": ranges} for name, ranges in added.items()])
+    commands = without_precompiled_headers(build)
 
     def check(source: str) -> subprocess.CompletedProcess[str]:
-        command = ["clang-tidy", "-p", build, "--quiet", "--header-filter=.*", f"--extra-arg=-idirafter{gcc_headers}", f"--line-filter={lines}", source]
+        command = ["clang-tidy", "-p", commands, "--quiet", "--header-filter=.*", f"--extra-arg=-idirafter{gcc_headers}", f"--line-filter={lines}", source]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     found = 0

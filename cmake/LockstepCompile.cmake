@@ -65,27 +65,11 @@ endif()
 
 # What most of the library's files include, read once a folder in sanitized builds. The other presets see that each file includes
 # what it uses.
+set(LOCKSTEP_COMMON_HEADERS <algorithm> <array> <chrono> <cmath> <cstdint> <filesystem> <fstream> <functional> <map> <memory> <mutex>
+                            <optional> <span> <string> <vector> <spdlog/fmt/fmt.h>)
 function(lockstep_precompile_headers target)
   if(LOCKSTEP_SANITIZE)
-    target_precompile_headers(
-      ${target}
-      PRIVATE
-      <algorithm>
-      <array>
-      <chrono>
-      <cmath>
-      <cstdint>
-      <filesystem>
-      <fstream>
-      <functional>
-      <map>
-      <memory>
-      <mutex>
-      <optional>
-      <span>
-      <string>
-      <vector>
-      <spdlog/fmt/fmt.h>)
+    target_precompile_headers(${target} PRIVATE ${LOCKSTEP_COMMON_HEADERS})
     # A compiler cache reads what it is given with the precompiled header named in it.
     target_compile_options(${target} PRIVATE $<$<AND:$<COMPILE_LANGUAGE:CXX>,$<CXX_COMPILER_ID:GNU>>:-fpch-preprocess>)
   endif()
