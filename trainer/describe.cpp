@@ -6,11 +6,13 @@
 #include "comm/buckets.h"
 #include "comm/tree_accumulator.h"
 #include "data/store_images.h"
+#include "trainer/files/weight_file.h"
 #include "trainer/optim/slot_rates.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/run_plan.h"
+#include "trainer/setup/synchronisation.h"
 #include "trainer/step/model_update.h"
 #include "trainer/sync/wire_costs.h"
 #include "trainer/training.h"
@@ -116,11 +118,12 @@ std::string traffic_line(const WireCosts& wire, std::int64_t period, std::int64_
 }
 
 std::string exchange_lines(const Config& config, const Replica& replica, const BatchPlan& plan,
-                           const RunSite& site) {
+                           const RunSite& site, const RunPlan& run) {
   const int ranks = plan.shard.ranks;
-  const StepOptions options = step_options(config, plan, replica.device(), site.resumed.has_value());
+  StepOptions options = step_options(config, plan, replica.device(), site.resumed.has_value());
+  fit_buckets(options, replica.executor().parameter_layout().trainable());
   const WireCosts wire(replica.executor(), dtype_named(config.section("train").text("gradients")), options,
-                       ranks, make_schedule(config, replica.device(), site.one_node));
+                       ranks, run.all_reduce);
   const std::string name = schedule_name(config, replica.device(), site.one_node);
   std::string lines =
       format("exchange by %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks, wire.buckets().size());
@@ -148,6 +151,17 @@ std::string note_lines(const std::vector<std::string>& notes) {
   return lines;
 }
 
+/// A plan needs no weights, so a missing file is only reported.
+std::string weights_note(const Config& config) {
+  try {
+    if (const std::string path = config.section("init").text("weights"); !path.empty())
+      static_cast<void>(open_weights(path));
+    return "";
+  } catch (const Error& error) {
+    return std::string("training would fail at init.weights: ") + error.what();
+  }
+}
+
 /// Of both sets, in the memory of a GPU.
 std::int64_t image_bytes_of(const Config& config, const data::Dataset& trained,
                             const data::Dataset& evaluated, Device device) {
@@ -159,7 +173,7 @@ std::int64_t image_bytes_of(const Config& config, const data::Dataset& trained,
 }  // namespace
 
 std::string describe_plan(const Config& config, int ranks, bool one_node,
-                          const std::optional<SavedBatch>& resumed) {
+                          const std::optional<ResumePoint>& resumed) {
   const Device device = lone_device(config);
   const RunSite site{ranks, device.kind, one_node, resumed};
   const RunPlan run = require_plan(config, site);
@@ -187,8 +201,8 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
              static_cast<long long>(plan.steps_per_epoch)) +
          memory_lines(replica, *optimizer, plan, config.section("train"), sharded_over,
                       image_bytes_of(config, *dataset, *evaluated, device)) +
-         exchange_lines(config, replica, plan, site) + note_lines(run.notes) +
-         note_lines({rates_text(*optimizer, layout)}) +
+         exchange_lines(config, replica, plan, site, run) + note_lines(run.notes) +
+         note_lines({rates_text(*optimizer, layout), resumed ? "" : weights_note(config)}) +
          note_lines(data_notes(*dataset, *evaluated, loader->spec()));
 }
 

@@ -66,7 +66,7 @@ void note_changes(const Config& config, const Config& before, std::vector<std::s
 }
 
 /// What an older checkpoint does not state follows from the config and the ranks that wrote it.
-SavedBatch saved_batch(const StateReader& shared, int ranks, const Config& written_by) {
+ResumePoint resume_point(const StateReader& shared, int ranks, const Config& written_by) {
   const Options batch = written_by.section("batch");
   const auto value = [&](const char* scope, const char* key, std::int64_t setting, std::int64_t otherwise) {
     const StateReader saved = shared.scope(scope);
@@ -74,7 +74,9 @@ SavedBatch saved_batch(const StateReader& shared, int ranks, const Config& writt
   };
   const std::int64_t per_rank = value(kBatching, "per_rank", batch.integer("per_rank"), 0);
   const std::int64_t global = value("progress", "global_batch", batch.integer("global"), per_rank * ranks);
-  return {{global, value(kBatching, "microbatch", batch.integer("microbatch"), global / ranks)}, per_rank};
+  return {{global, value(kBatching, "microbatch", batch.integer("microbatch"), global / ranks)},
+          per_rank,
+          saved_kind(shared, "optimizer")};
 }
 
 /// The rate of the last of `steps` steps under the config of the run's last start; none when that is gone.
@@ -137,24 +139,31 @@ std::string longer_text(const Config& config, const std::string& run_directory, 
 
 SavedRun find_saved_run(const Config& config, const std::string& run_directory, comm::Control& control) {
   SavedRun run;
-  run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes);
+  try {
+    run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes);
+  } catch (const Error& error) {
+    if (error.fault() != Fault::checkpoint) throw;
+    run.failure = std::current_exception();
+  }
   if (!run.checkpoint) return run;
   Checkpoint& found = *run.checkpoint;
   const std::optional<Config> before = stored_config(run_directory, control);
   if (found.fingerprint != hash_text(config.fingerprint()))
     note_changes(config, before.value_or(config), run.notes);
-  run.batch = saved_batch(StateReader(found.shared), found.ranks, before.value_or(config));
   add_missing_kinds(found.shared, before);
+  run.point = resume_point(StateReader(found.shared), found.ranks, before.value_or(config));
   join_optimizer_parts(found, control);
   return run;
 }
 
-std::optional<SavedBatch> saved_batch_in(const Config& config, const std::string& run_directory) {
+std::optional<ResumePoint> resume_point_in(const Config& config, const std::string& run_directory) {
   try {
     const std::filesystem::path file = shared_state_file(run_directory);
-    const StateMap shared = read_state_file(file.string());
-    return saved_batch(StateReader(shared), complete_manifest(file.parent_path()).ranks,
-                       stored_config(run_directory).value_or(config));
+    StateMap shared = read_state_file(file.string());
+    const std::optional<Config> before = stored_config(run_directory);
+    add_missing_kinds(shared, before);
+    return resume_point(StateReader(shared), complete_manifest(file.parent_path()).ranks,
+                        before.value_or(config));
   } catch (const Error&) {
     return std::nullopt;
   }

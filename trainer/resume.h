@@ -2,6 +2,7 @@
 // of ranks: residuals of compression as their mean, parts of a sharded optimizer as whole slots.
 #pragma once
 
+#include <exception>
 #include <optional>
 #include <string>
 #include <vector>
@@ -20,18 +21,19 @@ class StepEngine;
 /// What a run directory offers to resume from.
 struct SavedRun {
   std::optional<Checkpoint>
-      checkpoint;                   ///< the newest intact one, with the parts of a sharded optimizer joined
-  std::optional<SavedBatch> batch;  ///< of that checkpoint
-  std::vector<std::string> notes;   ///< for the log
+      checkpoint;                    ///< the newest intact one, with the parts of a sharded optimizer joined
+  std::optional<ResumePoint> point;  ///< of that checkpoint
+  std::vector<std::string> notes;    ///< for the log
+  std::exception_ptr failure;  ///< there are checkpoints, but none is intact: a run that is done needs none
 };
 
-/// Collective, blocking. Throws Fault::checkpoint if there are checkpoints but none is intact.
+/// Collective, blocking.
 [[nodiscard]] SavedRun find_saved_run(const Config& config, const std::string& run_directory,
                                       comm::Control& control);
 
-/// SavedRun::batch for commands that only plan. None if there is no readable checkpoint.
-[[nodiscard]] std::optional<SavedBatch> saved_batch_in(const Config& config,
-                                                       const std::string& run_directory);
+/// SavedRun::point for commands that only plan. None if there is no readable checkpoint.
+[[nodiscard]] std::optional<ResumePoint> resume_point_in(const Config& config,
+                                                         const std::string& run_directory);
 
 /// For checkpoints: how batches were made, and from how many training samples.
 void save_batching(StateWriter& shared, const Config& config, const BatchPlan& plan, std::int64_t samples);

@@ -46,6 +46,11 @@ void save_kinds(StateWriter& shared, const StateKinds& kinds) {
   }
 }
 
+std::string saved_kind(const StateReader& shared, const std::string& scope) {
+  const StateReader saved = shared.scope(kKinds).scope(scope);
+  return saved.any() ? saved.text("kind") : "";
+}
+
 void add_missing_kinds(StateMap& shared, const std::optional<Config>& written_by) {
   constexpr auto kOptimizer = "optimizer_name", kRule = "sync/rule";
   const StateReader saved(shared);
@@ -83,6 +88,22 @@ std::vector<std::string> drop_other_kinds(Checkpoint& checkpoint, const StateKin
                       scope, excerpt(saved.text("kind")), excerpt(kind)));
   }
   return notes;
+}
+
+std::string migrate_frozen_rule(Checkpoint& checkpoint, const SyncTraits& rule, comm::Control& control) {
+  const StateReader shared(checkpoint.shared), kind = shared.scope(kKinds).scope("sync");
+  if (!kind.any() || kind.integer("version") > 1) return "";
+  const std::string own = kReplicaScope + std::string("/sync/");
+  if (shared.has("sync/owner") && checkpoint.ranks == control.size()) {
+    for (int old = 0; old < checkpoint.ranks; ++old)
+      for (auto& [key, entry] : state_of_rank(checkpoint, old, control).entries)
+        if (key.starts_with(own)) checkpoint.mine.entries.try_emplace(key, std::move(entry));
+  }
+  if (rule.fragments == 1) return "";
+  checkpoint.shared.entries.erase("sync/arriving");
+  checkpoint.mine.entries.erase(own + "arriving");
+  return "the fragments of this older checkpoint included frozen parameters and are formed again; one in "
+         "flight is sent again in its next turn";
 }
 
 }  // namespace lockstep::trainer

@@ -33,7 +33,7 @@ class Training final : public PreparedRun {
         world_(world),
         control_(host_collectives(config, world)),
         saved_(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control_)),
-        run_plan_(require_plan(config, {world.size(), device.kind, on_one_node(world), saved_.batch})),
+        run_plan_(require_plan(config, {world.size(), device.kind, on_one_node(world), saved_.point})),
         stage_in_(config, world),
         train_set_(open_dataset(stage_in_.config())),
         eval_set_(open_evaluation_set(stage_in_.config(), *train_set_)),
@@ -54,7 +54,7 @@ class Training final : public PreparedRun {
     start_from_data(replica_, *train_set_, config.section("data"), control_);
     if (resumed.empty()) load_weights();
     optimizer_ = make_optimizer(config, store.all_parameters(), store.layout(), replica_.device());
-    if (!chooses_schedule(config)) join(make_schedule(config, device, on_one_node(world)));
+    if (!chooses_schedule(config)) join(run_plan_.all_reduce);
   }
 
   [[nodiscard]] const BatchPlan& plan() const noexcept override { return plan_; }
@@ -134,18 +134,18 @@ void Training::choose_then_join(const StateReader& saved, StepOptions& options) 
   const TuneRun run{config_,  world_,   control_,  *log_,   options_.run_directory, options_.resume,
                     replica_, *loader_, *compute_, records, ranks_per_node,         saved_ranks_};
   const comm::Choice choice = choose_schedule(run, saved, options.exchange.first_bucket_bytes);
-  // Fragments are made of buckets, and were validated with the configured size.
-  if (options.sync.traits.fragments == 1) options.exchange.bucket_bytes = choice.bucket_bytes;
+  options.exchange.bucket_bytes = choice.bucket_bytes;
   schedule_choice_ = choice_text(choice, run);
   join(comm::schedule_called(choice.schedule));
 }
 
 /// What was chosen by measurement stays chosen in a resumed run.
 void Training::make_engine(const StateReader& saved, std::int64_t step) {
-  StepOptions options = step_options(config_, plan_, device_, saved_.batch.has_value());
+  StepOptions options = step_options(config_, plan_, device_, saved_.point.has_value());
   options.mask.host = label_counts_.get();
   options.ema.first_step = step;
   if (chooses_schedule(config_)) choose_then_join(saved, options);
+  fit_buckets(options, replica_.store().layout());
   choice_ = choose_compressor(saved, options.exchange, replica_.store().layout(), *collectives_, control_);
   tell(choice_.why);
   adopt(choice_.compressor, saved, options.exchange.compression);
@@ -199,6 +199,7 @@ void Training::require_same_data() {
 
 /// Where the run goes on.
 Progress Training::resume() {
+  if (saved_.failure) std::rethrow_exception(saved_.failure);
   std::optional<Checkpoint> found = std::exchange(saved_.checkpoint, std::nullopt);
   for (const std::string& note : saved_.notes) tell(note);
   if (options_.resume && !found) tell("no checkpoint to resume from: starting at step 0");
@@ -207,6 +208,8 @@ Progress Training::resume() {
     require_same_data();
     tell(samples_text(*found, loader_->spec().samples));
     for (const std::string& note : drop_other_kinds(*found, kinds())) tell(note);
+    if (!replica_.store().frozen_layout().slots().empty())
+      tell(migrate_frozen_rule(*found, run_plan_.sync.traits, control_));
     saved_ranks_ = found->ranks;
   }
   if (!found && !weight_notes_) load_weights();

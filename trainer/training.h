@@ -72,6 +72,6 @@ class PreparedRun {
 /// What --dry-run prints: the plan of one rank without running it: nodes with FLOPs, parameters and bytes;
 /// memory; buckets; cost of the exchange.
 [[nodiscard]] std::string describe_plan(const Config& config, int ranks, bool one_node,
-                                        const std::optional<SavedBatch>& resumed = {});
+                                        const std::optional<ResumePoint>& resumed = {});
 
 }  // namespace lockstep::trainer

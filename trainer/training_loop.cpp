@@ -42,6 +42,7 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
       energy_(run.replica.device(), run.control),
       limit_(std::make_shared<TimeLimit>(run.options.job_end)) {
   if (run.config.section("run").boolean("noise_scale")) noise_.emplace(run.plan.microbatch, run.plan.global);
+  refitted_ = from.done;  // what is evaluated at this step must be what its checkpoint holds
   plan_end();
   if (run.options.save_urgently && run.options.asked_to_stop && run.control.rank() == 0)
     urgent_saver_.emplace(saver_, run.options.asked_to_stop);

@@ -133,7 +133,7 @@ class AllPairs : public SavedRuns {
       command();
       return "";
     } catch (const Error& error) {
-      EXPECT_EQ(error.fault(), Fault::config) << error.what();
+      EXPECT_TRUE(error.fault() == Fault::config || error.fault() == Fault::checkpoint) << error.what();
       return error.what();
     }
   }
@@ -141,7 +141,7 @@ class AllPairs : public SavedRuns {
   /// Trains run `name`; false if the dry run and the training both reject the case, in the same words.
   bool both_accept(const std::string& name, const Case& c, const Overrides& more = {}) {
     const Config wanted = config(settings(c) + more);
-    const auto resumed = saved_batch_in(wanted, path(name));
+    const auto resumed = resume_point_in(wanted, path(name));
     const std::string dry =
         rejection([&] { static_cast<void>(describe_plan(wanted, ranks_of(c), true, resumed)); });
     EXPECT_EQ(rejection([&] { last_ = run(name, ranks_of(c), settings(c) + more); }), dry);
@@ -204,7 +204,7 @@ class AllPairs : public SavedRuns {
       EXPECT_EQ(facts.first_step, 4);
       expect_frozen(other, halfway, "changed");
     } else {
-      EXPECT_FALSE(accepted(other));
+      EXPECT_TRUE(!accepted(other) || other[kOptimizer] != c[kOptimizer]);
     }
     return true;
   }

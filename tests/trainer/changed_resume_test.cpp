@@ -1,6 +1,7 @@
 // What a resumed run keeps when ranks, data or settings change.
 #include "tests/support/refusal.h"
 #include "tests/trainer/saved_runs.h"
+#include "trainer/setup/parts.h"
 #include "trainer/state_kinds.h"
 
 namespace lockstep::trainer {
@@ -29,11 +30,47 @@ TEST_F(ChangedResume, another_batch_per_rank_is_a_request) {
   EXPECT_TRUE(noted("steps had 8 samples and have 12"));
 }
 
+TEST_F(ChangedResume, a_batch_that_cannot_be_kept_becomes_the_nearest_one) {
+  const Overrides base{"model.layers.synchronised_norm=true",
+                       "batch={global: 0, microbatch: 0, per_rank: 8}"};
+  run("r", 4, base);
+  run("r", 3, base + Overrides{"train.steps=7"});
+  EXPECT_EQ(facts.global_batch, 33);
+  EXPECT_TRUE(noted("cannot share the global batch of 32"));
+}
+
+TEST_F(ChangedResume, the_noise_scale_keeps_two_microbatches_on_one_rank) {
+  const Overrides base{"run.noise_scale=true", "batch.microbatch=0"};
+  run("r", 2, base);
+  run("r", 1, base + Overrides{"train.steps=7"});
+  EXPECT_EQ(facts.microbatch, 8);
+}
+
+TEST_F(ChangedResume, owners_of_version_1_hand_their_state_to_the_new_owners) {
+  const Overrides base{"sync=hybrid", "sync.hybrid.momentum=0.5", "optimizer.rates=['a.*=0']"};
+  run("r", 2, base);
+  comm::run_ranks_as_threads(2, [&](comm::World& world) {
+    comm::Control control(host_collectives(config(base), world));
+    std::vector<std::string> ignored;
+    Checkpoint old = *load_latest_checkpoint(path("r"), control, ignored);
+    const auto owns_both = [&] {
+      const StateReader momentum(old.mine, "replica/sync/momentum/");
+      return momentum.has("b.weight") && momentum.has("c.weight");
+    };
+    EXPECT_EQ(migrate_frozen_rule(old, {}, control), "");
+    EXPECT_FALSE(owns_both());
+    old.shared.entries.erase("kinds/sync/version");
+    StateWriter(old.shared).integer("kinds/sync/version", 1);
+    EXPECT_EQ(migrate_frozen_rule(old, {}, control), "");
+    EXPECT_TRUE(owns_both());
+  });
+}
+
 TEST_F(ChangedResume, groups_and_links_adapt_to_the_ranks) {
   for (const Overrides& rule :
-       {Overrides{"sync.name=hybrid"},
+       {Overrides{"allreduce=torus2d", "allreduce.torus2d.width=2"}, Overrides{"sync.name=hybrid"},
         Overrides{"sync.name=gossip", "sync.gossip={graph: directed, links: [0, 1, 1, 0]}"}}) {
-    expect_error(Fault::config, {"sync."}, [&] { run(rule.front(), 3, rule); });
+    expect_error(Fault::config, {"rank"}, [&] { run(rule.front(), 3, rule); });
     run(rule.front(), 2, rule);
     EXPECT_EQ(run(rule.front(), 3, rule + Overrides{"train.steps=9"}).end.steps, 9);
     EXPECT_TRUE(noted("resuming with"));
@@ -53,12 +90,11 @@ TEST_F(ChangedResume, fewer_samples_are_reported) {
 
 /// An epoch has six steps, so a new run from the same weights sees the same samples.
 TEST_F(ChangedResume, another_optimizer_starts_as_a_new_run_would) {
-  for (const auto& [first, second] :
-       {std::pair<std::string, std::string>{"sgd", "lars"}, {"muon", "adamw"}}) {
+  for (const auto& [first, second] : {std::pair<std::string, std::string>{"sgd", "lars"}, {"lars", "sgd"}}) {
     const Overrides base{"data.shuffle=false", "optimizer.shard=true"};
     run(first, 2, base + Overrides{"optimizer=" + first});
     const Outcome fresh =
-        run(second, 2, base + Overrides{"optimizer=" + second, "init.weights=" + path(first)});
+        run(second + " fresh", 2, base + Overrides{"optimizer=" + second, "init.weights=" + path(first)});
     EXPECT_EQ(hashes_of(run(first, 2, base + Overrides{"optimizer=" + second, "train.steps=12"})),
               hashes_of(fresh));
     EXPECT_TRUE(noted("the optimizer state is reset"));

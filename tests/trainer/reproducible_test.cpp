@@ -84,8 +84,6 @@ TEST(ReproducibleRefusals, each_is_named) {
   EXPECT_NE(refusal("allreduce.name=library").find("library"), std::string::npos);
   EXPECT_NE(refusal("device.reference.threads=2").find("thread"), std::string::npos);
   EXPECT_NE(refusal("batch.microbatch=0").find("microbatch"), std::string::npos);
-  EXPECT_NE(refusal("model.cnn.synchronised_norm=true").find("synchronised_norm"), std::string::npos);
-  EXPECT_NE(refusal("data.sharding=files").find("data.sharding"), std::string::npos);
   EXPECT_EQ(refusal("allreduce.name=recursive_doubling"), "accepted");
 }
 

@@ -166,7 +166,7 @@ TEST(Resume, needs_the_file_of_initial_weights_only_without_a_checkpoint) {
   EXPECT_THROW(static_cast<void>(run_part(scratch.path(), scratch.path() + "/new", tuned, 0, true)), Error);
 }
 
-/// `lars` and `sgd`, `muon` and `adamw` name their momenta alike.
+/// `muon` and `adamw` name their momenta alike.
 TEST(Resume, momenta_of_another_kind_are_refused_and_adams_go_on_in_each_other) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
@@ -176,7 +176,7 @@ TEST(Resume, momenta_of_another_kind_are_refused_and_adams_go_on_in_each_other) 
     return run_part(scratch.path(), run, {"optimizer=" + after, "train.steps=3"}, 0, true, 1).end.steps;
   };
   EXPECT_EQ(change("adamw", "lamb"), 3);
-  for (const auto& [before, after] : {std::pair("muon", "adamw"), std::pair("sgd", "lars")}) {
+  for (const auto& [before, after] : {std::pair("muon", "adamw"), std::pair("adamw", "sgd")}) {
     try {
       change(before, after);
       ADD_FAILURE() << after << " went on with the momenta of " << before;
@@ -189,22 +189,14 @@ TEST(Resume, momenta_of_another_kind_are_refused_and_adams_go_on_in_each_other) 
 }
 
 /// Steps are what is counted: others would be of another size, and another number of them.
-TEST(Resume, global_batch_that_grew_with_the_ranks_is_refused_with_the_cure) {
+TEST(Resume, batch_per_rank_keeps_the_global_batch_on_more_ranks) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
   const std::string run = scratch.path() + "/run";
-  const Overrides per_rank{"batch.global=0", "batch.per_rank=8"};
+  const Overrides per_rank{"batch.global=0", "batch.per_rank=8", "train.reproducible=true"};
   EXPECT_EQ(run_part(scratch.path(), run, per_rank, 2, false, 2).exit_code, 75);
-  try {
-    static_cast<void>(run_part(scratch.path(), run, per_rank, 0, true, 4));
-    FAIL() << "went on with another batch";
-  } catch (const Error& error) {
-    EXPECT_EQ(error.fault(), Fault::config) << error.what();
-    EXPECT_NE(error.hint().find("--set batch.global=16 --set batch.per_rank=0"), std::string::npos)
-        << error.hint();
-  }
-  const Overrides cure{"batch.global=16", "batch.per_rank=0"};
-  EXPECT_EQ(run_part(scratch.path(), run, cure, 0, true, 4).end.steps, 6);
+  EXPECT_EQ(hashes_of(run_part(scratch.path(), run, per_rank, 0, true, 4)),
+            trainer::train_once("images", per_rank, 2));
 }
 
 TEST(Resume, checkpoint_of_two_ranks_continues_on_four) {

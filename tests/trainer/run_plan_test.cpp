@@ -42,6 +42,12 @@ TEST_F(Planned, the_dry_run_rejects_what_training_rejects) {
   }
 }
 
+TEST_F(Planned, reproducible_mode_notes_what_depends_on_the_ranks) {
+  run("r", 1, {"train.reproducible=true", "model.layers.synchronised_norm=true", "data.sharding=files"});
+  EXPECT_TRUE(noted("synchronised_norm results repeat only on the same number of ranks"));
+  EXPECT_TRUE(noted("data.sharding=files results repeat only"));
+}
+
 TEST_F(Planned, one_rank_is_told_what_more_would_reject) {
   run("r", 1, {"sync=local_sgd", "compress=int8"});
   EXPECT_TRUE(noted("runs on one rank only"));
@@ -76,6 +82,13 @@ TEST_F(Planned, two_percent_of_the_parameters_cost_at_most_three_percent) {
       EXPECT_LE(100 * floats(name, "optimizer/").size(), 3 * floats(rule, "optimizer/").size()) << name;
     }
   }
+}
+
+TEST_F(Planned, buckets_shrink_where_frozen_parameters_leave_too_few_for_the_fragments) {
+  run("r", 2,
+      {"sync=diloco", "sync.period=2", "sync.diloco.fragments=2", "exchange.first_bucket_mib=0.002",
+       "optimizer.rates=['a.weight=0']"});
+  EXPECT_EQ(facts.buckets, 2);
 }
 
 TEST_F(Planned, shared_topk_changes_its_leader_at_every_exchange_of_diloco) {

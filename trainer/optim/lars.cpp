@@ -45,6 +45,6 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 const OptimizerRegistry::Row kLars{"lars",    "momentum with layer-wise trust ratios, for large batches",
                                    kSettings, make,
-                                   nullptr,   {.state_kind = "lars"}};
+                                   nullptr,   {.state_kind = "lars", .restarts_from = "sgd"}};
 
 }  // namespace lockstep::trainer

@@ -63,6 +63,9 @@ template <>
 struct lockstep::RowTraits<lockstep::trainer::Optimizer> {
   /// Optimizers of one state kind can resume from each other's checkpoints.
   std::string_view state_kind;
+  /// A checkpoint of this other kind is resumed with fresh state. Any other is rejected: the setting was
+  /// probably forgotten.
+  std::string_view restarts_from = {};
 };
 
 namespace lockstep::trainer {

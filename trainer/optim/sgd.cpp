@@ -48,7 +48,7 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kSgd{
-    "sgd", "gradient descent with (Nesterov) momentum", kSettings, make, nullptr, {.state_kind = "sgd"}};
+const OptimizerRegistry::Row kSgd{"sgd",   "gradient descent with (Nesterov) momentum",   kSettings, make,
+                                  nullptr, {.state_kind = "sgd", .restarts_from = "lars"}};
 
 }  // namespace lockstep::trainer

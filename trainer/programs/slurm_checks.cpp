@@ -77,7 +77,7 @@ class JobChecker {
       site.device = DeviceKind::cuda;
     else if (allocation_.gpus_per_node == 0 && !is_built(DeviceKind::cuda))
       site.device = DeviceKind::cpu;
-    if (!run.directory.empty()) site.resumed = trainer::saved_batch_in(run.config, run.directory);
+    if (!run.directory.empty()) site.resumed = trainer::resume_point_in(run.config, run.directory);
     return site;
   }
 

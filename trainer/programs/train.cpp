@@ -107,7 +107,7 @@ std::vector<std::string> short_run(const cxxopts::ParseResult& words) {
 /// `resumed`: the run directory of --resume, or empty.
 int dry_run(const comm::World& world, const Config& config, const std::string& resumed) {
   const bool one_node = trainer::on_one_node(world);
-  const auto saved = resumed.empty() ? std::nullopt : trainer::saved_batch_in(config, resumed);
+  const auto saved = resumed.empty() ? std::nullopt : trainer::resume_point_in(config, resumed);
   // On every rank, so that all end with the same code.
   trainer::require_plan(config, {world.size(), trainer::lone_device(config).kind, one_node, saved});
   if (world.rank() == 0)

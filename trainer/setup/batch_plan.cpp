@@ -110,23 +110,27 @@ BatchSize batch_size(const Options& batch, const Options& train, int ranks) {
 }
 
 std::optional<BatchSize> kept_batch_size(const Options& batch, const Options& train, int ranks,
-                                         const SavedBatch& saved, bool equal_shares) {
-  const std::int64_t global = saved.size.global, per_rank = batch.integer("per_rank"),
-                     given = batch.integer("microbatch");
-  const bool same_global =
-      batch.integer("global") == global || (batch.integer("global") == 0 && per_rank > 0);
-  if (!same_global || (per_rank > 0 && per_rank != saved.per_rank) || (given > 0 && global % given != 0))
-    return std::nullopt;
-  // The saved microbatch keeps memory use and batch-norm statistics as they were.
-  const bool one_per_rank = global % ranks == 0 && (per_rank == 0 || equal_shares);
-  const std::int64_t wanted = given > 0      ? given
-                              : one_per_rank ? global
-                              : per_rank > 0 ? per_rank
-                                             : saved.size.microbatch;
+                                         const ResumePoint& saved, const MicrobatchNeeds& needs) {
+  const std::int64_t global = saved.size.global;
+  const std::int64_t per_rank = batch.integer("per_rank"), given = batch.integer("microbatch");
+  const bool derived = batch.integer("global") == 0 && per_rank > 0;
+  const bool other_per_rank = per_rank > 0 && saved.per_rank > 0 && per_rank != saved.per_rank;
   const bool fixed = train.boolean("reproducible");
-  for (std::int64_t size = std::min(wanted, global / ranks); size > 0 && (!fixed || size == given); --size)
-    if (global % (equal_shares ? size * ranks : size) == 0) return BatchSize{global, size};
-  return std::nullopt;
+  if ((!derived && batch.integer("global") != global) || other_per_rank) return std::nullopt;
+  if (given > 0 ? global % given != 0 : fixed) return std::nullopt;
+
+  // The saved microbatch keeps memory use and batch-norm statistics as they were.
+  std::int64_t wanted = per_rank > 0 ? per_rank : saved.size.microbatch;
+  if (global % ranks == 0 && (per_rank == 0 || needs.equal_shares)) wanted = global;
+  if (given > 0) wanted = given;
+  const std::int64_t largest = global / std::max(ranks, needs.several ? 2 : 1);
+  for (std::int64_t size = std::min(wanted, largest); size > 0 && (!fixed || size == given); --size)
+    if (global % (needs.equal_shares ? size * ranks : size) == 0) return BatchSize{global, size};
+
+  if (!derived) return std::nullopt;
+  const std::int64_t unit = ranks * std::max<std::int64_t>(given, 1);
+  const std::int64_t nearest = std::max<std::int64_t>((global + unit / 2) / unit, 1) * unit;
+  return BatchSize{nearest, given > 0 ? given : nearest / ranks};
 }
 
 BatchPlan plan_batches(const BatchSize& size, const Options& train, std::int64_t samples, int rank, int ranks,

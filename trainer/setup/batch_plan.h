@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <string>
 
 #include "core/options.h"
 #include "data/loader.h"
@@ -19,16 +20,25 @@ struct BatchSize {
 /// From sections "batch" and "train". Throws Fault::config naming the key and a value that would do.
 [[nodiscard]] BatchSize batch_size(const Options& batch, const Options& train, int ranks);
 
-/// The batch of the run that wrote a checkpoint.
-struct SavedBatch {
+/// What planning needs to know of the checkpoint that a run resumes from.
+struct ResumePoint {
   BatchSize size;
-  std::int64_t per_rank = 0;  ///< its setting batch.per_rank
+  std::int64_t per_rank = 0;        ///< its setting batch.per_rank
+  std::string optimizer_kind = {};  ///< empty: unknown
 };
 
-/// For a resumed run: the saved global batch in microbatches that `ranks` can share, in equal numbers if
-/// `equal_shares`. None if the settings ask for another batch, or if there are no such microbatches.
+/// What other settings require of a step's microbatches.
+struct MicrobatchNeeds {
+  bool equal_shares = false;  ///< the same number on every rank
+  bool several = false;
+};
+
+/// For a resumed run: the saved global batch in microbatches that `ranks` can share; where there are none and
+/// only batch.per_rank is set, the nearest batch that has some. None if the settings ask for another batch,
+/// or if batch.global cannot be shared.
 [[nodiscard]] std::optional<BatchSize> kept_batch_size(const Options& batch, const Options& train, int ranks,
-                                                       const SavedBatch& saved, bool equal_shares);
+                                                       const ResumePoint& saved,
+                                                       const MicrobatchNeeds& needs);
 
 /// Throws Fault::config unless exactly one of train.steps and train.epochs is set.
 void check_length(const Options& train);

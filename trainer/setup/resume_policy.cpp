@@ -12,8 +12,9 @@ namespace {
 constexpr ResumePolicy kResumePolicies[] = {
     {"ignored", "has no effect once the checkpoint holds a value",
      "init.weights init.mismatch init.prefix train.loss_scale"},
-    {"must fit", "rejected unless the saved parameters and classes still fit",
-     "model.name model.*.* data.input data.target data.classes data.first_label data.layout data.shape "
+    {"must fit", "rejected unless the saved parameters, classes and optimizer state still fit",
+     "optimizer.name model.name model.*.* data.input data.target data.classes data.first_label data.layout "
+     "data.shape "
      "data.size data.downsample data.upsample"},
     {"reorders data", "the step count is kept, so the current epoch may repeat or skip samples",
      "run.seed batch.global batch.per_rank data.files data.split data.shuffle data.tail data.sharding "
@@ -21,7 +22,7 @@ constexpr ResumePolicy kResumePolicies[] = {
     {"reschedules", "the learning rate follows the new schedule from the current step",
      "train.steps train.epochs rate.* rate_shape.*"},
     {"resets optimizer", "optimizer state of another kind, or of parameters that were frozen, starts at zero",
-     "optimizer.name optimizer.rates optimizer.muon.others"},
+     "optimizer.rates optimizer.muon.others"},
     {"resets replicas", "the state of the synchronisation rule restarts from the saved model",
      "sync.name sync.hybrid.groups"},
     {"averages residuals",

@@ -48,6 +48,8 @@ class RunPlanner {
 
   RunPlan plan() && {
     plan_batch();
+    attempt([&] { plan_all_reduce(); });
+    check_saved_optimizer();
     check_components();
     check_reproducible();
     check_compression();
@@ -77,6 +79,8 @@ class RunPlanner {
   }
 
   void plan_batch();
+  void plan_all_reduce();
+  void check_saved_optimizer();
   void note_resumed_batch(const BatchSize& before);
   void check_components();
   void check_reproducible();
@@ -100,11 +104,23 @@ void RunPlanner::plan_batch() {
   const Options batch = config_.section("batch");
   const bool synchronised = synchronises_norms(config_);
   const auto kept =
-      site_.resumed ? kept_batch_size(batch, train_, ranks_, *site_.resumed, synchronised || half_gradients())
-                    : std::nullopt;
+      site_.resumed
+          ? kept_batch_size(batch, train_, ranks_, *site_.resumed,
+                            {synchronised || half_gradients(), config_.section("run").boolean("noise_scale")})
+          : std::nullopt;
   attempt([&] { plan_.batch = kept ? *kept : batch_size(batch, train_, ranks_); });
   attempt([&] { check_length(train_); });
-  if (microbatches() == 0) return;
+  if (microbatches() == 0) {
+    reject_if(synchronised && batch.integer("global") % ranks_ != 0,
+              norm_key() + " needs the same number of samples on every rank",
+              "set batch.global to a multiple of the ranks, or set it to false");
+    return;
+  }
+  if (kept && kept->global != site_.resumed->size.global)
+    plan_.notes.push_back(
+        fmt::format("{} ranks cannot share the global batch of {} under these settings: resuming with the "
+                    "nearest one that they can",
+                    ranks_, site_.resumed->size.global));
   if (site_.resumed) note_resumed_batch(site_.resumed->size);
   reject_if(
       synchronised && microbatches() % ranks_ != 0,
@@ -142,19 +158,39 @@ void RunPlanner::check_components() {
   attempt([&] {
     static_cast<void>(comm::cut_buckets({}, exchange_.bucket_bytes, exchange_.first_bucket_bytes));
   });
-  if (site_.ranks)
-    attempt([&] { static_cast<void>(make_schedule(config_, device_, site_.one_node)->plan(0, ranks_, 1)); });
+}
+
+void RunPlanner::plan_all_reduce() {
+  plan_.all_reduce = make_schedule(config_, device_, site_.one_node);
+  try {
+    if (site_.ranks) static_cast<void>(plan_.all_reduce->plan(0, ranks_, 1));
+  } catch (const Error& error) {
+    if (!site_.resumed) throw;
+    plan_.all_reduce = comm::schedule_called(schedule_name(config_, device_, site_.one_node));
+    plan_.notes.push_back(fmt::format("{}; resuming with the algorithm's default settings", error.what()));
+  }
+}
+
+void RunPlanner::check_saved_optimizer() {
+  const auto& now = optimizers().row(config_.part_name("optimizer"));
+  const std::string kind = site_.resumed ? site_.resumed->optimizer_kind : "";
+  if (kind.empty() || kind == now.traits.state_kind || kind == now.traits.restarts_from) return;
+  std::string names;
+  for (const auto& row : optimizers().rows())
+    if (row.traits.state_kind == kind) names.append(names.empty() ? "" : " or ").append(row.name);
+  plan_.conflicts.emplace_back(
+      Fault::checkpoint,
+      fmt::format("the checkpoint holds optimizer state of kind '{}', which '{}' cannot use", kind, now.name),
+      "resume with --set optimizer.name=" + names + ", or start a new run with this one as init.weights");
 }
 
 void RunPlanner::check_reproducible() {
   if (!train_.boolean("reproducible")) return;
-  attempt([&] {
-    reject_if(
-        !make_schedule(config_, device_, true)->layout_invariant(),
-        fmt::format("reproducible mode cannot use allreduce.name '{}': its bits depend on ranks or buckets",
-                    schedule_name(config_, device_, true)),
-        "use allreduce.name halving_doubling or recursive_doubling");
-  });
+  reject_if(
+      plan_.all_reduce && !plan_.all_reduce->layout_invariant(),
+      fmt::format("reproducible mode cannot use allreduce.name '{}': its bits depend on ranks or buckets",
+                  schedule_name(config_, device_, true)),
+      "use allreduce.name halving_doubling or recursive_doubling");
   reject_if(compressed(),
             fmt::format("reproducible mode cannot use compress.name '{}': the compression error depends on "
                         "ranks and buckets",
@@ -229,11 +265,9 @@ void RunPlanner::check_device() {
             fmt::format("transport '{}' moves GPU buffers, but the device is the CPU", transport.name),
             "set transport.name to mpi, or device to cuda");
   if (site_.device != DeviceKind::cuda) return;
-  attempt([&] {
-    reject_if(!site_.one_node && make_schedule(config_, device_, false)->peer() != nullptr,
-              fmt::format("allreduce.name '{}' needs all GPUs in one node", config_.part_name("allreduce")),
-              "set allreduce.name to library or hierarchical");
-  });
+  reject_if(!site_.one_node && plan_.all_reduce && plan_.all_reduce->peer() != nullptr,
+            fmt::format("allreduce.name '{}' needs all GPUs in one node", config_.part_name("allreduce")),
+            "set allreduce.name to library or hierarchical");
   if (device_settings(config_, device_).text("graph") != "on") return;
   const auto uncapturable = [&](bool conflict, const std::string& why) {
     reject_if(conflict, "device.cuda.graph is on, but " + why, "set device.cuda.graph to auto");
@@ -287,7 +321,8 @@ std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, co
     used.insert(name);
   collect(conflicts, [&] { check_compressors(exchange.compression, used, ranks); });
   const auto buckets =
-      std::ssize(comm::cut_buckets(trainable, exchange.bucket_bytes, exchange.first_bucket_bytes));
+      std::min(std::ssize(trainable.slots()),
+               std::ssize(comm::cut_buckets(parameters, exchange.bucket_bytes, exchange.first_bucket_bytes)));
   if (const std::int64_t fragments = plan.sync.traits.fragments; fragments > 1 && buckets < fragments) {
     conflicts.emplace_back(Fault::config,
                            fmt::format("{}: {} buckets cannot make {} fragments",

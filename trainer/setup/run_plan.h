@@ -3,6 +3,7 @@
 // once.
 #pragma once
 
+#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
@@ -19,12 +20,13 @@ struct RunSite {
   std::optional<int> ranks = {};  ///< none: several
   std::optional<DeviceKind> device = {};
   bool one_node = true;
-  std::optional<SavedBatch> resumed = {};  ///< of the checkpoint that it resumes from
+  std::optional<ResumePoint> resumed = {};  ///< of the checkpoint that it resumes from
 };
 
 struct RunPlan {
   BatchSize batch;  ///< zero if the number of ranks is unknown
   SyncOptions sync;
+  std::shared_ptr<const comm::Schedule> all_reduce;
   std::vector<std::string> notes;  ///< for the log
   std::vector<Error> conflicts;    ///< the plan is usable only without any
 };
@@ -40,7 +42,7 @@ struct RunPlan {
 /// Throws what training would throw for the data or the model.
 [[nodiscard]] std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, int ranks);
 
-/// Throws one Fault::config that lists all `conflicts`, if there are any.
+/// Throws the only conflict, or one Fault::config that lists several.
 void require_none(const std::vector<Error>& conflicts);
 
 /// plan_run(), then require_none().

@@ -1,5 +1,6 @@
 #include "trainer/setup/synchronisation.h"
 
+#include <algorithm>
 #include <string>
 
 #include "trainer/sync/registry.h"
@@ -24,6 +25,17 @@ SyncOptions sync_options(const Config& config, int ranks, bool resumed) {
   sync.traits = synchronisers().row(sync.name).traits.describe(
       {sync.settings, ranks, sync.period, optimizer_buffers(config), resumed});
   return sync;
+}
+
+void fit_buckets(StepOptions& options, const SlotLayout& trainable) {
+  comm::ExchangeOptions& exchange = options.exchange;
+  const std::int64_t wanted =
+      std::min<std::int64_t>(options.sync.traits.fragments, std::ssize(trainable.slots()));
+  while (std::ssize(comm::cut_buckets(trainable, exchange.bucket_bytes, exchange.first_bucket_bytes)) <
+         wanted) {
+    exchange.bucket_bytes = (exchange.bucket_bytes + 1) / 2;
+    exchange.first_bucket_bytes = std::min(exchange.first_bucket_bytes, exchange.bucket_bytes);
+  }
 }
 
 std::string warmup_text(const SyncOptions& sync, std::int64_t steps) {

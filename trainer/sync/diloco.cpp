@@ -250,7 +250,7 @@ void Diloco::load(const StateReader& reader) {
   load_slots(reader.scope("momentum"), layout(), momentum_.span);
   if (!reader.has("arriving")) return;
   const std::vector<std::int64_t> numbers = reader.integers("arriving");
-  if (numbers.at(2) != fragments_ || numbers.at(3) != bucket_count()) return;
+  if (numbers.at(2) != fragments_ || (fragments_ > 1 && numbers.at(3) != bucket_count())) return;
   arriving_ = {numbers.at(0), numbers.at(1)};
   load_slots(reader.scope("movement"), layout(), movement_.span);
   StepScalars scalars;

@@ -16,7 +16,7 @@ comm::CompressionOptions without_auto(comm::CompressionOptions options) {
 }  // namespace
 
 WireCosts::WireCosts(const models::Executor& model, Dtype gradients, const StepOptions& options, int ranks,
-                     std::unique_ptr<comm::Schedule> schedule)
+                     std::shared_ptr<const comm::Schedule> schedule)
     : trainable_(model.parameter_layout().trainable()),
       state_elements_(model.state_layout().stored_count()),
       gradients_(gradients),

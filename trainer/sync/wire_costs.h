@@ -17,7 +17,7 @@ class WireCosts {
  public:
   /// Allocates the compressors' state on the host. A compressor that is yet to be chosen counts as none.
   WireCosts(const models::Executor& model, Dtype gradients, const StepOptions& options, int ranks,
-            std::unique_ptr<comm::Schedule> schedule);
+            std::shared_ptr<const comm::Schedule> schedule);
 
   /// All bytes of a step under the rule of the options.
   [[nodiscard]] std::int64_t bytes_in(std::int64_t step) const;
@@ -54,7 +54,7 @@ class WireCosts {
   SyncTraits traits_;
   bool sharded_;
   int ranks_;
-  std::unique_ptr<comm::Schedule> schedule_;
+  std::shared_ptr<const comm::Schedule> schedule_;
   std::vector<comm::Bucket> buckets_;
   comm::Compression compression_;
 };
