@@ -5,6 +5,8 @@
 #include <cmath>
 #include <cstdio>
 #include <limits>
+#include <map>
+#include <mutex>
 #include <utility>
 
 #include "core/boolean.h"
@@ -53,19 +55,35 @@ std::optional<std::string> as_text(const YamlScalar& scalar) {
   return scalar.text;
 }
 
+/// Every read of a setting parses its text, and a YAML parser is slow to start. Short values recur, so they
+/// are cached.
+YamlValue parsed(std::string_view text) {
+  constexpr std::size_t kLongest = 64, kMostValues = 4096;
+  if (text.size() > kLongest) return parse_yaml_value(text);
+  struct Cache {
+    std::mutex mutex;
+    std::map<std::string, YamlValue, std::less<>> values;
+  };
+  static Cache& cache = *new Cache;  // never destroyed: detached threads may read settings at exit
+  const std::scoped_lock lock(cache.mutex);
+  if (const auto found = cache.values.find(text); found != cache.values.end()) return found->second;
+  if (cache.values.size() >= kMostValues) cache.values.clear();
+  return cache.values.emplace(text, parse_yaml_value(text)).first->second;
+}
+
 template <class T>
 using ScalarReader = std::optional<T> (*)(const YamlScalar&);
 
 template <class T>
 std::optional<T> read_one(std::string_view text, ScalarReader<T> read) {
-  const YamlValue value = parse_yaml_value(text);
+  const YamlValue value = parsed(text);
   if (value.form != YamlForm::scalar) return std::nullopt;
   return read(value.items.front());
 }
 
 template <class T>
 std::optional<std::vector<T>> read_list(std::string_view text, ScalarReader<T> read) {
-  const YamlValue value = parse_yaml_value(text);
+  const YamlValue value = parsed(text);
   if (value.form != YamlForm::list && value.form != YamlForm::scalar) return std::nullopt;
   std::vector<T> values;  // one scalar is a list of one
   for (const YamlScalar& item : value.items) {
@@ -127,7 +145,7 @@ std::string fallback_text(const Setting& setting) {
 }
 
 std::string canonical_text(SettingType type, std::string_view text) {
-  YamlValue value = parse_yaml_value(text);
+  YamlValue value = parsed(text);
   std::string canonical;
   for (const YamlScalar& item : value.items)
     canonical += (canonical.empty() ? "" : ", ") + canonical_scalar(type, item);

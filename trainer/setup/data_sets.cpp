@@ -11,7 +11,6 @@
 #include "trainer/metric/target.h"
 #include "trainer/metric/views.h"
 #include "trainer/setup/parts.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::trainer {
 
@@ -35,7 +34,7 @@ data::Targets targets_of(const Config& config) {
 
 /// The same config with one more key given.
 Config with(const Config& config, const std::string& key, std::int64_t value) {
-  return Config::parse(config.resolved(), "the config", {key + "=" + std::to_string(value)}, config_schema());
+  return config.with({key + "=" + std::to_string(value)});
 }
 
 /// Section "data", with the label that the loss ignores where only the loss names one.
