@@ -23,7 +23,9 @@ TEST(ReadyRecipes, data_that_is_there_is_not_made) {
 }
 
 TEST(ReadyRecipes, own_file_of_the_name_wins_and_is_said) {
-  const std::string own = "echo 'model: mlp\ndata: {files: [mine.h5]}' > quickstart.yaml\n";
+  const std::string own =
+      "echo 'model: mlp\ndata: {files: [mine.h5]}\nbatch: {global: 8}\ntrain: {steps: 1}' > "
+      "quickstart.yaml\n";
   const Ran ran = shell(own + "$L train quickstart --dry-run");
   expect_refused(
       ran, 3, {"no file 'mine.h5'", "note: 'quickstart.yaml' of this folder is used, not the ready recipe"});

@@ -109,6 +109,20 @@ TEST_F(SlurmCommand, a_dry_run_refuses_what_training_would) {
                  2, {"local_sgd", "compress"});
 }
 
+TEST_F(SlurmCommand, every_command_lists_the_same_conflicts) {
+  const std::string wrong =
+      " " + file("q.yaml") + " --set sync=diloco --set sync.diloco.fragments=3 --set compress=onebit_adam";
+  const std::vector<std::pair<std::string, int>> commands{
+      {"train --dry-run", 2},   {"train", 2},   {"slurm", 2},
+      {"scale --ranks 1,2", 2}, {"doctor", 77}, {"forecast --ranks 2 --compute-ms 10", 0}};
+  for (const auto& [command, code] : commands) {
+    const Ran ran = shell("$L " + command + wrong);
+    EXPECT_EQ(ran.code, code) << command << ran.output;
+    for (const char* conflict : {"fragments do not divide", "compressor 'onebit_adam'"})
+      EXPECT_PRED2(holds, ran.output, conflict);
+  }
+}
+
 TEST_F(SlurmCommand, training_takes_no_notice_of_the_section) {
   run("$L train " + file("q.yaml") + " --run-dir " + file("run") + " --set train.steps=1");
   EXPECT_FALSE(holds(text_of(file("run/config.yaml")), "slurm"));

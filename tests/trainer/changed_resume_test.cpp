@@ -54,7 +54,7 @@ TEST_F(ChangedResume, owners_of_version_1_hand_their_state_to_the_new_owners) {
     std::vector<std::string> ignored;
     Checkpoint old = *load_latest_checkpoint(path("r"), control, ignored);
     const auto owns_both = [&] {
-      const StateReader momentum(old.mine, "replica/sync/momentum/");
+      const StateReader momentum(old.mine, "replica/sync/momentum");
       return momentum.has("b.weight") && momentum.has("c.weight");
     };
     EXPECT_EQ(migrate_frozen_rule(old, {}, control), "");

@@ -111,8 +111,9 @@ TEST(Training, averaged_weights_are_judged_but_do_not_change_training) {
   const Outcome averaged = train_images({"train.ema=0.9"}, 2);
   EXPECT_EQ(averaged.end.parameter_hash, plain.end.parameter_hash);
   EXPECT_NE(figure(averaged, "loss"), figure(plain, "loss"));
-  // An average that forgets everything is the weights themselves.
-  EXPECT_EQ(figure(train_images({"train.ema=1e-30"}, 2), "loss"), figure(plain, "loss"));
+  // An average that forgets everything is the weights themselves. Batch norms would be measured again.
+  EXPECT_EQ(figure(train_images({"model=mlp", "train.ema=1e-30"}, 2), "loss"),
+            figure(train_images({"model=mlp"}, 2), "loss"));
 }
 
 TEST(EvaluationShare, every_evaluated_sample_is_in_one_share_also_with_more_ranks_than_microbatches) {

@@ -66,7 +66,7 @@ StepLoad::Sum agreement_of(const Replica& replica) {
 }  // namespace
 
 StepLoad load_of(const Config& config, const GivenSamples& given) {
-  const RunPlan plan = require_plan(config, {});
+  const RunPlan plan = plan_run(config, {});
   if (!plan.sync.traits.rhythm) {
     throw Error(Fault::config, "no forecast knows what '" + plan.sync.name + "' sends",
                 "choose bulk, delayed, local_sgd, slowmo, easgd or diloco: --set sync.name=bulk");
@@ -74,7 +74,6 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
   const PlannedSamples samples = planned_samples(config, given);
   const Replica replica = plan_model(config, samples.spec, kPlannedSamples);
   const SlotLayout& all = replica.executor().parameter_layout();
-  require_none(model_conflicts(config, plan, all, kSeveralRanks));
   const SlotLayout layout = all.trainable();
   const std::map<std::string, double> complete = completion_of(replica);
   const comm::ExchangeOptions exchange = exchange_options(config);
@@ -87,6 +86,9 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
                 .microbatches = microbatches_of(config.section("batch")),
                 .rhythm = *plan.sync.traits.rhythm,
                 .note = samples.note};
+  for (const Error& conflict :
+       plan.conflicts.empty() ? model_conflicts(config, plan, all, kSeveralRanks) : plan.conflicts)
+    load.conflicts.emplace_back(conflict.what());
   for (const comm::Bucket& bucket :
        comm::cut_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {
     double ready = overlap ? 0 : 1;

@@ -24,6 +24,8 @@ struct StepLoad {
   std::int64_t microbatches = 1;  ///< of a rank in a step
   Rhythm rhythm;
   std::string note;  ///< what was assumed of the samples; empty: nothing
+  /// Why `train` would reject the config. A forecast may ask what such a training would cost.
+  std::vector<std::string> conflicts;
 };
 
 /// The model's shapes follow from its samples. Throws Error as training would.

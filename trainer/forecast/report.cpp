@@ -34,6 +34,8 @@ std::string head(const StepLoad& load, const Machine& machine) {
   if (machine.ranks_per_node > 1) text += ", inside " + link_text(machine.inside);
   text += ", fabric " + machine.fabric + "\n";
   if (!load.note.empty()) text += "# " + load.note + "\n";
+  for (const std::string& conflict : load.conflicts)
+    text += "# WARNING: `lockstep train` rejects this configuration: " + conflict + "\n";
   return text;
 }
 
@@ -101,6 +103,7 @@ std::string forecast_json(const StepLoad& load, const Machine& machine, const Fo
   Json out{{"parameters", load.parameters},
            {"buckets", load.sums.size() - 1},
            {"note", load.note},
+           {"conflicts", load.conflicts},
            {"scaling", name_of(machine.scaling)},
            {"compute_ms", machine.compute_s * 1e3},
            {"jitter", machine.jitter},

@@ -87,6 +87,7 @@ void add_alternatives(const trainer::Machine& machine, const scaling::Predicted&
       std::vector<std::string> all = recipe;
       all.insert(all.end(), settings.begin(), settings.end());
       const trainer::StepLoad load = trainer::load_of(load_config(words, all));
+      if (!load.conflicts.empty()) continue;
       const double step_ms = 1e3 * trainer::forecast(load, machine, last.ranks).front().step_s;
       found.push_back({last.mode, scaling::settings_text(settings), last.step_ms / step_ms});
     } catch (const Error&) {

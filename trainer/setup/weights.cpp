@@ -11,6 +11,7 @@
 
 #include "core/error.h"
 #include "trainer/files/safetensors.h"
+#include "trainer/optim/slot_rates.h"
 #include "trainer/setup/weight_facts.h"
 #include "trainer/setup/weight_match.h"
 
@@ -254,8 +255,9 @@ std::vector<std::string> load_initial_weights(const Config& config, const models
                           : mismatch == "new_head" ? Misfits::new_head
                                                    : Misfits::new_slots;
   WeightOptions options{misfits, init.text("prefix")};
-  for (const Slot& slot : store.frozen_layout().slots())
-    if (slot.role == Role::frozen) options.frozen.push_back(slot.name);
+  const std::vector<std::string> rates = config.section("optimizer").texts("rates");
+  for (const Slot& slot : store.all_parameters().slots())
+    if (slot.role != Role::fixed && freezes(rates, slot.name)) options.frozen.push_back(slot.name);
   return load_weights(init.text("weights"), model, store, options);
 }
 
