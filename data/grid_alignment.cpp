@@ -15,6 +15,7 @@
 
 #include "core/error.h"
 #include "data/cf_grid.h"
+#include "data/name_words.h"
 
 namespace lockstep::data {
 namespace {
@@ -35,6 +36,16 @@ IndexOrder sorting_order(const std::vector<double>& values) {
 }
 
 bool is_longitude(const Coordinate& coordinate) { return coordinate.role.ends_with("longitude"); }
+
+bool is_channel_axis(const Coordinate& coordinate) {
+  return has_word(coordinate.name, {"channel", "channels", "variable", "variables", "var", "feature",
+                                    "features", "band", "bands"});
+}
+
+bool is_time_axis(const Coordinate& coordinate) {
+  return coordinate.role == "time" ||
+         has_word(coordinate.name, {"time", "timedelta", "step", "lead", "leadtime", "lag"});
+}
 
 /// Files store the same positions as f32, as f64 or rounded: 1 % of the smallest spacing is no difference.
 double position_tolerance(const Coordinate& coordinate) {
@@ -194,15 +205,18 @@ class GridAlignment {
     for (std::size_t axis = 0; axis < axes_.size(); ++axis) order_positions(axis);
   }
 
-  /// The first coordinate that differs after the alignment, with that of the reference.
-  [[nodiscard]] std::pair<const Coordinate*, const Coordinate*> mismatch() const {
+  /// What differs after the alignment.
+  [[nodiscard]] GridMismatch mismatch(const std::string& where, const std::string& origin) const {
+    GridMismatch found;
     for (const Coordinate& own : grid_.coordinates) {
       const bool paired = own.axes.size() == 1 && grid_.along(own.axes[0]) == &own && partners_[own.axes[0]];
       const Coordinate* other = paired ? reference_.along(*partners_[own.axes[0]]) : nullptr;
       if (other == nullptr) other = reference_.find(own.role);
-      if (other != nullptr && !agree(own, *other)) return {&own, other};
+      if (other == nullptr || agree(own, *other)) continue;
+      if (must_agree(own)) return {difference_text(own, where, *other, origin), true};
+      if (found.text.empty()) found.text = difference_text(own, where, *other, origin);
     }
-    return {};
+    return found;
   }
 
   void apply(StoredTensor& tensor) const {
@@ -221,6 +235,11 @@ class GridAlignment {
   [[nodiscard]] const std::vector<std::string>& changed() const { return changed_; }
 
  private:
+  [[nodiscard]] bool must_agree(const Coordinate& own) const {
+    if (relation_ == GridRelation::same_variable) return own.role == "level" || is_channel_axis(own);
+    return !is_channel_axis(own) && !is_time_axis(own);
+  }
+
   [[nodiscard]] bool is_free(std::size_t partner) const {
     return std::ranges::find(partners_, std::optional(partner)) == partners_.end();
   }
@@ -258,7 +277,7 @@ class GridAlignment {
       if (!partners_[rank - i] && is_free(reference_rank - i)) partners_[rank - i] = reference_rank - i;
   }
 
-  /// Axes with other values at least run in the direction of their partner.
+  /// Spatial axes with other values at least run in the direction of their partner.
   void order_positions(std::size_t axis) {
     IndexOrder order = identity_order(static_cast<std::size_t>(grid_.shape.extents()[axis]));
     const Coordinate* own = grid_.along(axis);
@@ -266,7 +285,8 @@ class GridAlignment {
     if (own != nullptr && other != nullptr) {
       if (auto matched = matching_order(*own, *other)) {
         order = std::move(*matched);
-      } else if (own->role == other->role && direction_of(*own) * direction_of(*other) < 0) {
+      } else if (own->role == other->role && !is_channel_axis(*own) && !is_time_axis(*own) &&
+                 direction_of(*own) * direction_of(*other) < 0) {
         std::ranges::reverse(order);
       }
     }
@@ -307,8 +327,8 @@ class GridAlignment {
 
 }  // namespace
 
-std::string align_grid(StoredTensor& tensor, const TensorSpec& reference, const std::string& origin,
-                       GridRelation relation) {
+GridMismatch align_grid(StoredTensor& tensor, const TensorSpec& reference, const std::string& origin,
+                        GridRelation relation) {
   if (!tensor.spec.grid || !reference.grid) return {};
   const Grid stored = tensor.spec.grid->fitted(tensor.spec.shape);
   const GridAlignment alignment(stored, *reference.grid, relation);
@@ -316,8 +336,7 @@ std::string align_grid(StoredTensor& tensor, const TensorSpec& reference, const 
   if (!alignment.changed().empty())
     tensor.notes.push_back(fmt::format("'{}' is reordered along '{}' to match the coordinates of {}",
                                        tensor.spec.name, fmt::join(alignment.changed(), "', '"), origin));
-  const auto [own, other] = alignment.mismatch();
-  return own == nullptr ? "" : difference_text(*own, tensor.where, *other, origin);
+  return alignment.mismatch(tensor.where, origin);
 }
 
 void align_rows(std::span<StoredTensor> tensors, const StoredTensor& reference) {

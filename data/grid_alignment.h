@@ -16,11 +16,17 @@ enum class GridRelation : std::uint8_t {
   same_samples,   ///< another variable: the number of levels and a single height may differ
 };
 
+struct GridMismatch {
+  std::string text;  ///< names a coordinate that differs; empty if none does
+  /// Elements that must correspond do not. False for samples of another region, and for a target with other
+  /// channels or lead times than its input.
+  bool conflict = false;
+};
+
 /// Reorders the samples of `tensor` like the grid of `reference`, with a note. Does nothing if either has no
-/// grid. Returns a sentence naming a coordinate that still differs, or an empty string. `origin` describes
-/// the reference in it.
-std::string align_grid(StoredTensor& tensor, const TensorSpec& reference, const std::string& origin,
-                       GridRelation relation);
+/// grid. Returns what still differs, a conflict if there is one. `origin` describes the reference.
+GridMismatch align_grid(StoredTensor& tensor, const TensorSpec& reference, const std::string& origin,
+                        GridRelation relation);
 
 /// Reorders the rows of tensors of one file like those of `reference`, by the coordinate of the first axis.
 /// Throws Fault::data naming the coordinate if its values differ.

@@ -144,7 +144,7 @@ Source open_mapping(const Hdf5File& file, const std::string& mapping, const Opti
     read_grid(dataset, sample_axes);
     if (datasets.size() == 1) continue;
     const std::string mismatch =
-        align_grid(dataset, datasets.front().spec, datasets.front().where, GridRelation::same_samples);
+        align_grid(dataset, datasets.front().spec, datasets.front().where, GridRelation::same_samples).text;
     if (!mismatch.empty()) dataset.notes.push_back(mismatch);
   }
   return source;

@@ -43,8 +43,8 @@ constexpr std::array kSettings{
             "parts of HDF5 datasets that were never written: an error, or read as the fill value",
             "refuse|fill"},
     Setting{"grid_mismatch", SettingType::text, "refuse",
-            "files whose coordinates differ by more than their order: an error, or allowed, as for tiles of "
-            "several regions",
+            "input and target files at different positions, or files with different levels or channels: an "
+            "error, or allowed",
             "refuse|allow"},
     Setting{"shuffle", SettingType::boolean, "true",
             "another order every epoch when training; false: as stored, every epoch"},

@@ -175,7 +175,8 @@ class Arrays final : public NewSamples {
     const std::size_t notes = tensor.notes.size();
     const std::string mismatch =
         align_grid(tensor, asked_, "the training data",
-                   resized ? GridRelation::same_samples : GridRelation::same_variable);
+                   resized ? GridRelation::same_samples : GridRelation::same_variable)
+            .text;
     if (tensor.notes.size() > notes) tensor.notes.back() += "; predictions are in that order too";
     if (!mismatch.empty()) notes_.push_back(mismatch);
     tensor.spec.grid.reset();

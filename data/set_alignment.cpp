@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "core/error.h"
-#include "data/grid_alignment.h"
 
 namespace lockstep::data {
 
@@ -14,7 +13,7 @@ SetAlignment::SetAlignment(const ReadingOptions& how)
 void SetAlignment::add(StoredTensor& input, StoredTensor& target) {
   align(input);
   align(target);
-  const std::string mismatch = align_grid(target, input.spec, input.where, GridRelation::same_samples);
+  const GridMismatch mismatch = align_grid(target, input.spec, input.where, GridRelation::same_samples);
   // Variables of one file belong together even on different grids, such as staggered ones.
   if (input.file->path() != target.file->path()) report(target, mismatch);
   keep_grid(input);
@@ -57,13 +56,13 @@ void SetAlignment::keep_grid(StoredTensor& tensor) {
   kept = std::make_shared<Grid>(std::move(varying));
 }
 
-void SetAlignment::report(StoredTensor& tensor, const std::string& mismatch) {
-  if (mismatch.empty()) return;
-  if (!allows_mismatch_)
-    throw Error(Fault::data, mismatch,
-                "regrid the files to the same coordinates; if they are meant to differ, such as tiles of "
-                "several regions, set data.grid_mismatch to allow");
-  if (!std::exchange(reported_, true)) tensor.notes.push_back(mismatch);
+void SetAlignment::report(StoredTensor& tensor, const GridMismatch& mismatch) {
+  if (mismatch.text.empty()) return;
+  if (mismatch.conflict && !allows_mismatch_)
+    throw Error(Fault::data, mismatch.text,
+                "regrid the files to the same coordinates; if they are meant to differ, "
+                "set data.grid_mismatch to allow");
+  if (!std::exchange(reported_, true)) tensor.notes.push_back(mismatch.text);
 }
 
 }  // namespace lockstep::data

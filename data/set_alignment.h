@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "data/grid_alignment.h"
 #include "data/hdf5_samples.h"
 #include "data/loader.h"
 
@@ -16,7 +17,7 @@ class SetAlignment {
   explicit SetAlignment(const ReadingOptions& how);
 
   /// Aligns the input and target of the next file, or its only tensor. Throws Fault::data naming a coordinate
-  /// that differs, unless data.grid_mismatch allows it.
+  /// that conflicts, unless data.grid_mismatch allows it. The first tolerated difference becomes a note.
   void add(StoredTensor& input, StoredTensor& target);
   void add(StoredTensor& tensor);
   /// Gives the tensors of a part the grids of the whole set.
@@ -29,7 +30,7 @@ class SetAlignment {
   };
   void align(StoredTensor& tensor);
   void keep_grid(StoredTensor& tensor);
-  void report(StoredTensor& tensor, const std::string& mismatch);
+  void report(StoredTensor& tensor, const GridMismatch& mismatch);
 
   const Dataset* trained_;
   bool allows_mismatch_;

@@ -17,6 +17,8 @@ namespace {
 constexpr std::int64_t kBlankProbes = 32;       ///< rows sampled on each side of the start of a blank tail
 constexpr std::int64_t kMinBlankElements = 16;  ///< fewer zeros are common in real data
 constexpr double kBlankByChance = 1e-6;  ///< a tail that is likelier, given the other rows, is not reported
+/// Real data can end in zeros, such as days without rain. Only a tail beyond both bounds is an error.
+constexpr std::int64_t kMinRejectedRows = 8, kMinRejectedPercent = 25;
 
 /// Finds rows that hold only the fill value.
 class BlankRows {
@@ -116,7 +118,8 @@ void check_blank_tail(StoredTensor& tensor, const Hdf5Array& array, std::span<co
   const auto shares_tail = [&](const StoredTensor& other) {
     return BlankRows(other).fraction(first, rows) == 1;
   };
-  if (all.size() > 1 && each > 1 && usual == 0 && rows - first > 1 && std::ranges::all_of(all, shares_tail))
+  const bool is_long = rows - first >= std::max(kMinRejectedRows, rows * kMinRejectedPercent / 100);
+  if (all.size() > 1 && each > 1 && usual == 0 && is_long && std::ranges::all_of(all, shares_tail))
     throw unwritten_error(what);
   tensor.notes.push_back(what);
 }

@@ -12,7 +12,7 @@ namespace lockstep::data {
 
 /// Checks tensors of the same samples. Throws Fault::data for a missing source file or filter. Unless the
 /// setting "unwritten" is "fill", also throws for unwritten elements that are not marked as missing, and for
-/// a blank tail that all of several tensors share. Adds notes on what is tolerated.
+/// a long blank tail that all of several tensors share. Adds notes on what is tolerated.
 void require_written(std::span<StoredTensor> tensors, const Options& settings);
 
 }  // namespace lockstep::data

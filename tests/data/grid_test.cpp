@@ -3,6 +3,7 @@
 
 #include <random>
 
+#include "data/grid_alignment.h"
 #include "data/known_samples.h"
 #include "grid_files.h"
 #include "tests/support/refusal.h"
@@ -54,14 +55,45 @@ TEST_F(Grids, later_files_evaluation_and_prediction_follow_the_first_file) {
   EXPECT_EQ(stored(known, "input"), stored(*set, "input"));
 }
 
-TEST_F(Grids, other_positions_are_rejected_unless_allowed) {
+TEST_F(Grids, samples_of_another_region_are_accepted_with_a_note) {
   put_field(fresh(), {"input", "target"}, {});
   put_field(fresh("b.h5"), {"input", "target"}, {.lat = {35, 46, 55, 70}});
-  expect_error(Fault::data, {"coordinate 'lat'", "a.h5", "b.h5"}, [&] { (void)fields({"a.h5", "b.h5"}); });
-  const auto tiles = fields({"a.h5", "b.h5"}, {{"grid_mismatch", "allow"}});
+  const auto held_out = fields({"b.h5"}, {}, fields({"a.h5"}).get());
+  EXPECT_TRUE(has_note(*held_out, "coordinate 'lat'"));
+  EXPECT_EQ(held_out->sample()[1].grid->find("latitude")->values[1], 46);
+  const auto tiles = fields({"a.h5", "b.h5"});
+  EXPECT_TRUE(has_note(*tiles, "coordinate 'lat'"));
   expect_error(Fault::data, {"area weights"}, [&] { (void)area_weights(*tiles->sample()[1].grid); });
   put_field(fresh("c.h5"), {"input", "target"}, {.lat = {35.001, 45, 55, 70}});
-  EXPECT_EQ(fields({"a.h5", "c.h5"})->size(), 6);
+  EXPECT_FALSE(has_note(*fields({"a.h5", "c.h5"}), "coordinate 'lat'"));
+}
+
+TEST_F(Grids, target_at_other_positions_is_rejected_unless_allowed) {
+  put_field(fresh(), {"input"}, {});
+  put_field(fresh("b.h5"), {"target"}, {.lat = {35, 46, 55, 70}});
+  expect_error(Fault::data, {"coordinate 'lat'", "a.h5", "b.h5"}, [&] { (void)fields({"a.h5", "b.h5"}); });
+  EXPECT_EQ(fields({"a.h5", "b.h5"}, {{"grid_mismatch", "allow"}})->size(), 3);
+}
+
+TEST(GridConflict, depends_on_the_axis_and_is_not_hidden_by_a_tolerated_difference) {
+  const auto conflicts = [](const char* first, const char* second, GridRelation relation) {
+    const auto spec = [&](double start) {
+      TensorSpec result{"field", Dtype::f32, Shape{2, 2}};
+      result.grid = std::make_shared<Grid>(
+          Grid{result.shape,
+               {first, second},
+               {{first, first, "", {0}, {start, 9}}, {second, second, "", {1}, {start, 9}}}});
+      return result;
+    };
+    StoredTensor tensor;
+    tensor.spec = spec(1);
+    return align_grid(tensor, spec(2), "the reference", relation).conflict;
+  };
+  EXPECT_FALSE(conflicts("y", "x", GridRelation::same_variable));
+  EXPECT_TRUE(conflicts("y", "level", GridRelation::same_variable));
+  EXPECT_TRUE(conflicts("y", "band", GridRelation::same_variable));
+  EXPECT_FALSE(conflicts("lead_time", "channel", GridRelation::same_samples));
+  EXPECT_TRUE(conflicts("channel", "station", GridRelation::same_samples));
 }
 
 TEST_F(Grids, other_resolution_has_the_same_direction_and_region) {

@@ -71,6 +71,11 @@ TEST_F(UnwrittenData, blank_tail_of_one_contiguous_tensor_is_a_note) {
   EXPECT_TRUE(has_note(*open(), "may never have been written"));
 }
 
+TEST_F(UnwrittenData, short_blank_tail_can_be_real_data_and_is_a_note) {
+  put_set(54, 54);
+  EXPECT_TRUE(has_note(*open(), "rows 54 to 63"));
+}
+
 TEST_F(UnwrittenData, sparse_masks_and_unused_datasets_are_accepted) {
   fresh();
   put_rows("image", {64, 4, 4}, 0, 64);
