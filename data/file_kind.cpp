@@ -20,6 +20,7 @@ struct Row {
 constexpr std::string_view kExportHint = "export its contents as JSON Lines, CSV or plain text";
 constexpr FileKind kPickle{"a Python pickle",
                            "load it in Python, then save text as JSON Lines or tokens with numpy.save"};
+constexpr FileKind kPdf{"a PDF document", "save its text as a plain file, for example with pdftotext"};
 constexpr FileKind kCompressedTwice{"compressed twice", "decompress it once"};
 
 /// Long enough that the first tokens of a raw file hardly ever look so.
@@ -27,7 +28,8 @@ constexpr std::array kKinds{
     Row{"\x89HDF\r\n\x1a\n", {"an HDF5 file", "name it in data.files, or use `lockstep data import hdf5`"}},
     Row{"PK\3\4",
         {"a zip archive (.zip, .npz, .pt, .docx)", "unpack it, or save its content as a plain file"}},
-    Row{"%PDF-", {"a PDF document", "save its text as a plain file, for example with pdftotext"}},
+    Row{"%PDF-1.", kPdf},
+    Row{"%PDF-2.", kPdf},
     Row{"{\\rtf", {"an RTF document", "save it as plain text"}},
     Row{"\xd0\xcf\x11\xe0", {"a document of an old Microsoft Office", "save it as plain text"}},
     Row{"1AY&SY", {"packed by bzip2", "unpack it with bunzip2"}, 4},
@@ -92,10 +94,12 @@ bool is_tfrecord(std::string_view bytes) {
 FileKind kind_of(std::string_view first_bytes) { return find_signature(kKinds, first_bytes); }
 
 FileKind non_text_kind(std::string_view first_bytes) {
-  // Prose can start with "PAR1", "ORC" or "BM" too, but contains no control characters below tab.
+  // Prose can start with "PAR1", "ORC" or "BM" too, but contains no control characters below BEL.
   const bool binary =
-      std::ranges::any_of(first_bytes.substr(0, 4096), [](unsigned char c) { return c < '\t'; });
-  if (!binary) return first_bytes.starts_with("PAR1") ? FileKind{} : kind_of(first_bytes);
+      std::ranges::any_of(first_bytes.substr(0, 4096), [](unsigned char c) { return c < '\a'; });
+  if (!binary)
+    return first_bytes.starts_with("PAR1") || first_bytes.starts_with("ARROW1") ? FileKind{}
+                                                                                : kind_of(first_bytes);
   for (const FileKind kind : {kind_of(first_bytes), find_signature(kShortSignatures, first_bytes)})
     if (!kind.name.empty()) return kind;
   if (is_tfrecord(first_bytes)) return {"a TFRecord file", kExportHint};

@@ -77,18 +77,42 @@ std::string record_keys(const nlohmann::json& record) {
   return excerpt(keys);
 }
 
+/// The length of the object that `text` starts with; npos if its braces are not closed.
+std::size_t json_object_length(std::string_view text) {
+  bool in_string = false;
+  for (std::size_t i = 0, depth = 0; i < text.size(); i += text[i] == '\\' ? 2U : 1U) {
+    if (text[i] == '"') in_string = !in_string;
+    if (in_string) continue;
+    if (text[i] == '{') ++depth;
+    if (text[i] == '}' && --depth == 0) return i + 1;
+  }
+  return std::string_view::npos;
+}
+
+std::string_view without_leading(std::string_view text, std::string_view characters) {
+  return text.substr(std::min(text.find_first_not_of(characters), text.size()));
+}
+
 }  // namespace
 
-bool has_json_records(const std::string& path, std::string_view start) {
+JsonContent detect_json(const std::string& path, std::string_view start) {
   const std::string name = without_compression_suffix(in_small_letters(path));
-  if (name.ends_with(".jsonl") || name.ends_with(".ndjson")) return true;
-  start.remove_prefix(std::min(start.find_first_not_of("[ \t\r\n"), start.size()));
-  if (!start.starts_with('{')) return false;
-  if (name.ends_with(".json")) return true;
-  const std::size_t end = start.find('\n');
+  if (name.ends_with(".jsonl") || name.ends_with(".ndjson")) return JsonContent::records;
+  start = without_leading(start, "[ \t\r\n");
+  if (!start.starts_with('{')) return JsonContent::none;
+  const auto records_if = [&](bool found) {
+    return found || name.ends_with(".json") ? JsonContent::records : JsonContent::none;
+  };
+  const std::size_t length = json_object_length(start);
   // The first record may be longer than `start`.
-  if (end == std::string_view::npos && start.starts_with("{\"")) return true;
-  return parse_record(start.substr(0, end)).is_object();
+  if (length == std::string_view::npos)
+    return records_if(start.starts_with("{\"") && start.find('\n') == std::string_view::npos);
+  const nlohmann::json first = parse_record(start.substr(0, length));
+  const std::string_view rest = without_leading(start.substr(length), ",] \t\r\n");
+  if (!rest.empty()) return records_if(first.is_object() && rest.starts_with('{'));
+  if (!first.is_object()) return records_if(false);
+  return first.contains("text") || first.contains("content") ? JsonContent::records
+                                                             : JsonContent::other_object;
 }
 
 JsonDocuments::JsonDocuments(std::string path, std::vector<std::string> keys, std::string separator)

@@ -9,8 +9,14 @@
 
 namespace lockstep::data {
 
-/// Whether a file contains JSON records, judging by its name and the start of its text.
-[[nodiscard]] bool has_json_records(const std::string& path, std::string_view start);
+enum class JsonContent : std::uint8_t {
+  none,
+  records,
+  other_object,  ///< a single object without "text" or "content", such as a configuration file
+};
+
+/// What a file contains, judging by its name and the first block of its text.
+[[nodiscard]] JsonContent detect_json(const std::string& path, std::string_view start);
 
 class JsonDocuments {
  public:

@@ -263,15 +263,20 @@ class LabelTable {
       if (column != file_ && !empty && !is_index_header(names_[column])) others.push_back(column);
     }
     if (others.size() == 1) return others;
+    if (names_.size() == 2 && file_ == 0) return {1};
     const auto rank = [&](std::size_t column) { return label_header_rank(names_[column]); };
     const auto best = std::ranges::min_element(others, {}, rank);
     // "class_0, class_1" are not two label columns.
     if (best != others.end() && is_label_header(names_[*best]) &&
         std::ranges::count(others, rank(*best), rank) == 1)
       return {*best};
-    if (Columns one_hot = one_hot_columns(others); !one_hot.empty()) return one_hot;
-    if (!has_header_ && file_ == 0) return {1};
+    Columns one_hot = one_hot_columns(others);
+    if (!has_header_ && file_ == 0 && (one_hot.empty() || one_hot[0] != 1)) return {1};
+    if (!one_hot.empty()) return one_hot;
     if (Columns plausible = plausible_columns(others); !plausible.empty()) return plausible;
+    // With nothing but metadata, the task is to recognise the subject or the source.
+    const auto is_metadata = [&](std::size_t column) { return is_metadata_header(names_[column]); };
+    if (file_ == 0 && std::ranges::all_of(others, is_metadata)) return {1};
     throw Error(Fault::data,
                 fmt::format("'{}': cannot determine the label column among {}", path_, quoted(others)),
                 kLabelColumnHint);
@@ -282,7 +287,7 @@ class LabelTable {
     std::erase_if(columns, [&](std::size_t column) { return !can_be_labels(column); });
     Columns named, indicators;
     for (const std::size_t column : columns) {
-      if (has_word(names_[column], {"label", "labels", "class", "category", "target"}))
+      if (has_word(names_[column], {"label", "labels", "class", "category", "target", "grade"}))
         named.push_back(column);
       if (all_cells(column, [](const std::string& cell) { return indicator_value(cell).has_value(); }))
         indicators.push_back(column);

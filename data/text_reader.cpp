@@ -75,8 +75,13 @@ bool TextReader::next_file() {
   const std::string& path = paths_[opened_++];
   const bool inspect = form_.encoding != "binary" && (form_.any_bytes || form_.format == "auto");
   const std::string start = inspect ? first_text_block(path, form_.encoding) : "";
-  if (form_.format == "jsonl" || (form_.format == "auto" && has_json_records(path, start))) {
+  const JsonContent json = form_.format == "auto" ? detect_json(path, start) : JsonContent::none;
+  if (form_.format == "jsonl" || json == JsonContent::records ||
+      (json == JsonContent::other_object && !form_.text_keys.empty())) {
     documents_.emplace(path, form_.text_keys, form_.document_separator);
+  } else if (json == JsonContent::other_object) {
+    changes_.files.add("is a single JSON object and is read as plain text (--text-key selects a value)",
+                       path);
   } else if (start.find('\0') != std::string::npos) {
     changes_.files.add("contains NUL bytes and is probably a binary file, not text", path);
   }

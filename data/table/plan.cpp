@@ -102,6 +102,14 @@ class TablePlan {
     return sign == ',' ? survey_.columns[place].comma : survey_.columns[place].point;
   }
 
+  /// "Pipe ID (mm)" and "index" can be measurements, and so can the first column of a table without a header.
+  [[nodiscard]] bool has_identifier_name(std::size_t place) const {
+    const std::string& name = survey_.columns[place].name;
+    if (name == "column 1") return survey_.columns.size() > 1 && survey_.columns[1].name != "column 2";
+    const bool has_unit = name.ends_with(')') || name.ends_with(']');
+    return name == "Unnamed: 0" || (!has_unit && has_word(name, {"id", "uid", "uuid", "guid", "identifier"}));
+  }
+
   /// Identifiers leak the target when they were assigned class by class. Only name and values together are
   /// conclusive: a sorted "year" and a repeating "store_id" can be features.
   [[nodiscard]] Identifier identifier(std::size_t place) const {
@@ -115,9 +123,8 @@ class TablePlan {
     // Real tables contain a few duplicate records.
     const bool unique = enough_rows && 10 * column.repeats <= std::ssize(column.texts);
     const bool sorted = enough_rows && numeric && (values.increasing || values.decreasing);
-    const bool id_name = has_word(column.name, {"id", "uid", "uuid", "guid", "identifier"}) ||
-                         std::ranges::find(kRowNames, column.name) != kRowNames.end();
-    const bool counter_name = has_word(column.name, {"no", "nr", "num", "number", "index", "idx", "row",
+    const bool id_name = has_identifier_name(place);
+    const bool counter_name = has_word(column.name, {"id", "no", "nr", "num", "number", "index", "idx", "row",
                                                      "key", "code", "serial"}) ||
                               in_small_letters(column.name).ends_with("id");
     if (id_name && unique) return Identifier::certain;

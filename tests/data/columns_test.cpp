@@ -34,6 +34,12 @@ TEST(LabelColumn, is_found_in_common_layouts) {
   EXPECT_EQ(listed_labels("a,True\nb,TRUE\n"), "a=True b=True ");
 }
 
+TEST(LabelColumn, is_the_second_when_no_other_is_likelier) {
+  for (const char* text : {"file,index\na,3\nb,4\n", "image,subject,width\na,3,64\nb,4,32\n",
+                           "a 3 0 1\nb 4 1 0\n", "image,grade,blurred,flipped\na,3,1,1\nb,4,0,1\n"})
+    EXPECT_EQ(listed_labels(text), "a=3 b=4 ") << text;
+}
+
 TEST(LabelColumn, ambiguous_and_multi_label_lists_need_an_option) {
   const std::string ambiguous = "shape,file,colour\nround,a,red\nflat,b,blue\n";
   EXPECT_TRUE(mentions(error_of([&] { listed_labels(ambiguous); }), "'shape', 'colour'"));
@@ -76,6 +82,20 @@ TEST_F(TableColumns, identifiers_are_dropped_or_reported) {
   EXPECT_EQ(features(), 2);
   EXPECT_EQ(note_with(imported("ID" + rows, {{"columns", "[ID, paid]"}}), "identifier"), "no note");
   EXPECT_EQ(features(), 2);
+}
+
+TEST_F(TableColumns, rising_measurements_remain_features) {
+  std::string rows;
+  for (int i = 0; i < 40; ++i)
+    rows += std::to_string(100 + i * i) + "," + std::to_string(i % 7) + (i < 20 ? ",0\n" : ",1\n");
+  for (const char* header : {"index,x,y\n", "Pipe ID (mm),x,y\n"}) {
+    imported(header + rows);
+    EXPECT_EQ(features(), 2) << header;
+  }
+  imported(rows, {{"target", "3"}, {"header", "no"}});
+  EXPECT_EQ(features(), 2);
+  imported(",x,y\n" + rows);  // the index of a filtered pandas table
+  EXPECT_EQ(features(), 1);
 }
 
 TEST_F(TableColumns, booleans_ignore_letter_case_and_other_words_do_not) {

@@ -46,9 +46,18 @@ TEST_F(JsonLines, only_documents_are_tokenised) {
 }
 
 TEST_F(JsonLines, ordinary_text_is_unchanged) {
-  for (const char* text : {"{an aside}\nmore", "[1] a note\n", "PAR1 is a receptor\n", "BMW\n"})
+  for (const char* text : {"{an aside}\nmore", "[1] a note\n", "PAR1 is a receptor\n", "BMW\n",
+                           "ARROW1 is a gene\n", "%PDF- starts a PDF\n", "MATLAB log\b\a\n", "{}\nis empty\n",
+                           "{\"title\": \"Moby\"}\nCall me Ishmael.\n", R"({"Hello," she said} and left)"})
     EXPECT_EQ(imported("a.txt", text), text);
   EXPECT_EQ(imported("a.jsonl", kTwoRecords, {{"format", "plain"}}), kTwoRecords);
+}
+
+TEST_F(JsonLines, single_object_without_text_is_plain_text) {
+  const std::string object = R"({"name": "x", "version": "1"})";
+  EXPECT_EQ(imported("package.json", object), object);
+  EXPECT_EQ(imported("package.json", object, {{"text_key", "name"}}), "x\n\n");
+  EXPECT_TRUE(mentions(rejected("a.json", object + object), "its keys are"));
 }
 
 TEST_F(JsonLines, keys_can_be_selected) {
