@@ -130,8 +130,10 @@ Hdf5Array opened(const std::shared_ptr<const Hdf5File::State>& file, const std::
 /// Nothing when there is none of that name. The open object keeps the file behind an external link open: text
 /// lies elsewhere in it than the attribute.
 std::optional<AttributeText> read_attribute(hid_t file, const std::string& object, const std::string& key) {
+  // Most attributes are absent, and opening a dataset costs more than this test.
+  if (H5Aexists_by_name(file, object.c_str(), key.c_str(), H5P_DEFAULT) <= 0) return {};
   const auto holder = owned(H5Oopen(file, object.c_str(), H5P_DEFAULT), H5Oclose);
-  if (!holder.valid() || H5Aexists(holder.id(), key.c_str()) <= 0) return {};
+  if (!holder.valid()) return {};
   const auto attribute = owned(H5Aopen(holder.id(), key.c_str(), H5P_DEFAULT), H5Aclose);
   return attribute.valid() ? attribute_text(attribute.id()) : unreadable_attribute();
 }

@@ -113,7 +113,7 @@ std::vector<std::string> splits_of(const Hdf5File& file) {
   }
   if (splits.empty() && !file.datasets().empty()) splits.insert("/");
   const auto holds = [&](const std::string& split) { return holds_samples(file, split); };
-  if (std::ranges::any_of(splits, holds))
+  if (splits.size() > 1 && std::ranges::any_of(splits, holds))
     std::erase_if(splits, [&](const std::string& split) {
       return split_kind(split) == SplitKind::none && !holds(split);
     });
