@@ -129,14 +129,11 @@ lockstep_library(
     $<$<BOOL:${TIFF_FOUND}>:TIFF::TIFF>
     $<$<BOOL:${WEBP_FOUND}>:PkgConfig::WEBP>
     $<$<BOOL:${BMP_FOUND}>:lockstep_stb>)
-# Optional decoders of HDF5 chunks. Without one, HDF5 looks for a plugin.
-foreach(codec IN ITEMS lzf zstd)
-  string(TOUPPER HDF5_${codec} package)
-  pkg_check_modules(${package} QUIET IMPORTED_TARGET GLOBAL lib${codec})
-  if(${package}_FOUND)
-    target_link_libraries(lockstep_data PRIVATE PkgConfig::${package})
-    set_property(SOURCE hdf5_filters.cpp APPEND PROPERTY COMPILE_DEFINITIONS LOCKSTEP_${package})
-  else()
-    message(STATUS "lib${codec} not found: HDF5 files compressed with ${codec} will need a plugin (install lib${codec}-dev)")
-  endif()
-endforeach()
+# Without liblzf, HDF5 looks for a plugin.
+pkg_check_modules(HDF5_LZF QUIET IMPORTED_TARGET GLOBAL liblzf)
+if(HDF5_LZF_FOUND)
+  target_link_libraries(lockstep_data PRIVATE PkgConfig::HDF5_LZF)
+  set_property(SOURCE hdf5_filters.cpp APPEND PROPERTY COMPILE_DEFINITIONS LOCKSTEP_HDF5_LZF)
+else()
+  message(STATUS "liblzf not found: HDF5 files compressed with lzf will need a plugin (install liblzf-dev)")
+endif()

@@ -7,13 +7,11 @@
 #include <utility>
 
 #include <zlib.h>
+#include <zstd.h>
 #ifdef LOCKSTEP_HDF5_LZF
 extern "C" {
 #include <lzf.h>
 }
-#endif
-#ifdef LOCKSTEP_HDF5_ZSTD
-#include <zstd.h>
 #endif
 
 #include <spdlog/fmt/fmt.h>
@@ -50,13 +48,11 @@ constexpr ChunkCodec kChunkCodecs[] = {
                                static_cast<unsigned>(into.size()));
      }},
 #endif
-#ifdef LOCKSTEP_HDF5_ZSTD
     {kZstdFilter, 33000,
      [](std::span<const std::byte> stored, std::span<std::byte> into) -> std::size_t {
        const std::size_t size = ::ZSTD_decompress(into.data(), into.size(), stored.data(), stored.size());
        return ::ZSTD_isError(size) != 0 ? 0 : size;
      }},
-#endif
 };
 
 const ChunkCodec* chunk_codec(int filter) {
@@ -66,16 +62,14 @@ const ChunkCodec* chunk_codec(int filter) {
 
 /// HDF5 does not pass the decoded size to filters: h5py stores it as a parameter of lzf, zstd in its frame.
 std::size_t decoded_size_bound(int filter, std::span<const unsigned> parameters,
-                               [[maybe_unused]] std::span<const std::byte> stored) {
+                               std::span<const std::byte> stored) {
   constexpr std::size_t kHeaders = 64;  // earlier filters may add a checksum or a header
   if (filter == kLzfFilter && parameters.size() > 2 && parameters[2] > 0)
     return 2 * std::size_t{parameters[2]} + kHeaders;  // strings take 16 bytes where h5py counts 8
-#ifdef LOCKSTEP_HDF5_ZSTD
   if (filter == kZstdFilter) {
     const auto size = ::ZSTD_getFrameContentSize(stored.data(), stored.size());
     return size <= kMaxChunkBytes ? size : 0;
   }
-#endif
   return kMaxChunkBytes;
 }
 
@@ -119,7 +113,6 @@ constexpr KnownFilter kKnownFilters[] = {
     {32004, "lz4", "install hdf5-filter-plugin, or "},
     {32008, "bitshuffle", ""},
     {32013, "zfp", "install hdf5-filter-plugin-zfp-serial, or "},
-    {kZstdFilter, "zstd", "rebuild with libzstd-dev installed, or "},
     {32026, "blosc2", ""},
 };
 
