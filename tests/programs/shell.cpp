@@ -20,7 +20,8 @@ Ran shell(const std::string& command, int limit_s) {
       << "export L=" LOCKSTEP_PROGRAM "\n"
       << "export MPI='" LOCKSTEP_MPIEXEC " --oversubscribe --bind-to none'\n"
       << "export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 OMPI_MCA_mpi_yield_when_idle=1\n"
-      << "export OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp OMPI_MCA_orte_tmpdir_base=" << sessions.path() << "\n"
+      << "export OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct OMPI_MCA_orte_tmpdir_base="
+      << sessions.path() << "\n"
       << "cd " << scratch.path() << "\n"
       << command << "\n";
   const std::string line = "timeout -k 5 " + std::to_string(limit_s) + " bash " + script + " 2>&1";
