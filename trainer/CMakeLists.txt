@@ -130,6 +130,7 @@ lockstep_library(
     files/published_normalisation.cpp
     setup/input_paths.cpp
     refit_statistics.cpp
+    setup/duration.cpp
   ALONE device/backends.cpp setup/batch_plan.cpp metric/rmse.cpp optim/adamw.cpp optim/lars.cpp optim/muon.cpp optim/onebit_adam.cpp optim/sgd.cpp setup/placement.cpp
         metric/pictures.cpp metric/predictions.cpp setup/weights.cpp
   LINKS lockstep::comm lockstep::data lockstep::models

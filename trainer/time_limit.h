@@ -10,6 +10,7 @@
 #include "core/launcher.h"
 #include "core/options.h"
 #include "trainer/report/progress.h"
+#include "trainer/setup/duration.h"
 
 namespace lockstep::trainer {
 
@@ -46,8 +47,5 @@ class TimeLimit {
 /// here on and what Slurm says (its environment, else its controller, which is asked for a few seconds at
 /// most). Clock::time_point::max() where nobody says. Throws Fault::config for a setting that is no duration.
 [[nodiscard]] TimeLimit::Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job);
-
-/// "90m", "1h30m", "45s", "12:00:00" and "2-12:00:00" (days) in seconds. Throws Fault::config naming `key`.
-[[nodiscard]] double duration_s(const std::string& text, const std::string& key);
 
 }  // namespace lockstep::trainer

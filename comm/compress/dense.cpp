@@ -26,9 +26,24 @@ constexpr Setting kQsgd[] = {kNoFeedback,
                              {"bits", SettingType::integer, "8", "bits of a code: 4 or 8", "[4,8]"}};
 constexpr Setting kNatural[] = {kNoFeedback};
 
+class Dense final : public TwoShot {
+ public:
+  Dense(const Options& options, const CompressorContext& context, const CodecSpec& spec)
+      : TwoShot(context, options.boolean("feedback"), make_codec(spec, context.device)), spec_(spec) {}
+
+  /// By the settings alone, so that a plan on the host knows it for a GPU.
+  [[nodiscard]] bool plain() const noexcept override {
+    return !feedback() && spec_.rounding == Rounding::nearest && !spec_.rotate &&
+           spec_.kind != CodecKind::int4;
+  }
+
+ private:
+  CodecSpec spec_;
+};
+
 std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context,
                                  const CodecSpec& spec) {
-  return std::make_unique<TwoShot>(context, options.boolean("feedback"), make_codec(spec, context.device));
+  return std::make_unique<Dense>(options, context, spec);
 }
 
 Rounding rounding_of(const Options& options) {

@@ -19,9 +19,6 @@ class TwoShot : public Compressor {
   TwoShot(const CompressorContext& context, bool feedback, std::unique_ptr<Codec> codec,
           std::unique_ptr<Codec> return_codec = nullptr);
 
-  [[nodiscard]] bool plain() const noexcept override {
-    return !feedback() && !return_codec_ && codec_->writes_to_peers();
-  }
   [[nodiscard]] std::int64_t stated_bytes(const Schedule& schedule, std::int64_t step) const override;
   [[nodiscard]] FlatSpan owner_residual() const noexcept override;
   [[nodiscard]] std::int64_t owner_first() const noexcept override;

@@ -243,7 +243,7 @@ TEST_F(Train, a_resumed_run_names_what_changed_and_a_refused_one_leaves_the_conf
   const std::string before = text_of(file("run/config.yaml"));
   const Ran refused =
       shell("$L train " + file("c.yaml") + " --set optimizer=adamw --resume --run-dir " + file("run"));
-  expect_refused(refused, 6, {"optimizer.name sgd, now adamw", "init.weights"});
+  expect_refused(refused, 6, {"'adamw' cannot use", "optimizer.name=sgd", "init.weights"});
   EXPECT_EQ(text_of(file("run/config.yaml")), before);
   const std::string output = train("--resume --run-dir " + file("run"));
   EXPECT_PRED2(holds, output, "goes on under the new one: train.steps 4, now 6");

@@ -113,7 +113,7 @@ class AllPairs : public SavedRuns {
   /// everything and sends nothing, so only its own pairs get it.
   std::vector<Case> candidates(const Pair& pair, const std::set<Pair>& open) {
     std::multimap<std::ptrdiff_t, Case> ranked;
-    for (int draw = 0; draw < 200; ++draw) {
+    for (int draw = 0; draw < 60; ++draw) {
       Case c{};
       for (std::size_t axis = 0; axis < kAxes; ++axis)
         c[axis] = axis < kRanks && random_() % 3 == 0 ? 0 : random_() % axes_[axis].size();
@@ -124,7 +124,19 @@ class AllPairs : public SavedRuns {
           -std::ranges::count_if(pairs_of(c), [&](const Pair& each) { return open.contains(each); }), c);
     }
     std::vector<Case> cases;
-    for (const auto& [score, c] : ranked) cases.push_back(c);
+    for (auto best = ranked.begin(); cases.size() < 10; ++best) cases.push_back(best->second);
+    // Then the plainest cases, in which a compressor and an optimizer that need each other meet.
+    for (const Axis axis : {kOptimizer, kCompressor}) {
+      for (std::size_t value = 0; value < axes_[axis].size(); ++value) {
+        Case c = cases.front();
+        std::fill_n(c.begin(), kRanks, 0);
+        c[kRanks] = 1;
+        c[axis] = value;
+        c[pair[0]] = pair[1];
+        c[pair[2]] = pair[3];
+        cases.push_back(c);
+      }
+    }
     return cases;
   }
 

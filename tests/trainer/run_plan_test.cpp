@@ -48,6 +48,17 @@ TEST_F(Planned, reproducible_mode_notes_what_depends_on_the_ranks) {
   EXPECT_TRUE(noted("data.sharding=files results repeat only"));
 }
 
+TEST_F(Planned, what_a_cuda_graph_can_capture_is_known_without_a_gpu) {
+  const auto accepted = [&](const std::string& setting) {
+    return plan_run(config({"device=cuda", "device.cuda.graph=on", setting}), {2, DeviceKind::cuda})
+        .conflicts.empty();
+  };
+  for (const char* setting : {"compress=bf16", "compress=fp16", "compress=int8", "sync=local_sgd"})
+    EXPECT_TRUE(accepted(setting)) << setting;
+  for (const char* setting : {"compress=topk", "compress=qsgd", "sync=gossip", "transport=mpi"})
+    EXPECT_FALSE(accepted(setting)) << setting;
+}
+
 TEST_F(Planned, one_rank_is_told_what_more_would_reject) {
   run("r", 1, {"sync=local_sgd", "compress=int8"});
   EXPECT_TRUE(noted("runs on one rank only"));

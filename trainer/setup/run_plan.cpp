@@ -13,10 +13,10 @@
 #include "trainer/metric/target.h"
 #include "trainer/optim/slot_rates.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/duration.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"
-#include "trainer/time_limit.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -154,7 +154,8 @@ void RunPlanner::check_components() {
   attempt(
       [&] { static_cast<void>(models::models().create(config_.part_name("model"), config_.part("model"))); });
   attempt([&] { check_factor_rules(config_.section("optimizer")); });
-  attempt([&] { static_cast<void>(job_end(config_.section("run"), std::nullopt)); });
+  if (const Options run = config_.section("run"); !run.text("time_limit").empty())
+    attempt([&] { static_cast<void>(duration_s(run.text("time_limit"), run.where("time_limit"))); });
   attempt([&] {
     static_cast<void>(comm::cut_buckets({}, exchange_.bucket_bytes, exchange_.first_bucket_bytes));
   });
