@@ -64,7 +64,7 @@ lockstep_test(
           straggler_test.cpp
           sync_conformance_test.cpp
           tiny_run.cpp
-           unsent_steps_test.cpp
+          unsent_steps_test.cpp
   ALONE bounded_staleness_test.cpp diloco_test.cpp hybrid_test.cpp rule_runs.cpp
   LINKS lockstep::trainer nlohmann_json::nlohmann_json)
 lockstep_test(
@@ -74,8 +74,13 @@ lockstep_test(
   ALONE elastic_resume_test.cpp
   LINKS lockstep::trainer nlohmann_json::nlohmann_json)
 lockstep_test(
+  all_pairs
+  SOURCES all_pairs_test.cpp tiny_run.cpp
+  LINKS lockstep::trainer)
+lockstep_test(
   combinations
-  SOURCES all_pairs_test.cpp changed_resume_test.cpp masked_loss_test.cpp moving_average_test.cpp run_plan_test.cpp tiny_run.cpp
+  LABELS sanitize threads
+  SOURCES changed_resume_test.cpp masked_loss_test.cpp moving_average_test.cpp run_plan_test.cpp tiny_run.cpp
   LINKS lockstep::trainer)
 lockstep_test(
   optimizers
