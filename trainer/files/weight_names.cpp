@@ -3,9 +3,9 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <charconv>
 #include <iterator>
 #include <map>
-#include <regex>
 #include <set>
 #include <utility>
 
@@ -52,15 +52,24 @@ Error several(const std::string& origin, std::string_view one, std::string_view 
 
 /// The name of a torchvision ResNet parameter in transformers' ResNetModel, or empty. Stages and layers count
 /// from 0 there.
-std::string transformers_resnet_name(const std::string& name) {
-  static const std::regex kLayer(R"((?:layer(\d)\.(\d+)\.)?(conv|bn|downsample\.)(\d)(\.\w+))");
-  std::smatch part;
-  if (!std::regex_match(name, part, kLayer)) return "";
-  const bool shortcut = part[3] == "downsample.", convolution = shortcut ? part[4] == "0" : part[3] == "conv";
-  const std::string leaf = (convolution ? "convolution" : "normalization") + part[5].str();
-  if (!part[1].matched) return part[4] == "1" ? "embedder.embedder." + leaf : "";
-  return fmt::format("encoder.stages.{}.layers.{}.{}.{}", std::stoi(part[1]) - 1, part[2].str(),
-                     shortcut ? "shortcut" : fmt::format("layer.{}", std::stoi(part[4]) - 1), leaf);
+std::string transformers_resnet_name(std::string_view name) {
+  // Consumes `word`, a number and a dot. Returns the number, or -1 if the name does not start with them.
+  const auto take = [&name](std::string_view word) {
+    const std::size_t dot = name.find('.', word.size());
+    int number = -1;
+    if (!name.starts_with(word) || dot == std::string_view::npos ||
+        std::from_chars(&name[word.size()], &name[dot], number).ptr != &name[dot] || number < 0)
+      return -1;
+    name.remove_prefix(dot + 1);
+    return number;
+  };
+  const int stage = take("layer"), block = take("");
+  const int shortcut = take("downsample."), conv = take("conv"), layer = std::max(conv, take("bn"));
+  const auto leaf = fmt::format("{}.{}", conv >= 0 || shortcut == 0 ? "convolution" : "normalization", name);
+  if (stage < 0 && block < 0) return layer == 1 ? "embedder.embedder." + leaf : "";
+  if (stage < 0 || block < 0 || (shortcut < 0 && layer < 0)) return "";
+  return fmt::format("encoder.stages.{}.layers.{}.{}.{}", stage - 1, block,
+                     shortcut >= 0 ? "shortcut" : fmt::format("layer.{}", layer - 1), leaf);
 }
 
 std::vector<std::string> aliases_of(const std::string& name) {
