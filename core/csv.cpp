@@ -12,9 +12,9 @@ bool is_formula(std::string_view text) {
   const std::size_t first = text.find_first_not_of(" \t\r\n");
   if (first == std::string_view::npos || text.find_first_of("=+-@") != first) return false;
   double value = 0;
-  const char* const end = text.data() + text.size();
+  const char* const end = std::from_chars(text.data(), text.data() + text.size(), value).ptr;
   // from_chars also accepts "-nan(A1)".
-  return text.ends_with(')') || std::from_chars(text.data(), end, value).ptr != end;
+  return text.ends_with(')') || end != text.data() + text.size();
 }
 
 void append_csv_cell(std::string& line, std::string_view text) {

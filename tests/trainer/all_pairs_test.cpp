@@ -68,22 +68,22 @@ class AllPairs : public SavedRuns {
     return all;
   }
   [[nodiscard]] Overrides settings(const Case& c) const {
-    return Overrides{
-               "model.layers.list=[conv 2 name=a, norm name=n, relu, flatten, linear 8 name=b, relu, linear "
-               "name=c]",
-               "batch.global=8",
-               "train.steps=9",
-               "rate.peak=0.005",
-               "sync.period=3",
-               "allreduce.name=ring",
-               "eval.microbatches=1",
-               "exchange={bucket_mib: 0.002, first_bucket_mib: 0.001}",
-               "compress={min_elements: 16, exact_steps: 2, sample_every: 6}",
-               "compress.dgc.warmup_steps=4",
-               "compress.powersgd.rank=2",
-               "optimizer.onebit_adam.freeze_steps=3",
-               "sync.delayed.warmup_steps=2",
-               "sync.bounded_staleness.warmup_steps=3"} +
+    const std::string layers =
+        "conv 2 name=a, norm name=n, relu, flatten, linear 8 name=b, relu, linear name=c";
+    return Overrides{"model.layers.list=[" + layers + "]",
+                     "batch.global=8",
+                     "train.steps=9",
+                     "rate.peak=0.005",
+                     "sync.period=3",
+                     "allreduce.name=ring",
+                     "eval.microbatches=1",
+                     "exchange={bucket_mib: 0.002, first_bucket_mib: 0.001}",
+                     "compress={min_elements: 16, exact_steps: 2, sample_every: 6}",
+                     "compress.dgc.warmup_steps=4",
+                     "compress.powersgd.rank=2",
+                     "optimizer.onebit_adam.freeze_steps=3",
+                     "sync.delayed.warmup_steps=2",
+                     "sync.bounded_staleness.warmup_steps=3"} +
            chosen(c);
   }
 

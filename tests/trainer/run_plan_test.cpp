@@ -73,15 +73,16 @@ TEST_F(Planned, the_dry_run_prints_the_compressed_bytes_that_are_sent) {
 }
 
 TEST_F(Planned, two_percent_of_the_parameters_cost_at_most_three_percent) {
-  const Overrides base{
-      "model.layers.list=[flatten, linear 32 name=first, linear 800, linear 32, linear 36 name=middle, "
-      "linear 64, linear 18 name=late, linear]",
-      "optimizer=adamw",
-      "rate.peak=0.001",
-      "train.steps=2",
-      "sync.period=1",
-      "batch.global=4",
-      "eval.microbatches=1"};
+  const std::string layers =
+      "flatten, linear 32 name=first, linear 800, linear 32, linear 36 name=middle, "
+      "linear 64, linear 18 name=late, linear";
+  const Overrides base{"model.layers.list=[" + layers + "]",
+                       "optimizer=adamw",
+                       "rate.peak=0.001",
+                       "train.steps=2",
+                       "sync.period=1",
+                       "batch.global=4",
+                       "eval.microbatches=1"};
   for (const std::string rule : {"bulk", "diloco", "hybrid"}) {
     const std::int64_t all = run(rule, 2, base + Overrides{"sync=" + rule}).end.wire_bytes;
     for (const std::string layer : {"first", "middle", "late"}) {

@@ -95,7 +95,7 @@ constexpr void add_wait(StepScalars& scalars, std::int64_t now_ns) {
   scalars.wait_ended_ns = now_ns;
 }
 
-constexpr bool is_finite(double x) { return x - x == 0; }
+constexpr bool is_finite(double x) { return x - x == 0; }  // NOLINT(misc-redundant-expression): inf, NaN
 
 constexpr void move_loss_scale(StepScalars& scalars, bool overflow, const LossScaling& scaling) {
   if (overflow) {
