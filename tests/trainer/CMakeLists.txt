@@ -82,6 +82,7 @@ lockstep_test(
   LABELS sanitize threads
   SOURCES changed_resume_test.cpp masked_loss_test.cpp moving_average_test.cpp run_plan_test.cpp tiny_run.cpp
   LINKS lockstep::trainer)
+target_compile_definitions(test_combinations PRIVATE LOCKSTEP_TEST_CPU=$<BOOL:${dnnl_FOUND}>)
 lockstep_test(
   optimizers
   LABELS sanitize threads

@@ -45,7 +45,7 @@ TEST_F(MaskedLoss, fields_without_any_target_do_not_count) {
       blank_images("target", Shape{16, 1, 4, 4}, std::vector<float>(16, 3), std::vector<float>(16, NAN)) +
       Overrides{"loss=mse", "data.missing=mask"};
   for (const std::string_view device : models::backend_names()) {
-    if (device == "cuda") continue;
+    if (device == "cuda" || (device == "cpu" && !LOCKSTEP_TEST_CPU)) continue;
     const std::string name(device);
     const Outcome whole = run(name + " whole", 1, blank + Overrides{"batch.microbatch=2", "device=" + name});
     EXPECT_NEAR(run(name, 2, blank + Overrides{"device=" + name}).last_loss, whole.last_loss, 1e-5);
