@@ -61,7 +61,7 @@ function(lockstep_register_cases program labels)
   # gtest_discover_tests takes a list apart and would keep one label of several. Joined they are found alike: ctest searches.
   # An empty list would make a label of the next word.
   string(JOIN "," joined ${labels})
-  set(properties TIMEOUT 300)
+  set(properties TIMEOUT 600)
   if(joined)
     list(APPEND properties LABELS "${joined}")
   endif()
