@@ -1,7 +1,6 @@
 // Weight files of other programs, known by their first bytes, and what turns them into safetensors.
 #include <spdlog/fmt/fmt.h>
 
-#include <array>
 #include <filesystem>
 #include <fstream>
 #include <optional>
@@ -35,14 +34,6 @@ constexpr Foreign kOnnx{
     "is an ONNX graph",
     "    import safetensors.numpy as st; from onnx import load, numpy_helper as h\n"
     "    st.save_file({{t.name: h.to_array(t).copy() for t in load({0}).graph.initializer}}, {1})"};
-
-/// The first bytes of a file, as many as there are.
-std::string start_of(const std::string& path) {
-  std::array<char, 2048> bytes{};
-  std::ifstream file(path, std::ios::binary);
-  file.read(bytes.data(), bytes.size());
-  return {bytes.data(), static_cast<std::size_t>(file.gcount())};
-}
 
 /// Of a zip archive: the name of its first member, from the local header.
 std::string_view first_member(std::string_view start) {
@@ -78,7 +69,7 @@ std::string quoted(const std::string& text) {
 }  // namespace
 
 void refuse_foreign(const std::string& path) {
-  const std::string start = start_of(path);
+  const std::string start = weight_file_start(path, 2048);
   if (const auto kind = recognise(start)) {
     const std::string made = std::filesystem::path(path).replace_extension(".safetensors").string();
     throw Error(Fault::checkpoint, fmt::format("'{}' {}, not a safetensors file", path, kind->what),
@@ -88,6 +79,14 @@ void refuse_foreign(const std::string& path) {
       Fault::checkpoint,
       fmt::format("'{}' is neither a checkpoint, a safetensors or PyTorch file nor an HDF5 state dict", path),
       "save the weights with safetensors.torch.save_file(model.state_dict(), ...)");
+}
+
+std::string weight_file_start(const std::string& path, std::size_t size) {
+  std::string bytes(size, '\0');
+  std::ifstream file(path, std::ios::binary);
+  file.read(bytes.data(), std::ssize(bytes));
+  bytes.resize(static_cast<std::size_t>(file.gcount()));
+  return bytes;
 }
 
 }  // namespace lockstep::trainer

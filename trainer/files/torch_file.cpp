@@ -20,6 +20,7 @@
 #include "core/excerpt.h"
 #include "data/zip_archive.h"
 #include "trainer/files/torch_tensors.h"
+#include "trainer/files/weight_file.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -31,12 +32,7 @@ constexpr std::string_view kTorchLegacyMagic = "\x8a\x0a\x6c\xfc\x9c\x46\xf9\x20
 constexpr const char* kStateDictKeys[] = {"state_dict", "model_state_dict", "model_state", "model", "net",
                                           "module"};
 
-std::string torch_file_start(const std::string& path) {
-  std::array<char, 32> bytes{};
-  std::ifstream file(path, std::ios::binary);
-  file.read(bytes.data(), bytes.size());
-  return {bytes.data(), static_cast<std::size_t>(file.gcount())};
-}
+constexpr std::size_t kTorchStartBytes = 32;
 
 /// The storages of an open file.
 struct TorchRecords {
@@ -194,13 +190,14 @@ WeightFile open_torch_legacy(const std::string& path) {
 }  // namespace
 
 bool looks_like_torch_file(const std::string& path) {
-  const std::string start = torch_file_start(path);
+  const std::string start = weight_file_start(path, kTorchStartBytes);
   return start.starts_with(kTorchZipMagic) ||
          (start.starts_with('\x80') && start.find(kTorchLegacyMagic) != std::string::npos);
 }
 
 WeightFile open_torch_file(const std::string& path) {
-  return torch_file_start(path).starts_with(kTorchZipMagic) ? open_torch_zip(path) : open_torch_legacy(path);
+  return weight_file_start(path, kTorchStartBytes).starts_with(kTorchZipMagic) ? open_torch_zip(path)
+                                                                               : open_torch_legacy(path);
 }
 
 }  // namespace lockstep::trainer

@@ -42,4 +42,7 @@ struct WeightFile {
 /// safetensors file of it where there are such.
 [[noreturn]] void refuse_foreign(const std::string& path);
 
+/// Up to `size` bytes from the start of a file, to detect its format. Empty if the file cannot be read.
+[[nodiscard]] std::string weight_file_start(const std::string& path, std::size_t size);
+
 }  // namespace lockstep::trainer
