@@ -35,6 +35,9 @@ add_subdirectory(data)
 add_subdirectory(models)
 add_subdirectory(slurm)
 add_subdirectory(trainer)
+add_subdirectory(tools/doctor)
+add_subdirectory(tools/scaling)
+add_subdirectory(cli)
 include(LockstepInstall)  # what is installed and packaged
 
 if(LOCKSTEP_TESTS)

@@ -15,7 +15,7 @@
 #include <filesystem>
 #include <string>
 
-#include "comm/bench_allreduce.h"
+#include "comm/bench/bench_allreduce.h"
 #include "comm/collectives.h"
 #include "comm/worlds.h"
 

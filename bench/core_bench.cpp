@@ -6,9 +6,9 @@
 #include <cstring>
 #include <vector>
 
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 #include "core/hash.h"
-#include "core/memory.h"
-#include "core/stream.h"
 #include "core/vector/vector.h"
 
 namespace lockstep {

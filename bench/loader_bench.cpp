@@ -10,9 +10,9 @@
 #include <utility>
 #include <vector>
 
+#include "core/config/options.h"
 #include "core/error.h"
-#include "core/options.h"
-#include "data/loader.h"
+#include "data/loader/loader.h"
 
 namespace {
 

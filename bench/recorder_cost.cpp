@@ -14,8 +14,8 @@
 #include "comm/flight_records.h"
 #include "comm/worlds.h"
 #include "trainer/report/run_log.h"
+#include "trainer/run/training.h"
 #include "trainer/setup/schema.h"
-#include "trainer/training.h"
 
 namespace {
 

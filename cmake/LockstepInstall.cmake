@@ -2,7 +2,7 @@
 include(GNUInstallDirs)
 
 # The ready recipes as a user of the installed program types them: by name, with data in the current folder. The program looks for them
-# beside itself, in a build folder and in a prefix alike (trainer/programs/recipe.cpp).
+# beside itself, in a build folder and in a prefix alike (cli/recipe.cpp).
 set(recipes_folder "${PROJECT_BINARY_DIR}/share/lockstep/configs")
 file(GLOB recipes "${PROJECT_SOURCE_DIR}/configs/*.yaml")
 file(REMOVE_RECURSE "${recipes_folder}")

@@ -4,8 +4,8 @@ lockstep_library(
   SOURCES
     # What reads and writes JSON stands side by side: joined, these share its templates.
     autotune/autotune.cpp
-    bench_report.cpp
-    compress/bench_tables.cpp
+    bench/bench_report.cpp
+    ../tools/bench/bench_tables.cpp
     allreduce/bruck.cpp
     allreduce/butterfly.cpp
     allreduce/fold.cpp
@@ -21,13 +21,13 @@ lockstep_library(
     allreduce/swing.cpp
     allreduce/whole_round.cpp
     autotune/model.cpp
-    bench_costs.cpp
-    bench_pattern.cpp
-    bench_sweep.cpp
+    bench/bench_costs.cpp
+    bench/bench_pattern.cpp
+    bench/bench_sweep.cpp
     buckets.cpp
     collectives.cpp
-    compress/bench_codecs.cpp
-    compress/bench_compress.cpp
+    ../tools/bench/bench_codecs.cpp
+    ../tools/bench/bench_compress.cpp
     compress/bucket_sample.cpp
     compress/codec.cpp
     compress/compression.cpp
@@ -58,7 +58,7 @@ lockstep_library(
     forecast/gather_schedule.cpp
     forecast/link_text.cpp
     forecast/measured_link.cpp
-    forecast/planned_sum.cpp
+    forecast/planned_allreduce.cpp
     forecast/registry.cpp
     forecast/virtual_time.cpp
     forecast/wire_shares.cpp
@@ -82,8 +82,8 @@ lockstep_library(
     transport/thread_world.cpp
     transport/threads.cpp
   ALONE allreduce/auto.cpp allreduce/double_tree.cpp allreduce/peer.cpp allreduce/ring.cpp allreduce/shared.cpp
-        allreduce/torus2d.cpp autotune/sweep.cpp backends.cpp bench_allreduce.cpp compress/backends.cpp
-        compress/bench_averaging.cpp compress/cpu/arrays.cpp compress/cpu/bitmap.cpp compress/cpu/int_blocks.cpp
+        allreduce/torus2d.cpp autotune/sweep.cpp backends.cpp bench/bench_allreduce.cpp compress/backends.cpp
+        ../tools/bench/bench_averaging.cpp compress/cpu/arrays.cpp compress/cpu/bitmap.cpp compress/cpu/int_blocks.cpp
         compress/cpu/sign_blocks.cpp compress/dense.cpp compress/dgc.cpp compress/ef_sign.cpp compress/onebit_adam.cpp
         compress/phases.cpp compress/shared_grid.cpp compress/sign_vote.cpp compress/mapped_two_shot.cpp compress/topk.cpp control.cpp
         forecast/dragonfly.cpp forecast/fat_tree.cpp forecast/torus.cpp transport/mpi_baselines.cpp

@@ -4,8 +4,8 @@
 #include <functional>
 #include <string>
 
-#include "core/flat_span.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

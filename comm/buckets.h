@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "comm/allreduce/schedule.h"
-#include "core/parameters.h"
+#include "core/tensor/parameters.h"
 
 namespace lockstep::comm {
 

@@ -8,7 +8,7 @@
 #include "comm/allreduce/runner.h"
 #include "comm/collective_plans.h"
 #include "comm/transport/rank_group.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "core/vector/vector.h"
 
 namespace lockstep::comm {

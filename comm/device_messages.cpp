@@ -5,9 +5,9 @@
 #include <utility>
 #include <vector>
 
-#include "core/backends.h"
+#include "core/device/backends.h"
+#include "core/device/memory.h"
 #include "core/error.h"
-#include "core/memory.h"
 #include "core/round_up.h"
 
 namespace lockstep::comm {

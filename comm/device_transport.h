@@ -7,8 +7,8 @@
 
 #include "comm/allreduce/schedule.h"
 #include "comm/transport.h"
-#include "core/options.h"
-#include "core/registry.h"
+#include "core/config/options.h"
+#include "core/config/registry.h"
 
 template <>
 struct lockstep::RowTraits<lockstep::comm::Transport> {

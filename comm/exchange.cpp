@@ -8,8 +8,8 @@
 
 #include "comm/compress/compression.h"
 #include "comm/note.h"
+#include "core/device/trace.h"
 #include "core/error.h"
-#include "core/trace.h"
 
 namespace lockstep::comm {
 

@@ -13,7 +13,7 @@
 #include "comm/buckets.h"
 #include "comm/collectives.h"
 #include "comm/compress/options.h"
-#include "core/stream.h"
+#include "core/device/stream.h"
 
 namespace lockstep {
 class Trace;

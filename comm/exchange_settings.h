@@ -4,7 +4,7 @@
 #include <span>
 
 #include "comm/exchange.h"
-#include "core/options.h"
+#include "core/config/options.h"
 
 namespace lockstep::comm {
 

@@ -7,7 +7,7 @@
 #include <utility>
 #include <vector>
 
-#include "core/options.h"
+#include "core/config/options.h"
 
 namespace lockstep::comm {
 

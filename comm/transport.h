@@ -11,9 +11,9 @@
 
 #include "comm/baseline.h"
 #include "comm/topology.h"
-#include "core/flat_span.h"
-#include "core/memory.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

@@ -12,9 +12,9 @@
 #include <cstdint>
 #include <vector>
 
-#include "core/flat_span.h"
-#include "core/memory.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

@@ -11,108 +11,108 @@ lockstep_library(
   data
   SOURCES
     # What reads and writes JSON stands side by side: joined, these share its templates.
-    bpe.cpp
-    tokenizer.cpp
+    text/bpe.cpp
+    text/tokenizer.cpp
     table/schema.cpp
-    known_samples.cpp
+    inference/sample_schema.cpp
     table/cells.cpp
     table/encoder.cpp
     table/layout.cpp
-    table/numbers.cpp
+    numbers.cpp
     table/plan.cpp
-    table/rows.cpp
+    inference/unlabelled_rows.cpp
     table/survey.cpp
-    assemble.cpp
-    assemble_fields.cpp
-    assemble_samples.cpp
-    assemble_tokens.cpp
-    augment.cpp
-    bpe_pieces.cpp
-    bytes_file.cpp
-    cf_conventions.cpp
-    cf_coordinates.cpp
-    cf_packing.cpp
-    file_kind.cpp
-    numpy_header.cpp
-    offset_file.cpp
-    text_file.cpp
-    text_reader.cpp
-    text_writer.cpp
-    token_file.cpp
-    token_header.cpp
+    loader/assemble.cpp
+    loader/assemble_fields.cpp
+    loader/assemble_samples.cpp
+    loader/assemble_tokens.cpp
+    loader/augment.cpp
+    text/bpe_pieces.cpp
+    io/bytes_file.cpp
+    schema/cf/cf_conventions.cpp
+    schema/cf/cf_coordinates.cpp
+    schema/cf/cf_packing.cpp
+    io/file_kind.cpp
+    io/numpy_header.cpp
+    io/offset_file.cpp
+    io/text_file.cpp
+    text/text_reader.cpp
+    text/text_writer.cpp
+    text/token_file.cpp
+    text/token_header.cpp
     codec/codec.cpp
     codec/exif.cpp
-    hdf5_array.cpp
-    hdf5_dataset.cpp
-    hdf5_file.cpp
-    hdf5_numbers.cpp
-    hdf5_open.cpp
-    check_labels.cpp
-    class_labels.cpp
-    globs.cpp
-    hdf5_scales.cpp
-    hdf5_texts.cpp
-    hdf5_types.cpp
-    image_labels.cpp
-    image_listing.cpp
-    image_report.cpp
-    image_tree.cpp
-    hdf5_walk.cpp
-    import_images.cpp
-    import_samples.cpp
-    info.cpp
-    info_reading.cpp
-    labelled_images.cpp
-    layout.cpp
-    loader.cpp
-    missing.cpp
-    new_arrays.cpp
-    new_pictures.cpp
-    new_samples.cpp
-    other_formats.cpp
-    open_samples.cpp
-    open_target.cpp
-    read_inputs.cpp
-    read_targets.cpp
-    output_file.cpp
+    hdf5/hdf5_array.cpp
+    schema/hdf5_dataset.cpp
+    hdf5/hdf5_file.cpp
+    hdf5/hdf5_numbers.cpp
+    hdf5/hdf5_open.cpp
+    schema/check_labels.cpp
+    schema/class_labels.cpp
+    hdf5/globs.cpp
+    hdf5/hdf5_scales.cpp
+    hdf5/hdf5_texts.cpp
+    hdf5/hdf5_types.cpp
+    image/image_labels.cpp
+    image/image_listing.cpp
+    image/image_report.cpp
+    image/image_tree.cpp
+    hdf5/hdf5_walk.cpp
+    import/import_images.cpp
+    import/import_samples.cpp
+    import/info.cpp
+    import/info_reading.cpp
+    import/labelled_images.cpp
+    schema/layout.cpp
+    loader/loader.cpp
+    schema/missing.cpp
+    inference/unlabelled_arrays.cpp
+    inference/unlabelled_images.cpp
+    inference/unlabelled_samples.cpp
+    io/other_formats.cpp
+    schema/open_samples.cpp
+    schema/open_target.cpp
+    schema/read_inputs.cpp
+    schema/read_targets.cpp
+    hdf5/output_file.cpp
     resample.cpp
-    row_reader.cpp
-    row_writer.cpp
-    same_meaning.cpp
+    hdf5/row_reader.cpp
+    hdf5/row_writer.cpp
+    schema/schema_check.cpp
     sampler.cpp
-    scales.cpp
-    stacked_tensor.cpp
-    spread_inputs.cpp
+    schema/scales.cpp
+    schema/stacked_tensor.cpp
+    loader/sample_inputs.cpp
     split.cpp
-    split_folders.cpp
+    image/split_folders.cpp
     split_names.cpp
-    square_image.cpp
-    split_place.cpp
-    split_tensors.cpp
-    statistics.cpp
-    store_images.cpp
-    stored_tensor.cpp
+    image/square_image.cpp
+    schema/split_location.cpp
+    schema/split_tensors.cpp
+    schema/statistics.cpp
+    loader/store_images.cpp
+    schema/stored_tensor.cpp
     tensor_names.cpp
-    tools.cpp
-    utf8.cpp
-    whole_file.cpp
-    writer.cpp
-    tokenizer_json.cpp
-    zip_archive.cpp
+    import/tools.cpp
+    io/utf8.cpp
+    hdf5/self_contained.cpp
+    hdf5/writer.cpp
+    text/tokenizer_json.cpp
+    io/zip_archive.cpp
     name_words.cpp
-    json_documents.cpp
-    label_list.cpp
-    image_depth.cpp
-    numpy_array.cpp
-    numpy_hdf5.cpp
+    text/json_documents.cpp
+    image/label_list.cpp
+    image/image_depth.cpp
+    io/numpy_array.cpp
+    hdf5/numpy_hdf5.cpp
     grid.cpp
-    cf_grid.cpp
-    grid_alignment.cpp
-    set_alignment.cpp
-    hdf5_gaps.cpp
-    unwritten_data.cpp
-  ALONE import_cifar.cpp import_hdf5.cpp import_idx.cpp import_table.cpp import_text.cpp import_tokens.cpp loader_settings.cpp noise.cpp weather.cpp
-        hdf5_filters.cpp import_numpy.cpp
+    schema/cf/cf_grid.cpp
+    schema/cf/grid_alignment.cpp
+    schema/set_alignment.cpp
+    hdf5/hdf5_gaps.cpp
+    schema/unwritten_data.cpp
+  ALONE import/import_cifar.cpp import/import_hdf5.cpp import/import_idx.cpp import/import_table.cpp import/import_text.cpp import/import_tokens.cpp loader/loader_settings.cpp import/noise.cpp import/weather.cpp
+        hdf5/hdf5_filters.cpp import/import_numpy.cpp
         # A test puts others in their place.
         ${codecs}
   LINKS lockstep::core
@@ -133,7 +133,7 @@ lockstep_library(
 pkg_check_modules(HDF5_LZF QUIET IMPORTED_TARGET GLOBAL liblzf)
 if(HDF5_LZF_FOUND)
   target_link_libraries(lockstep_data PRIVATE PkgConfig::HDF5_LZF)
-  set_property(SOURCE hdf5_filters.cpp APPEND PROPERTY COMPILE_DEFINITIONS LOCKSTEP_HDF5_LZF)
+  set_property(SOURCE hdf5/hdf5_filters.cpp APPEND PROPERTY COMPILE_DEFINITIONS LOCKSTEP_HDF5_LZF)
 else()
   message(STATUS "liblzf not found: HDF5 files compressed with lzf will need a plugin (install liblzf-dev)")
 endif()

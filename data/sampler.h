@@ -9,7 +9,7 @@
 #include <string>
 #include <vector>
 
-#include "data/loader.h"
+#include "data/loader/loader.h"
 
 namespace lockstep::data {
 

@@ -2,22 +2,22 @@
 lockstep_library(
   models
   SOURCES
-    bench_families.cpp
-    bench_rig.cpp bench_step.cpp
-    bench_step_report.cpp
-    blocks.cpp
-    executor.cpp
-    fusion.cpp
-    graph.cpp
-    init.cpp
-    lenet.cpp
-    loss_shapes.cpp
-    losses.cpp
-    model.cpp
-    norm_check.cpp
-    registry.cpp
-    resnet.cpp
-    whitening.cpp
+    ../tools/bench/bench_families.cpp
+    ../tools/bench/bench_rig.cpp ../tools/bench/bench_step.cpp
+    ../tools/bench/bench_step_report.cpp
+    zoo/blocks.cpp
+    graph/executor.cpp
+    graph/fusion.cpp
+    graph/graph.cpp
+    graph/init.cpp
+    zoo/lenet.cpp
+    graph/loss_shapes.cpp
+    zoo/losses.cpp
+    zoo/model.cpp
+    graph/norm_check.cpp
+    zoo/registry.cpp
+    zoo/resnet.cpp
+    graph/whitening.cpp
     ops/bound_kernel.cpp
     ops/dropout_mask.cpp
     ops/image_order.cpp
@@ -39,7 +39,7 @@ lockstep_library(
     ops/reference/pooling.cpp
     ops/reference/rms_norm.cpp
     ops/reference/rotary_positions.cpp
-  ALONE backends.cpp cnn.cpp gpt2.cpp layers.cpp memory_plan.cpp mlp.cpp plan.cpp recompute.cpp shape_inference.cpp unet.cpp vgg16.cpp
+  ALONE backends.cpp zoo/cnn.cpp zoo/gpt2.cpp zoo/layers.cpp graph/memory_plan.cpp zoo/mlp.cpp graph/plan.cpp graph/recompute.cpp graph/shape_inference.cpp zoo/unet.cpp zoo/vgg16.cpp
   LINKS lockstep::core
   PRIVATE_LINKS nlohmann_json::nlohmann_json spdlog::spdlog)
 

@@ -13,8 +13,8 @@
 #include <optional>
 #include <sstream>
 
-#include "core/command_output.h"
 #include "core/error.h"
+#include "core/system/command_output.h"
 
 namespace lockstep {
 namespace {

@@ -3,88 +3,88 @@ lockstep_library(
   trainer
   SOURCES
     # What reads and writes JSON stands side by side: joined, these share its templates.
-    files/checkpoint.cpp
-    files/manifest.cpp
-    files/state_passing.cpp
+    checkpoint/checkpoint.cpp
+    checkpoint/manifest.cpp
+    checkpoint/state_broadcast.cpp
     report/evaluation_file.cpp
     report/log_lines.cpp
     report/mlperf.cpp
     report/run_log.cpp
-    report/step_figures.cpp
+    report/step_statistics.cpp
     report/tensorboard.cpp
-    files/safetensors.cpp
-    answers/lines.cpp
-    trace_window.cpp
-    files/checkpoint_folder.cpp
-    files/weight_index.cpp
-    answers/answers.cpp
-    answers/hdf5.cpp
-    answers/terminal.cpp
+    weights/safetensors.cpp
+    inference/write_lines.cpp
+    run/trace_window.cpp
+    checkpoint/checkpoint_folder.cpp
+    weights/weight_index.cpp
+    inference/prediction_writer.cpp
+    inference/write_hdf5.cpp
+    inference/write_terminal.cpp
     device/cpu/orthogonal.cpp
     device/cpu/step_kernels.cpp
     device/cpu/updater.cpp
-    files/foreign_weights.cpp
+    weights/foreign_weights.cpp
     files/line_file.cpp
-    files/part_relay.cpp
+    files/file_broadcast.cpp
     files/png.cpp
-    files/run_claim.cpp
+    files/run_lock.cpp
     files/scratch_files.cpp
-    files/state_dict.cpp
-    files/state_file.cpp
-    files/weight_file.cpp
-    files/weight_names.cpp
-    forecast/exchange_times.cpp
-    forecast/forecast.cpp
-    forecast/load.cpp
-    forecast/report.cpp
+    weights/state_dict.cpp
+    checkpoint/state_file.cpp
+    weights/weight_file.cpp
+    weights/weight_names.cpp
+    ../tools/forecast/exchange_times.cpp
+    ../tools/forecast/forecast.cpp
+    ../tools/forecast/load.cpp
+    ../tools/forecast/report.cpp
     sync/wire_costs.cpp
-    forecast/samples.cpp
-    known_data.cpp
+    ../tools/forecast/samples.cpp
+    builtin/saved_schema.cpp
     metric/accuracy.cpp
     metric/confusion.cpp
     metric/evaluate.cpp
-    metric/examples.cpp
+    builtin/examples.cpp
     metric/iou.cpp
     metric/perplexity.cpp
     metric/registry.cpp
     metric/target.cpp
-    metric/views.cpp
+    metric/test_time_augmentation.cpp
     optim/flat_optimizer.cpp
     optim/lamb.cpp
     optim/rate_schedule.cpp
     optim/registry.cpp
-    optim/slot_rates.cpp
+    optim/parameter_rates.cpp
     optim/state_range.cpp
     report/exchange_cost.cpp
-    report/latecomers.cpp
-    report/live_line.cpp
+    report/stragglers.cpp
+    report/progress_line.cpp
     report/noise_scale.cpp
     report/progress.cpp
     report/run_directory.cpp
     report/sinks.cpp
     setup/compression.cpp
     setup/config_change.cpp
-    setup/data_weights.cpp
-    setup/data_sets.cpp
-    setup/made_data.cpp
-    setup/names_elsewhere.cpp
+    builtin/data_weights.cpp
+    builtin/data_sets.cpp
+    builtin/generated_data.cpp
+    setup/foreign_settings.cpp
     setup/parts.cpp
     setup/schema.cpp
-    setup/stage_in.cpp
+    builtin/stage_in.cpp
     setup/synchronisation.cpp
     setup/tune.cpp
-    setup/weight_match.cpp
-    step/agreement.cpp
+    builtin/weight_match.cpp
+    step/step_reduction.cpp
     step/microbatches.cpp
     step/model_update.cpp
-    step/own_norm.cpp
-    step/recordings.cpp
+    step/local_norm.cpp
+    step/cuda_graphs.cpp
     step/replica.cpp
     step/label_counts.cpp
     step/moving_average.cpp
     setup/resume_policy.cpp
     setup/run_plan.cpp
-    state_kinds.cpp
+    run/state_kinds.cpp
     sync/adasum.cpp
     sync/bounded_staleness.cpp
     sync/bulk.cpp
@@ -93,7 +93,7 @@ lockstep_library(
     sync/easgd.cpp
     sync/gossip.cpp
     sync/hybrid.cpp
-    sync/late_gradients.cpp
+    sync/delayed_gradients.cpp
     sync/links.cpp
     sync/local_sgd.cpp
     sync/local_steps.cpp
@@ -102,37 +102,37 @@ lockstep_library(
     sync/registry.cpp
     sync/replica_mean.cpp
     sync/slowmo.cpp
-    describe.cpp
-    diagnose.cpp
-    ending.cpp
-    energy_use.cpp
-    evaluation_run.cpp
-    outcome_file.cpp
-    prediction_run.cpp
-    resume.cpp
-    run_facts.cpp
-    saving.cpp
-    signals.cpp
-    next_token_model.cpp
-    step_engine.cpp
-    straggler.cpp
-    time_limit.cpp
-    training.cpp
-    training_loop.cpp
-    unsent_steps.cpp
-    urgent_saver.cpp
-    files/transformers_folder.cpp
-    exported_model.cpp
-    setup/weight_facts.cpp
-    files/pickle.cpp
-    files/torch_file.cpp
-    files/torch_tensors.cpp
-    files/published_normalisation.cpp
-    setup/input_paths.cpp
-    refit_statistics.cpp
+    builtin/describe.cpp
+    run/diagnose.cpp
+    run/early_stopping.cpp
+    run/energy_use.cpp
+    inference/evaluation_run.cpp
+    run/outcome_file.cpp
+    inference/prediction_run.cpp
+    run/resume.cpp
+    run/run_facts.cpp
+    run/checkpointer.cpp
+    run/signals.cpp
+    inference/next_token_model.cpp
+    run/step_engine.cpp
+    run/straggler.cpp
+    run/time_limit.cpp
+    run/training.cpp
+    run/training_loop.cpp
+    run/no_sync_steps.cpp
+    run/emergency_checkpoint.cpp
+    weights/transformers_folder.cpp
+    inference/exported_model.cpp
+    builtin/weight_metadata.cpp
+    weights/pickle.cpp
+    weights/torch_file.cpp
+    weights/torch_tensors.cpp
+    weights/published_normalisation.cpp
+    builtin/input_paths.cpp
+    run/refit_statistics.cpp
     setup/duration.cpp
   ALONE device/backends.cpp setup/batch_plan.cpp metric/rmse.cpp optim/adamw.cpp optim/lars.cpp optim/muon.cpp optim/onebit_adam.cpp optim/sgd.cpp setup/placement.cpp
-        metric/pictures.cpp metric/predictions.cpp setup/weights.cpp
+        builtin/example_images.cpp builtin/predictions.cpp builtin/weights.cpp
   LINKS lockstep::comm lockstep::data lockstep::models
   PRIVATE_LINKS nlohmann_json::nlohmann_json ZLIB::ZLIB lockstep_hdf5)
 
@@ -141,9 +141,6 @@ if(LOCKSTEP_CUDA)
   set_source_files_properties(device/backends.cpp PROPERTIES COMPILE_DEFINITIONS LOCKSTEP_WITH_CUDA=1)
   add_subdirectory(device/cuda)
 endif()
-add_subdirectory(doctor)
-add_subdirectory(scaling)
-add_subdirectory(programs)
 
 # Long sums of products, for which processors have one instruction.
 set_source_files_properties(device/cpu/orthogonal.cpp PROPERTIES COMPILE_OPTIONS "-ffp-contract=fast")

@@ -11,8 +11,8 @@
 #include <vector>
 
 #include "comm/topology.h"
-#include "core/options.h"
-#include "core/registry.h"
+#include "core/config/options.h"
+#include "core/config/registry.h"
 
 namespace lockstep::comm {
 

@@ -7,7 +7,7 @@
 #include <system_error>
 
 #include "comm/autotune/sweep.h"
-#include "comm/bench_allreduce.h"
+#include "comm/bench/bench_allreduce.h"
 #include "comm/collectives.h"
 #include "comm/device_transport.h"
 #include "comm/named.h"
@@ -15,8 +15,8 @@
 #include "core/excerpt.h"
 #include "core/hash.h"
 #include "core/json_text.h"
-#include "core/log.h"
-#include "core/output.h"
+#include "core/system/log.h"
+#include "core/system/output.h"
 
 namespace lockstep::comm {
 namespace {

@@ -10,7 +10,7 @@
 
 #include "comm/allreduce/schedule.h"
 #include "comm/transport.h"
-#include "core/input_file.h"
+#include "core/system/input_file.h"
 
 namespace lockstep::comm {
 

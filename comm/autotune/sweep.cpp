@@ -2,12 +2,12 @@
 
 #include <algorithm>
 
-#include "comm/bench_allreduce.h"
+#include "comm/bench/bench_allreduce.h"
 #include "comm/collectives.h"
 #include "comm/device_transport.h"
 #include "comm/named.h"
-#include "core/memory.h"
-#include "core/stopwatch.h"
+#include "core/device/memory.h"
+#include "core/device/stopwatch.h"
 #include "core/vector/vector.h"
 
 namespace lockstep::comm {

@@ -9,8 +9,8 @@
 #include <span>
 #include <string>
 
-#include "core/flat_span.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

@@ -5,7 +5,7 @@
 #include "comm/compress/rules.h"
 #include "comm/note.h"
 #include "core/error.h"
-#include "core/host_clock.h"
+#include "core/system/host_clock.h"
 #include "core/vector/vector.h"
 
 namespace lockstep::comm {

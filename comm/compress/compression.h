@@ -12,7 +12,7 @@
 #include "comm/buckets.h"
 #include "comm/compress/compressor.h"
 #include "comm/compress/options.h"
-#include "core/parameters.h"
+#include "core/tensor/parameters.h"
 
 namespace lockstep::comm {
 

@@ -24,8 +24,8 @@
 #include "comm/compress/options.h"
 #include "comm/compress/phases.h"
 #include "comm/compress/revertible_state.h"
-#include "core/parameters.h"
-#include "core/registry.h"
+#include "core/config/registry.h"
+#include "core/tensor/parameters.h"
 
 namespace lockstep::comm {
 

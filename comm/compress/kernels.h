@@ -9,8 +9,8 @@
 #include <vector>
 
 #include "comm/compress/codec.h"
-#include "core/flat_span.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "comm/compress/momentum.h"
-#include "core/options.h"
+#include "core/config/options.h"
 
 namespace lockstep::comm {
 

@@ -1,6 +1,6 @@
 #include "comm/compress/phases.h"
 
-#include "core/host_clock.h"
+#include "core/system/host_clock.h"
 
 namespace lockstep::comm {
 namespace {

@@ -5,8 +5,8 @@
 #include <vector>
 
 #include "comm/compress/options.h"
-#include "core/stopwatch.h"
-#include "core/stream.h"
+#include "core/device/stopwatch.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

@@ -7,8 +7,8 @@
 #include <cstdint>
 #include <memory>
 
-#include "core/memory.h"
-#include "core/stream.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "comm/compress/options.h"
-#include "core/parameters.h"
+#include "core/tensor/parameters.h"
 
 namespace lockstep::comm {
 

@@ -6,7 +6,7 @@
 #include <array>
 #include <chrono>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "core/random.h"
 
 namespace lockstep::comm {

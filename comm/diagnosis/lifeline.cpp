@@ -15,8 +15,8 @@
 #include <chrono>
 #include <utility>
 
-#include "core/host_name.h"
-#include "core/threads.h"
+#include "core/system/host_name.h"
+#include "core/system/threads.h"
 
 namespace lockstep::comm {
 

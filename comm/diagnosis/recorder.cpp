@@ -10,7 +10,7 @@
 
 #include "comm/flight_records.h"
 #include "core/dtype.h"
-#include "core/host_name.h"
+#include "core/system/host_name.h"
 
 namespace lockstep::comm {
 

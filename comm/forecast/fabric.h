@@ -4,7 +4,7 @@
 
 #include <vector>
 
-#include "core/registry.h"
+#include "core/config/registry.h"
 
 namespace lockstep::comm {
 

@@ -6,9 +6,9 @@
 #include <string_view>
 #include <utility>
 
+#include "core/config/setting_value.h"
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "core/setting_value.h"
 
 namespace lockstep::comm {
 namespace {

@@ -5,7 +5,7 @@
 #include <nlohmann/json.hpp>
 #include <vector>
 
-#include "comm/bench_allreduce.h"
+#include "comm/bench/bench_allreduce.h"
 #include "core/error.h"
 
 namespace lockstep::comm {

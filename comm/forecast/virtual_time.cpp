@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "comm/forecast/planned_sum.h"
+#include "comm/forecast/planned_allreduce.h"
 
 namespace lockstep::comm {
 namespace {

@@ -13,7 +13,7 @@
 
 #include "comm/nccl/family.h"
 #include "comm/transport/report.h"
-#include "core/stream.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

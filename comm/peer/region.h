@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "comm/collectives.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
 
 namespace lockstep::comm {
 

@@ -10,8 +10,8 @@
 
 #include "comm/peer/board.h"
 #include "comm/transport/report.h"
-#include "core/memory.h"
-#include "core/stream.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 
 namespace lockstep::comm {
 

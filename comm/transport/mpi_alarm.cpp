@@ -10,7 +10,7 @@
 #include "comm/flight_records.h"
 #include "comm/transport/mpi_job.h"
 #include "comm/transport/mpi_tags.h"
-#include "core/threads.h"
+#include "core/system/threads.h"
 
 namespace lockstep::comm {
 

@@ -17,9 +17,9 @@
 #include "comm/transport/processors.h"
 #include "comm/transport/start_guard.h"
 #include "comm/worlds.h"
-#include "core/host_name.h"
-#include "core/launcher.h"
-#include "core/log.h"
+#include "core/system/host_name.h"
+#include "core/system/launcher.h"
+#include "core/system/log.h"
 
 namespace lockstep::comm {
 

@@ -4,7 +4,7 @@
 #include "comm/transport/host_transport.h"
 #include "comm/transport/processors.h"
 #include "comm/worlds.h"
-#include "core/host_name.h"
+#include "core/system/host_name.h"
 
 namespace lockstep::comm {
 

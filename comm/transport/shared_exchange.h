@@ -20,7 +20,7 @@
 
 #include "comm/transport/shared_counter.h"
 #include "comm/transport/shared_sum.h"
-#include "core/flat_span.h"
+#include "core/device/flat_span.h"
 
 namespace lockstep::comm {
 

@@ -5,7 +5,7 @@
 #include <span>
 #include <vector>
 
-#include "core/flat_span.h"
+#include "core/device/flat_span.h"
 
 namespace lockstep::comm {
 

@@ -5,8 +5,8 @@
 #include <cstdlib>
 
 #include "core/error.h"
-#include "core/log.h"
-#include "core/threads.h"
+#include "core/system/log.h"
+#include "core/system/threads.h"
 
 namespace lockstep::comm {
 

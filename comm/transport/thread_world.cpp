@@ -8,7 +8,7 @@
 #include "comm/transport/processors.h"
 #include "comm/transport/threads.h"
 #include "comm/worlds.h"
-#include "core/host_name.h"
+#include "core/system/host_name.h"
 
 namespace lockstep::comm {
 

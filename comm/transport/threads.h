@@ -15,7 +15,7 @@
 
 #include "comm/transport/host_transport.h"
 #include "comm/transport/processors.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
 
 namespace lockstep::comm {
 

@@ -1,5 +1,5 @@
 // CUDA as a backend: streams, device memory, blocking copies and the vector kernels of core/vector/cuda.
-#include "core/backends.h"
+#include "core/device/backends.h"
 
 #include <cstring>
 #include <string>

@@ -6,8 +6,8 @@
 
 #include <cstddef>
 
-#include "core/memory.h"
-#include "core/stream.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 
 namespace lockstep::cuda {
 

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 
 namespace lockstep::cuda {
 

@@ -1,5 +1,5 @@
-// CUDA's streams and events that go with their owner, for code that wants no more of them (core/stream.h has
-// failures, clocks and host tasks).
+// CUDA's streams and events that go with their owner, for code that wants no more of them
+// (core/device/stream.h has failures, clocks and host tasks).
 #pragma once
 
 #include "core/cuda/cuda.h"

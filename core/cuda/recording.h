@@ -4,7 +4,7 @@
 #include <functional>
 #include <memory>
 
-#include "core/recording.h"
+#include "core/device/recording.h"
 
 namespace lockstep::cuda {
 

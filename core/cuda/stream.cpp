@@ -6,8 +6,8 @@
 #include <vector>
 
 #include "core/cuda/owned.h"
+#include "core/device/event_state.h"
 #include "core/error.h"
-#include "core/event_state.h"
 
 namespace lockstep::cuda {
 

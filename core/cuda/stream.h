@@ -5,8 +5,8 @@
 
 #include <memory>
 
-#include "core/stream.h"
-#include "core/stream_clock.h"
+#include "core/device/stream.h"
+#include "core/device/stream_clock.h"
 
 namespace lockstep::cuda {
 

@@ -1,5 +1,5 @@
 // Points are CUDA events.
-#include "core/stream_clock.h"
+#include "core/device/stream_clock.h"
 
 #include <deque>
 

@@ -2,8 +2,8 @@
 // Arguments have been checked: counts and devices agree and the dtypes are among those that vector.h names.
 #pragma once
 
-#include "core/flat_span.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/stream.h"
 
 namespace lockstep::vector {
 

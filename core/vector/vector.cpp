@@ -5,7 +5,7 @@
 #include <initializer_list>
 #include <string>
 
-#include "core/backends.h"
+#include "core/device/backends.h"
 #include "core/error.h"
 #include "core/vector/kernels.h"
 

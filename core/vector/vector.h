@@ -5,8 +5,8 @@
 
 #include <cstdint>
 
-#include "core/flat_span.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/stream.h"
 
 namespace lockstep::vector {
 

@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "data/text_reader.h"
+#include "data/text/text_reader.h"
 
 namespace lockstep::data {
 

@@ -4,10 +4,10 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include "core/boolean.h"
+#include "core/config/boolean.h"
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "data/table/numbers.h"
+#include "data/numbers.h"
 
 namespace lockstep::data {
 namespace {

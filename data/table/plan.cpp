@@ -9,7 +9,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/name_words.h"
-#include "data/table/numbers.h"
+#include "data/numbers.h"
 #include "data/table/schema.h"
 
 namespace lockstep::data {

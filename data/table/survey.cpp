@@ -7,7 +7,7 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "data/table/numbers.h"
+#include "data/numbers.h"
 
 namespace lockstep::data {
 namespace {

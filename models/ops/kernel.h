@@ -11,13 +11,13 @@
 #include <string_view>
 #include <vector>
 
+#include "core/device/flat_span.h"
+#include "core/device/stored_images.h"
+#include "core/device/stream.h"
 #include "core/dtype.h"
-#include "core/flat_span.h"
 #include "core/shape.h"
 #include "core/storage.h"
-#include "core/stored_images.h"
-#include "core/stream.h"
-#include "models/graph.h"
+#include "models/graph/graph.h"
 
 namespace lockstep {
 class Trace;

@@ -2,22 +2,22 @@
 lockstep_test(
   comm_schedule
   LABELS sanitize threads
-  SOURCES peer_segments_test.cpp reproducible_test.cpp schedule_cost_test.cpp schedule_placed_test.cpp schedule_test.cpp
-  ONE_THREAD peer_segments_test.cpp schedule_cost_test.cpp schedule_placed_test.cpp schedule_test.cpp
+  SOURCES allreduce/peer_segments_test.cpp allreduce/reproducible_test.cpp allreduce/schedule_cost_test.cpp allreduce/schedule_placed_test.cpp allreduce/schedule_test.cpp
+  ONE_THREAD allreduce/peer_segments_test.cpp allreduce/schedule_cost_test.cpp allreduce/schedule_placed_test.cpp allreduce/schedule_test.cpp
   LINKS lockstep::comm)
 lockstep_test(
   comm_allreduce
   LABELS sanitize threads
-  SOURCES allreduce_threads_test.cpp buckets_test.cpp group_test.cpp traffic_test.cpp
-          tree_test.cpp
+  SOURCES allreduce/allreduce_threads_test.cpp buckets_test.cpp group_test.cpp allreduce/traffic_test.cpp
+          allreduce/tree_test.cpp
   ALONE exchange_test.cpp exchanges_test.cpp
   LINKS lockstep::comm)
 lockstep_test(
   comm_bench
   LABELS sanitize threads
-  SOURCES bench_allreduce_test.cpp bench_averaging_test.cpp bench_format_test.cpp bench_pattern_test.cpp
+  SOURCES ../tools/bench/bench_allreduce_test.cpp ../tools/bench/bench_averaging_test.cpp ../tools/bench/bench_format_test.cpp ../tools/bench/bench_pattern_test.cpp
           named_test.cpp
-  ONE_THREAD bench_pattern_test.cpp named_test.cpp
+  ONE_THREAD ../tools/bench/bench_pattern_test.cpp named_test.cpp
   LINKS lockstep::comm nlohmann_json::nlohmann_json)
 lockstep_test(
   comm_threads
@@ -35,30 +35,30 @@ lockstep_test(
 lockstep_test(
   comm_compress
   LABELS sanitize threads
-  SOURCES compress_bitmap_test.cpp compress_codec_test.cpp compress_conformance_test.cpp compress_lab.cpp
-          compress_laws_test.cpp compress_momentum_test.cpp compress_rig.cpp
-          compress_select_test.cpp
-  ALONE compress_math_test.cpp
-  ONE_THREAD compress_codec_test.cpp
+  SOURCES compress/compress_bitmap_test.cpp compress/compress_codec_test.cpp compress/compress_conformance_test.cpp compress/compress_lab.cpp
+          compress/compress_laws_test.cpp compress/compress_momentum_test.cpp compress/compress_rig.cpp
+          compress/compress_select_test.cpp
+  ALONE compress/compress_math_test.cpp
+  ONE_THREAD compress/compress_codec_test.cpp
   LINKS lockstep::comm)
 lockstep_mpi_test(
   comm_compress_mpi
   RANKS 1 2 3 4
-  SOURCES ../support/mpi_main.cpp compress_mpi_test.cpp compress_rig.cpp
+  SOURCES ../support/mpi_main.cpp mpi/compress_mpi_test.cpp compress/compress_rig.cpp
   LINKS lockstep::comm)
 lockstep_test(
   comm_autotune
   LABELS sanitize threads
-  SOURCES autotune_cache_test.cpp autotune_test.cpp collectives_page_test.cpp cost_model_test.cpp
-  ONE_THREAD collectives_page_test.cpp cost_model_test.cpp
+  SOURCES allreduce/autotune_cache_test.cpp allreduce/autotune_test.cpp allreduce/collectives_page_test.cpp allreduce/cost_model_test.cpp
+  ONE_THREAD allreduce/collectives_page_test.cpp allreduce/cost_model_test.cpp
   LINKS lockstep::comm)
 target_compile_definitions(test_comm_autotune PRIVATE LOCKSTEP_SOURCE="${PROJECT_SOURCE_DIR}")
 lockstep_test(
   comm_forecast
   LABELS sanitize threads
-  SOURCES fabric_test.cpp measured_link_test.cpp wire_shares_test.cpp
-  ALONE plain_time_test.cpp planned_messages_test.cpp virtual_time_test.cpp
-  ONE_THREAD fabric_test.cpp measured_link_test.cpp plain_time_test.cpp virtual_time_test.cpp wire_shares_test.cpp
+  SOURCES forecast/fabric_test.cpp forecast/measured_link_test.cpp forecast/wire_shares_test.cpp
+  ALONE forecast/plain_time_test.cpp forecast/planned_messages_test.cpp forecast/virtual_time_test.cpp
+  ONE_THREAD forecast/fabric_test.cpp forecast/measured_link_test.cpp forecast/plain_time_test.cpp forecast/virtual_time_test.cpp forecast/wire_shares_test.cpp
   LINKS lockstep::comm)
 lockstep_test(
   comm_shared
@@ -68,12 +68,12 @@ lockstep_test(
 lockstep_mpi_test(
   comm_mpi
   RANKS 1 2 3 4
-  SOURCES ../support/mpi_main.cpp conformance.cpp mpi_test.cpp
+  SOURCES ../support/mpi_main.cpp conformance.cpp mpi/mpi_test.cpp
   LINKS lockstep::comm)
 lockstep_mpi_test(
   comm_allreduce_mpi
   RANKS 1 2 3 4
-  SOURCES ../support/mpi_main.cpp allreduce_mpi_test.cpp
+  SOURCES ../support/mpi_main.cpp mpi/allreduce_mpi_test.cpp
   LINKS lockstep::comm)
 
 # comm_mpi with every message in many pieces, as those above 1 GiB are.

@@ -7,8 +7,8 @@
 
 #include "comm/exchange.h"
 #include "comm/worlds.h"
+#include "core/device/memory.h"
 #include "core/error.h"
-#include "core/memory.h"
 #include "tests/comm/sums.h"
 
 namespace lockstep::comm {

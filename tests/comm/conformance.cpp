@@ -9,7 +9,7 @@
 
 #include "comm/collective_plans.h"
 #include "comm/collectives.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
 
 namespace lockstep::comm::conformance {
 

@@ -16,7 +16,7 @@
 #include "comm/transport/mpi_options.h"
 #include "comm/worlds.h"
 #include "core/error.h"
-#include "core/launcher.h"
+#include "core/system/launcher.h"
 
 namespace lockstep::comm {
 namespace {

@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "comm/exchange.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "tests/comm/sums.h"
 
 namespace lockstep::comm {

@@ -7,7 +7,7 @@
 #include <string>
 
 #include "comm/transport/report.h"
-#include "core/host_name.h"
+#include "core/system/host_name.h"
 #include "tests/comm/endings.h"
 
 namespace {

@@ -13,7 +13,7 @@
 #include <nlohmann/json.hpp>
 
 #include "comm/diagnosis/symbols.h"
-#include "core/host_name.h"
+#include "core/system/host_name.h"
 
 namespace lockstep::comm {
 namespace {

@@ -14,7 +14,7 @@
 #include "comm/transport/report.h"
 #include "comm/worlds.h"
 #include "core/error.h"
-#include "core/host_name.h"
+#include "core/system/host_name.h"
 #include "tests/comm/sums.h"
 
 namespace lockstep::comm {

@@ -1,4 +1,4 @@
-#include "core/arena.h"
+#include "core/tensor/arena.h"
 
 #include <gtest/gtest.h>
 

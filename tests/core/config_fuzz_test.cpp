@@ -4,7 +4,7 @@
 
 #include <string>
 
-#include "core/options.h"
+#include "core/config/options.h"
 #include "core/random.h"
 #include "tests/core/toy_schema.h"
 

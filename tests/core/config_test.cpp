@@ -5,7 +5,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "core/options.h"
+#include "core/config/options.h"
 #include "tests/core/toy_schema.h"
 
 namespace lockstep {

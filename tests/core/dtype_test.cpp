@@ -7,7 +7,7 @@
 #include <limits>
 #include <string>
 
-#include "core/device.h"
+#include "core/device/device.h"
 #include "core/error.h"
 #include "core/shape.h"
 

@@ -4,7 +4,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "core/energy.h"
+#include "core/device/energy.h"
 #include "tests/support/scratch_directory.h"
 
 namespace lockstep {

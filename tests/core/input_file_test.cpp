@@ -1,5 +1,5 @@
 // What may be read as a file: a folder, a pipe or a device in its place is refused at once, by name.
-#include "core/input_file.h"
+#include "core/system/input_file.h"
 
 #include <fcntl.h>
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-#include "core/launcher.h"
+#include "core/system/launcher.h"
 
 #include <gtest/gtest.h>
 

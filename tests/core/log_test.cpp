@@ -1,5 +1,5 @@
 // The rank in each line, levels, files, and who writes to the terminal.
-#include "core/log.h"
+#include "core/system/log.h"
 
 #include <gtest/gtest.h>
 #include <spdlog/spdlog.h>

@@ -1,5 +1,5 @@
 // Typed reads of one section, and what its table refuses.
-#include "core/options.h"
+#include "core/config/options.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // What a finished file may take the place of, and what not.
-#include "core/output.h"
+#include "core/system/output.h"
 
 #include <sys/stat.h>
 

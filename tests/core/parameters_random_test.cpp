@@ -13,8 +13,8 @@
 
 #include "core/error.h"
 #include "core/hash.h"
-#include "core/parameters.h"
 #include "core/random.h"
+#include "core/tensor/parameters.h"
 
 namespace lockstep {
 namespace {

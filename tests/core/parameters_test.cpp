@@ -1,4 +1,4 @@
-#include "core/parameters.h"
+#include "core/tensor/parameters.h"
 
 #include <gtest/gtest.h>
 

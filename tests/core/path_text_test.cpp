@@ -1,5 +1,5 @@
 // `~` and variables in paths, where no shell has put anything in their place.
-#include "core/path_text.h"
+#include "core/system/path_text.h"
 
 #include <gtest/gtest.h>
 
@@ -7,7 +7,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "core/options.h"
+#include "core/config/options.h"
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 

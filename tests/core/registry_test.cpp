@@ -1,5 +1,5 @@
 // A toy kind: rows by name, parts that are not built, and the way from config to part.
-#include "core/registry.h"
+#include "core/config/registry.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // Values as text: what reads as which type, what is refused, and the texts that come back the same.
-#include "core/setting_value.h"
+#include "core/config/setting_value.h"
 
 #include <gtest/gtest.h>
 
@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "core/yaml_text.h"
+#include "core/config/yaml_text.h"
 
 namespace lockstep {
 namespace {

@@ -1,11 +1,11 @@
 // Asking Slurm, and any other program, never takes longer than one is willing to wait.
-#include "core/slurm_queue.h"
+#include "core/system/slurm_queue.h"
 
 #include <gtest/gtest.h>
 
 #include <chrono>
 
-#include "core/command_output.h"
+#include "core/system/command_output.h"
 
 namespace lockstep {
 namespace {

@@ -1,4 +1,4 @@
-#include "core/start_gate.h"
+#include "core/device/start_gate.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // What is written comes back, and what does not fit is refused by name. Also the order-free hash.
-#include "core/state.h"
+#include "core/tensor/state.h"
 
 #include <gtest/gtest.h>
 

@@ -14,9 +14,9 @@
 #include <thread>
 #include <vector>
 
+#include "core/device/event_state.h"
+#include "core/device/stream.h"
 #include "core/error.h"
-#include "core/event_state.h"
-#include "core/stream.h"
 
 namespace lockstep {
 namespace {

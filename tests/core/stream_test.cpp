@@ -1,4 +1,4 @@
-#include "core/stream.h"
+#include "core/device/stream.h"
 
 #include <gtest/gtest.h>
 #include <pthread.h>
@@ -13,7 +13,7 @@
 #include <vector>
 
 #include "core/error.h"
-#include "core/threads.h"
+#include "core/system/threads.h"
 
 namespace lockstep {
 namespace {

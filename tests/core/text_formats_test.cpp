@@ -1,9 +1,9 @@
 // CSV output and the spellings of booleans.
 #include <gtest/gtest.h>
 
-#include "core/boolean.h"
+#include "core/config/boolean.h"
+#include "core/config/options.h"
 #include "core/csv.h"
-#include "core/options.h"
 
 namespace lockstep {
 namespace {

@@ -1,5 +1,5 @@
 // What a trace tells: every span once, in the order enqueued, on one time line whatever the stream.
-#include "core/trace.h"
+#include "core/device/trace.h"
 
 #include <gtest/gtest.h>
 

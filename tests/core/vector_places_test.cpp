@@ -10,7 +10,7 @@
 #include <limits>
 #include <vector>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "core/random.h"
 #include "core/vector/vector.h"
 

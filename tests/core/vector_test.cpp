@@ -11,8 +11,8 @@
 #include <random>
 #include <vector>
 
+#include "core/device/memory.h"
 #include "core/error.h"
-#include "core/memory.h"
 
 namespace lockstep {
 namespace {

@@ -10,9 +10,9 @@
 #include <thread>
 #include <vector>
 
+#include "core/config/registry.h"
 #include "core/error.h"
-#include "core/log.h"
-#include "core/registry.h"
+#include "core/system/log.h"
 #include "tests/core/toy_schema.h"
 
 namespace lockstep {

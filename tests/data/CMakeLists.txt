@@ -6,25 +6,25 @@ lockstep_test(
 lockstep_test(
   data_sampler
   LABELS sanitize
-  SOURCES deal_test.cpp split_test.cpp
-  ALONE sampler_test.cpp
+  SOURCES loader/deal_test.cpp split_test.cpp
+  ALONE loader/sampler_test.cpp
   LINKS lockstep::data)
 lockstep_test(
   data_loader
   LABELS sanitize threads
-  SOURCES loader_epochs_test.cpp loader_test.cpp
-  ALONE pinned_files_test.cpp
+  SOURCES loader/loader_epochs_test.cpp loader/loader_test.cpp
+  ALONE loader/pinned_files_test.cpp
   LINKS lockstep::data)
 lockstep_test(
   data_weather
-  SOURCES noise_test.cpp weather_set_test.cpp weather_test.cpp
+  SOURCES import/noise_test.cpp import/weather_set_test.cpp import/weather_test.cpp
   LINKS lockstep::data ZLIB::ZLIB)
 lockstep_test(
   data_import
-  SOURCES import_cifar_test.cpp import_hdf5_test.cpp import_idx_test.cpp import_odd_test.cpp import_test.cpp
-          import_text_test.cpp statistics_test.cpp table_test.cpp text_encodings_test.cpp token_files_test.cpp
-          columns_test.cpp json_lines_test.cpp numpy_test.cpp
-  ALONE damaged_files_test.cpp
+  SOURCES import/import_cifar_test.cpp import/import_hdf5_test.cpp import/import_idx_test.cpp import/import_odd_test.cpp import/import_test.cpp
+          import/import_text_test.cpp import/statistics_test.cpp import/table_test.cpp import/text_encodings_test.cpp import/token_files_test.cpp
+          import/columns_test.cpp import/json_lines_test.cpp import/numpy_test.cpp
+  ALONE import/damaged_files_test.cpp
   LINKS lockstep::data ZLIB::ZLIB LibLZMA::LibLZMA PkgConfig::LIBZIP PkgConfig::ZSTD nlohmann_json::nlohmann_json)
 lockstep_test(
   data_hdf5
@@ -42,7 +42,7 @@ lockstep_test(
 lockstep_test(
   data_augment
   LABELS sanitize
-  SOURCES assemble_test.cpp augment_border_test.cpp augment_reference_test.cpp augment_test.cpp
+  SOURCES loader/assemble_test.cpp loader/augment_border_test.cpp loader/augment_reference_test.cpp loader/augment_test.cpp
   LINKS lockstep::data)
 lockstep_test(
   data_codec_absent
@@ -53,10 +53,10 @@ lockstep_test(
 if(JPEG_FOUND AND PNG_FOUND)
   lockstep_test(
     data_images
-    SOURCES image_codec_test.cpp image_folders_test.cpp image_import_test.cpp image_kinds_test.cpp images_test.cpp
+    SOURCES import/image_codec_test.cpp import/image_folders_test.cpp import/image_import_test.cpp import/image_kinds_test.cpp import/images_test.cpp
     LINKS lockstep::data JPEG::JPEG PNG::PNG ZLIB::ZLIB)
   if(TIFF_FOUND AND WEBP_FOUND AND BMP_FOUND)
-    target_sources(test_data_images PRIVATE image_formats_test.cpp)
+    target_sources(test_data_images PRIVATE import/image_formats_test.cpp)
     target_link_libraries(test_data_images PRIVATE TIFF::TIFF PkgConfig::WEBP)
   endif()
 endif()

@@ -6,8 +6,8 @@
 
 #include <gtest/gtest.h>
 
-#include "data/hdf5_versions.h"
-#include "data/info.h"
+#include "data/hdf5/hdf5_versions.h"
+#include "data/import/info.h"
 #include "hdf5_raw.h"
 #include "tests/support/refusal.h"
 

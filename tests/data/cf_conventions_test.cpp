@@ -1,10 +1,10 @@
 // What the attributes of CF variables make of stored numbers, on small files; and that what cannot be
 // followed is an error.
-#include "data/cf_conventions.h"
+#include "data/schema/cf/cf_conventions.h"
 
 #include "cf_files.h"
-#include "data/known_samples.h"
-#include "data/same_meaning.h"
+#include "data/inference/sample_schema.h"
+#include "data/schema/schema_check.h"
 
 namespace lockstep::data {
 namespace {

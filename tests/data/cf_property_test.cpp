@@ -5,7 +5,7 @@
 #include <random>
 
 #include "cf_files.h"
-#include "data/tools.h"
+#include "data/import/tools.h"
 
 namespace lockstep::data {
 namespace {

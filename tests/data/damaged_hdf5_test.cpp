@@ -7,7 +7,7 @@
 #include <gtest/gtest.h>
 
 #include "core/random.h"
-#include "data/info.h"
+#include "data/import/info.h"
 #include "hdf5_raw.h"
 #include "tests/support/refusal.h"
 

@@ -8,8 +8,8 @@
 #include <gtest/gtest.h>
 
 #include "core/error.h"
-#include "data/hdf5_file.h"
-#include "data/loader.h"
+#include "data/hdf5/hdf5_file.h"
+#include "data/loader/loader.h"
 #include "tests/support/scratch_directory.h"
 
 namespace lockstep::data {

@@ -3,8 +3,8 @@
 
 #include <random>
 
-#include "data/grid_alignment.h"
-#include "data/known_samples.h"
+#include "data/inference/sample_schema.h"
+#include "data/schema/cf/grid_alignment.h"
 #include "grid_files.h"
 #include "tests/support/refusal.h"
 

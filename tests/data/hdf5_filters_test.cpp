@@ -1,5 +1,5 @@
 // Chunks compressed by filters that are not part of HDF5.
-#include "data/hdf5_filters.h"
+#include "data/hdf5/hdf5_filters.h"
 
 #include <random>
 

@@ -12,9 +12,9 @@
 
 #include <gtest/gtest.h>
 
-#include "data/assemble.h"
-#include "data/hdf5_types.h"
-#include "data/row_reader.h"
+#include "data/hdf5/hdf5_types.h"
+#include "data/hdf5/row_reader.h"
+#include "data/loader/assemble.h"
 #include "data_files.h"
 
 namespace lockstep::data {

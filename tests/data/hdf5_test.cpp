@@ -10,8 +10,8 @@
 
 #include <gtest/gtest.h>
 
-#include "data/info.h"
-#include "data/row_reader.h"
+#include "data/hdf5/row_reader.h"
+#include "data/import/info.h"
 #include "data_files.h"
 
 namespace lockstep::data {

@@ -13,7 +13,7 @@
 #include <gtest/gtest.h>
 #include <zlib.h>
 
-#include "data/tools.h"
+#include "data/import/tools.h"
 #include "data_files.h"
 
 namespace lockstep::data {

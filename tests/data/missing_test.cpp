@@ -1,11 +1,11 @@
 // Elements without a value: refused with a cure, masked, or replaced by the mean; left out of statistics and
 // of the averages that super-resolution is fed with.
-#include "data/missing.h"
+#include "data/schema/missing.h"
 
 #include <cmath>
 #include <limits>
 
-#include "data/statistics.h"
+#include "data/schema/statistics.h"
 #include "imports.h"
 
 namespace lockstep::data {

@@ -1,12 +1,12 @@
 // What results may take the place of: files of our own, as the same command left them, and nothing else.
-#include "data/output_file.h"
+#include "data/hdf5/output_file.h"
 
 #include <filesystem>
 #include <fstream>
 
 #include <gtest/gtest.h>
 
-#include "data/writer.h"
+#include "data/hdf5/writer.h"
 #include "hdf5_raw.h"
 #include "tests/support/refusal.h"
 

@@ -5,7 +5,7 @@
 
 #include <gtest/gtest.h>
 
-#include "data/info.h"
+#include "data/import/info.h"
 #include "hdf5_raw.h"
 
 namespace lockstep::data {

@@ -1,6 +1,6 @@
 // Which split is read when nobody names one, arrays that lie beside the samples, and files that are joined.
+#include "data/schema/split_location.h"
 #include "data/split_names.h"
-#include "data/split_place.h"
 #include "sample_files.h"
 
 namespace lockstep::data {

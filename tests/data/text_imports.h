@@ -4,8 +4,8 @@
 
 #include <nlohmann/json.hpp>
 
-#include "data/tokenizer.h"
-#include "data/utf8.h"
+#include "data/io/utf8.h"
+#include "data/text/tokenizer.h"
 #include "imports.h"
 
 namespace lockstep::data {

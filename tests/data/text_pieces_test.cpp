@@ -8,10 +8,10 @@
 #include <nlohmann/json.hpp>
 
 #include "core/random.h"
-#include "data/bpe.h"
-#include "data/bpe_pieces.h"
-#include "data/tokenizer.h"
-#include "data/utf8.h"
+#include "data/io/utf8.h"
+#include "data/text/bpe.h"
+#include "data/text/bpe_pieces.h"
+#include "data/text/tokenizer.h"
 #include "data_files.h"
 
 namespace lockstep::data {

@@ -1,5 +1,5 @@
 // Tokenizers: published vectors exactly, any bytes round-trip, damaged vocabularies refused.
-#include "data/tokenizer.h"
+#include "data/text/tokenizer.h"
 
 #include <gtest/gtest.h>
 
@@ -13,8 +13,8 @@
 
 #include "core/error.h"
 #include "core/random.h"
-#include "data/bpe.h"
-#include "data/utf8.h"
+#include "data/io/utf8.h"
+#include "data/text/bpe.h"
 
 namespace lockstep::data {
 namespace {

@@ -2,8 +2,8 @@
 #include <filesystem>
 #include <fstream>
 
-#include "data/info.h"
-#include "data/split_place.h"
+#include "data/import/info.h"
+#include "data/schema/split_location.h"
 #include "sample_files.h"
 #include "tests/support/refusal.h"
 

@@ -10,8 +10,8 @@
 
 #include <gtest/gtest.h>
 
-#include "data/tools.h"
-#include "data/writer.h"
+#include "data/hdf5/writer.h"
+#include "data/import/tools.h"
 #include "imports.h"
 
 namespace lockstep::data {

@@ -7,8 +7,8 @@
 
 #include "core/cuda/element.cuh"
 #include "models/ops/cuda/activation.cuh"
-#include "models/ops/cuda/attention_plan.h"
-#include "models/ops/cuda/convolution_plan.h"
+#include "models/ops/cuda/attention/attention_plan.h"
+#include "models/ops/cuda/convolution/convolution_plan.h"
 #include "models/ops/cuda/product.h"
 #include "models/ops/cuda/versions.h"
 #include "runtime.h"

@@ -38,15 +38,15 @@ lockstep_test(
 # Promises that hold on every backend that is built. Not sanitized, for the cpu backend's sake.
 lockstep_test(
   models_backends
-  SOURCES bench_families_test.cpp
+  SOURCES ../tools/bench/bench_families_test.cpp
           fusion_patterns_test.cpp
           loss_values_test.cpp
           sum_hook_test.cpp
-  ALONE bench_step_test.cpp
+  ALONE ../tools/bench/bench_step_test.cpp
   LINKS lockstep::models nlohmann_json::nlohmann_json)
 
 # The ONNX operator vectors, once per backend.
-set(onnx_sources onnx_cases.cpp onnx_graph.cpp onnx_products.cpp onnx_rows.cpp onnx_runner.cpp onnx_test.cpp onnx_windows.cpp)
+set(onnx_sources onnx/onnx_cases.cpp onnx/onnx_graph.cpp onnx/onnx_products.cpp onnx/onnx_rows.cpp onnx/onnx_runner.cpp onnx/onnx_test.cpp onnx/onnx_windows.cpp)
 set(onnx_links lockstep::models lockstep_hdf5 nlohmann_json::nlohmann_json)
 lockstep_test(models_onnx LABELS sanitize SOURCES ${onnx_sources} LINKS ${onnx_links})
 target_compile_definitions(test_models_onnx PRIVATE LOCKSTEP_ONNX_BACKEND="reference")
@@ -58,16 +58,16 @@ set(op_case_sources op_cases.cpp op_cases_convolution.cpp op_cases_image.cpp op_
 if(dnnl_FOUND)
   lockstep_test(
     models_cpu
-    SOURCES cpu_batch_norm_test.cpp
-            cpu_layer_norm_test.cpp
-            cpu_odd_sizes_test.cpp
-            cpu_ops_test.cpp
-            cpu_rows_test.cpp
-            cpu_winograd_test.cpp
-            cpu_wide_loss_test.cpp
+    SOURCES cpu/cpu_batch_norm_test.cpp
+            cpu/cpu_layer_norm_test.cpp
+            cpu/cpu_odd_sizes_test.cpp
+            cpu/cpu_ops_test.cpp
+            cpu/cpu_rows_test.cpp
+            cpu/cpu_winograd_test.cpp
+            cpu/cpu_wide_loss_test.cpp
             train_once.cpp
             ${op_case_sources}
-    ALONE cpu_models_test.cpp
+    ALONE cpu/cpu_models_test.cpp
     LINKS lockstep::models)
   lockstep_test(models_onnx_cpu SOURCES ${onnx_sources} LINKS ${onnx_links})
   target_compile_definitions(test_models_onnx_cpu PRIVATE LOCKSTEP_ONNX_BACKEND="cpu")

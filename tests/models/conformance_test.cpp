@@ -7,11 +7,11 @@
 #include <algorithm>
 #include <cmath>
 
+#include "core/device/stream.h"
 #include "core/error.h"
 #include "core/random.h"
-#include "core/stream.h"
 #include "model_cases.h"
-#include "models/executor.h"
+#include "models/graph/executor.h"
 #include "models/ops/reference/backend.h"
 
 namespace lockstep::models {

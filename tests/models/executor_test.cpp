@@ -1,6 +1,6 @@
 // The executor's promises: gradients of whole graphs, sums over passes, completion order, evaluation,
 // reports.
-#include "models/executor.h"
+#include "models/graph/executor.h"
 
 #include <gtest/gtest.h>
 

@@ -6,8 +6,8 @@
 #include <set>
 
 #include "core/error.h"
-#include "models/executor.h"
-#include "models/fusion.h"
+#include "models/graph/executor.h"
+#include "models/graph/fusion.h"
 #include "models/ops/reference/backend.h"
 
 namespace lockstep::models {

@@ -1,6 +1,6 @@
 // Fusion: which chains are offered, that declining changes nothing, and that a fused kernel gets the right
 // tensors. The fusing backend here runs the single reference kernels one after another inside one kernel.
-#include "models/fusion.h"
+#include "models/graph/fusion.h"
 
 #include <gtest/gtest.h>
 

@@ -1,14 +1,14 @@
 // The graph builder: shapes, names and order of parameters, and errors that name the node; and the work of
 // operations against counts by hand.
-#include "models/graph.h"
+#include "models/graph/graph.h"
 
 #include <gtest/gtest.h>
 
 #include <algorithm>
 
 #include "core/error.h"
+#include "models/graph/shape_inference.h"
 #include "models/ops/work.h"
-#include "models/shape_inference.h"
 
 namespace lockstep::models {
 namespace {

@@ -6,9 +6,9 @@
 #include <set>
 
 #include "model_cases.h"
-#include "models/executor.h"
+#include "models/graph/executor.h"
+#include "models/graph/plan.h"
 #include "models/ops/reference/backend.h"
-#include "models/plan.h"
 
 namespace lockstep::models {
 namespace {

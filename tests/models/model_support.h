@@ -6,8 +6,8 @@
 #include <utility>
 #include <vector>
 
-#include "core/parameters.h"
-#include "models/model.h"
+#include "core/tensor/parameters.h"
+#include "models/zoo/model.h"
 
 namespace lockstep::models {
 

@@ -1,5 +1,5 @@
 // Batch norm that would see one value a channel.
-#include "models/norm_check.h"
+#include "models/graph/norm_check.h"
 
 #include <gtest/gtest.h>
 

@@ -7,8 +7,8 @@
 #include <string>
 #include <vector>
 
-#include "core/stream.h"
-#include "models/graph.h"
+#include "core/device/stream.h"
+#include "models/graph/graph.h"
 #include "models/ops/kernel.h"
 
 namespace lockstep::models::testing {

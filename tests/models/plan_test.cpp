@@ -1,6 +1,6 @@
 // The memory plan: tensors that live together never share bytes, and every tensor lives as long as it is
 // read.
-#include "models/plan.h"
+#include "models/graph/plan.h"
 
 #include <gtest/gtest.h>
 

@@ -1,6 +1,6 @@
 // Recomputation: wherever the graph is cut, every kernel finds in memory what it reads; the executor's own
 // cut saves memory and changes no bit.
-#include "models/recompute.h"
+#include "models/graph/recompute.h"
 
 #include <gtest/gtest.h>
 
@@ -8,8 +8,8 @@
 #include <map>
 
 #include "model_cases.h"
+#include "models/graph/plan.h"
 #include "models/ops/reference/backend.h"
-#include "models/plan.h"
 #include "whole_graph.h"
 
 namespace lockstep::models {

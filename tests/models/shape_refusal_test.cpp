@@ -3,8 +3,8 @@
 #include <gtest/gtest.h>
 
 #include "core/error.h"
-#include "models/graph.h"
-#include "models/shape_inference.h"
+#include "models/graph/graph.h"
+#include "models/graph/shape_inference.h"
 
 namespace lockstep::models {
 namespace {

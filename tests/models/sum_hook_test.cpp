@@ -5,10 +5,10 @@
 #include <algorithm>
 #include <atomic>
 
+#include "core/device/stream.h"
 #include "core/error.h"
 #include "core/random.h"
-#include "core/stream.h"
-#include "models/executor.h"
+#include "models/graph/executor.h"
 
 namespace lockstep::models {
 namespace {

@@ -5,11 +5,11 @@
 #include <algorithm>
 #include <cmath>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 #include "core/random.h"
-#include "core/stream.h"
 #include "core/vector/vector.h"
-#include "models/executor.h"
+#include "models/graph/executor.h"
 
 namespace lockstep::models {
 namespace {

@@ -5,10 +5,10 @@
 #include <algorithm>
 #include <cmath>
 
-#include "core/memory.h"
-#include "core/parameters.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 #include "core/random.h"
-#include "core/stream.h"
+#include "core/tensor/parameters.h"
 #include "core/vector/vector.h"
 #include "models/ops/reference/backend.h"
 

@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "models/executor.h"
+#include "models/graph/executor.h"
 
 namespace lockstep::models::testing {
 

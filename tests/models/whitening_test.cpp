@@ -1,15 +1,15 @@
 // Layers that begin as something known: whitened outputs are uncorrelated with variance 1, and an identity
 // passes images on.
-#include "models/whitening.h"
+#include "models/graph/whitening.h"
 
 #include <gtest/gtest.h>
 
 #include <algorithm>
 #include <cmath>
 
+#include "core/device/stream.h"
 #include "core/random.h"
-#include "core/stream.h"
-#include "models/executor.h"
+#include "models/graph/executor.h"
 
 namespace lockstep::models {
 namespace {

@@ -7,8 +7,8 @@
 #include <string>
 #include <vector>
 
-#include "core/stream.h"
-#include "models/executor.h"
+#include "core/device/stream.h"
+#include "models/graph/executor.h"
 
 namespace lockstep::models::testing {
 

@@ -5,5 +5,5 @@ tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 mkdir -p "$tree"/{core,comm,data,models,slurm,trainer}
 "$1" "$tree"
-echo '#include "models/graph.h"' >"$tree/data/wrong.h"
+echo '#include "models/graph/graph.h"' >"$tree/data/wrong.h"
 ! "$1" "$tree" >/dev/null

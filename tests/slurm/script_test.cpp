@@ -5,7 +5,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "core/command_output.h"
+#include "core/system/command_output.h"
 #include "slurm/job.h"
 #include "slurm/shell_text.h"
 #include "slurm/sweep.h"

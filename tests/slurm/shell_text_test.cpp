@@ -7,7 +7,7 @@
 #include <fstream>
 #include <random>
 
-#include "core/command_output.h"
+#include "core/system/command_output.h"
 #include "tests/slurm/read_file.h"
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"

@@ -5,7 +5,7 @@
 
 #include <string>
 
-#include "core/backends.h"
+#include "core/device/backends.h"
 
 /// First line of a test that needs a GPU.
 #define LOCKSTEP_NEEDS_VISIBLE_GPU() \

@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-#include "core/stream.h"
+#include "core/device/stream.h"
 
 namespace lockstep {
 

@@ -8,7 +8,7 @@
 #include <set>
 
 #include "tests/trainer/saved_runs.h"
-#include "trainer/resume.h"
+#include "trainer/run/resume.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/run_plan.h"
 #include "trainer/sync/registry.h"

@@ -3,7 +3,7 @@
 
 #include <string>
 
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer {
 

@@ -5,7 +5,7 @@
 
 #include "comm/worlds.h"
 #include "tests/trainer/compressed_run.h"
-#include "trainer/files/checkpoint.h"
+#include "trainer/checkpoint/checkpoint.h"
 
 namespace lockstep::trainer {
 namespace {

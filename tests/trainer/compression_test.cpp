@@ -11,7 +11,7 @@
 #include "comm/compress/compressor.h"
 #include "comm/worlds.h"
 #include "tests/trainer/compressed_run.h"
-#include "trainer/files/checkpoint.h"
+#include "trainer/checkpoint/checkpoint.h"
 
 namespace lockstep::trainer {
 namespace {

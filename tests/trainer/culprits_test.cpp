@@ -11,9 +11,9 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "core/hash.h"
-#include "data/hdf5_file.h"
-#include "tests/trainer/tiny_run.h"
-#include "trainer/diagnose.h"
+#include "data/hdf5/hdf5_file.h"
+#include "tests/support/tiny_run.h"
+#include "trainer/run/diagnose.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -2,10 +2,10 @@
 // same accuracy as the plain form.
 #include <filesystem>
 
-#include "data/known_samples.h"
+#include "data/inference/sample_schema.h"
 #include "tests/data/sample_files.h"
-#include "tests/trainer/tiny_run.h"
-#include "trainer/metric/examples.h"
+#include "tests/support/tiny_run.h"
+#include "trainer/builtin/examples.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {

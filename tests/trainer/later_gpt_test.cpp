@@ -4,7 +4,7 @@
 
 #include <filesystem>
 
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -5,8 +5,8 @@
 #include <map>
 
 #include "tests/support/refusal.h"
-#include "tests/trainer/tiny_run.h"
-#include "trainer/files/checkpoint.h"
+#include "tests/support/tiny_run.h"
+#include "trainer/checkpoint/checkpoint.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -3,10 +3,10 @@
 #include <gtest/gtest.h>
 
 #include "core/random.h"
-#include "data/hdf5_file.h"
-#include "models/model.h"
+#include "data/hdf5/hdf5_file.h"
+#include "models/zoo/model.h"
 #include "tests/support/refusal.h"
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::trainer {

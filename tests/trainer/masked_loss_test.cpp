@@ -1,5 +1,5 @@
 // Where some labels do not count, a step is that of the whole batch however it is split.
-#include "data/hdf5_file.h"
+#include "data/hdf5/hdf5_file.h"
 #include "tests/trainer/saved_runs.h"
 #include "trainer/setup/parts.h"
 

@@ -1,7 +1,7 @@
 // model.recompute: the same parameters, bit for bit, from less memory; statistics of batch norms count once.
 #include <gtest/gtest.h>
 
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer {
 namespace {

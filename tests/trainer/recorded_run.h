@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "comm/worlds.h"
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer {
 

@@ -10,8 +10,8 @@
 #include <vector>
 
 #include "comm/worlds.h"
-#include "tests/trainer/tiny_run.h"
-#include "trainer/files/checkpoint.h"
+#include "tests/support/tiny_run.h"
+#include "trainer/checkpoint/checkpoint.h"
 
 namespace lockstep::trainer {
 

@@ -8,8 +8,8 @@
 #include <map>
 #include <set>
 
-#include "core/path_text.h"
-#include "core/setting_value.h"
+#include "core/config/setting_value.h"
+#include "core/system/path_text.h"
 #include "tests/support/refusal.h"
 #include "trainer/setup/schema.h"
 

@@ -11,11 +11,11 @@
 #include <set>
 
 #include "comm/worlds.h"
-#include "data/hdf5_file.h"
-#include "data/whole_file.h"
+#include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/self_contained.h"
 #include "tests/support/refusal.h"
-#include "tests/trainer/tiny_run.h"
-#include "trainer/setup/stage_in.h"
+#include "tests/support/tiny_run.h"
+#include "trainer/builtin/stage_in.h"
 
 namespace lockstep::trainer {
 namespace {

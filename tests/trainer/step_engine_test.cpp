@@ -7,10 +7,10 @@
 
 #include "comm/worlds.h"
 #include "core/error.h"
+#include "tests/support/tiny_run.h"
 #include "tests/support/untouched_stream.h"
-#include "tests/trainer/tiny_run.h"
+#include "trainer/run/step_engine.h"
 #include "trainer/setup/parts.h"
-#include "trainer/step_engine.h"
 
 namespace lockstep::trainer {
 namespace {

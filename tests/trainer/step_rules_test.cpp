@@ -7,8 +7,8 @@
 #include <cstring>
 #include <map>
 
-#include "tests/trainer/tiny_run.h"
-#include "trainer/files/checkpoint.h"
+#include "tests/support/tiny_run.h"
+#include "trainer/checkpoint/checkpoint.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -7,7 +7,7 @@
 #include <cmath>
 
 #include "tests/support/refusal.h"
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer {
 namespace {

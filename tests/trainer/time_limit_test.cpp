@@ -1,5 +1,5 @@
 // A run stops in time for its last checkpoint, and says early when the job is too short for it.
-#include "trainer/time_limit.h"
+#include "trainer/run/time_limit.h"
 
 #include <gtest/gtest.h>
 

@@ -4,8 +4,8 @@
 
 #include <memory>
 
-#include "core/device.h"
-#include "core/parameters.h"
+#include "core/device/device.h"
+#include "core/tensor/parameters.h"
 #include "trainer/device/step_kernels.h"
 #include "trainer/device/updater.h"
 

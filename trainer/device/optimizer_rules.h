@@ -9,7 +9,7 @@
 #include <variant>
 
 #include "comm/compress/momentum.h"
-#include "core/step_scalars.h"
+#include "core/device/step_scalars.h"
 
 namespace lockstep::trainer {
 

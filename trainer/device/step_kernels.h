@@ -5,9 +5,9 @@
 #include <cstdint>
 #include <functional>
 
-#include "core/flat_span.h"
-#include "core/step_scalars.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/step_scalars.h"
+#include "core/device/stream.h"
 #include "trainer/device/step_rules.h"
 
 namespace lockstep::trainer {

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <limits>
 
-#include "core/step_scalars.h"
+#include "core/device/step_scalars.h"
 
 namespace lockstep::trainer {
 

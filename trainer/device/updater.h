@@ -6,10 +6,10 @@
 #include <cstdint>
 #include <vector>
 
-#include "core/flat_span.h"
-#include "core/parameters.h"
-#include "core/step_scalars.h"
-#include "core/stream.h"
+#include "core/device/flat_span.h"
+#include "core/device/step_scalars.h"
+#include "core/device/stream.h"
+#include "core/tensor/parameters.h"
 #include "trainer/device/optimizer_rules.h"
 
 namespace lockstep::trainer {

@@ -7,7 +7,7 @@
 #include <cstring>
 #include <fstream>
 
-#include "core/output.h"
+#include "core/system/output.h"
 
 namespace lockstep::trainer {
 

@@ -13,8 +13,8 @@
 #include <system_error>
 #include <utility>
 
-#include "core/host_name.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
+#include "core/system/host_name.h"
 
 namespace lockstep::trainer {
 

@@ -9,9 +9,9 @@
 #include <optional>
 #include <utility>
 
-#include "core/log.h"
+#include "core/system/log.h"
 #include "trainer/metric/confusion.h"
-#include "trainer/metric/views.h"
+#include "trainer/metric/test_time_augmentation.h"
 #include "trainer/step/feed.h"
 
 namespace lockstep::trainer {

@@ -10,9 +10,9 @@
 #include <vector>
 
 #include "comm/collectives.h"
-#include "core/stream.h"
-#include "data/loader.h"
-#include "trainer/metric/examples.h"
+#include "core/device/stream.h"
+#include "data/loader/loader.h"
+#include "trainer/builtin/examples.h"
 #include "trainer/metric/metric.h"
 #include "trainer/step/replica.h"
 
@@ -37,7 +37,7 @@ struct EvaluationOptions {
   std::int64_t microbatches = 0;  ///< how many at most; 0: the whole split
   std::int64_t counted = 0;       ///< samples of each of those; 0: `microbatch`
   std::int64_t ignore_index = -100;
-  std::int64_t views = 1;                           ///< of each image (trainer/metric/views.h)
+  std::int64_t views = 1;  ///< of each image (trainer/metric/test_time_augmentation.h)
   std::shared_ptr<const StoredImages> images = {};  ///< as LoaderOptions::images
   bool refuse_nan = false;                          ///< likewise
   /// Shown every microbatch of this rank beside the metric; empty: nobody looks.

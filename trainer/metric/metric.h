@@ -11,8 +11,8 @@
 #include <utility>
 #include <vector>
 
-#include "core/options.h"
-#include "core/registry.h"
+#include "core/config/options.h"
+#include "core/config/registry.h"
 #include "core/shape.h"
 #include "data/dataset.h"
 

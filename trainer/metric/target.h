@@ -7,7 +7,7 @@
 #include <utility>
 #include <vector>
 
-#include "core/options.h"
+#include "core/config/options.h"
 #include "trainer/metric/metric.h"
 
 namespace lockstep::trainer {

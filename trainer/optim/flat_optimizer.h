@@ -8,7 +8,7 @@
 #include <utility>
 #include <vector>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "trainer/device/updater.h"
 #include "trainer/optim/optimizer.h"
 

@@ -8,12 +8,12 @@
 #include <vector>
 
 #include "comm/compress/momentum.h"
-#include "core/options.h"
-#include "core/parameters.h"
-#include "core/registry.h"
-#include "core/state.h"
-#include "core/step_scalars.h"
-#include "core/stream.h"
+#include "core/config/options.h"
+#include "core/config/registry.h"
+#include "core/device/step_scalars.h"
+#include "core/device/stream.h"
+#include "core/tensor/parameters.h"
+#include "core/tensor/state.h"
 #include "trainer/device/updater.h"
 #include "trainer/optim/state_range.h"
 

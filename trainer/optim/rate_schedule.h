@@ -7,8 +7,8 @@
 #include <memory>
 #include <string>
 
-#include "core/options.h"
-#include "core/registry.h"
+#include "core/config/options.h"
+#include "core/config/registry.h"
 
 namespace lockstep::trainer {
 

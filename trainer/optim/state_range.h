@@ -7,7 +7,7 @@
 #include <optional>
 #include <vector>
 
-#include "core/parameters.h"
+#include "core/tensor/parameters.h"
 
 namespace lockstep::trainer {
 

@@ -1,6 +1,6 @@
 #include "trainer/report/evaluation_file.h"
 
-#include "core/output.h"
+#include "core/system/output.h"
 #include "trainer/report/log_lines.h"
 
 namespace lockstep::trainer {

@@ -8,7 +8,7 @@
 #include <utility>
 
 #include "core/json_text.h"
-#include "core/log.h"
+#include "core/system/log.h"
 #include "trainer/files/line_file.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/sinks.h"

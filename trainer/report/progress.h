@@ -5,7 +5,7 @@
 #include <optional>
 #include <string>
 
-#include "core/state.h"
+#include "core/tensor/state.h"
 
 namespace lockstep::trainer {
 

@@ -7,9 +7,9 @@
 #include <system_error>
 
 #include "core/error.h"
-#include "core/input_file.h"
 #include "core/json_text.h"
-#include "trainer/files/run_claim.h"
+#include "core/system/input_file.h"
+#include "trainer/files/run_lock.h"
 #include "trainer/report/run_log.h"
 
 namespace lockstep::trainer {

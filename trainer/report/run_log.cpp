@@ -10,14 +10,14 @@
 #include <optional>
 
 #include "core/hash.h"
-#include "core/log.h"
-#include "core/output.h"
+#include "core/system/log.h"
+#include "core/system/output.h"
 #include "trainer/files/line_file.h"
 #include "trainer/report/evaluation_file.h"
-#include "trainer/report/live_line.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/progress.h"
-#include "trainer/report/step_figures.h"
+#include "trainer/report/progress_line.h"
+#include "trainer/report/step_statistics.h"
 
 namespace lockstep::trainer {
 

@@ -11,9 +11,9 @@
 #include <vector>
 
 #include "trainer/metric/evaluate.h"
-#include "trainer/report/latecomers.h"
 #include "trainer/report/noise_scale.h"
 #include "trainer/report/progress.h"
+#include "trainer/report/stragglers.h"
 #include "trainer/step/options.h"
 
 namespace lockstep::trainer {

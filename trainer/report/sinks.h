@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "core/registry.h"
+#include "core/config/registry.h"
 #include "trainer/report/run_log.h"
 
 namespace lockstep::trainer {

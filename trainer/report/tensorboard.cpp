@@ -7,8 +7,8 @@
 #include <chrono>
 #include <fstream>
 
-#include "core/host_name.h"
-#include "core/log.h"
+#include "core/system/host_name.h"
+#include "core/system/log.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/sinks.h"
 

@@ -7,8 +7,8 @@
 #include <optional>
 #include <string>
 
-#include "core/options.h"
-#include "data/loader.h"
+#include "core/config/options.h"
+#include "data/loader/loader.h"
 
 namespace lockstep::trainer {
 

@@ -8,8 +8,8 @@
 #include "comm/compress/compression.h"
 #include "comm/compress/options.h"
 #include "comm/compress/trial.h"
-#include "core/options.h"
-#include "core/parameters.h"
+#include "core/config/options.h"
+#include "core/tensor/parameters.h"
 
 namespace lockstep::trainer {
 

@@ -4,8 +4,8 @@
 #include <vector>
 
 #include "comm/device_transport.h"
-#include "data/store_images.h"
-#include "models/model.h"
+#include "data/loader/store_images.h"
+#include "models/zoo/model.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/schema.h"

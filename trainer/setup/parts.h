@@ -8,8 +8,8 @@
 
 #include "comm/collectives.h"
 #include "comm/transport.h"
-#include "core/options.h"
-#include "data/loader.h"
+#include "core/config/options.h"
+#include "data/loader/loader.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/setup/batch_plan.h"
 #include "trainer/step/options.h"
@@ -20,7 +20,7 @@ namespace lockstep::trainer {
 /// Settings of the loss. A label that section "data" says does not count does not count there either.
 [[nodiscard]] Options loss_settings(const Config& config);
 
-/// The split to train on, as section "data" names it, read as data/loader.h says at open_samples().
+/// The split to train on, as section "data" names it, read as data/loader/loader.h says at open_samples().
 [[nodiscard]] std::unique_ptr<data::Dataset> open_dataset(const Config& config);
 /// The split of the same files that section "eval" names.
 [[nodiscard]] std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config);
@@ -36,7 +36,7 @@ namespace lockstep::trainer {
                                                   const data::LoaderSpec& dealt);
 
 /// The training loader of a shard, with its arrays where `device` copies them from best. Puts the images of a
-/// small set into the memory of a GPU, for which it reads them all (data/store_images.h).
+/// small set into the memory of a GPU, for which it reads them all (data/loader/store_images.h).
 /// `lookahead`: how many microbatches Loader::peek() must reach.
 [[nodiscard]] std::unique_ptr<data::Loader> open_training_loader(const Config& config,
                                                                  const data::Dataset& dataset,

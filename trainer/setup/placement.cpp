@@ -4,7 +4,7 @@
 #include <vector>
 
 #include "comm/collectives.h"
-#include "core/backends.h"
+#include "core/device/backends.h"
 #include "core/error.h"
 
 namespace lockstep::trainer {

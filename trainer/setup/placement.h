@@ -5,8 +5,8 @@
 #include <string>
 
 #include "comm/transport.h"
-#include "core/device.h"
-#include "core/options.h"
+#include "core/config/options.h"
+#include "core/device/device.h"
 
 namespace lockstep::trainer {
 

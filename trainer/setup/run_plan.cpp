@@ -11,7 +11,7 @@
 #include "comm/compress/rules.h"
 #include "comm/device_transport.h"
 #include "trainer/metric/target.h"
-#include "trainer/optim/slot_rates.h"
+#include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/duration.h"
 #include "trainer/setup/parts.h"

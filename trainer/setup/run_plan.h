@@ -8,8 +8,8 @@
 #include <string>
 #include <vector>
 
-#include "core/options.h"
-#include "core/parameters.h"
+#include "core/config/options.h"
+#include "core/tensor/parameters.h"
 #include "trainer/setup/batch_plan.h"
 #include "trainer/step/options.h"
 

@@ -1,7 +1,7 @@
 // Everything a config may say: the fixed sections declared here and the tables of parts from every room.
 #pragma once
 
-#include "core/options.h"
+#include "core/config/options.h"
 
 namespace lockstep::trainer {
 

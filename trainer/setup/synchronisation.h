@@ -1,7 +1,7 @@
 // The rule of synchronisation that a config asks for.
 #pragma once
 
-#include "core/options.h"
+#include "core/config/options.h"
 #include "trainer/step/options.h"
 
 namespace lockstep::trainer {

@@ -6,12 +6,12 @@
 #include <system_error>
 #include <utility>
 
-#include "core/backends.h"
-#include "core/input_file.h"
+#include "core/device/backends.h"
+#include "core/device/recording.h"
+#include "core/device/stopwatch.h"
 #include "core/json_text.h"
-#include "core/recording.h"
-#include "core/state.h"
-#include "core/stopwatch.h"
+#include "core/system/input_file.h"
+#include "core/tensor/state.h"
 #include "trainer/setup/parts.h"
 #include "trainer/step/feed.h"
 

@@ -8,8 +8,8 @@
 #include "comm/autotune/autotune.h"
 #include "comm/collectives.h"
 #include "comm/transport.h"
-#include "core/options.h"
-#include "data/loader.h"
+#include "core/config/options.h"
+#include "data/loader/loader.h"
 #include "trainer/report/run_log.h"
 #include "trainer/step/replica.h"
 

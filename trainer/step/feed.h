@@ -1,8 +1,8 @@
 // Feeds a model what a loader deals, be it numbers or views of images that lie on the device.
 #pragma once
 
-#include "data/loader.h"
-#include "models/executor.h"
+#include "data/loader/loader.h"
+#include "models/graph/executor.h"
 
 namespace lockstep::trainer {
 

@@ -5,7 +5,7 @@
 #include <numeric>
 #include <span>
 
-#include "core/event_state.h"
+#include "core/device/event_state.h"
 
 namespace lockstep::trainer {
 namespace {

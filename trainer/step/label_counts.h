@@ -13,7 +13,7 @@
 #include <memory>
 #include <vector>
 
-#include "data/loader.h"
+#include "data/loader/loader.h"
 #include "trainer/step/synchroniser.h"
 
 namespace lockstep::trainer {

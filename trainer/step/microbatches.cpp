@@ -2,7 +2,7 @@
 
 #include <chrono>
 
-#include "core/recording.h"
+#include "core/device/recording.h"
 #include "trainer/step/feed.h"
 
 namespace lockstep::trainer {

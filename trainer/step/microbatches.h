@@ -7,10 +7,10 @@
 #include <memory>
 
 #include "comm/tree_accumulator.h"
-#include "core/memory.h"
-#include "data/loader.h"
-#include "trainer/step/agreement.h"
-#include "trainer/step/own_norm.h"
+#include "core/device/memory.h"
+#include "data/loader/loader.h"
+#include "trainer/step/local_norm.h"
+#include "trainer/step/step_reduction.h"
 #include "trainer/step/synchroniser.h"
 
 namespace lockstep::trainer {

@@ -10,8 +10,8 @@
 #include <vector>
 
 #include "trainer/optim/optimizer.h"
-#include "trainer/step/agreement.h"
 #include "trainer/step/moving_average.h"
+#include "trainer/step/step_reduction.h"
 
 namespace lockstep::trainer {
 

@@ -1,12 +1,12 @@
 // The exponential moving average (EMA) of a model, which evaluation and export use. Batch-norm statistics are
 // averaged with the weights, as timm's ModelEmaV3 does: those of the newest weights do not fit the average.
-// Before an evaluation they are measured again (trainer/refit_statistics.h).
+// Before an evaluation they are measured again (trainer/run/refit_statistics.h).
 #pragma once
 
 #include <cstdint>
 #include <string>
 
-#include "trainer/step/site.h"
+#include "trainer/step/context.h"
 
 namespace lockstep::trainer {
 

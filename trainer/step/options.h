@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "comm/exchange.h"
-#include "core/options.h"
+#include "core/config/options.h"
 #include "trainer/device/step_rules.h"
 #include "trainer/step/sync_traits.h"
 
@@ -39,7 +39,7 @@ struct StepOptions {
   bool overlap = true;
   StepRule rule;
   EmaRule ema;
-  bool own_norm = false;  ///< measure the gradient of the first microbatch too (own_norm.h)
+  bool own_norm = false;  ///< measure the gradient of the first microbatch too (local_norm.h)
   bool shard = false;     ///< spread the optimizer's state over ranks (trainer/optim/state_range.h)
   /// Whether steps are recorded once and run again as a CUDA graph.
   enum class Record : std::uint8_t { never, where_possible, always };

@@ -3,8 +3,8 @@
 #include <utility>
 
 #include "core/vector/vector.h"
-#include "models/norm_check.h"
-#include "trainer/optim/slot_rates.h"
+#include "models/graph/norm_check.h"
+#include "trainer/optim/parameter_rates.h"
 
 namespace lockstep::trainer {
 

@@ -6,13 +6,13 @@
 #include <string>
 #include <vector>
 
-#include "core/memory.h"
-#include "core/parameters.h"
-#include "core/stream.h"
-#include "data/loader.h"
-#include "models/executor.h"
-#include "models/model.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
+#include "core/tensor/parameters.h"
+#include "data/loader/loader.h"
+#include "models/graph/executor.h"
 #include "models/ops/kernel.h"
+#include "models/zoo/model.h"
 
 namespace lockstep::trainer {
 

@@ -12,8 +12,8 @@
 #include <string>
 
 #include "comm/exchange.h"
-#include "trainer/step/agreement.h"
 #include "trainer/step/model_update.h"
+#include "trainer/step/step_reduction.h"
 
 namespace lockstep::trainer {
 

@@ -17,7 +17,7 @@
 #include <vector>
 
 #include "core/vector/vector.h"
-#include "trainer/sync/late_gradients.h"
+#include "trainer/sync/delayed_gradients.h"
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {

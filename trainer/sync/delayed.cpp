@@ -1,7 +1,7 @@
 // Delayed gradients: a step applies the sum that ranks began `steps` steps before, which travels while the
 // steps between compute: x(t+1) = x(t) - rate * g(t - steps). Li et al., "Pipe-SGD", NeurIPS 2018. Ranks
 // still wait for each other's losses in every step, so all know at once what one of them reports.
-#include "trainer/sync/late_gradients.h"
+#include "trainer/sync/delayed_gradients.h"
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {

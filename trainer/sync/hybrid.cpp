@@ -278,7 +278,8 @@ void Hybrid::load(const StateReader& reader) {
   site().step.compute.synchronize();
   const SlotLayout own = layout_of(owned_by(places_.group), layout());
   load_slots(reader.scope("anchor"), layout(), anchor_.span);
-  // The shared state of version 1 may lack some of them; that of the replica follows (trainer/state_kinds.h).
+  // The shared state of version 1 may lack some of them; that of the replica follows
+  // (trainer/run/state_kinds.h).
   load_saved_slots(reader.scope("newest"), own, newest_.span);
   load_saved_slots(reader.scope("momentum"), own, momentum_.span);
 }

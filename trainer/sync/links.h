@@ -11,7 +11,7 @@
 #include <span>
 #include <vector>
 
-#include "core/options.h"
+#include "core/config/options.h"
 
 namespace lockstep::trainer {
 

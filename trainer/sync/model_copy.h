@@ -3,7 +3,7 @@
 
 #include <string_view>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "trainer/step/synchroniser.h"
 
 namespace lockstep::trainer {

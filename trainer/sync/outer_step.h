@@ -5,7 +5,7 @@
 //   b = m b + movement;   anchor = anchor - rate (movement + m b)
 #pragma once
 
-#include "trainer/step/site.h"
+#include "trainer/step/context.h"
 
 namespace lockstep::trainer {
 

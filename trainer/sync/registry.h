@@ -1,7 +1,7 @@
 // The table of rules of synchronisation.
 #pragma once
 
-#include "core/registry.h"
+#include "core/config/registry.h"
 #include "trainer/step/synchroniser.h"
 
 template <>

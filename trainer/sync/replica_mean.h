@@ -2,7 +2,7 @@
 // microbatches, so that the mean of one local step each is the step of the whole batch.
 #pragma once
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "trainer/step/synchroniser.h"
 
 namespace lockstep::trainer {

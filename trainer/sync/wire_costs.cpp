@@ -3,7 +3,7 @@
 #include <utility>
 
 #include "trainer/optim/state_range.h"
-#include "trainer/step/agreement.h"
+#include "trainer/step/step_reduction.h"
 
 namespace lockstep::trainer {
 namespace {

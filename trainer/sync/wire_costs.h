@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "comm/compress/compression.h"
-#include "models/executor.h"
+#include "models/graph/executor.h"
 #include "trainer/step/options.h"
 
 namespace lockstep::trainer {

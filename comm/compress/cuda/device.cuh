@@ -6,7 +6,7 @@
 
 #include "comm/compress/codes.h"
 #include "core/cuda/element.cuh"
-#include "core/flat_span.h"
+#include "core/device/flat_span.h"
 
 namespace lockstep::comm::gpu {
 

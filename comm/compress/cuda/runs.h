@@ -2,7 +2,7 @@
 #pragma once
 
 #include "comm/compress/kernels.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
 
 namespace lockstep::comm::gpu {
 

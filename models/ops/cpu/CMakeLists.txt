@@ -6,8 +6,8 @@ set(cpu_sources
     backend.cpp
     batch_norm.cpp
     batch_norm_loops.cpp
-    convolution.cpp
-    convolution_plan.cpp
+    convolution/convolution.cpp
+    convolution/convolution_plan.cpp
     dropout.cpp
     embedding.cpp
     kernel_base.cpp
@@ -23,9 +23,9 @@ set(cpu_sources
     rotary_positions.cpp
     rowwise.cpp
     storage.cpp
-    weight_order.cpp
-    winograd.cpp
-    winograd_loops.cpp)
+    convolution/weight_order.cpp
+    convolution/winograd.cpp
+    convolution/winograd_loops.cpp)
 list(TRANSFORM cpu_sources PREPEND "${CMAKE_CURRENT_SOURCE_DIR}/")
 target_sources(lockstep_models PRIVATE ${cpu_sources})
 target_link_libraries(lockstep_models PRIVATE DNNL::dnnl)

@@ -1,6 +1,6 @@
 #include "models/ops/cpu/kernel_base.h"
 
-#include "core/threads.h"
+#include "core/system/threads.h"
 #include "models/ops/cpu/storage.h"
 
 namespace lockstep::models::cpu {

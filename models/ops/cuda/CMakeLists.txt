@@ -2,45 +2,45 @@
 set(cuda_sources
     activation.cpp
     arrange.cu
-    attention.cpp
-    attention_cudnn.cpp
-    attention_mask.cu
-    attention_plan.cpp
-    attention_softmax.cu
+    attention/attention.cpp
+    attention/attention_cudnn.cpp
+    attention/attention_mask.cu
+    attention/attention_plan.cpp
+    attention/attention_softmax.cu
     backend.cpp
-    batch_norm.cu
+    norm/batch_norm.cu
     convert.cu
-    convolution.cpp
-    convolution_cudnn.cpp
-    convolution_direct.cu
-    convolution_graph.cpp
-    convolution_plans.cpp
+    convolution/convolution.cpp
+    convolution/convolution_cudnn.cpp
+    convolution/convolution_direct.cu
+    convolution/convolution_graph.cpp
+    convolution/convolution_plans.cpp
     cudnn_handle.cpp
     dropout.cu
     embedding.cu
-    feed_forward.cpp
-    folding.cu
+    linear/feed_forward.cpp
+    convolution/folding.cu
     fp8.cu
-    global_pool.cu
+    pool/global_pool.cu
     join.cu
     kernel_base.cpp
-    layer_norm.cu
-    linear.cpp
-    linear_products.cpp
-    linear_products_fp8.cpp
-    loss_cross_entropy.cu
-    loss_field.cu
-    max_pool.cu
-    pooling.cu
+    norm/layer_norm.cu
+    linear/linear.cpp
+    linear/linear_products.cpp
+    linear/linear_products_fp8.cpp
+    loss/loss_cross_entropy.cu
+    loss/loss_field.cu
+    pool/max_pool.cu
+    pool/pooling.cu
     product.cpp
     product_tune.cpp
-    resize.cu
-    rms_norm.cu
-    rotary_positions.cu
+    pool/resize.cu
+    norm/rms_norm.cu
+    attention/rotary_positions.cu
     rowwise.cu
     uploads.cpp
     versions.cpp
-    vocabulary.cpp
+    linear/vocabulary.cpp
     gradient.cu)
 # cuDNN's header-only frontend calls NVRTC.
 lockstep_cuda_folder(
@@ -48,4 +48,4 @@ lockstep_cuda_folder(
   SOURCES ${cuda_sources}
   LINKS CUDA::cublasLt CUDA::nvrtc cuDNN::cuDNN cuDNN::frontend)
 # It describes graphs to cuDNN once a shape; optimising what its frontend instantiates for that took longer than any kernel.
-set_source_files_properties(attention_plan.cpp PROPERTIES COMPILE_OPTIONS "$<$<CONFIG:Release>:-O1>")
+set_source_files_properties(attention/attention_plan.cpp PROPERTIES COMPILE_OPTIONS "$<$<CONFIG:Release>:-O1>")

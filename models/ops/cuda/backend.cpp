@@ -11,9 +11,9 @@
 #include "models/ops/cuda/convert.h"
 #include "models/ops/cuda/fp8.h"
 #include "models/ops/cuda/kernels.h"
+#include "models/ops/cuda/linear/vocabulary.h"
 #include "models/ops/cuda/stopwatch.h"
 #include "models/ops/cuda/uploads.h"
-#include "models/ops/cuda/vocabulary.h"
 
 namespace lockstep::models {
 namespace {

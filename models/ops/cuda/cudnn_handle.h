@@ -5,7 +5,7 @@
 
 #include <memory>
 
-#include "core/device.h"
+#include "core/device/device.h"
 
 namespace lockstep::models::cuda {
 

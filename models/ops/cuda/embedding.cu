@@ -7,8 +7,8 @@
 #include "models/ops/cuda/aligned_vector.cuh"
 #include "models/ops/cuda/gradient.cuh"
 #include "models/ops/cuda/kernels.h"
+#include "models/ops/cuda/linear/vocabulary.h"
 #include "models/ops/cuda/rowwise.h"
-#include "models/ops/cuda/vocabulary.h"
 
 namespace lockstep::models::cuda {
 namespace {

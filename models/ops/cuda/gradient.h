@@ -4,8 +4,8 @@
 
 #include <cstdint>
 
+#include "core/device/flat_span.h"
 #include "core/dtype.h"
-#include "core/flat_span.h"
 
 namespace lockstep::models::cuda {
 

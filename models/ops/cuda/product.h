@@ -10,9 +10,9 @@
 #include <optional>
 #include <tuple>
 
-#include "core/device.h"
+#include "core/device/device.h"
+#include "core/device/stream.h"
 #include "core/dtype.h"
-#include "core/stream.h"
 
 namespace lockstep::models::cuda {
 

@@ -3,8 +3,8 @@
 #include <limits>
 
 #include "core/cuda/owned.h"
+#include "core/device/memory.h"
 #include "core/error.h"
-#include "core/memory.h"
 #include "models/ops/cuda/product_plan.h"
 #include "models/ops/cuda/rowwise.h"
 #include "models/ops/cuda/stopwatch.h"

@@ -7,7 +7,7 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "core/device.h"
+#include "core/device/device.h"
 #include "core/dtype.h"
 #include "models/ops/cuda/activation.cuh"
 #include "models/ops/cuda/gradient.h"

@@ -8,7 +8,7 @@
 #include <map>
 #include <memory>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 
 namespace lockstep::models::cuda {
 

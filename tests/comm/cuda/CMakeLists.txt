@@ -16,7 +16,7 @@ lockstep_mpi_test(
   comm_compress_device
   RANKS 1 2
   LABELS gpu
-  SOURCES ../../support/mpi_main.cpp ../compress_rig.cpp compress_exchange_test.cpp
+  SOURCES ../../support/mpi_main.cpp ../compress/compress_rig.cpp compress_exchange_test.cpp
   LINKS lockstep::comm)
 
 # Without NCCL's library: the tests bring their own.

@@ -4,7 +4,7 @@
 #include <filesystem>
 #include <iostream>
 
-#include "core/backends.h"
+#include "core/device/backends.h"
 #include "tests/comm/cuda/device_sums.h"
 
 namespace lockstep::comm {

@@ -3,7 +3,7 @@
 #include <cmath>
 
 #include "comm/device_transport.h"
-#include "tests/comm/compress_rig.h"
+#include "tests/comm/compress/compress_rig.h"
 #include "tests/comm/cuda/twins.h"
 #include "tests/support/mpi_main.h"
 

@@ -12,7 +12,7 @@
 #include "comm/collectives.h"
 #include "comm/device_transport.h"
 #include "comm/named.h"
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "tests/comm/sums.h"
 #include "tests/support/mpi_main.h"
 

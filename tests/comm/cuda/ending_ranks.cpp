@@ -14,8 +14,8 @@
 #include "comm/device_transport.h"
 #include "comm/transport/mpi_options.h"
 #include "comm/worlds.h"
+#include "core/device/memory.h"
 #include "core/error.h"
-#include "core/memory.h"
 
 namespace lockstep::comm {
 namespace {

@@ -9,7 +9,7 @@
 #include <string>
 #include <vector>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "tests/support/gpu.h"
 
 namespace lockstep::comm {

@@ -1,6 +1,6 @@
 // CUDA streams keep stream.h's promises: order, events across streams and devices, failures that reach those
 // who wait; memory; recordings.
-#include "core/stream.h"
+#include "core/device/stream.h"
 
 #include <gtest/gtest.h>
 
@@ -10,9 +10,9 @@
 #include <thread>
 #include <vector>
 
+#include "core/device/memory.h"
+#include "core/device/recording.h"
 #include "core/error.h"
-#include "core/memory.h"
-#include "core/recording.h"
 #include "core/vector/vector.h"
 #include "tests/support/gpu.h"
 

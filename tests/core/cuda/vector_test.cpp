@@ -8,7 +8,7 @@
 #include <random>
 #include <vector>
 
-#include "core/memory.h"
+#include "core/device/memory.h"
 #include "tests/support/gpu.h"
 
 namespace lockstep {

@@ -7,9 +7,9 @@
 #include "../model_support.h"
 #include "core/cuda/cuda.h"
 #include "gpu.h"
-#include "models/bench_step.h"
 #include "models/ops/cuda/fp8.h"
 #include "models/ops/cuda/stopwatch.h"
+#include "tools/bench/bench_step.h"
 
 namespace lockstep::models::testing {
 namespace {

@@ -2,5 +2,5 @@
 lockstep_test(
   trainer_cuda
   LABELS gpu
-  SOURCES optimizer_test.cpp stored_images_test.cpp training_test.cpp ../tiny_run.cpp
+  SOURCES optimizer_test.cpp stored_images_test.cpp training_test.cpp ../../support/tiny_run.cpp
   LINKS lockstep::trainer)

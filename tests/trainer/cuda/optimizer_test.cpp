@@ -4,10 +4,10 @@
 #include <cstring>
 #include <limits>
 
-#include "core/backends.h"
+#include "core/device/backends.h"
 #include "core/vector/vector.h"
 #include "tests/support/gpu.h"
-#include "tests/trainer/optimizer_rig.h"
+#include "tests/trainer/optim/optimizer_rig.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -3,10 +3,10 @@
 
 #include "comm/worlds.h"
 #include "core/random.h"
-#include "data/hdf5_file.h"
-#include "data/store_images.h"
+#include "data/hdf5/hdf5_file.h"
+#include "data/loader/store_images.h"
 #include "tests/support/gpu.h"
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {

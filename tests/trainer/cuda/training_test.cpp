@@ -9,7 +9,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/support/gpu.h"
-#include "tests/trainer/tiny_run.h"
+#include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -5,7 +5,7 @@
 #include <cstddef>
 
 #include "core/round_up.h"
-#include "core/tiled_product.h"
+#include "core/tiled_gemm.h"
 #include "trainer/device/optimizer_rules.h"
 
 namespace lockstep::trainer {

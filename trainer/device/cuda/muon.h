@@ -5,10 +5,10 @@
 #include <optional>
 #include <vector>
 
-#include "core/device.h"
-#include "core/memory.h"
-#include "core/parameters.h"
-#include "core/stream.h"
+#include "core/device/device.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
+#include "core/tensor/parameters.h"
 #include "trainer/device/cuda/newton_schulz.h"
 #include "trainer/device/cuda/slot_tables.h"
 #include "trainer/device/updater.h"

@@ -6,10 +6,10 @@
 #include <memory>
 #include <vector>
 
-#include "core/device.h"
+#include "core/device/device.h"
+#include "core/device/memory.h"
+#include "core/device/stream.h"
 #include "core/dtype.h"
-#include "core/memory.h"
-#include "core/stream.h"
 #include "models/ops/cuda/product.h"
 
 namespace lockstep::trainer::cuda {

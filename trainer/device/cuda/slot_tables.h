@@ -5,8 +5,8 @@
 
 #include <cstdint>
 
-#include "core/memory.h"
-#include "core/parameters.h"
+#include "core/device/memory.h"
+#include "core/tensor/parameters.h"
 #include "trainer/device/optimizer_rules.h"
 #include "trainer/device/updater.h"
 

@@ -1,0 +1,63 @@
+#include "cli/config_source.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "core/config/config_text.h"
+#include "core/config/yaml_text.h"
+#include "trainer/builtin/input_paths.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::programs {
+
+ConfigSource ConfigSource::recipe(const std::string& file) {
+  ConfigSource source;
+  source.file_ = file;
+  source.text_ = read_config_text(file);
+  return source;
+}
+
+ConfigSource ConfigSource::stored(const std::string& file) {
+  ConfigSource source = recipe(file);
+  source.input_directories_ = trainer::input_directories(file, source.text_);
+  return source;
+}
+
+void ConfigSource::amend(const std::vector<std::string>& overrides) {
+  amendments_.insert(amendments_.end(), overrides.begin(), overrides.end());
+}
+
+Config ConfigSource::resolve(const std::vector<std::string>& typed,
+                             const std::vector<std::string>& last) const {
+  std::vector<std::string> overrides = amendments_;
+  overrides.insert(overrides.end(), typed.begin(), typed.end());
+  overrides.insert(overrides.end(), last.begin(), last.end());
+  const Config config = Config::parse(text_, file_, overrides, trainer::config_schema());
+  if (input_directories_.empty()) return config;
+  for (const trainer::InputSetting& setting : trainer::input_settings(config)) {
+    if (sets_key(typed, setting.key)) continue;
+    std::string moved = trainer::relocation(setting, input_directories_);
+    if (!moved.empty()) overrides.push_back(std::move(moved));
+  }
+  return Config::parse(text_, file_, overrides, trainer::config_schema());
+}
+
+bool sets_key(const std::vector<std::string>& overrides, const std::string& key) {
+  return std::ranges::any_of(overrides, [&](const std::string& assignment) {
+    return std::ranges::count(override_leaves(assignment), key, &YamlLeaf::path) > 0;
+  });
+}
+
+std::string threads_key(const Config& config) {
+  const std::string device = config.part_name("device");
+  return device == "cuda" ? "" : "device." + device + ".threads";
+}
+
+bool threads_unset(const Config& config) {
+  if (threads_key(config).empty()) return false;
+  const Options device = config.part("device");
+  return !device.given("threads") ||
+         device.where("threads").ends_with(std::string(" (") + kAutomaticOrigin + ")");
+}
+
+}  // namespace lockstep::programs

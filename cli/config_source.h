@@ -1,0 +1,39 @@
+// A recipe, or the stored config of a run, that is read once and resolved with different overrides.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "core/config/options.h"
+
+namespace lockstep::programs {
+
+class ConfigSource {
+ public:
+  /// Relative paths start in the current directory. Throws Fault::config for an unreadable file.
+  [[nodiscard]] static ConfigSource recipe(const std::string& file);
+  /// Relative input paths keep their meaning in any working directory.
+  [[nodiscard]] static ConfigSource stored(const std::string& file);
+
+  /// Applies overrides as if the file contained them.
+  void amend(const std::vector<std::string>& overrides);
+  /// The config with the overrides `typed`, whose paths start in the current directory, and then `last`,
+  /// whose paths are treated like those of the file. Throws Fault::config.
+  [[nodiscard]] Config resolve(const std::vector<std::string>& typed,
+                               const std::vector<std::string>& last = {}) const;
+  [[nodiscard]] const std::string& text() const noexcept { return text_; }
+
+ private:
+  std::string file_, text_;
+  std::vector<std::string> amendments_, input_directories_;
+};
+
+/// Whether one of `overrides` sets `key`.
+[[nodiscard]] bool sets_key(const std::vector<std::string>& overrides, const std::string& key);
+
+/// The thread-count setting of the config's device ("device.cpu.threads"); empty when it has none.
+[[nodiscard]] std::string threads_key(const Config& config);
+/// Whether the device has a thread count that the user did not set.
+[[nodiscard]] bool threads_unset(const Config& config);
+
+}  // namespace lockstep::programs

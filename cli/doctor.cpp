@@ -1,0 +1,224 @@
+// lockstep doctor [RECIPE] [--run-dir DIR] [--scratch DIR] [--json FILE] [--time-limit SECONDS]
+#include <chrono>
+#include <cstdio>
+#include <cstdlib>
+#include <cxxopts.hpp>
+#include <mutex>
+#include <thread>
+
+#include "cli/bench_compress.h"
+#include "cli/command.h"
+#include "cli/config_file.h"
+#include "comm/worlds.h"
+#include "slurm/bad_nodes.h"
+#include "tools/doctor/interfaces.h"
+#include "tools/doctor/process.h"
+#include "tools/doctor/report.h"
+#include "tools/doctor/watchdog.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+using doctor::Finding;
+using doctor::State;
+using doctor::Watchdog;
+
+constexpr double kLongest_s = 3600;
+
+cxxopts::Options doctor_usage() {
+  cxxopts::Options options(
+      "lockstep doctor",
+      "Looks at the place where a job would run: ranks, cores, GPUs, network, disks, data, "
+      "time. Start it as the job will be started, under mpirun or srun. Exit code 77 when "
+      "the job should not start here.\n");
+  options.positional_help("[RECIPE]").show_positional_help();
+  options.add_options()                                                                      //
+      ("config", "also look at this recipe's data", cxxopts::value<std::string>())           //
+      ("s,set", "override a key of the recipe", cxxopts::value<std::vector<std::string>>())  //
+      ("run-dir", "where the run will keep its files",
+       cxxopts::value<std::string>()->default_value("runs"))  //
+      ("scratch", "a disk of each node (default: $SLURM_TMPDIR, $TMPDIR or /tmp)",
+       cxxopts::value<std::string>()->default_value(""))                                                  //
+      ("json", "also write the findings to this file", cxxopts::value<std::string>()->default_value(""))  //
+      ("time-limit", "end after so many seconds, whatever hangs",
+       cxxopts::value<double>()->default_value("55"))  //
+      ("h,help", "this text");
+  options.parse_positional({"config"});
+  return options;
+}
+
+std::string scratch_of(const cxxopts::ParseResult& words) {
+  if (const std::string given = path_word(words, "scratch"); !given.empty()) return given;
+  for (const char* name : {"SLURM_TMPDIR", "TMPDIR"})
+    if (const char* folder = environment_variable(name); folder != nullptr && *folder != '\0') return folder;
+  return "/tmp";
+}
+
+/// What was found; rank 0 prints each line at once, so that a hang costs nothing that came before it.
+class Report {
+ public:
+  Report(const Launch& launch, std::string json) : launch_(launch), json_(std::move(json)) {}
+
+  void add(const std::string& check, const Finding& finding) {
+    const std::lock_guard lock(mutex_);
+    if (finished_) return;  // the job is being ended, and this thread has not noticed yet
+    lines_.push_back({check, finding});
+    if (launch_.rank == 0) std::printf("%s", doctor::text_of(lines_.back()).c_str());
+    std::fflush(stdout);
+  }
+  /// Whether a job may do without one of its nodes.
+  void tell_nodes(int nodes) {
+    const std::lock_guard lock(mutex_);
+    several_nodes_ = nodes > 1;
+  }
+  /// The last words; the exit code.
+  int finish() {
+    const std::lock_guard lock(mutex_);
+    if (launch_.rank == 0 && !finished_) {
+      leave_out(doctor::avoided(lines_));
+      std::printf("%s\n",
+                  doctor::fit(lines_) ? "fit: a job may start here" : "unfit: a job should not start here");
+      write_json(json_, doctor::json_of(lines_, launch_.ranks));
+    }
+    finished_ = true;
+    std::fflush(stdout);
+    return doctor::fit(lines_) ? 0 : doctor::kUnfitExitCode;
+  }
+
+ private:
+  /// Only a batch system hands out the same broken node again.
+  void leave_out(const std::vector<doctor::Avoided>& nodes) const {
+    if (nodes.empty() || (!several_nodes_ && !read_slurm_job())) return;
+    std::printf("leave out: %s\n", doctor::exclude_option(nodes).c_str());
+    if (!read_slurm_job()) return;
+    try {
+      for (const auto& [host, reason] : nodes) remember_bad_node(host, reason);
+      std::printf("remembered for later submissions in %s\n", bad_nodes_file().c_str());
+    } catch (const Error& error) {
+      std::printf("not remembered for later submissions: %s\n", error.what());
+    }
+  }
+
+  std::mutex mutex_;
+  Launch launch_;
+  std::string json_;
+  std::vector<doctor::Line> lines_;
+  bool several_nodes_ = false;
+  bool finished_ = false;
+};
+
+/// Ends the whole job. MPI may hang in that too.
+[[noreturn]] void end_job(int code) {
+  std::thread([code] {
+    std::this_thread::sleep_for(std::chrono::seconds(3));
+    std::_Exit(code);
+  }).detach();
+  comm::abort_job(code);
+}
+
+/// As Slurm calls this node, for its options take no other name.
+std::string node_name(const comm::World& world) {
+  const char* name = environment_variable("SLURMD_NODENAME");
+  return name != nullptr ? name : world.host();
+}
+
+/// Ranks that no longer reach each other can only end; the first has more to say than the others.
+[[noreturn]] void lose_peers(const comm::World& world, std::string_view check, const Error& error,
+                             Report& report) {
+  if (world.rank() != 0) std::this_thread::sleep_for(std::chrono::seconds(5));
+  const bool one_node = world.local_size() == world.size();
+  report.add(std::string(check),
+             {.state = State::bad,
+              .value = error.what(),
+              .limit = "an answer within " + std::to_string(static_cast<int>(doctor::kPeers_s)) + " s",
+              .cure = one_node ? error.hint()
+                               : doctor::interface_cure(doctor::own_interfaces(), doctor::own_choice())});
+  end_job(report.finish());
+}
+
+/// What only a process that has not started MPI yet can know.
+struct Beginning {
+  doctor::Signals signals = doctor::own_signals();
+  Launch launch = read_launch();
+};
+
+/// Without a recipe the defaults tell on what a rank computes.
+Config config_of(const cxxopts::ParseResult& words) {
+  if (words.count("config") > 0) return load_config(words);
+  return Config::parse("model: mlp", "no recipe", {}, trainer::config_schema());
+}
+
+double limit_of(const cxxopts::ParseResult& words) {
+  const double limit_s = words["time-limit"].as<double>();
+  if (limit_s >= 1 && limit_s <= kLongest_s) return limit_s;
+  throw Error(Fault::config, "--time-limit takes 1 to 3600 seconds", "leave it out: the default is 55");
+}
+
+/// Collective.
+int examine(comm::World& world, const cxxopts::ParseResult& words, const Beginning& beginning, Report& report,
+            Watchdog& watchdog) {
+  const Config config = config_of(words);
+  std::string_view at = "ranks";
+  try {
+    auto transport = world.transport(doctor::kPeers_s);
+    doctor::Places places{.nodes = transport->topology()};
+    comm::Control control(comm::make_collectives(std::move(transport),
+                                                 comm::schedules().create("recursive_doubling", Options())));
+    places.hosts = control.gather(node_name(world));
+    report.tell_nodes(places.nodes.nodes());
+    doctor::Job job{.world = world,
+                    .control = control,
+                    .config = config,
+                    .recipe = words.count("config") > 0,
+                    .launch = beginning.launch,
+                    .signals = beginning.signals,
+                    .run_directory = path_word(words, "run-dir"),
+                    .scratch = scratch_of(words),
+                    .places = places};
+    for (const doctor::Check& check : doctor::checks()) {
+      watchdog.expect(at = check.name);
+      report.add(std::string(at), check.run(job));
+    }
+    return static_cast<int>(control.maximum(report.finish()));
+  } catch (const Error& error) {
+    if (error.fault() != Fault::communication) throw;
+    lose_peers(world, at, error, report);
+  }
+}
+
+int run_doctor(Context& context) {
+  const Beginning beginning;
+  const Launch& launch = beginning.launch;
+  const auto words = parse_bench(doctor_usage(), context);
+  if (!words) return 0;
+  Report report(launch, path_word(*words, "json"));
+  // Where all ranks hang the first should speak before another ends the job.
+  Watchdog watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),
+                    [&](const std::string& check, const Finding& finding) {
+                      report.add(check, finding);
+                      end_job(report.finish());
+                    });
+  watchdog.expect("ranks", "MPI did not bring the ranks together",
+                  doctor::interface_cure(doctor::own_interfaces(), doctor::own_choice()));
+  int code = 0;
+  try {
+    code = examine(context.world(), *words, beginning, report, watchdog);
+  } catch (const Error& error) {
+    if (context.started() != nullptr) throw;
+    report.add("ranks", {.state = State::bad, .value = error.what(), .cure = error.hint()});
+    return launch.rank == 0 ? report.finish() : 0;
+  }
+  watchdog.expect("the end of MPI");
+  context.finish();
+  if (doctor::given_up > 0) std::_Exit(code);  // what hangs would use what is being destroyed
+  return code;
+}
+
+}  // namespace
+
+const Command kDoctor{"doctor", "look at the place where a job would run: exit code 77 when it is unfit",
+                      run_doctor};
+
+}  // namespace lockstep::programs

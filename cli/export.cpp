@@ -1,0 +1,86 @@
+// lockstep export RUN OUT
+#include <cstdio>
+#include <filesystem>
+
+#include "cli/command.h"
+#include "cli/config_file.h"
+#include "cli/trained_model.h"
+#include "trainer/inference/exported_model.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+cxxopts::Options export_usage() {
+  cxxopts::Options options("lockstep export",
+                           "Writes a checkpoint's weights under the names that torchvision (resnet, vgg16) "
+                           "and Hugging Face (gpt2) use.\n");
+  options.positional_help("CHECKPOINT OUT").show_positional_help();
+  options.add_options()                                                                       //
+      ("checkpoint", "checkpoint directory or run directory", cxxopts::value<std::string>())  //
+      ("out", "file to write, or for gpt2 a folder that transformers loads",
+       cxxopts::value<std::string>())  //
+      ("format",
+       "safetensors, hdf5 or transformers (default: hdf5 when OUT ends in .h5 or .hdf5, transformers when "
+       "it is a folder or ends in /, else safetensors)",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("config", "resolved config of the run (default: config.yaml of the run directory)",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("h,help", "this text");
+  options.parse_positional({"checkpoint", "out"});
+  return options;
+}
+
+/// The config that names the checkpoint's model.
+std::string config_of(const std::string& checkpoint) {
+  std::error_code unknown;
+  const std::string config = config_beside(checkpoint);
+  if (!config.empty()) return config;
+  if (!std::filesystem::exists(checkpoint, unknown))
+    throw Error(Fault::config, "there is no run or checkpoint '" + checkpoint + "'", "check the path");
+  throw Error(Fault::config, "found no config.yaml above '" + checkpoint + "'", "name it with --config");
+}
+
+std::string format_of(const std::string& wanted, const std::string& out) {
+  std::error_code unknown;
+  const std::filesystem::path path(out);
+  if (!wanted.empty()) return wanted;
+  if (out.ends_with('/') || std::filesystem::is_directory(path, unknown)) return "transformers";
+  return path.extension() == ".h5" || path.extension() == ".hdf5" ? "hdf5" : "safetensors";
+}
+
+/// Without an ending a name may be meant for a folder, but is that of a file.
+bool may_mean_folder(const Config& config, const std::string& format, const std::string& out) {
+  return config.part_name("model") == "gpt2" && format.empty() && format_of(format, out) == "safetensors" &&
+         !std::filesystem::path(out).has_extension();
+}
+
+int run_export(Context& context) {
+  const auto words = parse_words(export_usage(), context);
+  if (!words || !context.works_alone()) return 0;
+  const std::string checkpoint = path_word(*words, "checkpoint");
+  const std::string out = path_word(*words, "out");
+  const std::string named = path_word(*words, "config");
+  const std::string config_file = named.empty() ? config_of(checkpoint) : named;
+  const auto format = (*words)["format"].as<std::string>();
+  const Config config = Config::load(config_file, {}, trainer::config_schema());
+  const std::size_t tensors =
+      trainer::export_model(config, {.checkpoint = checkpoint,
+                                     .run = std::filesystem::path(config_file).parent_path().string(),
+                                     .out = out,
+                                     .format = format_of(format, out)});
+  std::printf("note     weights of %s\n", checkpoint_text(checkpoint).c_str());
+  std::printf("wrote %zu tensors to %s\n", tensors, out.c_str());
+  if (may_mean_folder(config, format, out))
+    std::printf("note     for the folder that transformers loads, remove this file and name %s/\n",
+                out.c_str());
+  return 0;
+}
+
+}  // namespace
+
+const Command kExport{"export", "write a checkpoint's weights as safetensors or an HDF5 state dict",
+                      run_export};
+
+}  // namespace lockstep::programs

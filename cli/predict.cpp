@@ -1,0 +1,105 @@
+// lockstep predict RUN FILES...
+#include <cstdio>
+
+#include "cli/command.h"
+#include "cli/config_file.h"
+#include "cli/trained_model.h"
+#include "core/error.h"
+#include "core/system/path_text.h"
+#include "data/hdf5/output_file.h"
+#include "trainer/builtin/saved_schema.h"
+#include "trainer/inference/prediction_run.h"
+#include "trainer/inference/prediction_writer.h"
+#include "trainer/setup/parts.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+cxxopts::Options predict_usage() {
+  cxxopts::Options options("lockstep predict",
+                           "Tells what a trained model says to new pictures, tables, arrays or texts.\n");
+  options.positional_help("RUN FILES...").show_positional_help();
+  options.add_options()  //
+      ("config", "a run directory, one of its checkpoints, or a recipe with --weights",
+       cxxopts::value<std::string>())  //
+      ("files", "pictures and folders of them, CSV and TSV tables, HDF5 and NumPy files, texts",
+       cxxopts::value<std::vector<std::string>>())  //
+      ("o,output", "file to write: .csv, .jsonl or .h5 (default: the terminal)",
+       cxxopts::value<std::string>()->default_value(""))                                                  //
+      ("w,weights", "other weights than the run's newest", cxxopts::value<std::string>())                 //
+      ("encoding", "of tables: windows-1252, ...", cxxopts::value<std::string>()->default_value("auto"))  //
+      ("delimiter", "of tables: comma, semicolon, tab or pipe",
+       cxxopts::value<std::string>()->default_value("auto"))                                          //
+      ("decimal", "of tables: point or comma", cxxopts::value<std::string>()->default_value("auto"))  //
+      ("s,set", "override a key of the config", cxxopts::value<std::vector<std::string>>())           //
+      ("h,help", "this text");
+  options.parse_positional({"config", "files"});
+  return options;
+}
+
+std::vector<std::string> files_of(const cxxopts::ParseResult& words) {
+  std::vector<std::string> files;
+  if (words.count("files") > 0)
+    for (const std::string& each : words["files"].as<std::vector<std::string>>())
+      files.push_back(expand_path(each));
+  return files;
+}
+
+void tell_note(const std::string& note) {
+  if (!note.empty()) std::fprintf(stderr, "note     %s\n", note.c_str());
+}
+
+/// What the run kept, or what the data of the config say. Other weights may have learned other classes.
+data::KnownSamples known_samples(const TrainedModel& model) {
+  const Options settings = model.config.section("data");
+  auto kept = trainer::read_known_samples(model.run);
+  if (!kept) kept.emplace(*trainer::open_dataset(model.config), settings);
+  trainer::require_same_meaning(model.weights, *kept, settings);
+  tell_note(trainer::other_normalisation(model.weights, *kept, settings));
+  return *std::move(kept);
+}
+
+/// Returns how many answers there are.
+std::int64_t answer(const cxxopts::ParseResult& words, const std::vector<std::string>& files,
+                    const trainer::PredictionOptions& options) {
+  const TrainedModel model = find_trained_model(words);
+  data::KnownSamples samples = known_samples(model);
+  const auto word = [&](const char* name) { return words[name].as<std::string>(); };
+  tell_note(model.note);
+  if (samples.is_text()) {
+    trainer::predict_next(model.config, model.weights, samples, files, word("encoding"), options);
+    return std::ssize(files);
+  }
+  const auto asked = data::open_new_samples(files, samples,
+                                            {.settings = model.config.section("data"),
+                                             .split = model.config.section("eval").text("split"),
+                                             .encoding = word("encoding"),
+                                             .delimiter = word("delimiter"),
+                                             .decimal = word("decimal")});
+  for (const std::string& note : asked->notes()) tell_note(note);
+  samples.ask(asked);
+  trainer::predict(model.config, model.weights, samples, options);
+  return samples.size();
+}
+
+int run_predict(Context& context) {
+  const auto words = parse_words(predict_usage(), context);
+  if (!words || !context.works_alone()) return 0;
+  const std::vector<std::string> files = files_of(*words);
+  if (files.empty())
+    throw Error(Fault::config, "no file was named to predict", "name files or folders behind the run");
+  const std::string output = path_word(*words, "output");
+  data::protect_inputs(files);
+  trainer::check_answer_file(output);
+  const std::int64_t answers = answer(*words, files, {.output = output, .note = tell_note});
+  if (!output.empty())
+    std::printf("wrote %lld predictions to %s\n", static_cast<long long>(answers), output.c_str());
+  return 0;
+}
+
+}  // namespace
+
+const Command kPredict{"predict", "tell what a trained model says to new samples", run_predict};
+
+}  // namespace lockstep::programs

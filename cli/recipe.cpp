@@ -1,0 +1,63 @@
+#include "cli/recipe.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <system_error>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr const char* kEnding = ".yaml";
+
+/// In an installed prefix the program lies in bin/; in a build folder at its top.
+fs::path recipes_folder() {
+  std::error_code unknown;
+  const fs::path place = fs::read_symlink("/proc/self/exe", unknown).parent_path();
+  for (const fs::path& prefix : {place.parent_path(), place}) {
+    fs::path folder = prefix / "share/lockstep/configs";
+    if (fs::is_directory(folder, unknown)) return folder;
+  }
+  return {};
+}
+
+bool is_there(const fs::path& path) {
+  std::error_code unknown;
+  return fs::exists(path, unknown) && !fs::is_directory(path, unknown);
+}
+
+}  // namespace
+
+std::vector<std::string> recipe_names() {
+  std::vector<std::string> names;
+  std::error_code unreadable;
+  for (const auto& entry : fs::directory_iterator(recipes_folder(), unreadable))
+    if (entry.path().extension() == kEnding) names.push_back(entry.path().stem().string());
+  std::ranges::sort(names);
+  return names;
+}
+
+Recipe find_recipe(const std::string& word) {
+  const std::vector<std::string> names = recipe_names();
+  const bool known = std::ranges::find(names, word) != names.end();
+  for (const std::string& own : {word, word + kEnding}) {
+    if (!is_there(own)) continue;
+    return {own, known ? "'" + own + "' of this folder is used, not the ready recipe '" + word + "'" : ""};
+  }
+  if (known) return {(recipes_folder() / (word + kEnding)).string(), ""};
+  std::error_code unknown;
+  if (is_there(fs::path(word) / "config.yaml"))
+    throw Error(Fault::config, "'" + excerpt(word) + "' is a run, not a recipe",
+                "its recipe is '" + (fs::path(word) / "config.yaml").string() + "'");
+  const bool is_path = word.find_first_of("./") != std::string::npos || fs::exists(word, unknown);
+  if (is_path) return {word, ""};  // reading it tells what is wrong
+  throw Error(Fault::config, "there is no file and no ready recipe '" + excerpt(word) + "'",
+              did_you_mean(word, names));
+}
+
+}  // namespace lockstep::programs

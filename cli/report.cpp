@@ -1,0 +1,163 @@
+// lockstep report RUN_DIR... [--compare] [--output FILE]
+#include <algorithm>
+#include <cstdio>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+
+#include "cli/command.h"
+#include "cli/config_file.h"
+#include "core/system/output.h"
+#include "core/system/path_text.h"
+#include "data/hdf5/output_file.h"
+#include "tools/report/page.h"
+#include "tools/report/runs_page.h"
+#include "tools/report/runs_text.h"
+#include "tools/scaling/findings.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+cxxopts::Options report_usage() {
+  cxxopts::Options options("lockstep report",
+                           "Writes one HTML file about a training run, about several beside each other, or "
+                           "about a scaling study.\n");
+  options.positional_help("RUN_DIR...").show_positional_help();
+  options.add_options()                                                                                    //
+      ("runs", "run directories, or the folder of one study", cxxopts::value<std::vector<std::string>>())  //
+      ("compare",
+       "tell whether the second is faster or better than the first; each is a run, or a folder of runs that "
+       "differ by their seed")  //
+      ("o,output", "file to write (default: report.html in RUN_DIR, or here for several)",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("h,help", "this text");
+  options.parse_positional({"runs"});
+  return options;
+}
+
+std::string text_in(const std::string& file) {
+  std::ifstream in(file);
+  return {std::istreambuf_iterator<char>(in), {}};
+}
+
+bool is_run(const fs::path& directory) {
+  return fs::exists(directory / "metrics.jsonl") || fs::exists(directory / "summary.json");
+}
+
+/// The run itself, or the runs in the folder, by name.
+std::vector<std::string> repeats_in(const std::string& folder) {
+  std::vector<std::string> found;
+  std::error_code none;
+  if (!is_run(folder))
+    for (const fs::directory_entry& entry : fs::directory_iterator(folder, none))
+      if (is_run(entry.path())) found.push_back(entry.path());
+  std::ranges::sort(found);
+  return found.empty() ? std::vector<std::string>{folder} : found;
+}
+
+void refuse_folder_of_runs(const std::string& folder) {
+  const std::string inside = repeats_in(folder).front();
+  if (inside != folder)
+    throw Error(Fault::config, "'" + folder + "' holds runs and is none itself",
+                "name some of them, such as '" + inside + "'; --compare takes two folders of runs");
+}
+
+/// Runs whose folders have one name are called by their paths.
+std::vector<scaling::RunRecord> runs_in(const std::vector<std::string>& directories) {
+  std::vector<scaling::RunRecord> runs;
+  for (const std::string& directory : directories) {
+    refuse_folder_of_runs(directory);
+    runs.push_back(scaling::read_run(directory));
+  }
+  const auto alike = [&](const std::string& name) {
+    return std::ranges::count(runs, name, &scaling::RunRecord::name) > 1;
+  };
+  std::vector<std::string> names;
+  for (std::size_t run = 0; run < runs.size(); ++run)
+    names.push_back(alike(runs[run].name) ? directories[run] : runs[run].name);
+  for (std::size_t run = 0; run < runs.size(); ++run) runs[run].name = names[run];
+  return runs;
+}
+
+std::string page_of_comparison(const std::vector<std::string>& folders) {
+  if (folders.size() != 2)
+    throw Error(Fault::config, "--compare needs two runs, or folders of runs",
+                "write `lockstep report A B --compare`");
+  const std::vector<std::string> before = repeats_in(folders[0]), after = repeats_in(folders[1]);
+  std::vector<std::string> both = before;
+  both.insert(both.end(), after.begin(), after.end());
+  const std::vector<scaling::RunRecord> runs = runs_in(both);
+  const auto end_of_first = runs.begin() + static_cast<std::ptrdiff_t>(before.size());
+  const auto name = [](const std::string& folder) {
+    const fs::path path = fs::absolute(folder).lexically_normal();
+    return (path.has_filename() ? path : path.parent_path()).filename().string();
+  };
+  const bool alike = name(folders[0]) == name(folders[1]);
+  const scaling::Comparison comparison =
+      scaling::compared({alike ? folders[0] : name(folders[0]), {runs.begin(), end_of_first}},
+                        {alike ? folders[1] : name(folders[1]), {end_of_first, runs.end()}});
+  std::printf("%s\n", scaling::terminal_table(comparison.table).c_str());
+  for (const std::string& sentence : comparison.words) std::printf("%s\n", sentence.c_str());
+  return scaling::runs_page(runs, comparison);
+}
+
+std::string page_of_study(const std::string& folder) {
+  const std::string file = folder + "/scaling.json";
+  const scaling::Study study = scaling::read_study(text_in(file), file);
+  const std::vector<scaling::Row> rows = scaling::rows_of(study);
+  return scaling::study_page(study, rows, scaling::findings_of(study, rows));
+}
+
+/// Replaces the page that stands there, but no file of others.
+void write_page(const std::string& output, const std::string& page) {
+  data::check_output(output, Fault::config);
+  if (const std::error_code refusal = replace_file(output, page))
+    throw Error(Fault::config, "cannot write '" + output + "': " + refusal.message(),
+                "choose another --output");
+}
+
+/// A page, and what the terminal is told of it.
+struct Report {
+  std::string page, summary = {};
+};
+
+Report report_of(const std::vector<std::string>& directories, bool compares) {
+  if (compares) return {page_of_comparison(directories)};
+  const auto study = std::ranges::find_if(
+      directories, [](const std::string& directory) { return fs::exists(directory + "/scaling.json"); });
+  if (study == directories.end()) {
+    const std::vector<scaling::RunRecord> runs = runs_in(directories);
+    return {scaling::runs_page(runs), scaling::runs_text(runs)};
+  }
+  if (directories.size() == 1) return {page_of_study(*study)};
+  throw Error(Fault::config, "'" + *study + "' holds a scaling study, which has a page of its own",
+              "report it alone");
+}
+
+int run_report(Context& context) {
+  const auto words = parse_words(report_usage(), context);
+  if (!words || !context.works_alone()) return 0;
+  if (words->count("runs") == 0)
+    throw Error(Fault::config, "no run directory was named", "write `lockstep report RUN_DIR`");
+  std::vector<std::string> directories;
+  for (const std::string& path : (*words)["runs"].as<std::vector<std::string>>())
+    directories.push_back(expand_path(path));
+  std::string output = path_word(*words, "output");
+  if (output.empty())
+    output =
+        directories.size() == 1 ? (fs::path(directories.front()) / "report.html").string() : "report.html";
+  data::check_ending(output, "a report as HTML", {".html", ".htm"});
+  const Report report = report_of(directories, words->count("compare") > 0);
+  write_page(output, report.page);
+  std::printf("%swrote %s\n", report.summary.c_str(), output.c_str());
+  return 0;
+}
+
+}  // namespace
+
+const Command kReport{"report", "show runs or a scaling study in one HTML file", run_report};
+
+}  // namespace lockstep::programs

@@ -1,0 +1,171 @@
+#include "cli/scale_arguments.h"
+
+#include <algorithm>
+#include <cstdlib>
+#include <set>
+#include <sstream>
+
+#include "cli/config_file.h"
+#include "cli/scale_forecast.h"
+#include "core/config/setting_value.h"
+#include "core/excerpt.h"
+#include "slurm/sweep.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+using scaling::Mode;
+
+constexpr std::int64_t kMostStudyRanks = 10'000'000;  // more than the largest machines have
+
+std::string text_of(const cxxopts::ParseResult& words, const std::string& name) {
+  return words[name].as<std::string>();
+}
+
+std::vector<Mode> modes_of(const std::string& name) {
+  if (name == "both") return {Mode::strong, Mode::weak};
+  if (name == "strong") return {Mode::strong};
+  if (name == "weak") return {Mode::weak};
+  throw unknown_name("mode", name, {"strong", "weak", "both"});
+}
+
+/// How many ranks `srun` puts on a node. Left alone it spreads the fewest over all nodes of the job.
+int ranks_per_node(const std::vector<std::string>& options) {
+  const bool given = std::ranges::any_of(options, [](const std::string& option) {
+    return option.starts_with("-N") || option.starts_with("--nodes") || option.starts_with("-w") ||
+           option.starts_with("--nodelist") || option.starts_with("--ntasks-per-node");
+  });
+  const char* const ranks = std::getenv("SLURM_NTASKS_PER_NODE");
+  return given || ranks == nullptr ? 0 : static_cast<int>(std::strtol(ranks, nullptr, 10));
+}
+
+/// `srun` takes the cores of a rank over from the job only before Slurm 22.05.
+void pass_cores_on(std::vector<std::string>& options) {
+  const bool given = std::ranges::any_of(options, [](const std::string& option) {
+    return option.starts_with("-c") || option.starts_with("--cpus-per-task");
+  });
+  const char* const cores = std::getenv("SLURM_CPUS_PER_TASK");
+  if (!given && cores != nullptr) options.push_back("--cpus-per-task=" + std::string(cores));
+}
+
+RankStarter starter_of(const cxxopts::ParseResult& words) {
+  const std::string launcher = text_of(words, "launcher");
+  if (launcher != "mpirun" && launcher != "srun")
+    throw unknown_name("launcher", launcher, {"mpirun", "srun"});
+  RankStarter starter{launcher, {}};
+  if (launcher == "mpirun") starter.options = {"--bind-to", "none"};
+  if (launcher == "srun" && std::getenv("SLURM_MPI_TYPE") == nullptr) starter.options = {"--mpi=pmix"};
+  std::istringstream options(text_of(words, "launcher-options"));
+  for (std::string word; options >> word;) starter.options.push_back(word);
+  if (launcher != "srun") return starter;
+  starter.ranks_per_node = ranks_per_node(starter.options);
+  pass_cores_on(starter.options);
+  return starter;
+}
+
+void add_launch_options(cxxopts::Options& options) {
+  options.add_options()                                                                             //
+      ("repeat", "launches of each point", cxxopts::value<int>()->default_value("5"))               //
+      ("steps", "timed steps of a launch, 30 or more", cxxopts::value<int>()->default_value("60"))  //
+      ("minutes", "time for all launches; each point gets one in any case, but 0 starts none",
+       cxxopts::value<double>()->default_value("4"))  //
+      ("launcher", "what starts ranks: mpirun or srun",
+       cxxopts::value<std::string>()->default_value("mpirun"))  //
+      ("launcher-options", "words for it, such as \"--hostfile hosts\"",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("output", "folder of the study (default: runs/RECIPE-scaling)",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("h,help", "this text");
+}
+
+/// The mode gives each point its batch.
+void refuse_batches(const std::vector<std::string>& settings) {
+  for (const std::string& setting : settings)
+    if (setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank="))
+      throw Error(Fault::config, "--sweep cannot vary the batch: " + excerpt(setting),
+                  "make a study of each: --set " + excerpt(setting) + " --output FOLDER");
+}
+
+}  // namespace
+
+cxxopts::Options scale_usage() {
+  cxxopts::Options options("lockstep scale",
+                           "Measures how a training scales: starts it on each number of ranks, several times "
+                           "in turn, and writes a "
+                           "report. Run it again to go on where it stopped.\n");
+  options.positional_help("CONFIG.yaml").show_positional_help();
+  options.add_options()                                                                            //
+      ("config", "the recipe: a file, or the name of a ready one", cxxopts::value<std::string>())  //
+      ("ranks", "numbers of ranks, such as 1,2,4; the least is the reference",
+       cxxopts::value<std::string>()->default_value("1,2"))  //
+      ("mode",
+       "strong (the global batch stays), weak (the batch of a rank stays) or both; default: strong where the "
+       "recipe sets batch.global, else weak",
+       cxxopts::value<std::string>())  //
+      ("sweep", "also compare settings: --sweep allreduce.name=ring,shared",
+       cxxopts::value<std::vector<std::string>>())  //
+      ("s,set", "override a key of the recipe", cxxopts::value<std::vector<std::string>>());
+  add_forecast_options(options);
+  add_launch_options(options);
+  options.parse_positional({"config"});
+  return options;
+}
+
+Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name) {
+  Rounds rounds{.starter = starter_of(words),
+                .folder = path_word(words, "output"),
+                .steps = steps_of(words),
+                .repeat = words["repeat"].as<int>(),
+                .minutes = words["minutes"].as<double>()};
+  if (rounds.folder.empty()) rounds.folder = "runs/" + folder_name(name) + "-scaling";
+  rounds.alone =
+      rounds.starter.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
+  if (rounds.repeat > 0) return rounds;
+  throw Error(Fault::config, "--repeat must be at least 1", "leave it out: the default is 5");
+}
+
+std::string launcher_text(const cxxopts::ParseResult& words) {
+  std::string text = text_of(words, "launcher");
+  std::istringstream options(text_of(words, "launcher-options"));
+  for (std::string word; options >> word;) text += ' ' + word;
+  return text;
+}
+
+int steps_of(const cxxopts::ParseResult& words) {
+  const int steps = words["steps"].as<int>();
+  if (steps >= scaling::kFewestSteps) return steps;
+  throw Error(Fault::config, "--steps must be at least " + std::to_string(scaling::kFewestSteps),
+              "leave it out: the default is 60");
+}
+
+std::vector<int> numbers_of_ranks(const std::string& option, const std::string& text, std::int64_t most) {
+  const auto given = read_integers("[" + text + "]").value_or(std::vector<std::int64_t>{});
+  std::set<int> ranks;
+  for (const std::int64_t each : given)
+    if (each > 0 && each <= most) ranks.insert(static_cast<int>(each));
+  if (!given.empty() && ranks.size() == given.size()) return {ranks.begin(), ranks.end()};
+  throw Error(Fault::config, option + " " + excerpt(text) + " is no list of numbers of ranks",
+              "write " + option + " 1,2,4");
+}
+
+void keep_threads_equal(const cxxopts::ParseResult& words) {
+  const int most = numbers_of_ranks("--ranks", text_of(words, "ranks"), kMostStudyRanks).back();
+  if (text_of(words, "launcher") == "mpirun" && most > read_launch().ranks) ::unsetenv("SLURM_CPUS_PER_TASK");
+}
+
+scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config) {
+  const Options batch = config.section("batch");
+  const std::int64_t global = batch.integer("global");
+  scaling::Wanted wanted{.ranks = numbers_of_ranks("--ranks", text_of(words, "ranks"), kMostStudyRanks)};
+  wanted.modes = modes_of(words.count("mode") > 0 ? text_of(words, "mode") : global > 0 ? "strong" : "weak");
+  wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.ranks.front();
+  if (words.count("sweep") == 0) return wanted;
+  for (const SweepTask& task : sweep_tasks(words["sweep"].as<std::vector<std::string>>())) {
+    refuse_batches(task.settings);
+    wanted.settings.push_back(task.settings);
+  }
+  return wanted;
+}
+
+}  // namespace lockstep::programs

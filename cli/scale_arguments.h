@@ -1,0 +1,31 @@
+// The command line of `lockstep scale`.
+#pragma once
+
+#include <cxxopts.hpp>
+#include <string>
+#include <vector>
+
+#include "cli/scale_rounds.h"
+#include "core/config/options.h"
+#include "tools/scaling/plan.h"
+
+namespace lockstep::programs {
+
+[[nodiscard]] cxxopts::Options scale_usage();
+
+/// All that follows throw Fault::config for words that do not fit.
+/// How launches are started and repeated; `name` is the recipe's.
+[[nodiscard]] Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
+/// "mpirun --hostfile hosts": the launcher with the options that were given.
+[[nodiscard]] std::string launcher_text(const cxxopts::ParseResult& words);
+[[nodiscard]] int steps_of(const cxxopts::ParseResult& words);
+/// "1,2,4" as growing numbers up to `most`; `option` is named in the refusal.
+[[nodiscard]] std::vector<int> numbers_of_ranks(const std::string& option, const std::string& text,
+                                                std::int64_t most);
+/// Gives all points of a study the same thread count: if the largest has more ranks than the Slurm job has
+/// tasks, no launch follows --cpus-per-task. Changes the environment; call it before a config is loaded.
+void keep_threads_equal(const cxxopts::ParseResult& words);
+/// The points that the recipe and the words ask for.
+[[nodiscard]] scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config);
+
+}  // namespace lockstep::programs

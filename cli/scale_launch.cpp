@@ -1,0 +1,99 @@
+#include "cli/scale_launch.h"
+
+#include <fcntl.h>
+#include <spawn.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <chrono>
+#include <csignal>
+#include <cstring>
+#include <filesystem>
+#include <fstream>
+#include <thread>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "tools/scaling/study.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+using Clock = std::chrono::steady_clock;
+
+/// Launchers end their ranks within seconds.
+constexpr std::chrono::seconds kPatience{30};
+
+/// In the process group of this one, so that Ctrl-C reaches it.
+pid_t start(const std::vector<std::string>& words, const std::string& log) {
+  std::vector<char*> arguments;
+  for (const std::string& word : words) arguments.push_back(const_cast<char*>(word.c_str()));
+  arguments.push_back(nullptr);
+  posix_spawn_file_actions_t files;
+  posix_spawn_file_actions_init(&files);
+  posix_spawn_file_actions_addopen(&files, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
+  posix_spawn_file_actions_addopen(&files, STDOUT_FILENO, log.c_str(), O_WRONLY | O_CREAT | O_TRUNC, 0644);
+  posix_spawn_file_actions_adddup2(&files, STDOUT_FILENO, STDERR_FILENO);
+  pid_t child = -1;
+  const int refused = posix_spawnp(&child, arguments[0], &files, nullptr, arguments.data(), environ);
+  posix_spawn_file_actions_destroy(&files);
+  if (refused == 0) return child;
+  throw Error(Fault::config, "cannot run '" + excerpt(words.front()) + "': " + std::strerror(refused),
+              "install it or load its module; --launcher takes mpirun or srun");
+}
+
+/// The exit code, as a shell counts it.
+int await(pid_t child, const trainer::SignalWatch& signals) {
+  int status = 0;
+  Clock::time_point told{};
+  while (::waitpid(child, &status, WNOHANG) == 0) {
+    std::this_thread::sleep_for(std::chrono::milliseconds(50));
+    if (signals.name().empty()) continue;
+    if (told == Clock::time_point{}) {
+      told = Clock::now();
+      ::kill(child, SIGTERM);
+    } else if (Clock::now() - told > kPatience) {
+      ::kill(child, SIGKILL);
+    }
+  }
+  return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
+}
+
+/// The fault that an exit code stands for; one of the launcher's own is about communication.
+Fault fault_of(int code) {
+  for (const Fault fault : {Fault::config, Fault::data, Fault::device, Fault::checkpoint, Fault::diverged})
+    if (code == static_cast<int>(fault)) return fault;
+  return Fault::communication;
+}
+
+/// What the program, or else its launcher, said was wrong.
+Error error_of(int code, int ranks, const std::string& log) {
+  std::ifstream file(log);
+  std::string what, cure, last;
+  for (std::string line; std::getline(file, line);) {
+    if (what.empty() && line.starts_with("lockstep: ")) what = line.substr(std::strlen("lockstep: "));
+    if (cure.empty() && line.starts_with("  cure: ")) cure = line.substr(std::strlen("  cure: "));
+    if (line.find_first_not_of(" -\t") != std::string::npos) last = line;
+  }
+  return {fault_of(code),
+          "the launch on " + scaling::ranks_text(ranks) + " failed with exit code " + std::to_string(code) +
+              ": " + (what.empty() ? excerpt(last) : readable(what)),
+          cure.empty() ? log + " holds all that it said" : cure};
+}
+
+}  // namespace
+
+void run_launch(const RankStarter& starter, int ranks, const std::vector<std::string>& words,
+                const std::string& log, const trainer::SignalWatch& signals) {
+  std::vector<std::string> all{starter.program, "-n", std::to_string(ranks)};
+  if (const int each = starter.ranks_per_node; each > 0)
+    all.push_back("--nodes=" + std::to_string((ranks + each - 1) / each));
+  all.insert(all.end(), starter.options.begin(), starter.options.end());
+  all.push_back(std::filesystem::read_symlink("/proc/self/exe").string());
+  all.insert(all.end(), words.begin(), words.end());
+  const int code = await(start(all, log), signals);
+  if (code != 0 && signals.name().empty()) throw error_of(code, ranks, log);
+}
+
+}  // namespace lockstep::programs

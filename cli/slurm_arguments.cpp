@@ -1,0 +1,108 @@
+#include "cli/slurm_arguments.h"
+
+#include <algorithm>
+
+#include "cli/config_file.h"
+#include "slurm/shell_text.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::programs {
+
+std::span<const Setting> slurm_settings() {
+  static const Schema kSchema = trainer::config_schema();
+  for (const SectionSchema& section : kSchema.sections)
+    if (section.path == "slurm") return section.settings;
+  throw Error(Fault::internal, "there is no section slurm");
+}
+
+std::string slurm_option(const Setting& setting) {
+  std::string name(setting.key);
+  std::replace(name.begin(), name.end(), '_', '-');
+  return name;
+}
+
+namespace {
+
+/// Given by their own names, unlike those in a recipe.
+bool is_option(const Setting& setting) { return setting.key != "options"; }
+/// The letters that sbatch has for the same.
+std::string letter_of(const std::string& option) {
+  for (const char* known : {"Nnodes", "ttime", "Aaccount", "ppartition"})
+    if (option == known + 1) return {*known, ','};
+  return "";
+}
+
+}  // namespace
+
+cxxopts::Options slurm_usage() {
+  cxxopts::Options options(
+      "lockstep slurm",
+      "Writes a batch script that trains the model of a recipe under Slurm, or submits it. The job saves\n"
+      "before its time limit and goes on by itself. Options that are not listed here go to sbatch.\n");
+  options.positional_help("RECIPE.yaml | --run-dir RUN [OPTIONS OF SBATCH]");
+  auto add = options.add_options();
+  add("config", "the recipe; comes first", cxxopts::value<std::string>());
+  add("s,set", "override a key: --set train.epochs=20", cxxopts::value<std::vector<std::string>>());
+  add("submit", "submit the job");
+  add("force", "submit even if data, weights or the device are missing on this machine");
+  add("reload-recipe", "resubmit a run with the recipe as it is now, ignoring its stored settings and job");
+  add("o,script", "write the script to this file", cxxopts::value<std::string>());
+  add("h,help", "this text");
+  for (const Setting& setting : slurm_settings()) {
+    const std::string option = slurm_option(setting);
+    if (setting.type == SettingType::texts) {
+      if (is_option(setting))
+        add(option, std::string(setting.meaning), cxxopts::value<std::vector<std::string>>());
+    } else {
+      add(letter_of(option) + option, std::string(setting.meaning), cxxopts::value<std::string>());
+    }
+  }
+  options.parse_positional({"config"});
+  return options;
+}
+
+namespace {
+
+/// Whether `word` is an option of ours, and whether its value is the next word.
+struct Known {
+  bool ours = false;
+  bool value_follows = false;
+};
+Known look_up(const std::string& word) {
+  if (!word.starts_with("--")) {
+    const bool flag = word[1] == 'h';
+    return {std::string("NtApsoh").find(word[1]) != std::string::npos, !flag && word.size() == 2};
+  }
+  const std::string name = word.substr(2, word.find('=') - 2);
+  if (name == "submit" || name == "help" || name == "force" || name == "reload-recipe") return {true, false};
+  bool known = name == "set" || name == "script";
+  for (const Setting& setting : slurm_settings())
+    known = known || (is_option(setting) && slurm_option(setting) == name);
+  return {known, word.find('=') == std::string::npos};
+}
+
+}  // namespace
+
+SlurmWords part_words(const Context& context) {
+  SlurmWords words;
+  bool value_of_sbatch = false;
+  for (int i = 0; i < context.argc(); ++i) {
+    const std::string word = context.argv()[i];
+    if (word.size() < 2 || word[0] != '-') {
+      if (value_of_sbatch)
+        words.sbatch.back() += ' ' + sbatch_word(word);
+      else
+        words.ours.push_back(word);
+      value_of_sbatch = false;
+      continue;
+    }
+    const Known known = look_up(word);
+    value_of_sbatch = !known.ours && word.find('=') == std::string::npos;
+    (known.ours ? words.ours : words.sbatch).push_back(known.ours ? word : sbatch_word(word));
+    if (known.value_follows && known.ours && i + 1 < context.argc())
+      words.ours.emplace_back(context.argv()[++i]);
+  }
+  return words;
+}
+
+}  // namespace lockstep::programs

@@ -1,0 +1,205 @@
+#include "cli/slurm_checks.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+#include <set>
+
+#include "cli/config_source.h"
+#include "core/device/backends.h"
+#include "core/json_text.h"
+#include "core/system/host_clock.h"
+#include "core/system/input_file.h"
+#include "core/system/path_text.h"
+#include "data/hdf5/hdf5_file.h"
+#include "models/ops/kernel.h"
+#include "slurm/allocation.h"
+#include "slurm/sbatch_options.h"
+#include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/input_paths.h"
+#include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/run/resume.h"
+#include "trainer/setup/run_plan.h"
+#include "trainer/weights/weight_file.h"
+
+namespace lockstep::programs {
+namespace {
+
+bool build_supports(const std::string& device) {
+  if (device == "cuda") return is_built(DeviceKind::cuda);  // a login node need not have a GPU
+  try {
+    return models::make_backend(device, {}) != nullptr;
+  } catch (const Error&) {
+    return false;
+  }
+}
+
+class JobChecker {
+ public:
+  explicit JobChecker(const Job& job) : allocation_(allocation_of(job)) {}
+
+  void check(const RequestedRun& run) {
+    const trainer::RunPlan plan = trainer::require_plan(run.config, site_of(run));
+    for (const std::string& note : plan.notes) warn(note);
+    check_inputs(run);
+    check_model(run.config, plan);
+    check_device(run.config);
+    if (!run.directory.empty()) compare_ranks(run.directory);
+  }
+  /// Slurm ends a job without any output when it cannot open the log.
+  void check_log(const Job& job, const std::string& option) {
+    const std::filesystem::path directory = std::filesystem::path(effective_value(job, option)).parent_path();
+    if (directory.empty() || directory.string().find('%') != std::string::npos) return;
+    std::error_code unknown;
+    if (!std::filesystem::is_directory(effective_value(job, "chdir") / directory, unknown))
+      warn("the directory '" + directory.string() + "' of --" + option +
+           " does not exist: create it before the job starts");
+  }
+  [[nodiscard]] const JobFindings& findings() const noexcept { return findings_; }
+
+ private:
+  void warn(const std::string& text) {
+    if (seen_.insert(text).second) findings_.warnings.push_back(text);
+  }
+  void reject(Fault fault, const std::string& what, const std::string& hint) {
+    if (seen_.insert(what).second) findings_.failures.emplace_back(fault, what, hint);
+  }
+
+  [[nodiscard]] trainer::RunSite site_of(const RequestedRun& run) const {
+    trainer::RunSite site{.one_node = allocation_.ranks <= allocation_.ranks_per_node};
+    if (allocation_.ranks > 0) site.ranks = allocation_.ranks;
+    // With `auto`, the partition may provide GPUs that the job does not ask for.
+    const std::string named = run.config.part_name("device");
+    if (named != "auto")
+      site.device = named == "cuda" ? DeviceKind::cuda : DeviceKind::cpu;
+    else if (allocation_.gpus_per_node > 0 && is_built(DeviceKind::cuda))
+      site.device = DeviceKind::cuda;
+    else if (allocation_.gpus_per_node == 0 && !is_built(DeviceKind::cuda))
+      site.device = DeviceKind::cpu;
+    if (!run.directory.empty()) site.resumed = trainer::resume_point_in(run.config, run.directory);
+    return site;
+  }
+
+  /// Needs the data, which takes time to open for every member of a large sweep.
+  void check_model(const Config& config, const trainer::RunPlan& plan) {
+    constexpr double kMost_s = 30;
+    if (!inputs_found_ || allocation_.ranks == 0) return;
+    if (now_s() - began_s_ > kMost_s)
+      return warn("only the first members of the sweep were checked against the data");
+    std::vector<Error> conflicts;
+    try {
+      if (trainer::file_to_generate(config).empty())
+        conflicts = trainer::model_conflicts(config, plan, allocation_.ranks);
+    } catch (const Error& error) {
+      reject(error.fault(), error.what(), error.hint());
+    }
+    trainer::require_none(conflicts);
+  }
+
+  void check_inputs(const RequestedRun& run) {
+    const std::vector<trainer::InputSetting> settings = trainer::input_settings(run.config);
+    if (std::ranges::count(settings, "data.files", &trainer::InputSetting::key) == 0)
+      reject(Fault::config, "data.files is empty", "set it to the files of the dataset");
+    // Initial weights are not read once there is a checkpoint.
+    const bool resumes =
+        !run.directory.empty() && !trainer::steps_in(trainer::checkpoints_of(run.directory)).empty();
+    for (const trainer::InputSetting& setting : settings)
+      if (!setting.weights || !resumes) check_input(run.config, setting);
+  }
+
+  /// Reports the first bad path of a setting; a list may have thousands.
+  void check_input(const Config& config, const trainer::InputSetting& setting) {
+    try {
+      const std::string generated = setting.weights ? "" : trainer::file_to_generate(config);
+      for (const std::string& written : setting.paths) {
+        const std::string path = expand_path(written);
+        if (path == generated || !seen_.insert(setting.key + "=" + path).second) continue;
+        if (setting.weights) {
+          static_cast<void>(trainer::open_weights(path));
+        } else {
+          for (const std::string& file : data::expand_globs({path}))
+            expect_file(file, {.what = "the data file"});
+        }
+      }
+    } catch (const Error& error) {
+      inputs_found_ = false;
+      if (error.fault() == Fault::config)  // a variable that the job may set
+        warn(setting.key + " was not checked: " + error.what());
+      else
+        reject(error.fault(), setting.key + ": " + error.what(), error.hint());
+    }
+  }
+
+  void check_device(const Config& config) {
+    const std::string named = config.part_name("device");
+    const bool finds_gpu = allocation_.gpus_per_node > 0 && is_built(DeviceKind::cuda);
+    const std::string device = named != "auto" ? named : finds_gpu ? "cuda" : "cpu";
+    if (!build_supports(device))
+      reject(Fault::device, "this build of lockstep does not support device " + device,
+             "choose another device, or submit with a build that has it (docs/install.md)");
+    if (allocation_.idle_gpus > 0)
+      warn(std::to_string(allocation_.idle_gpus) + " GPU(s) would be idle, because each rank uses one GPU: " +
+           "request as many ranks as GPUs (--ranks-per-node " + std::to_string(allocation_.gpus_per_node) +
+           ")");
+    if (device == "cuda")
+      check_gpu_job(config);
+    else
+      check_cpu_job(config);
+  }
+
+  void check_gpu_job(const Config& config) {
+    if (allocation_.gpus_per_node == 0)
+      warn(
+          "the device is cuda, but the job requests no GPUs: add --gpus-per-node unless the partition "
+          "provides them");
+    else if (allocation_.ranks_per_node > allocation_.gpus_per_node &&
+             !config.part("device", "cuda").boolean("share"))
+      reject(Fault::device,
+             std::to_string(allocation_.ranks_per_node) + " ranks per node would share " +
+                 std::to_string(allocation_.gpus_per_node) + " GPU(s)",
+             "request one GPU per rank");
+  }
+
+  void check_cpu_job(const Config& config) {
+    const std::string named = config.part_name("device");
+    if (allocation_.gpus_per_node > 0)
+      warn("no rank would use the " + std::to_string(allocation_.gpus_per_node) +
+           " GPU(s) per node, because " +
+           (is_built(DeviceKind::cuda) ? "the device is " + named + ": set device=cuda"
+                                       : "this build has no CUDA support: submit with a CUDA build") +
+           ", or request no GPUs");
+    const std::int64_t threads = config.part("device").integer("threads");
+    if (!threads_unset(config) && threads != allocation_.cpus_per_rank)
+      warn(threads_key(config) + " is " + std::to_string(threads) + ", but each rank gets " +
+           std::to_string(allocation_.cpus_per_rank) +
+           " core(s): change it with --set, or change --cpus-per-rank");
+  }
+
+  /// The last job may not be the recorded one: scripts get edited, and sbatch takes options of its own.
+  void compare_ranks(const std::string& run) {
+    std::ifstream file(run + "/summary.json");
+    const auto summary = parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
+    const auto before = summary.is_object() ? summary.value("ranks", nlohmann::json()) : nlohmann::json();
+    if (before.is_number_integer() && allocation_.ranks > 0 && before != allocation_.ranks)
+      warn("the run last trained on " + before.dump() + " rank(s); this job has " +
+           std::to_string(allocation_.ranks));
+  }
+
+  Allocation allocation_;
+  JobFindings findings_;
+  bool inputs_found_ = true;
+  double began_s_ = now_s();
+  std::set<std::string> seen_;  ///< findings and checked paths
+};
+
+}  // namespace
+
+JobFindings check_job(const SlurmRequest& request) {
+  JobChecker checker(request.job);
+  for (const RequestedRun& run : request.runs) checker.check(run);
+  for (const char* option : {"output", "error"}) checker.check_log(request.job, option);
+  return checker.findings();
+}
+
+}  // namespace lockstep::programs

@@ -1,0 +1,21 @@
+// Checks before a job waits in the queue. They see this machine and this build, which the job may not share.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "cli/slurm_request.h"
+#include "core/error.h"
+
+namespace lockstep::programs {
+
+/// Each finding appears once, however many members of a sweep share it.
+struct JobFindings {
+  std::vector<Error> failures;        ///< the job would fail: missing files, a missing device
+  std::vector<std::string> warnings;  ///< it would waste resources, or cannot be checked here
+};
+
+/// Throws Fault::config for settings that training would reject on any machine.
+[[nodiscard]] JobFindings check_job(const SlurmRequest& request);
+
+}  // namespace lockstep::programs

@@ -1,0 +1,94 @@
+#include "cli/trained_model.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <utility>
+
+#include "cli/config_file.h"
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "trainer/builtin/saved_schema.h"
+#include "trainer/checkpoint/checkpoint_folder.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+/// Whether an override of section "data" does more than turn a check on or off.
+bool affects_samples(const std::string& each) {
+  return each.starts_with("data") && !each.starts_with("data.unwritten=") &&
+         !each.starts_with("data.grid_mismatch=");
+}
+
+/// Overrides of section "data" may mean other samples than those that the run knows.
+bool changes_data(const std::vector<std::string>& overrides) {
+  return std::ranges::any_of(overrides, [](const std::string& each) {
+    return affects_samples(each) || each.starts_with("eval.files=");
+  });
+}
+
+/// Overrides that read samples in another way, not only others.
+bool changes_reading(const std::vector<std::string>& overrides) {
+  return std::ranges::any_of(overrides, [](const std::string& each) {
+    return affects_samples(each) && !each.starts_with("data.files=") && !each.starts_with("data.split=");
+  });
+}
+
+/// For a model whose weights were named with --weights.
+TrainedModel with_weights_normalisation(TrainedModel model) {
+  const std::size_t notes = model.config.notes().size();
+  model.config = trainer::with_normalisation_of(model.config, model.weights, model.run);
+  if (model.config.notes().size() > notes) model.note = model.config.notes().back();
+  return model;
+}
+
+}  // namespace
+
+std::string config_beside(const std::string& checkpoint) {
+  const std::string run = trainer::folder_around(checkpoint, "config.yaml");
+  return run.empty() ? "" : run + "/config.yaml";
+}
+
+std::string checkpoint_text(const std::string& path) {
+  const auto [directory, alias] = trainer::resolve_checkpoint(path);
+  const char* role = alias.empty() ? "" : alias == "best" ? ", the best one" : ", the newest";
+  return directory.lexically_normal().string() + role;
+}
+
+TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
+  if (words.count("config") == 0)
+    throw Error(Fault::config, "no run directory was named", "name one, or a recipe with --weights");
+  const std::string place = path_word(words, "config");
+  std::error_code unknown;
+  const bool trained = fs::is_directory(place, unknown) ||
+                       !trainer::resolve_checkpoint(place).alias.empty() ||
+                       fs::path(place).filename() == "manifest.json";
+  const std::string config = trained ? config_beside(place) : "";
+  if (config.empty()) {
+    if (words.count("weights") == 0)
+      throw Error(Fault::config, "'" + excerpt(place) + "' is no run directory",
+                  "name one that `lockstep train` wrote, or a recipe with --weights");
+    return with_weights_normalisation({load_config(words), path_word(words, "weights"), "", ""});
+  }
+  std::vector<std::string> overrides;
+  if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
+  // Files named on the command line replace the run's evaluation files.
+  const auto sets = [&](const char* key) {
+    return std::ranges::any_of(overrides, [&](const std::string& each) { return each.starts_with(key); });
+  };
+  if (sets("data.files=") && !sets("eval.files=")) overrides.emplace_back("eval.files=[]");
+  TrainedModel model{.config = load_config(ConfigSource::stored(config), overrides), .weights = place};
+  const std::string run = fs::path(config).parent_path().string();
+  if (!changes_data(overrides)) model.run = run;
+  if (!changes_reading(overrides)) model.learned = run;
+  if (words.count("weights") > 0) {
+    model.weights = path_word(words, "weights");
+    return with_weights_normalisation(std::move(model));
+  }
+  model.note = "weights of " + checkpoint_text(place);
+  return model;
+}
+
+}  // namespace lockstep::programs

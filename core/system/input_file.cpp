@@ -1,0 +1,83 @@
+#include "core/system/input_file.h"
+
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstring>
+#include <vector>
+
+namespace lockstep {
+namespace {
+
+/// Whoever writes to a pipe may first have to fetch what it writes.
+constexpr int kPipePatienceMs = 60'000;
+
+class Input {
+ public:
+  /// Pipes open without a writer, so opening never blocks. Devices are not even opened.
+  Input(const std::string& path, const InputKind& kind, bool pipes) : path_(path), kind_(kind) {
+    struct stat found {};
+    if (::stat(path.c_str(), &found) != 0) throw refusal(std::strerror(errno));
+    is_pipe_ = S_ISFIFO(found.st_mode);
+    if (S_ISDIR(found.st_mode)) throw refusal("it is a folder");
+    if (is_pipe_ && !pipes) throw refusal("it is a pipe, not a file");
+    if (!is_pipe_ && !S_ISREG(found.st_mode)) throw refusal("it is a device, not a file");
+    if (static_cast<std::size_t>(found.st_size) > kind.most_bytes) throw too_large();
+    descriptor_ = ::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (descriptor_ < 0) throw refusal(std::strerror(errno));
+  }
+  Input(const Input&) = delete;
+  Input& operator=(const Input&) = delete;
+  ~Input() {
+    if (descriptor_ >= 0) ::close(descriptor_);
+  }
+
+  [[nodiscard]] std::string read() const {
+    std::string text;
+    std::vector<char> block(1 << 16);
+    while (const std::size_t got = read_some(block)) {
+      text.append(block.data(), got);
+      if (text.size() > kind_.most_bytes) throw too_large();
+    }
+    if (is_pipe_ && text.empty()) throw refusal("it is a pipe that nobody writes to");
+    return text;
+  }
+
+ private:
+  /// 0 at the end.
+  [[nodiscard]] std::size_t read_some(std::vector<char>& block) const {
+    for (;;) {
+      const ssize_t got = ::read(descriptor_, block.data(), block.size());
+      if (got >= 0) return static_cast<std::size_t>(got);
+      if (errno != EAGAIN && errno != EINTR) throw refusal(std::strerror(errno));
+      pollfd writer{descriptor_, POLLIN, 0};
+      if (errno == EAGAIN && ::poll(&writer, 1, kPipePatienceMs) == 0)
+        throw refusal("it is a pipe, and nothing came out of it for a minute");
+    }
+  }
+  [[nodiscard]] Error refusal(const std::string& reason) const {
+    return {kind_.fault, "cannot read " + std::string(kind_.what) + " '" + path_ + "': " + reason,
+            std::string(kind_.hint)};
+  }
+  [[nodiscard]] Error too_large() const {
+    return refusal("it holds more than " + std::to_string(kind_.most_bytes >> 20) + " MiB");
+  }
+
+  const std::string& path_;
+  const InputKind& kind_;
+  bool is_pipe_ = false;
+  int descriptor_ = -1;
+};
+
+}  // namespace
+
+void expect_file(const std::string& path, const InputKind& kind) { const Input input(path, kind, false); }
+
+std::string read_file(const std::string& path, const InputKind& kind) {
+  return Input(path, kind, true).read();
+}
+
+}  // namespace lockstep

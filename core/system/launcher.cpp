@@ -1,0 +1,126 @@
+#include "core/system/launcher.h"
+
+#include <algorithm>
+#include <charconv>
+#include <cstdlib>
+#include <limits>
+#include <span>
+#include <string_view>
+
+#include "core/error.h"
+
+namespace lockstep {
+
+namespace {
+
+/// The first of the variables that is set and holds a number.
+template <typename Number = int>
+std::optional<Number> number(const Variables& variable, std::initializer_list<const char*> names) {
+  for (const char* name : names) {
+    const char* text = variable(name);
+    if (text == nullptr) continue;
+    const std::string_view word(text);
+    Number value = 0;
+    const auto [end, error] = std::from_chars(word.data(), word.data() + word.size(), value);
+    if (error == std::errc() && end == word.data() + word.size()) return value;
+  }
+  return std::nullopt;
+}
+
+std::string text(const Variables& variable, const char* name) {
+  const char* value = variable(name);
+  return value == nullptr ? "" : value;
+}
+
+/// The variables of a launcher: one that identifies it, the rank, and the rank counts of job and node.
+struct LauncherVariables {
+  const char* mark;
+  const char* rank;
+  const char* ranks = "PMI_SIZE";
+  const char* local_ranks = "PMI_LOCAL_SIZE";
+};
+
+/// Under these launchers Slurm's variables describe the daemon that started the rank.
+constexpr LauncherVariables kLaunchers[] = {
+    {"OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"},
+    {"MPI_LOCALNRANKS", "PMI_RANK", "PMI_SIZE", "MPI_LOCALNRANKS"},         // Hydra: MPICH, Intel MPI
+    {"MV2_COMM_WORLD_SIZE", "MV2_COMM_WORLD_RANK", "MV2_COMM_WORLD_SIZE"},  // MVAPICH
+    {"TORCHELASTIC_RUN_ID", "RANK", "WORLD_SIZE"},                          // torchrun
+};
+/// Process management interfaces, most of which srun provides too.
+constexpr LauncherVariables kProcessManagers[] = {
+    {"PMI_SIZE", "PMI_RANK"},
+    {"PALS_RANKID", "PALS_RANKID", "PMI_SIZE", "PALS_LOCAL_SIZE"},  // HPE Cray
+    {"ALPS_APP_PE", "ALPS_APP_PE"},                                 // aprun
+    {"PMIX_RANK", "PMIX_RANK", "PMIX_SIZE"},
+    {"PMI_RANK", "PMI_RANK"},
+};
+
+std::optional<Launch> find_launch(const Variables& variable, std::span<const LauncherVariables> launchers) {
+  for (const LauncherVariables& names : launchers) {
+    if (text(variable, names.mark).empty()) continue;
+    const int rank = std::min(number(variable, {names.rank, "PMIX_RANK", "PMI_RANK", "PMI_ID"}).value_or(0),
+                              std::numeric_limits<int>::max() - 1);
+    const int ranks = number(variable, {names.ranks, names.local_ranks}).value_or(1);
+    return Launch{Launcher::mpirun, rank, std::max(ranks, rank + 1), names.mark};
+  }
+  return std::nullopt;
+}
+
+}  // namespace
+
+const char* environment_variable(const char* name) { return std::getenv(name); }
+
+Launch read_launch(const Variables& variable) {
+  if (const auto launch = find_launch(variable, kLaunchers)) return *launch;
+  const auto managed = find_launch(variable, kProcessManagers);
+  if (managed && managed->ranks > number(variable, {"SLURM_STEP_NUM_TASKS"}).value_or(0)) return *managed;
+  const int rank =
+      number(variable, {"OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID"}).value_or(0);
+  // A batch script has SLURM_NTASKS too, and a SLURM_PROCID of 0.
+  const auto tasks = number(variable, {"SLURM_STEP_NUM_TASKS", "SLURM_NTASKS"});
+  if (!tasks) return {.rank = rank};
+  return {.launcher = Launcher::srun, .rank = rank, .ranks = *tasks};
+}
+
+void check_launch(const Launch& launch, int ranks_of_mpi) {
+  if (launch.ranks <= ranks_of_mpi) return;
+  if (launch.launcher != Launcher::srun) {
+    throw Error(Fault::communication,
+                "the launcher started at least " + std::to_string(launch.ranks) + " processes (" +
+                    launch.variable + " is set) but MPI sees " + std::to_string(ranks_of_mpi) +
+                    " rank(s): each would run as an independent copy",
+                "use the mpirun of the MPI library that `lockstep --version` prints; `which mpirun` shows "
+                "the one in use");
+  }
+  throw Error(
+      Fault::communication,
+      "Slurm started " + std::to_string(launch.ranks) + " tasks but MPI sees " +
+          std::to_string(ranks_of_mpi) + " rank(s)",
+      "start the program with 'srun --mpi=pmix' or with 'mpirun'; alone in a Slurm job use 'srun -n 1'");
+}
+
+int reserved_cores(const Variables& variable) {
+  const int cores = std::max(1, number(variable, {"SLURM_CPUS_PER_TASK"}).value_or(1));
+  const Launch launch = read_launch(variable);
+  if (launch.launcher != Launcher::mpirun) return cores;
+  const long local_ranks =
+      number(variable, {"OMPI_COMM_WORLD_LOCAL_SIZE", "MPI_LOCALNRANKS", "PALS_LOCAL_SIZE"})
+          .value_or(launch.ranks);
+  const long node_cores =
+      std::strtol(text(variable, "SLURM_JOB_CPUS_PER_NODE").c_str(), nullptr, 10);  // "8(x2)"
+  return local_ranks * cores <= node_cores ? cores : 1;
+}
+
+std::optional<SlurmJob> read_slurm_job(const Variables& variable) {
+  SlurmJob job{.id = text(variable, "SLURM_JOB_ID"),
+               .name = text(variable, "SLURM_JOB_NAME"),
+               .nodes = text(variable, "SLURM_JOB_NODELIST"),
+               .cluster = text(variable, "SLURM_CLUSTER_NAME")};
+  if (job.id.empty()) return std::nullopt;
+  job.restarts = number(variable, {"SLURM_RESTART_COUNT"}).value_or(0);
+  job.end = number<std::int64_t>(variable, {"SLURM_JOB_END_TIME"});
+  return job;
+}
+
+}  // namespace lockstep

@@ -1,0 +1,49 @@
+#include "core/system/output.h"
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstring>
+#include <filesystem>
+#include <fstream>
+
+#include "core/system/host_name.h"
+
+namespace lockstep {
+
+void check_replaceable(const std::string& path, Fault fault) {
+  namespace fs = std::filesystem;
+  std::error_code unknown;  // whoever writes there tells
+  const fs::file_status found = fs::status(path, unknown);
+  if (!fs::exists(found) || fs::is_regular_file(found)) return;
+  throw Error(fault,
+              "'" + path + "' is a " + (fs::is_directory(found) ? "folder" : "device or a pipe") +
+                  ", and a file would take its place",
+              "name a file");
+}
+
+void sync_path(const std::string& path, Fault fault) {
+  const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
+  const bool failed = file < 0 || ::fsync(file) != 0;
+  const int reason = errno;
+  if (file >= 0) ::close(file);
+  if (failed)
+    throw Error(fault, "cannot flush '" + path + "': " + std::strerror(reason),
+                "free some space on the disk");
+}
+
+std::error_code replace_file(const std::string& path, const std::string& text) {
+  const std::string aside = path + "." + this_host() + "-" + std::to_string(::getpid());
+  std::error_code failure;
+  if ((std::ofstream(aside, std::ios::binary) << text).flush()) {
+    std::filesystem::rename(aside, path, failure);
+  } else {
+    failure = {errno, std::generic_category()};
+  }
+  std::error_code gone;
+  if (failure) std::filesystem::remove(aside, gone);
+  return failure;
+}
+
+}  // namespace lockstep

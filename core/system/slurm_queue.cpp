@@ -1,0 +1,52 @@
+#include "core/system/slurm_queue.h"
+
+#include <algorithm>
+#include <array>
+#include <charconv>
+
+#include "core/system/command_output.h"
+
+namespace lockstep {
+
+namespace {
+
+/// The word behind `key` in the line that begins with `line`: names that people give stand in other lines.
+std::string_view word_after(std::string_view text, std::string_view line, std::string_view key) {
+  const std::size_t start = text.find(line);
+  if (start == std::string_view::npos) return {};
+  text = text.substr(start, text.find('\n', start + 1) - start);
+  const std::size_t at = text.find(key);
+  if (at == std::string_view::npos) return {};
+  text = text.substr(at + key.size());
+  return text.substr(0, text.find(' '));
+}
+
+}  // namespace
+
+bool SlurmRecord::over() const {
+  // A job that waits has been requeued: what ran of it has ended.
+  constexpr std::array<std::string_view, 11> kOver{"",          "COMPLETED",     "FAILED",  "CANCELLED",
+                                                   "TIMEOUT",   "NODE_FAIL",     "PENDING", "PREEMPTED",
+                                                   "BOOT_FAIL", "OUT_OF_MEMORY", "DEADLINE"};
+  return std::ranges::find(kOver, state) != kOver.end();
+}
+
+SlurmRecord read_slurm_record(std::string_view text) {
+  SlurmRecord record{std::string(word_after(text, "\n   JobState=", "JobState="))};
+  const std::string_view end = word_after(text, "\n   StartTime=", " EndTime=");
+  std::int64_t seconds = 0;
+  const auto [rest, error] = std::from_chars(end.data(), end.data() + end.size(), seconds);
+  if (error == std::errc() && rest == end.data() + end.size()) record.end = seconds;
+  return record;
+}
+
+std::optional<SlurmRecord> ask_slurm(const std::string& job, double patience_s) {
+  const auto answer =
+      command_output({"env", "SLURM_TIME_FORMAT=%s", "scontrol", "show", "job", job}, patience_s);
+  if (!answer) return std::nullopt;
+  if (answer->exit_code == 0) return read_slurm_record(answer->text);
+  if (answer->text.find("Invalid job id") != std::string::npos) return SlurmRecord{};
+  return std::nullopt;
+}
+
+}  // namespace lockstep

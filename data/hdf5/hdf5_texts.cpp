@@ -1,0 +1,112 @@
+// Datasets whose elements have names: strings, and enumerations.
+#include <algorithm>
+#include <cstring>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/hdf5_types.h"
+
+namespace lockstep::data {
+namespace {
+
+/// `count` rows from `first` on, selected in the file, and room for them in memory.
+struct Selection {
+  Hdf5Handle file, memory;
+};
+
+Selection select(hid_t dataset, const Shape& shape, std::int64_t first, std::int64_t count) {
+  Selection selection{owned(H5Dget_space(dataset), H5Sclose), {}};
+  std::vector<hsize_t> start(static_cast<std::size_t>(shape.rank()), 0);
+  std::vector<hsize_t> block(shape.extents().begin(), shape.extents().end());
+  start.at(0) = static_cast<hsize_t>(first);
+  block.at(0) = static_cast<hsize_t>(count);
+  H5Sselect_hyperslab(selection.file.id(), H5S_SELECT_SET, start.data(), nullptr, block.data(), nullptr);
+  const auto length = static_cast<hsize_t>(count);
+  selection.memory = owned(H5Screate_simple(1, &length, nullptr), H5Sclose);
+  return selection;
+}
+
+/// Strings of variable length are pointers to memory that HDF5 lends.
+std::vector<std::string> lent_texts(hid_t dataset, hid_t type, const Selection& rows, std::size_t count) {
+  std::vector<char*> lent(count, nullptr);
+  if (H5Dread(dataset, type, rows.memory.id(), rows.file.id(), H5P_DEFAULT, lent.data()) < 0) return {};
+  std::vector<std::string> texts;
+  for (const char* text : lent) texts.emplace_back(text == nullptr ? "" : text);
+  H5Dvlen_reclaim(type, rows.memory.id(), H5P_DEFAULT, lent.data());
+  return texts;
+}
+
+std::vector<std::string> fixed_texts(hid_t dataset, hid_t type, const Selection& rows, std::size_t count) {
+  const std::size_t width = H5Tget_size(type);
+  std::vector<char> bytes(width * count);
+  if (H5Dread(dataset, type, rows.memory.id(), rows.file.id(), H5P_DEFAULT, bytes.data()) < 0) return {};
+  std::vector<std::string> texts;
+  for (std::size_t i = 0; i < count; ++i) {
+    std::string text(bytes.data() + i * width, width);
+    text.resize(std::min(text.find('\0'), text.size()));
+    if (H5Tget_strpad(type) == H5T_STR_SPACEPAD) text.erase(text.find_last_not_of(' ') + 1);
+    texts.push_back(std::move(text));
+  }
+  return texts;
+}
+
+}  // namespace
+
+std::vector<std::string> Hdf5Array::read_texts(std::int64_t first, std::int64_t count) const {
+  const Shape& shape = storage().shape;
+  const Hdf5Guard guard;
+  const hid_t id = state_->id();
+  const auto type = owned(H5Dget_type(id), H5Tclose);
+  if (H5Tget_class(type.id()) != H5T_STRING || shape.rank() == 0 || shape.count() != shape[0]) {
+    throw Error(Fault::data,
+                fmt::format("{} of type {} and shape {} does not hold one string a row", where(),
+                            storage().type, shape.text()),
+                "choose another dataset");
+  }
+  if (count == 0) return {};
+  const auto rows = select(id, shape, first, count);
+  const auto size = static_cast<std::size_t>(count);
+  auto texts = H5Tis_variable_str(type.id()) > 0 ? lent_texts(id, type.id(), rows, size)
+                                                 : fixed_texts(id, type.id(), rows, size);
+  if (!texts.empty()) return texts;
+  throw Error(Fault::data, fmt::format("cannot read the strings of {}: {}", where(), hdf5_reason()),
+              "copy or make the file again");
+}
+
+void Hdf5File::write_texts(const std::string& name, const std::vector<std::string>& texts) {
+  const Hdf5Guard guard;
+  const auto type = owned(H5Tcopy(H5T_C_S1), H5Tclose);
+  H5Tset_size(type.id(), H5T_VARIABLE);
+  H5Tset_cset(type.id(), H5T_CSET_UTF8);
+  const auto rows = static_cast<hsize_t>(texts.size());
+  const auto space = owned(H5Screate_simple(1, &rows, nullptr), H5Sclose);
+  const auto made = owned(
+      H5Dcreate2(state_->id(), name.c_str(), type.id(), space.id(), H5P_DEFAULT, H5P_DEFAULT, H5P_DEFAULT),
+      H5Dclose);
+  std::vector<const char*> lent;
+  for (const std::string& text : texts) lent.push_back(text.c_str());
+  if (made.valid() && H5Dwrite(made.id(), type.id(), H5S_ALL, H5S_ALL, H5P_DEFAULT, lent.data()) >= 0) return;
+  throw Error(Fault::data, fmt::format("cannot write '{}:{}': {}", path(), name, hdf5_reason()),
+              "check the free space of the disk");
+}
+
+std::map<std::int64_t, std::string> Hdf5Array::enumeration() const {
+  std::map<std::int64_t, std::string> names;
+  const Hdf5Guard guard;
+  const auto type = owned(H5Dget_type(state_->id()), H5Tclose);
+  if (H5Tget_class(type.id()) != H5T_ENUM) return names;
+  const auto base = owned(H5Tget_super(type.id()), H5Tclose);
+  for (int i = 0; i < H5Tget_nmembers(type.id()); ++i) {
+    std::int64_t value = 0;  // room for the widest; converted in place
+    H5Tget_member_value(type.id(), static_cast<unsigned>(i), &value);
+    H5Tconvert(base.id(), H5T_NATIVE_INT64, 1, &value, nullptr, H5P_DEFAULT);
+    char* name = H5Tget_member_name(type.id(), static_cast<unsigned>(i));
+    names[value] = name;
+    H5free_memory(name);
+  }
+  return names;
+}
+
+}  // namespace lockstep::data

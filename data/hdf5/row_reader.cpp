@@ -1,0 +1,229 @@
+#include "data/hdf5/row_reader.h"
+
+#include <algorithm>
+#include <cstring>
+#include <filesystem>
+#include <ranges>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/hdf5/hdf5_filters.h"
+#include "data/io/offset_file.h"
+
+namespace lockstep::data {
+namespace {
+
+constexpr int kShuffle = 2;  ///< HDF5's registered filter number
+/// Rows per block of a dataset that is not chunked but needs conversion.
+constexpr std::int64_t kConvertBlockBytes = 1 << 18;
+/// Chunks that are deep but hold parts of rows would make blocks of gigabytes.
+constexpr std::int64_t kLargestBlockBytes = 1 << 28;
+
+/// No sample is larger (a field of 2048^3 floats is half of it); a damaged shape easily is.
+constexpr std::size_t kLargestRow = std::size_t{1} << 36;
+
+std::size_t row_bytes(const Hdf5Storage& storage) {
+  const std::int64_t rows = std::max<std::int64_t>(1, storage.shape[0]);
+  return static_cast<std::size_t>(storage.shape.count() / rows) * size_of(*storage.dtype);
+}
+
+/// Contiguous data in the file's own element type.
+class ContiguousReader final : public RowReader {
+ public:
+  ContiguousReader(const std::string& path, Hdf5Array array)
+      : array_(std::move(array)), row_bytes_(row_bytes(array_.storage())), file_(path) {
+    const auto& storage = array_.storage();
+    const auto bytes = static_cast<std::uintmax_t>(storage.shape[0]) * row_bytes_;
+    if (static_cast<std::uintmax_t>(storage.offset) + bytes > std::filesystem::file_size(path)) {
+      throw failure("the file ends before its data");
+    }
+  }
+
+  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
+    const std::int64_t at = array_.storage().offset + first * static_cast<std::int64_t>(row_bytes_);
+    const std::string trouble = file_.read(at, {into, static_cast<std::size_t>(count) * row_bytes_});
+    if (!trouble.empty()) throw failure(trouble);
+  }
+
+ private:
+  [[nodiscard]] Error failure(const std::string& reason) const {
+    return {Fault::data, fmt::format("cannot read {}: {}", array_.where(), reason),
+            "copy or make the file again"};
+  }
+  Hdf5Array array_;
+  std::size_t row_bytes_;
+  OffsetFile file_;
+};
+
+/// Undoes HDF5's shuffle, which stores byte 0 of all elements, then byte 1, ...
+std::vector<std::byte> unshuffle(const std::vector<std::byte>& from, std::size_t element) {
+  const std::size_t count = from.size() / element;
+  std::vector<std::byte> into(from.size());
+  for (std::size_t byte = 0; byte < element; ++byte) {
+    const std::byte* column = from.data() + byte * count;
+    for (std::size_t i = 0; i < count; ++i) into[i * element + byte] = column[i];
+  }
+  std::copy(from.begin() + static_cast<std::ptrdiff_t>(count * element), from.end(),
+            into.begin() + static_cast<std::ptrdiff_t>(count * element));
+  return into;
+}
+
+/// Blocks of rows, decoded whole and kept in the cache.
+class BlockReader : public RowReader {
+ public:
+  BlockReader(Hdf5Array array, std::int64_t block_rows, BlockCache& cache)
+      : array_(std::move(array)),
+        row_bytes_(row_bytes(array_.storage())),
+        block_rows_(block_rows),
+        cache_(cache) {}
+
+  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
+    if (row_bytes_ == 0) return;
+    while (count > 0) {
+      const std::int64_t number = first / block_rows_;
+      const std::int64_t skip = first % block_rows_;
+      const std::int64_t take = std::min(count, block_rows_ - skip);
+      const auto block = cache_.get({this, number}, [&] { return load(number); });
+      std::memcpy(into, block->data() + static_cast<std::size_t>(skip) * row_bytes_,
+                  static_cast<std::size_t>(take) * row_bytes_);
+      into += static_cast<std::size_t>(take) * row_bytes_;
+      first += take;
+      count -= take;
+    }
+  }
+
+  [[nodiscard]] std::size_t block_bytes() const override {
+    return static_cast<std::size_t>(block_rows_) * row_bytes_;
+  }
+
+ protected:
+  [[nodiscard]] virtual std::vector<std::byte> load(std::int64_t number) const {
+    const std::int64_t first = number * block_rows_;
+    const std::int64_t rows = std::min(block_rows_, array_.storage().shape[0] - first);
+    std::vector<std::byte> block(static_cast<std::size_t>(rows) * row_bytes_);
+    const Dtype dtype = *array_.storage().dtype;
+    const auto elements = static_cast<std::int64_t>(block.size() / size_of(dtype));
+    array_.read_rows(first, rows, {block.data(), elements, dtype, Device{}});
+    return block;
+  }
+
+  Hdf5Array array_;
+  std::size_t row_bytes_;
+  std::int64_t block_rows_;
+
+ private:
+  BlockCache& cache_;
+};
+
+/// Chunks of whole rows through known filters, decoded in the calling thread.
+class ChunkReader final : public BlockReader {
+ public:
+  using BlockReader::BlockReader;
+
+ private:
+  [[nodiscard]] std::vector<std::byte> load(std::int64_t number) const override {
+    std::uint32_t skipped = 0;
+    auto chunk = array_.read_raw_chunk(number * block_rows_, skipped);
+    if (chunk.empty()) return BlockReader::load(number);  // never written: the library knows the fill value
+    const auto& filters = array_.storage().filters;
+    for (std::size_t i = filters.size(); i-- > 0;) {
+      if ((skipped >> i & 1U) != 0) continue;
+      chunk = filters[i].id == kShuffle ? unshuffle(chunk, size_of(*array_.storage().dtype))
+                                        : decompress_chunk(filters[i].id, chunk, block_bytes());
+    }
+    if (chunk.size() != block_bytes()) throw damaged(number);
+    return chunk;
+  }
+
+  [[nodiscard]] Error damaged(std::int64_t number) const {
+    return {
+        Fault::data,
+        fmt::format("the compressed chunk at row {} of {} is damaged", number * block_rows_, array_.where()),
+        "copy or make the file again"};
+  }
+};
+
+/// Chunks hold whole rows of the memory type, through filters that ChunkReader knows.
+bool chunks_decodable(const Hdf5Storage& storage) {
+  const auto& shape = storage.shape.extents();
+  const auto& chunk = storage.chunk.extents();
+  return storage.exact && storage.layout == Hdf5Layout::chunked && storage.whole_edge_chunks &&
+         std::equal(shape.begin() + 1, shape.end(), chunk.begin() + 1) &&
+         std::ranges::all_of(storage.filters, [](const Hdf5Filter& filter) {
+           return can_decompress(filter.id) || filter.id == kShuffle;
+         });
+}
+
+/// A part of a deep chunk's rows that memory can hold. Blocks that lie across two chunks would unpack both.
+std::int64_t rows_of_chunk(std::int64_t chunk_rows, std::int64_t most) {
+  if (chunk_rows <= most) return std::max<std::int64_t>(1, chunk_rows);
+  for (std::int64_t rows = most; rows > most / 2; --rows)
+    if (chunk_rows % rows == 0) return rows;
+  return most;
+}
+
+std::int64_t rows_per_block(const Hdf5Storage& storage) {
+  const auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, row_bytes(storage)));
+  if (chunks_decodable(storage)) return std::max<std::int64_t>(1, storage.chunk[0]);
+  if (storage.layout == Hdf5Layout::chunked)
+    return rows_of_chunk(storage.chunk[0], std::max<std::int64_t>(1, kLargestBlockBytes / bytes));
+  return std::max<std::int64_t>(1, kConvertBlockBytes / bytes);
+}
+
+}  // namespace
+
+BlockCache::Block BlockCache::find(const Key& key) {
+  const std::scoped_lock hold(lock_);
+  const auto found = where_.find(key);
+  if (found == where_.end()) return nullptr;
+  entries_.splice(entries_.begin(), entries_, found->second);
+  return found->second->block;
+}
+
+BlockCache::Block BlockCache::get(const Key& key, const std::function<std::vector<std::byte>()>& load) {
+  if (auto block = find(key)) return block;
+  const auto made = std::make_shared<const std::vector<std::byte>>(load());
+  const std::scoped_lock hold(lock_);
+  if (const auto found = where_.find(key); found != where_.end()) return found->second->block;
+  entries_.push_front({key, made});
+  where_[key] = entries_.begin();
+  bytes_ += made->size() + kEntryBytes;
+  while (bytes_ > budget_bytes_ && entries_.size() > 1) {
+    bytes_ -= entries_.back().block->size() + kEntryBytes;
+    where_.erase(entries_.back().key);
+    entries_.pop_back();
+  }
+  return made;
+}
+
+std::size_t BlockCache::bytes() const {
+  const std::scoped_lock hold(lock_);
+  return bytes_;
+}
+
+std::unique_ptr<RowReader> make_row_reader(const Hdf5File& file, const std::string& dataset,
+                                           BlockCache& cache) {
+  auto array = file.dataset(dataset);
+  const auto& storage = array.storage();
+  if (!storage.dtype || storage.shape.rank() == 0) {
+    throw Error(Fault::data,
+                fmt::format("{} cannot be a tensor of samples: type {}, shape {}", array.where(),
+                            storage.type, storage.shape.text()),
+                "samples are numbers, one row each along the first axis");
+  }
+  if (row_bytes(storage) > kLargestRow) {
+    throw Error(Fault::data,
+                fmt::format("{} would have samples of {} bytes, shape {}", array.where(), row_bytes(storage),
+                            storage.shape.text()),
+                "the file is damaged: copy or make it again");
+  }
+  if (storage.exact && storage.offset >= 0) {
+    return std::make_unique<ContiguousReader>(file.path(), std::move(array));
+  }
+  const std::int64_t rows = rows_per_block(storage);
+  if (chunks_decodable(storage)) return std::make_unique<ChunkReader>(std::move(array), rows, cache);
+  return std::make_unique<BlockReader>(std::move(array), rows, cache);
+}
+
+}  // namespace lockstep::data

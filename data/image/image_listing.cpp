@@ -1,0 +1,248 @@
+#include "data/image/image_listing.h"
+
+#include <algorithm>
+#include <cctype>
+#include <charconv>
+#include <map>
+#include <optional>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/image/image_labels.h"
+#include "data/image/image_tree.h"
+#include "data/image/split_folders.h"
+
+namespace lockstep::data {
+namespace {
+
+/// -1 when the text is no whole number.
+std::int64_t whole_number(const std::string& text) {
+  std::int64_t value = -1;
+  const auto [end, failure] = std::from_chars(text.data(), text.data() + text.size(), value);
+  return failure == std::errc{} && end == text.data() + text.size() && value >= 0 ? value : -1;
+}
+
+/// Images with the names of their classes, each kept once.
+struct Named {
+  std::map<std::string, std::int32_t> classes;  ///< name and number, in order of appearance
+  std::vector<ListedImage> images;
+
+  std::int32_t number_of(const std::string& name) {
+    return classes.try_emplace(name, static_cast<std::int32_t>(classes.size())).first->second;
+  }
+  void add(const ImageTree& folder, const std::string& image, std::int32_t label) {
+    images.push_back({folder.path + "/" + image, label});
+  }
+};
+
+class Lister {
+ public:
+  Lister(const std::string& root, const std::string& labels) : root_(root), source_(labels) {
+    while (root_.size() > 1 && root_.ends_with('/')) root_.pop_back();
+  }
+  ImageListing list(const LabelColumns& columns);
+
+ private:
+  void read_labels(const ImageTree& tree, const LabelColumns& columns);
+  void add_split(const SplitFolder& split);
+  Named by_folders(const ImageTree& folder);
+  Named by_labels(const ImageTree& folder);
+  void note_unlabelled(const ImageTree& folder, const std::string& split);
+  void name_classes(const Named& train, bool by_value);
+  std::vector<std::int32_t> numbers_of(const Named& named, const ImageTree& folder);
+  std::int32_t label_of(const std::string& name) const;
+  void note_missing(const ListedSplit& split);
+
+  std::string root_;
+  std::string source_;
+  std::optional<ImageLabels> labels_;
+  std::map<std::string, std::int32_t> label_of_class_;
+  ImageListing listing_;
+};
+
+/// Folders such as "images" and "masks" hold the same things twice.
+void refuse_kinds_of_file(const ImageTree& folder) {
+  std::vector<std::string> kinds;
+  for (const auto& below : folder.folders)
+    if (names_a_kind_of_file(below.name) && below.count() > 0) kinds.push_back(below.name);
+  if (kinds.size() < 2) return;
+  throw Error(Fault::data,
+              fmt::format("the folders of '{}' do not look like classes: {}", folder.path, some_of(kinds)),
+              "name the one with the images as input, and say by labels where their classes are");
+}
+
+Named Lister::by_folders(const ImageTree& folder) {
+  Named named;
+  for (const auto& below : folder.folders) {
+    const std::int32_t label = named.number_of(below.name);
+    below.each([&](const ImageTree& here, const std::string& image) { named.add(here, image, label); });
+  }
+  if (!folder.folders.empty() && !folder.images.empty()) {
+    listing_.notes.push_back(fmt::format("images in '{}' but in no class folder are left out: {}",
+                                         folder.path, some_of(folder.images)));
+  }
+  return named;
+}
+
+Named Lister::by_labels(const ImageTree& folder) {
+  Named named;
+  std::vector<std::string> unnamed;
+  if (!labels_) return named;
+  folder.each([&](const ImageTree& here, const std::string& image) {
+    const std::string path = here.path + "/" + image;
+    const std::string label = labels_->class_of(path.substr(root_.size() + 1));
+    if (label.empty()) {
+      unnamed.push_back(image);
+    } else {
+      named.add(here, image, named.number_of(label));
+    }
+  });
+  if (!named.images.empty() && !unnamed.empty()) {
+    listing_.notes.push_back(fmt::format("'{}' gives {} images of '{}' no class, they are left out: {}",
+                                         source_, unnamed.size(), folder.path, some_of(unnamed)));
+  }
+  return named;
+}
+
+/// Test images of competitions are published without classes; others must have them.
+void Lister::note_unlabelled(const ImageTree& folder, const std::string& split) {
+  const std::string what =
+      fmt::format("'{}' has no class folders, and nothing says the classes of its {} images", folder.path,
+                  folder.count());
+  if (split == "test" && folder.count() > 0) {
+    listing_.notes.push_back(what + ": it is left out (--labels can name a list of them)");
+    listing_.has_splits = false;
+    return;
+  }
+  std::map<std::string, int> beginnings;
+  for (const auto& image : folder.images) ++beginnings[class_in_name(image)];
+  std::vector<std::string> classes;
+  for (const auto& [name, count] : beginnings)
+    if (!name.empty() && count > 1) classes.push_back(name);
+  const std::string by_name =
+      classes.size() < 2 ? ""
+                         : fmt::format("; or, if the names begin with the classes ({}), --labels names",
+                                       some_of(classes, 3));
+  throw Error(
+      Fault::data, what,
+      "put each class into a folder of its own, or name a list of lines 'file name, class' by --labels" +
+          by_name);
+}
+
+/// Folders are sorted as text, as torchvision does; numbers of a list by their value.
+void Lister::name_classes(const Named& train, bool by_value) {
+  auto& names = listing_.class_names;
+  for (const auto& [name, number] : train.classes) names.push_back(name);
+  if (names.size() == 1) listing_.notes.push_back("all images are of one class, '" + names[0] + "'");
+  const bool numbers = std::ranges::all_of(names, [](const auto& name) { return whole_number(name) >= 0; });
+  if (numbers && by_value) std::ranges::stable_sort(names, {}, whole_number);
+  for (const auto& name : names)
+    label_of_class_.emplace(name, static_cast<std::int32_t>(label_of_class_.size()));
+  for (std::size_t i = 0; numbers && i < names.size(); ++i) {
+    if (whole_number(names[i]) == static_cast<std::int64_t>(i)) continue;
+    listing_.notes.push_back(
+        fmt::format("classes are numbered in the order of their names: label {} is class '{}'", i, names[i]));
+    return;
+  }
+}
+
+/// By name, also when a list puts numbers behind it ("n03995372 85 1 499 272"). -1: no class of training.
+std::int32_t Lister::label_of(const std::string& name) const {
+  auto found = label_of_class_.find(name);
+  const std::size_t space = labels_ ? name.find(' ') : std::string::npos;
+  if (found == label_of_class_.end() && space != std::string::npos && std::isdigit(name[space + 1]) != 0)
+    found = label_of_class_.find(name.substr(0, space));
+  return found == label_of_class_.end() ? -1 : found->second;
+}
+
+/// The label of each of the named classes. A list may count the classes of training from 0.
+std::vector<std::int32_t> Lister::numbers_of(const Named& named, const ImageTree& folder) {
+  std::vector<std::int32_t> labels(named.classes.size());
+  std::vector<std::int32_t> counted(named.classes.size());
+  std::vector<std::string> unknown;
+  const auto classes = static_cast<std::int64_t>(listing_.class_names.size());
+  bool in_range = labels_ && named.classes.contains("0");
+  for (const auto& [name, number] : named.classes) {
+    const auto at = static_cast<std::size_t>(number);
+    const std::int64_t value = whole_number(name);
+    in_range = in_range && value >= 0 && value < classes;
+    counted[at] = static_cast<std::int32_t>(value);
+    labels[at] = label_of(name);
+    if (labels[at] < 0) unknown.push_back(name);
+  }
+  if (unknown.empty()) return labels;
+  if (in_range && unknown.size() == labels.size()) {
+    listing_.notes.push_back(fmt::format("'{}' numbers the classes of training from 0: 0 is '{}'", source_,
+                                         listing_.class_names[0]));
+    return counted;
+  }
+  throw Error(
+      Fault::data,
+      fmt::format("'{}' has other class folders than the training split: {}", folder.path, some_of(unknown)),
+      "every class needs training images; rename, move or remove those");
+}
+
+/// Names the classes that a split has no images of.
+void Lister::note_missing(const ListedSplit& split) {
+  std::vector<bool> seen(listing_.class_names.size(), false);
+  for (const auto& image : split.images) seen[static_cast<std::size_t>(image.label)] = true;
+  std::vector<std::string> missing;
+  for (std::size_t i = 0; i < seen.size(); ++i)
+    if (!seen[i]) missing.push_back(listing_.class_names[i]);
+  if (missing.empty() || split.images.empty()) return;
+  listing_.notes.push_back(fmt::format("the {} split has no images of {} of {} classes: {}", split.name,
+                                       missing.size(), seen.size(), some_of(missing)));
+}
+
+void Lister::add_split(const SplitFolder& split) {
+  const bool train = split.split == "train";
+  const ImageTree& folder = unwrapped(*split.folder, listing_.class_names);
+  refuse_kinds_of_file(folder);
+  Named named = by_labels(folder);
+  const auto is_unknown = [&](const auto& known) { return label_of(known.first) < 0; };
+  if (!train && source_ == "names" && std::ranges::all_of(named.classes, is_unknown)) named = {};
+  const bool listed = !named.images.empty();
+  if (!listed) named = by_folders(folder);
+  if (named.classes.empty()) return note_unlabelled(folder, split.split);
+  if (train) name_classes(named, listed);
+  const auto labels = numbers_of(named, folder);
+  for (auto& image : named.images) image.label = labels[static_cast<std::size_t>(image.label)];
+  listing_.splits.push_back({split.split, std::move(named.images)});
+  note_missing(listing_.splits.back());
+}
+
+void Lister::read_labels(const ImageTree& tree, const LabelColumns& columns) {
+  if ((source_.empty() || source_ == "names") && !(columns.file.empty() && columns.labels.empty()))
+    throw Error(Fault::config, "--file-column and --label-column need a label list", "add --labels FILE");
+  if (source_.empty()) return;
+  std::vector<std::string> images;
+  tree.each([&](const ImageTree& here, const std::string& image) {
+    images.push_back((here.path + "/" + image).substr(root_.size() + 1));
+  });
+  labels_.emplace(source_, columns, images);
+  if (!labels_->note().empty()) listing_.notes.push_back(labels_->note());
+}
+
+ImageListing Lister::list(const LabelColumns& columns) {
+  LeftOut left_out;
+  const ImageTree tree = read_image_tree(root_, left_out);
+  auto found = find_split_folders(tree);
+  listing_.notes = std::move(found.notes);
+  read_labels(tree, columns);
+  listing_.has_splits = !found.splits.empty();
+  if (found.splits.empty()) found.splits.push_back({"train", found.root});
+  for (const auto& split : found.splits) add_split(split);
+  std::vector<std::string> kinds;
+  for (const auto& [kind, count] : left_out) kinds.push_back(fmt::format("{} x {}", count, kind));
+  if (!kinds.empty()) listing_.notes.push_back("no images, left out: " + some_of(kinds, 10));
+  return std::move(listing_);
+}
+
+}  // namespace
+
+ImageListing list_images(const std::string& folder, const std::string& labels, const LabelColumns& columns) {
+  return Lister(folder, labels).list(columns);
+}
+
+}  // namespace lockstep::data

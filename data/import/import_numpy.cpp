@@ -1,0 +1,200 @@
+// Imports .npy and .npz files: derives splits and tensor names from the file names where the arrays have
+// none, then runs the HDF5 importer on a temporary copy.
+#include <algorithm>
+#include <filesystem>
+#include <map>
+#include <set>
+#include <utility>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/hdf5/numpy_hdf5.h"
+#include "data/image/image_tree.h"
+#include "data/import/tools.h"
+#include "data/split_names.h"
+#include "data/tensor_names.h"
+
+namespace lockstep::data {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr Setting kOwnSettings[] = {
+    {"input", SettingType::texts, nullptr, ".npy or .npz files, globs or folders", kPath},
+    {"labels", SettingType::texts, "[]", ".npy files with the labels or targets of the input", kPath},
+    {"tensors", SettingType::texts, "[]",
+     "arrays to import, such as [input=arr_0, label=arr_1]; empty: all, under their own names"},
+    {"validation_fraction", SettingType::real, "0",
+     "fraction of each class for the validation split; without labels, the last samples", "[0,1)"},
+    {"seed", SettingType::integer, "1", "seed of the validation split", "[0,inf)"},
+    {"task", SettingType::text, "auto", "what the targets are; auto: integers are classes",
+     "auto|classes|numbers"},
+    {"classes", SettingType::integer, "0", "number of classes; 0: infer it", "[0,inf)"},
+    {"first_label", SettingType::integer, "0", "label of the first class"},
+    {"ignore_label", SettingType::integer, "-100", "label to ignore, such as 255 in masks"},
+    {"layout", SettingType::text, "auto", "axis order of images", "auto|channels_first|channels_last"},
+};
+constexpr auto kSettings = with_output(kOwnSettings);
+
+std::vector<std::string> numpy_files(const std::vector<std::string>& patterns) {
+  std::vector<std::string> files;
+  for (const std::string& path : expand_globs(patterns)) {
+    std::error_code ignored;
+    if (!fs::is_directory(path, ignored)) {
+      files.push_back(path);
+      continue;
+    }
+    const auto before = std::ssize(files);
+    for (const auto& entry :
+         fs::recursive_directory_iterator(path, fs::directory_options::skip_permission_denied, ignored)) {
+      const std::string name = without_compression_suffix(entry.path().filename().string());
+      if (!name.starts_with('.') && (name.ends_with(".npy") || name.ends_with(".npz")))
+        files.push_back(entry.path().string());
+    }
+    if (std::ssize(files) == before)
+      throw Error(Fault::data, fmt::format("'{}' contains no .npy or .npz files", path), "check the path");
+    std::sort(files.begin() + before, files.end());
+  }
+  return files;
+}
+
+/// Tensor names by array name, as --tensors gives them.
+class Renaming {
+ public:
+  explicit Renaming(const std::vector<std::string>& mappings) {
+    for (const std::string& mapping : mappings) {
+      const std::size_t equals = mapping.find('=');
+      if (equals == 0 || equals == std::string::npos ||
+          !tensors_
+               .emplace(mapping.substr(equals + (mapping[equals + 1] == '/' ? 2 : 1)),
+                        mapping.substr(0, equals))
+               .second)
+        throw Error(Fault::config, fmt::format("invalid entry '{}' in --tensors", mapping),
+                    "write TENSOR=ARRAY once per array, for example input=arr_0");
+    }
+  }
+  [[nodiscard]] bool empty() const { return tensors_.empty(); }
+  /// Empty if the array is not imported.
+  [[nodiscard]] std::string apply(const std::string& array) {
+    seen_.insert(array);
+    return tensors_.contains(array) ? tensors_.at(array) : "";
+  }
+  void check_all_found() const {
+    for (const auto& [array, tensor] : tensors_)
+      if (!seen_.contains(array))
+        throw Error(Fault::data, fmt::format("the input has no array '{}'", array),
+                    did_you_mean(array, {seen_.begin(), seen_.end()}));
+  }
+
+ private:
+  std::map<std::string, std::string> tensors_;
+  std::set<std::string> seen_;
+};
+
+/// The arrays of `files` under their dataset names. A `role` overrides the tensor that file names indicate.
+std::vector<NumpyArray> named_arrays(const std::vector<std::string>& files, const std::string& role,
+                                     Renaming& renaming) {
+  const auto split_of = [](const std::string& path) { return parse_file_name(path).kind; };
+  const bool several_splits = std::ranges::adjacent_find(files, std::not_equal_to(), split_of) != files.end();
+  std::vector<NumpyArray> all;
+  for (const std::string& path : files) {
+    const auto [split, tensor] = parse_file_name(path);
+    std::vector<NumpyArray> arrays = list_numpy_arrays(path);
+    for (NumpyArray& array : arrays) {
+      const bool unnamed = array.name.empty() || (arrays.size() == 1 && array.name == "arr_0");
+      if (array.name.empty()) array.name = file_stem(path);
+      if (array.name == "class_names") {
+        all.push_back(std::move(array));
+        continue;
+      }
+      if (unnamed && !role.empty()) {
+        array.name = role;
+      } else if (!renaming.empty()) {
+        array.name = renaming.apply(array.name);
+      } else if (unnamed) {
+        array.name = tensor;
+      }
+      if (array.name.empty()) continue;
+      const bool has_split = is_sample_name(array.name) && take_apart(array.name).kind != SplitKind::none;
+      if (several_splits && !has_split && array.name.find('/') == std::string::npos)
+        array.name =
+            fmt::format("{}/{}", split_name(split == SplitKind::none ? SplitKind::train : split), array.name);
+      all.push_back(std::move(array));
+    }
+  }
+  return all;
+}
+
+/// The scalar settings for the HDF5 importer, with `copy` as its input.
+Options hdf5_settings(const Options& settings, const std::string& copy) {
+  const auto quote = [](const std::string& text) {
+    std::string yaml = "'";
+    for (const char c : text) yaml.append(c == '\'' ? 2 : 1, c);
+    return yaml + "'";
+  };
+  std::vector<std::pair<std::string, std::string>> given{{"input", quote(copy)}};
+  for (const Setting& setting : kSettings) {
+    const std::string_view key = setting.key;
+    if (!settings.given(key)) continue;
+    if (setting.type == SettingType::integer) given.emplace_back(key, std::to_string(settings.integer(key)));
+    if (setting.type == SettingType::real) given.emplace_back(key, fmt::format("{}", settings.real(key)));
+    if (setting.type == SettingType::text) given.emplace_back(key, quote(settings.text(key)));
+  }
+  return Options::of(kHdf5Importer.settings, given);
+}
+
+/// Which files became which dataset.
+std::vector<std::string> source_notes(const std::vector<NumpyArray>& arrays) {
+  std::map<std::string, std::vector<std::string>> sources;
+  for (const NumpyArray& array : arrays) sources[array.name].push_back(array.where);
+  std::vector<std::string> notes;
+  for (const auto& [name, files] : sources)
+    notes.push_back(fmt::format("'{}' is read from {}", name, some_of(files)));
+  return notes;
+}
+
+/// The nearest existing folder above the output: its file system has room for data sets.
+std::string scratch_folder(const std::string& output) {
+  fs::path folder = fs::absolute(output).parent_path();
+  for (std::error_code ignored; folder.has_relative_path() && !fs::is_directory(folder, ignored);)
+    folder = folder.parent_path();
+  return folder.string();
+}
+
+Written import_numpy(const Options& settings) {
+  const std::vector<std::string> labels = numpy_files(settings.texts("labels"));
+  std::vector<std::string> files = numpy_files(settings.texts("input"));
+  std::erase_if(files, [&](const std::string& path) { return std::ranges::count(labels, path) > 0; });
+  if (files.empty())
+    throw Error(Fault::config, "no input file was given", "name .npy or .npz files with --input");
+  Renaming renaming(settings.texts("tensors"));
+  std::vector<NumpyArray> arrays = named_arrays(files, labels.empty() ? "" : "x", renaming);
+  for (NumpyArray& array : named_arrays(labels, "y", renaming)) arrays.push_back(std::move(array));
+  renaming.check_all_found();
+
+  const NumpyCopy copy(arrays, scratch_folder(settings.text("output")));
+  const std::string inputs = some_of(settings.texts("input"));
+  const auto with_input_names = [&](std::string message) {
+    for (auto at = message.find(copy.path()); at != std::string::npos;
+         at = message.find(copy.path(), at + inputs.size()))
+      message.replace(at, copy.path().size(), inputs);
+    return message;
+  };
+  try {
+    Written written = kHdf5Importer.run(hdf5_settings(settings, copy.path()));
+    std::ranges::transform(written.notes, written.notes.begin(), with_input_names);
+    written.notes.insert(written.notes.end(), copy.notes().begin(), copy.notes().end());
+    if (files.size() > 1)
+      for (std::string& note : source_notes(arrays)) written.notes.push_back(std::move(note));
+    return written;
+  } catch (const Error& error) {
+    throw Error(error.fault(), with_input_names(error.what()), with_input_names(error.hint()));
+  }
+}
+
+}  // namespace
+
+const DataTool kNumpyImporter{"numpy", "NumPy arrays in .npy or .npz files", kSettings, import_numpy};
+
+}  // namespace lockstep::data

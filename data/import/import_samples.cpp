@@ -1,0 +1,174 @@
+#include "data/import/import_samples.h"
+
+#include <algorithm>
+#include <numeric>
+#include <optional>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/loader/assemble.h"
+#include "data/loader/loader.h"
+#include "data/schema/scales.h"
+#include "data/schema/split_location.h"
+#include "data/schema/split_tensors.h"
+#include "data/schema/statistics.h"
+#include "data/split.h"
+#include "data/split_names.h"
+#include "data/tensor_names.h"
+
+namespace lockstep::data {
+namespace {
+
+constexpr std::size_t kCopiedBytes = 8 << 20;  ///< copied at a time
+/// What the stored numbers mean, which copying does not change.
+constexpr const char* kFactsOfSamples[] = {
+    "class_names", "channel_names", "tokenizer",        "table",
+    "background",  "target_mean",   "target_deviation", "normalise_target"};
+
+/// Importer settings in the words of section "data".
+Options reading_settings(const Options& settings) {
+  std::vector<std::pair<std::string, std::string>> given{
+      {"layout", settings.text("layout")}, {"cache_mb", "64"}, {"shuffle", "false"}, {"normalise", "false"}};
+  given.emplace_back("unwritten", settings.text("unwritten"));
+  given.emplace_back("grid_mismatch",
+                     "allow");  // each split keeps its coordinates, and training compares them
+  for (const char* key : {"classes", "first_label", "ignore_label"})
+    given.emplace_back(key, std::to_string(settings.integer(key)));
+  return Options::of(loader_settings(), given);
+}
+
+class SplitCopier {
+ public:
+  SplitCopier(SetWriter& writer, const Dataset& trained) : writer_(writer) {
+    std::vector<std::string> names;
+    for (const auto& tensor : trained.sample()) names.push_back(tensor.name);
+    const int input = find_input(names);
+    guessed_ = input < 0;  // trainings on fields take the first
+    input_ = static_cast<std::size_t>(std::max(input, 0));
+    statistics_.emplace(trained.sample()[input_]);
+  }
+
+  /// Copies the samples whose `held` is `which`.
+  void copy(const std::string& name, const Dataset& set, const std::vector<bool>& held, bool which,
+            bool measure) {
+    writer_.begin_split(name, {set.sample().begin(), set.sample().end()});
+    std::size_t bytes = 1;
+    for (const auto& tensor : set.sample()) bytes += tensor.bytes();
+    const std::size_t most = std::max<std::size_t>(1, kCopiedBytes / bytes);
+    std::vector<std::int64_t> samples;
+    for (std::int64_t i = 0; i < set.size(); ++i) {
+      if (held[static_cast<std::size_t>(i)] == which) samples.push_back(i);
+      if (samples.size() < most && i + 1 < set.size()) continue;
+      copy_block(set, samples, measure);
+      samples.clear();
+    }
+  }
+
+  void write_facts(const Dataset& trained) const {
+    writer_.fact("mean", statistics_->mean());
+    writer_.fact("deviation", statistics_->deviation());
+    if (guessed_) {
+      const auto tensors = trained.sample();
+      writer_.fact("mean_of", tensors[input_].name);
+      writer_.note(fmt::format(
+          "mean and deviation are those of '{}'; --tensors '[field=/{}]' imports another tensor with its own",
+          tensors[input_].name, tensors.back().name));
+    }
+    if (trained.classes() > 0) writer_.fact("classes", trained.classes());
+    for (const char* key : kFactsOfSamples)
+      if (const auto text = trained.fact(key); !text.empty()) writer_.fact(key, text);
+    if (trained.fact("target_mean").empty() && std::ranges::any_of(trained.sample(), are_numbers_to_predict))
+      writer_.fact(kNormaliseTarget, 1);
+  }
+
+ private:
+  void copy_block(const Dataset& set, const std::vector<std::int64_t>& samples, bool measure) {
+    std::vector<std::vector<std::byte>> blocks(set.sample().size());
+    std::vector<const std::byte*> pointers;
+    for (std::size_t i = 0; i < blocks.size(); ++i) {
+      read_tensor(set, static_cast<int>(i), samples, blocks[i]);
+      pointers.push_back(blocks[i].data());
+    }
+    const auto count = static_cast<std::int64_t>(samples.size());
+    if (measure && !statistics_->add(pointers[input_], count)) {
+      throw Error(Fault::data,
+                  fmt::format("{} or one of the {} behind it holds values that are not finite",
+                              set.where(samples.front()), count),
+                  "replace missing values before importing");
+    }
+    writer_.append(count, pointers);
+  }
+
+  SetWriter& writer_;
+  bool guessed_ = false;  ///< nothing tells which tensor is the input
+  std::size_t input_ = 0;
+  std::optional<ChannelStatistics> statistics_;  ///< of the input
+};
+
+/// Which samples validation gets: of every class the same part, or without labels the last ones.
+std::vector<bool> draw(const Dataset& set, const Options& settings) {
+  const double fraction = settings.real("validation_fraction");
+  const int target = choose_tensor(set, "", "", target_names());
+  const bool labels =
+      target >= 0 && set.classes() > 0 && set.sample()[static_cast<std::size_t>(target)].shape.rank() == 0;
+  if (!labels) {
+    const std::int64_t wanted = std::llround(fraction * static_cast<double>(set.size()));
+    return hold_back_end(set.size(), std::min(wanted, set.size() - 1));
+  }
+  return draw_held_back(labels_of(set, target), fraction,
+                        static_cast<std::uint64_t>(settings.integer("seed")));
+}
+
+/// The usual name of a split that is called otherwise.
+std::string written_name(const std::string& split) {
+  const SplitKind kind = split_kind(split);
+  return split == "/" ? "train" : kind == SplitKind::none ? split : std::string(split_name(kind));
+}
+
+}  // namespace
+
+int find_input(std::span<const std::string> names) {
+  const int input = find_named(names, "", input_names());
+  if (input >= 0 || names.size() > 2) return input;
+  const int target = find_named(names, "", target_names());
+  return names.size() == 1 ? 0 : target < 0 ? -1 : 1 - target;
+}
+
+std::vector<std::int32_t> labels_of(const Dataset& dataset, int target) {
+  std::vector<std::int64_t> all(static_cast<std::size_t>(dataset.size()));
+  std::iota(all.begin(), all.end(), 0);
+  std::vector<std::byte> stored;
+  read_tensor(dataset, target, all, stored);
+  std::vector<std::int32_t> labels(all.size());
+  for (std::size_t i = 0; i < labels.size(); ++i)
+    labels[i] =
+        element_as<std::int32_t>(stored.data(), dataset.sample()[static_cast<std::size_t>(target)].dtype, i);
+  return labels;
+}
+
+Written import_samples(const Options& settings) {
+  const std::vector<std::string> files{settings.text("input")};
+  const ChosenSplit training = choose_training_split(files, "train");
+  ReadingOptions how{.settings = reading_settings(settings), .note = training.note};
+  if (const std::string task = settings.text("task"); task != "auto")
+    how.targets = task == "classes" ? Targets::classes : Targets::numbers;
+  const auto trained = open_samples(files, training.name, how);
+  SetWriter writer(settings);
+  SplitCopier copier(writer, *trained);
+  const auto held = draw(*trained, settings);
+  copier.copy("train", *trained, held, false, true);
+  if (std::ranges::find(held, true) != held.end()) copier.copy("validation", *trained, held, true, false);
+  for (const auto& note : trained->notes()) writer.note(note);
+  how.trained = trained.get();
+  for (const auto& split : splits_of(Hdf5File::open(files.front()))) {
+    if (split == training.name || written_name(split) == "train") continue;
+    const auto set = open_samples(files, split, how);
+    copier.copy(written_name(split), *set, std::vector<bool>(static_cast<std::size_t>(set->size())), false,
+                false);
+  }
+  copier.write_facts(*trained);
+  return writer.finish();
+}
+
+}  // namespace lockstep::data

@@ -1,0 +1,159 @@
+// Imports a table with a column to predict. It is read in passes, first to learn what its columns hold, then
+// once for each split, so that memory does not grow with its rows.
+#include <algorithm>
+#include <array>
+#include <optional>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "core/random.h"
+#include "core/system/path_text.h"
+#include "data/import/tools.h"
+#include "data/table/encoder.h"
+
+namespace lockstep::data {
+namespace {
+
+constexpr Setting kOwnSettings[] = {
+    {"input", SettingType::text, nullptr, "CSV or TSV file, plain or compressed (gzip, xz, zstd)", kPath},
+    {"target", SettingType::text, nullptr,
+     "column to predict: its name, or its number where columns have no names"},
+    {"test", SettingType::text, "", "table to test on; none: rows drawn from the input", kPath},
+    {"test_fraction", SettingType::real, "0.2", "part of the rows that is drawn for testing", "[0,1)"},
+    {"seed", SettingType::integer, "1", "of that draw", "[0,inf)"},
+    {"task", SettingType::text, "auto",
+     "what the target holds; auto: words and few whole numbers are classes", "auto|classes|numbers"},
+    {"columns", SettingType::texts, "[]", "columns to learn from; none: all that hold numbers or few words"},
+    {"leave_out", SettingType::texts, "[]", "columns not to learn from"},
+    {"categories", SettingType::texts, "[]", "columns whose numbers are names: codes, months"},
+    {"most_categories", SettingType::integer, "100", "a column of more different words is left out",
+     "[1,1000]"},
+    {"header", SettingType::text, "auto", "whether a row names the columns", "auto|yes|no"},
+    {"delimiter", SettingType::text, "auto", "what parts the cells", "auto|comma|semicolon|tab|pipe"},
+    {"decimal", SettingType::text, "auto", "what parts off decimals", "auto|point|comma"},
+    {"encoding", SettingType::text, "auto",
+     "utf-8, windows-1252, utf-16, ...; auto: as the byte-order mark says, else utf-8"},
+};
+constexpr auto kSettings = with_output(kOwnSettings);
+constexpr std::size_t kBlockNumbers = std::size_t{1} << 20;  ///< written at a time
+
+TableForm form_of(const Options& settings) {
+  return {.encoding = settings.text("encoding"),
+          .delimiter = settings.text("delimiter"),
+          .header = settings.text("header"),
+          .decimal = settings.text("decimal")};
+}
+
+TableWishes wishes_of(const Options& settings) {
+  return {.target = settings.text("target"),
+          .task = settings.text("task"),
+          .columns = settings.texts("columns"),
+          .leave_out = settings.texts("leave_out"),
+          .categories = settings.texts("categories"),
+          .most_categories = settings.integer("most_categories")};
+}
+
+/// Writes the rows of a table as samples.
+class TableWriter {
+ public:
+  TableWriter(SetWriter& writer, const TableSchema& schema)
+      : writer_(writer), schema_(schema), width_(static_cast<std::size_t>(schema.features())) {}
+
+  /// The rows that `takes` accepts become split `name`.
+  template <class Takes>
+  void write(const std::string& name, const TableSurvey& survey, const Takes& takes) {
+    writer_.begin_split(name, {{"input", Dtype::f32, Shape{schema_.features()}},
+                               {schema_.classifies() ? "label" : "target",
+                                schema_.classifies() ? Dtype::i32 : Dtype::f32, Shape{}}});
+    TableEncoder encoder(schema_, survey);
+    if (!encoder.has_target()) (void)survey.place_of(schema_.target.name);  // says that it is missing
+    TableRows rows(survey.path, survey.form, survey.layout);
+    std::int64_t untold = 0, first_untold = 0;
+    for (std::vector<std::string> cells; rows.next(cells);) {
+      if (!takes(rows.row())) continue;
+      const auto target = encoder.target(cells, rows.row());
+      if (!target && untold++ == 0) first_untold = rows.row();
+      if (!target) continue;
+      inputs_.resize(inputs_.size() + width_);
+      encoder.encode(cells, rows.row(), std::span(inputs_).last(width_));
+      labels_.push_back(static_cast<std::int32_t>(schema_.classifies() ? *target : 0));
+      numbers_.push_back(static_cast<float>(*target));
+      if (inputs_.size() + width_ > kBlockNumbers) flush();
+    }
+    flush();
+    for (const std::string& note : encoder.notes()) writer_.note(note);
+    if (untold > 0)
+      writer_.note(fmt::format("split '{}' leaves out {} rows without a '{}', the first is row {}", name,
+                               untold, schema_.target.name, first_untold));
+  }
+
+ private:
+  void flush() {
+    const std::array blocks{bytes_of(inputs_), schema_.classifies() ? bytes_of(labels_) : bytes_of(numbers_)};
+    if (!labels_.empty()) writer_.append(static_cast<std::int64_t>(labels_.size()), blocks);
+    inputs_.clear();
+    labels_.clear();
+    numbers_.clear();
+  }
+
+  SetWriter& writer_;
+  const TableSchema& schema_;
+  std::size_t width_;
+  std::vector<float> inputs_, numbers_;
+  std::vector<std::int32_t> labels_;
+};
+
+void write_facts(SetWriter& writer, const TableSchema& schema) {
+  writer.fact("table", schema.to_text());
+  if (!schema.classifies()) {
+    writer.fact("target_mean", std::array{schema.target.mean});
+    writer.fact("target_deviation", std::array{schema.target.deviation});
+    return;
+  }
+  std::string names;
+  for (std::string name : schema.target.words) {
+    std::ranges::replace(name, '\n', ' ');
+    names += (names.empty() ? "" : "\n") + name;
+  }
+  writer.fact("classes", static_cast<std::int64_t>(schema.target.words.size()));
+  writer.fact("class_names", names);
+}
+
+Written import_table(const Options& settings) {
+  const std::string test = settings.text("test");
+  const auto seed = static_cast<std::uint64_t>(settings.integer("seed"));
+  const auto part = test.empty() ? static_cast<float>(settings.real("test_fraction")) : 0.0F;
+  const auto tests = [&](std::int64_t row) {
+    return RandomSource(seed, "table", static_cast<std::uint64_t>(row)).uniform(0) < part;
+  };
+  std::int64_t drawn = 0;
+  const auto trains = [&](std::int64_t row) {
+    drawn += tests(row) ? 1 : 0;
+    return !tests(row);
+  };
+  const TableWishes wishes = wishes_of(settings);
+  const TableSurvey survey =
+      survey_table(settings.text("input"), form_of(settings), {wishes.target}, trains, wishes.target);
+  std::vector<std::string> notes;
+  const TableSchema schema = plan_table(survey, wishes, notes);
+  SetWriter writer(settings);
+  for (const std::string& note : notes) writer.note(note);
+  TableWriter table(writer, schema);
+  table.write("train", survey, trains);
+  if (!test.empty()) {
+    table.write("test", survey_table(test, form_of(settings), {wishes.target}),
+                [](std::int64_t) { return true; });
+  } else if (drawn > 0) {
+    table.write("test", survey, tests);
+  }
+  write_facts(writer, schema);
+  return writer.finish();
+}
+
+}  // namespace
+
+const DataTool kTableImporter{"table", "a table (CSV, TSV) with a column to predict", kSettings,
+                              import_table};
+
+}  // namespace lockstep::data

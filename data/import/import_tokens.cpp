@@ -1,0 +1,118 @@
+// Imports token files, as language-model projects leave them (nanoGPT's train.bin, llm.c, arrays of NumPy).
+#include <algorithm>
+#include <array>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "core/system/path_text.h"
+#include "data/hdf5/file_notes.h"
+#include "data/hdf5/hdf5_file.h"
+#include "data/import/tools.h"
+#include "data/text/token_file.h"
+#include "data/text/tokenizer.h"
+
+namespace lockstep::data {
+namespace {
+
+constexpr Setting kOwnSettings[] = {
+    {"train", SettingType::texts, nullptr, "token files or globs, joined in order", kPath},
+    {"validation", SettingType::texts, "[]", "token files to validate on", kPath},
+    {"dtype", SettingType::text, "auto",
+     "type of the numbers in files without a header; auto: told by their bytes", "auto|u8|u16|u32|i32|i64"},
+    {"classes", SettingType::integer, "0",
+     "size of the vocabulary; 0: as the file's header implies, else GPT-2's 50257", "[0,2147483647]"},
+    {"encoder", SettingType::text, "", "encoder.json of GPT-2, to keep the tokenizer with the tokens", kPath},
+    {"vocabulary", SettingType::text, "", "vocab.bpe of GPT-2", kPath},
+};
+constexpr auto kSettings = with_output(kOwnSettings);
+
+/// The largest vocabulary whose tokens fit 16 bits.
+constexpr std::int64_t kNarrow = 65536;
+
+/// Looks at all files before the first is written: their size, and the vocabulary that they agree on.
+std::int64_t survey(const std::vector<std::string>& paths, const Options& settings, FileNotes& notes) {
+  std::int64_t implied = 0;
+  std::string narrow;
+  for (const auto& path : paths) {
+    const TokenHeader header = TokenFile(path, settings.text("dtype")).header();
+    if (!header.note.empty()) notes.add(header.note, path);
+    if (header.type.bytes == 2) narrow = path;
+    if (implied != 0 && header.classes != 0 && header.classes != implied) {
+      throw Error(Fault::data,
+                  fmt::format("'{}' is of a vocabulary of {}, files before it are of {}", path,
+                              header.classes, implied),
+                  "import files of one tokenizer at a time");
+    }
+    implied = std::max(implied, header.classes);
+  }
+  const std::int64_t given = settings.integer("classes");
+  const std::int64_t classes = given > 0 ? given : implied > 0 ? implied : 50257;
+  if (classes <= kNarrow || narrow.empty()) return classes;
+  throw Error(
+      Fault::data,
+      fmt::format(
+          "a vocabulary of {} does not fit the 16-bit tokens of '{}': those above 65535 were cut when "
+          "it was written",
+          classes, narrow),
+      "write the tokens as uint32, or set classes to the size of their vocabulary");
+}
+
+void write_tokens(SetWriter& writer, const std::string& path, const Options& settings, std::int64_t classes) {
+  TokenFile file(path, settings.text("dtype"));
+  std::vector<std::uint16_t> narrow;
+  std::vector<std::int32_t> wide;
+  std::size_t before = 0;
+  for (auto tokens = file.next(); !tokens.empty(); tokens = file.next()) {
+    const auto bad =
+        std::ranges::find_if(tokens, [&](std::int64_t token) { return token < 0 || token >= classes; });
+    if (bad != tokens.end()) {
+      throw Error(Fault::data,
+                  fmt::format("'{}': token {} is {}, outside the vocabulary of {}", path,
+                              before + static_cast<std::size_t>(bad - tokens.begin()), *bad, classes),
+                  "set classes to the size of the vocabulary; check dtype; the file may have a header");
+    }
+    before += tokens.size();
+    const bool fits = classes <= kNarrow;
+    if (fits) narrow.assign(tokens.begin(), tokens.end());
+    if (!fits) wide.assign(tokens.begin(), tokens.end());
+    const std::array<const std::byte*, 1> block{fits ? bytes_of(narrow) : bytes_of(wide)};
+    writer.append(static_cast<std::int64_t>(tokens.size()), block);
+  }
+}
+
+Written import_tokens(const Options& settings) {
+  if (settings.text("encoder").empty() != settings.text("vocabulary").empty()) {
+    throw Error(Fault::config, "a tokenizer of GPT-2 needs both of its files",
+                "set encoder to encoder.json and vocabulary to vocab.bpe, or neither");
+  }
+  const auto train = expand_globs(settings.texts("train"));
+  const auto validation = expand_globs(settings.texts("validation"));
+  FileNotes notes;
+  auto all = train;
+  for (const auto& path : validation) {
+    if (std::ranges::find(train, path) != train.end()) notes.add("is trained on and validated on", path);
+    all.push_back(path);
+  }
+  const std::int64_t classes = survey(all, settings, notes);
+  SetWriter writer(settings);
+  for (const auto& [split, paths] : {std::pair("train", &train), std::pair("validation", &validation)}) {
+    if (paths == &validation && settings.texts("validation").empty()) continue;
+    writer.begin_split(split, {{"tokens", classes <= kNarrow ? Dtype::u16 : Dtype::i32, Shape{}}});
+    for (const auto& path : *paths) write_tokens(writer, path, settings, classes);
+  }
+  notes.tell(writer);
+  writer.fact("classes", classes);
+  if (!settings.text("encoder").empty()) {
+    writer.fact("tokenizer",
+                gpt2_tokenizer(settings.text("encoder"), settings.text("vocabulary"))->to_text());
+  }
+  return writer.finish();
+}
+
+}  // namespace
+
+const DataTool kTokensImporter{"tokens", "token numbers: raw, of llm.c, or arrays of NumPy", kSettings,
+                               import_tokens};
+
+}  // namespace lockstep::data

@@ -1,0 +1,236 @@
+// Arrays of HDF5 files for a model that learned from arrays or pictures, under any of the usual names. A
+// model of super-resolution takes coarse fields, which are what it is used on, and whole ones, which it
+// coarsens as in its training.
+#include <algorithm>
+#include <cmath>
+#include <limits>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/image/image_depth.h"
+#include "data/inference/sample_schema.h"
+#include "data/inference/unlabelled_samples.h"
+#include "data/loader/assemble.h"
+#include "data/schema/cf/cf_grid.h"
+#include "data/schema/cf/grid_alignment.h"
+#include "data/schema/hdf5_samples.h"
+#include "data/schema/layout.h"
+#include "data/schema/missing.h"
+#include "data/schema/read_inputs.h"
+#include "data/schema/schema_check.h"
+#include "data/schema/split_location.h"
+#include "data/schema/split_tensors.h"
+#include "data/schema/unwritten_data.h"
+#include "data/tensor_names.h"
+
+namespace lockstep::data {
+namespace {
+
+/// Without leading axes of one element: a plane is a picture of one channel.
+std::vector<std::int64_t> bare(const Shape& shape) {
+  std::vector<std::int64_t> extents(shape.extents().begin(), shape.extents().end());
+  while (!extents.empty() && extents.front() == 1) extents.erase(extents.begin());
+  return extents;
+}
+
+/// A field [..., height, width] whose squares of `factor` are one element.
+Shape coarse_shape(const Shape& field, std::int64_t factor) {
+  std::vector<std::int64_t> extents(field.extents().begin(), field.extents().end());
+  for (std::size_t i = extents.size() - std::min<std::size_t>(2, extents.size()); i < extents.size(); ++i)
+    extents[i] /= factor;
+  return Shape(extents);
+}
+
+template <class T>
+bool keep_as(double value, std::byte* into) {
+  if constexpr (std::is_integral_v<T>) {
+    const bool fits = std::nearbyint(value) == value &&
+                      value >= static_cast<double>(std::numeric_limits<T>::min()) &&
+                      value <= static_cast<double>(std::numeric_limits<T>::max());
+    if (!fits) return false;
+  }
+  *reinterpret_cast<T*>(into) = static_cast<T>(value);
+  return true;
+}
+
+/// Writes a number in another type; false when the type has no such number.
+bool keep(double value, Dtype dtype, std::byte* into) {
+  switch (dtype) {
+    case Dtype::f64:
+      return keep_as<double>(value, into);
+    case Dtype::f32:
+      return keep_as<float>(value, into);
+    case Dtype::f16:
+      return keep_as<F16>(value, into);
+    case Dtype::bf16:
+      return keep_as<Bf16>(value, into);
+    case Dtype::i64:
+      return keep_as<std::int64_t>(value, into);
+    case Dtype::i32:
+      return keep_as<std::int32_t>(value, into);
+    case Dtype::u16:
+      return keep_as<std::uint16_t>(value, into);
+    case Dtype::u8:
+      return keep_as<std::uint8_t>(value, into);
+  }
+  return false;
+}
+
+/// What the stored value 1.0 of 8-bit numbers is to a model that learned from floats: of [0, 1] as in
+/// evaluations, unless its mean or deviation tells that they were of 0 to 255.
+double byte_unit(const KnownSamples& known, const Options& settings) {
+  if (!is_float(known.input().dtype)) return 1;
+  for (const char* key : {"mean", "deviation"}) {
+    const std::vector<double> given = settings.reals(key);
+    if (std::ranges::any_of(given.empty() ? stated_numbers(known, key) : given,
+                            [](double each) { return each > 1; }))
+      return 1;
+  }
+  return 255;
+}
+
+class Arrays final : public NewSamples {
+ public:
+  Arrays(const std::vector<std::string>& paths, const KnownSamples& known, const NewSamplesForm& form)
+      : asked_(known.input()),
+        columns_{known.files().front().path, known.fact("table")},
+        factor_(std::max<std::int64_t>(1, form.settings.integer("downsample"))),
+        byte_unit_(byte_unit(known, form.settings)),
+        cache_(cache_bytes_of(form.settings)) {
+    for (const std::string& path : paths) open(path, known, form);
+  }
+
+  [[nodiscard]] std::int64_t size() const noexcept override { return size_; }
+  [[nodiscard]] Origin origin(std::int64_t index) const override {
+    const Part& part = part_of(index);
+    return {.file = part.path, .number = index - part.first};
+  }
+  [[nodiscard]] std::string_view numbered_by() const noexcept override { return "sample"; }
+  [[nodiscard]] std::vector<std::string> notes() const override { return notes_; }
+
+  void read(std::int64_t index, std::byte* into) const override {
+    const Part& part = part_of(index);
+    const TensorSpec& spec = part.tensor.spec;
+    std::vector<std::byte> stored(spec.bytes());
+    part.tensor.reader->read(index - part.first, 1, stored.data());
+    if (spec.dtype == asked_.dtype && !part.coarse) {
+      std::ranges::copy(stored, into);
+      return;
+    }
+    const auto count = static_cast<std::size_t>(asked_.shape.count());
+    const double unit = spec.dtype == Dtype::u8 ? byte_unit_ : 1;
+    for (std::size_t i = 0; i < count; ++i) {
+      const std::size_t place = part.coarse ? coarse_place(i) : i;
+      const double value = is_missing(stored.data(), spec.dtype, place)
+                               ? kMissing<double>
+                               : element_as<double>(stored.data(), spec.dtype, place) / unit;
+      if (keep(value, asked_.dtype, into + i * size_of(asked_.dtype))) continue;
+      throw Error(Fault::data,
+                  fmt::format("'{}', sample {}: {} is no {}, and the model learned from {}", part.path,
+                              index - part.first, value, name_of(asked_.dtype), name_of(asked_.dtype)),
+                  "scale the numbers as those of the training data are");
+    }
+  }
+
+ private:
+  struct Part {
+    std::string path;
+    StoredTensor tensor;
+    std::int64_t first = 0;
+    bool coarse = false;
+  };
+
+  [[nodiscard]] const Part& part_of(std::int64_t index) const {
+    const auto behind = std::ranges::upper_bound(parts_, index, {}, &Part::first);
+    return *std::prev(behind);
+  }
+  /// Where the coarse field has the value of element `i` of a whole one.
+  [[nodiscard]] std::size_t coarse_place(std::size_t i) const {
+    const Shape& field = asked_.shape;
+    const auto height = static_cast<std::size_t>(field[field.rank() - 2]);
+    const auto width = static_cast<std::size_t>(field[field.rank() - 1]);
+    const auto factor = static_cast<std::size_t>(factor_);
+    const std::size_t plane = i / (height * width), row = i / width % height, column = i % width;
+    return (plane * (height / factor) + row / factor) * (width / factor) + column / factor;
+  }
+
+  /// The tensor of a file that has the name that was trained on, or a usual one, or no other beside it.
+  [[nodiscard]] std::size_t choose(const std::vector<StoredTensor>& tensors, const std::string& path) const {
+    std::vector<std::string> names;
+    for (const StoredTensor& each : tensors) names.push_back(each.spec.name);
+    int found = find_named(names, asked_.name, {});
+    if (found < 0) found = find_named(names, "", input_names());
+    if (found < 0 && names.size() == 1) found = 0;
+    if (found >= 0) return static_cast<std::size_t>(found);
+    throw Error(Fault::data,
+                fmt::format("'{}' has no '{}', which the model learned from, but {}", path, asked_.name,
+                            names.empty() ? "no arrays" : fmt::format("{}", fmt::join(names, ", "))),
+                "give the array that name");
+  }
+
+  /// A model may be applied to another region, so other coordinates are only reported.
+  void align(StoredTensor& tensor) {
+    const bool resized = tensor.spec.shape.count() != asked_.shape.count();
+    const std::size_t notes = tensor.notes.size();
+    const std::string mismatch =
+        align_grid(tensor, asked_, "the training data",
+                   resized ? GridRelation::same_samples : GridRelation::same_variable)
+            .text;
+    if (tensor.notes.size() > notes) tensor.notes.back() += "; predictions are in that order too";
+    if (!mismatch.empty()) notes_.push_back(mismatch);
+    tensor.spec.grid.reset();
+  }
+
+  void open(const std::string& path, const KnownSamples& known, const NewSamplesForm& form) {
+    const Hdf5File file = Hdf5File::open(path);
+    const ChosenSplit split = choose_evaluation_split({path}, form.split, "/");
+    const SplitPlace place = find_split(file, split.name).value_or(SplitPlace{.group = "/", .tensors = {}});
+    require_same_columns({path, SplitPart{file, place.group, {}, {}, {}}.fact("table")}, columns_);
+    auto tensors = open_tensors(file, place, {asked_.name, ""}, cache_).tensors;
+    StoredTensor tensor = std::move(tensors[choose(tensors, path)]);
+    require_same_depth(path, tensor.spec, file.attribute("/", "background").has_value(), known);
+    require_written({&tensor, 1}, form.settings);
+    read_grid(tensor);
+    if (factor_ > 1) {
+      order_axes(tensor, form.settings.text("layout"));
+    } else {
+      read_inputs(tensor, form.settings);
+    }
+    align(tensor);
+    const bool coarse = factor_ > 1 && bare(tensor.spec.shape) == bare(coarse_shape(asked_.shape, factor_));
+    if (!coarse && bare(tensor.spec.shape) != bare(asked_.shape))
+      throw Error(Fault::data,
+                  fmt::format("samples of {} are {}, but the model learned from {}", tensor.where,
+                              tensor.spec.shape.text(), asked_.shape.text()),
+                  "bring them into that shape");
+    if (const std::string note = other_units(tensor.where, tensor.spec.units, asked_.units); !note.empty())
+      notes_.push_back(note);
+    if (tensor.spec.dtype == Dtype::u8 && byte_unit_ > 1)
+      notes_.push_back(fmt::format("{} holds 8-bit numbers, the model learned from floats: 255 is fed as 1",
+                                   tensor.where));
+    std::ranges::move(tensor.notes, std::back_inserter(notes_));
+    if (split.name != "/") notes_.push_back(fmt::format("'{}': split '{}' is read", path, split.name));
+    const std::int64_t rows = tensor.rows;
+    parts_.push_back({path, std::move(tensor), size_, coarse});
+    size_ += rows;
+  }
+
+  TensorSpec asked_;
+  StatedFact columns_;
+  std::int64_t factor_;
+  double byte_unit_;
+  BlockCache cache_;
+  std::vector<Part> parts_;
+  std::int64_t size_ = 0;
+  std::vector<std::string> notes_;
+};
+
+}  // namespace
+
+std::shared_ptr<const NewSamples> new_arrays(const std::vector<std::string>& paths, const KnownSamples& known,
+                                             const NewSamplesForm& form) {
+  return std::make_shared<Arrays>(paths, known, form);
+}
+
+}  // namespace lockstep::data

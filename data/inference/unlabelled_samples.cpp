@@ -1,0 +1,37 @@
+#include "data/inference/unlabelled_samples.h"
+
+#include <array>
+#include <filesystem>
+#include <fstream>
+
+#include "core/error.h"
+#include "data/inference/sample_schema.h"
+#include "data/io/numpy_array.h"
+
+namespace lockstep::data {
+namespace {
+
+bool is_hdf5(const std::string& path) {
+  std::array<char, 4> start{};
+  std::ifstream(path, std::ios::binary).read(start.data(), start.size());
+  return std::string_view(start.data(), start.size()) == "\x89HDF";
+}
+
+}  // namespace
+
+std::shared_ptr<const NewSamples> open_new_samples(const std::vector<std::string>& paths,
+                                                   const KnownSamples& known, const NewSamplesForm& form) {
+  std::error_code unknown;
+  for (const std::string& path : paths) {
+    if (!std::filesystem::exists(path, unknown))
+      throw Error(Fault::data, "there is no file '" + path + "'", "check its name and the working directory");
+  }
+  const auto open = is_hdf5(paths.front()) || is_numpy_file(paths.front()) ? new_arrays
+                    : known.fact("table").empty()                          ? new_pictures
+                                                                           : new_rows;
+  auto samples = open(paths, known, form);
+  if (samples->size() > 0) return samples;
+  throw Error(Fault::data, "'" + paths.front() + "' holds no samples", "check that it is the right file");
+}
+
+}  // namespace lockstep::data

@@ -1,0 +1,368 @@
+#include "data/schema/cf/grid_alignment.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstring>
+#include <functional>
+#include <limits>
+#include <numeric>
+#include <optional>
+#include <tuple>
+#include <utility>
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include "core/error.h"
+#include "data/name_words.h"
+#include "data/schema/cf/cf_grid.h"
+
+namespace lockstep::data {
+namespace {
+
+/// Position i takes the element at position order[i].
+using IndexOrder = std::vector<std::size_t>;
+
+IndexOrder identity_order(std::size_t size) {
+  IndexOrder order(size);
+  std::iota(order.begin(), order.end(), 0);
+  return order;
+}
+
+IndexOrder sorting_order(const std::vector<double>& values) {
+  IndexOrder order = identity_order(values.size());
+  std::ranges::sort(order, {}, [&](std::size_t i) { return std::pair(values[i], i); });
+  return order;
+}
+
+bool is_longitude(const Coordinate& coordinate) { return coordinate.role.ends_with("longitude"); }
+
+bool is_channel_axis(const Coordinate& coordinate) {
+  return has_word(coordinate.name, {"channel", "channels", "variable", "variables", "var", "feature",
+                                    "features", "band", "bands"});
+}
+
+bool is_time_axis(const Coordinate& coordinate) {
+  return coordinate.role == "time" ||
+         has_word(coordinate.name, {"time", "timedelta", "step", "lead", "leadtime", "lag"});
+}
+
+/// Files store the same positions as f32, as f64 or rounded: 1 % of the smallest spacing is no difference.
+double position_tolerance(const Coordinate& coordinate) {
+  constexpr double kWithoutSpacing = 1e-4;  // above the rounding of 360 degrees to f32
+  if (coordinate.units == kTextUnits) return 0;
+  if (coordinate.axes.size() > 1) return kWithoutSpacing;
+  std::vector<double> sorted = coordinate.values;
+  std::ranges::sort(sorted);
+  double spacing = std::numeric_limits<double>::infinity();
+  for (std::size_t i = 1; i < sorted.size(); ++i)
+    if (sorted[i] > sorted[i - 1]) spacing = std::min(spacing, sorted[i] - sorted[i - 1]);
+  if (std::isinf(spacing)) return kWithoutSpacing;
+  const double rounding = coordinate.role == "time" ? 0 : 1e-7 * std::max(-sorted.front(), sorted.back());
+  return std::clamp(rounding, spacing / 100, spacing / 4);
+}
+
+bool same_positions(const std::vector<double>& values, const Coordinate& reference) {
+  if (values == reference.values) return true;
+  const double tolerance = position_tolerance(reference);
+  const bool periodic = is_longitude(reference);
+  return std::ranges::equal(values, reference.values, [&](double a, double b) {
+    return std::abs(periodic ? std::remainder(a - b, 360) : a - b) <= tolerance;
+  });
+}
+
+/// The order that gives `own` the values of `reference`; none if they are different sets.
+std::optional<IndexOrder> matching_order(const Coordinate& own, const Coordinate& reference) {
+  const std::size_t size = own.values.size();
+  if (size != reference.values.size() || own.units != reference.units) return {};
+  if (same_positions(own.values, reference)) return identity_order(size);
+  const double tolerance = position_tolerance(reference);
+  const auto keys = [&](std::vector<double> values) {
+    if (is_longitude(reference))
+      for (double& value : values) value -= 360 * std::floor((value + tolerance) / 360);
+    return values;
+  };
+  const IndexOrder from = sorting_order(keys(own.values)), to = sorting_order(keys(reference.values));
+  IndexOrder order(size);
+  std::vector<double> moved(size);
+  for (std::size_t i = 0; i < size; ++i) {
+    order[to[i]] = from[i];
+    moved[to[i]] = own.values[from[i]];
+  }
+  if (!same_positions(moved, reference)) return {};
+  return order;
+}
+
+/// The values without the jump of longitudes at 0 or 180 degrees.
+std::vector<double> unwrapped(const Coordinate& coordinate) {
+  std::vector<double> values = coordinate.values;
+  for (std::size_t i = 1; i < values.size() && is_longitude(coordinate); ++i)
+    values[i] = values[i - 1] + std::remainder(values[i] - values[i - 1], 360);
+  return values;
+}
+
+/// 1: increasing; -1: decreasing; 0: neither.
+int direction_of(const Coordinate& coordinate) {
+  if (coordinate.units == kTextUnits) return 0;
+  const auto values = unwrapped(coordinate);
+  return (std::ranges::is_sorted(values) ? 1 : 0) - (std::ranges::is_sorted(values, std::greater()) ? 1 : 0);
+}
+
+/// For axes of different lengths: whether one range contains the other, up to a cell of the coarser one.
+bool covers_same_region(const Coordinate& own, const Coordinate& reference) {
+  if (direction_of(own) * direction_of(reference) <= 0) return false;
+  const auto a = unwrapped(own), b = unwrapped(reference);
+  const double width_a = std::abs(a.back() - a.front()), width_b = std::abs(b.back() - b.front());
+  const double cell =
+      std::max(width_a / static_cast<double>(a.size() - 1), width_b / static_cast<double>(b.size() - 1));
+  double shift = (a.front() + a.back() - b.front() - b.back()) / 2;
+  if (is_longitude(reference)) shift = std::remainder(shift, 360);
+  return std::abs(shift) <= std::abs(width_a - width_b) / 2 + cell;
+}
+
+std::string coordinate_text(const Coordinate& coordinate, const std::string& where) {
+  const auto& values = coordinate.values;
+  if (coordinate.units == kTextUnits)
+    return fmt::format("'{}' of {} ({} names)", coordinate.name, where, values.size());
+  return fmt::format("'{}' of {} ({} values, {:.10g} to {:.10g}{}{})", coordinate.name, where, values.size(),
+                     values.front(), values.back(), coordinate.units.empty() ? "" : " ", coordinate.units);
+}
+
+std::string difference_text(const Coordinate& own, const std::string& where, const Coordinate& reference,
+                            const std::string& origin) {
+  return fmt::format("the coordinate {} differs from {}", coordinate_text(own, where),
+                     coordinate_text(reference, origin));
+}
+
+/// Gathers the elements of each sample: element (i, j, ...) is stored at offsets[0][i] + offsets[1][j] + ...
+class GatheringReader final : public RowReader {
+ public:
+  GatheringReader(StoredTensor& tensor, std::vector<IndexOrder> offsets)
+      : stored_(std::move(tensor.reader)),
+        offsets_(std::move(offsets)),
+        samples_per_row_(tensor.samples_per_row),
+        element_(size_of(tensor.spec.dtype)),
+        bytes_(tensor.spec.bytes()),
+        whole_lines_(offsets_.back() == identity_order(offsets_.back().size())) {}
+
+  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
+    stored_->read(first, count, into);
+    thread_local std::vector<std::byte> sample;
+    for (std::int64_t i = 0; i < count * samples_per_row_; ++i, into += bytes_) {
+      sample.assign(into, into + bytes_);
+      if (element_ == 1) gather<1>(0, sample.data(), into);
+      if (element_ == 2) gather<2>(0, sample.data(), into);
+      if (element_ == 4) gather<4>(0, sample.data(), into);
+      if (element_ == 8) gather<8>(0, sample.data(), into);
+    }
+  }
+
+ private:
+  template <std::size_t kSize>
+  std::byte* gather(std::size_t axis, const std::byte* from, std::byte* into) const {
+    const IndexOrder& offsets = offsets_[axis];
+    if (axis + 1 < offsets_.size()) {
+      for (const std::size_t offset : offsets) into = gather<kSize>(axis + 1, from + offset * kSize, into);
+      return into;
+    }
+    if (whole_lines_) return std::copy_n(from, offsets.size() * kSize, into);
+    for (const std::size_t offset : offsets) {
+      std::memcpy(into, from + offset * kSize, kSize);
+      into += kSize;
+    }
+    return into;
+  }
+
+  std::unique_ptr<RowReader> stored_;
+  std::vector<IndexOrder> offsets_;
+  std::int64_t samples_per_row_;
+  std::size_t element_, bytes_;
+  bool whole_lines_;  ///< the last axis is read as stored
+};
+
+class PermutedRows final : public RowReader {
+ public:
+  PermutedRows(StoredTensor& tensor, IndexOrder order)
+      : stored_(std::move(tensor.reader)), order_(std::move(order)), bytes_(tensor.spec.bytes()) {}
+
+  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
+    for (std::int64_t row = first; row < first + count; ++row, into += bytes_)
+      stored_->read(static_cast<std::int64_t>(order_[static_cast<std::size_t>(row)]), 1, into);
+  }
+
+ private:
+  std::unique_ptr<RowReader> stored_;
+  IndexOrder order_;
+  std::size_t bytes_;
+};
+
+/// Plans the alignment of one grid. The partner of an axis is the axis of the reference with its meaning.
+class GridAlignment {
+ public:
+  GridAlignment(const Grid& stored, const Grid& reference, GridRelation relation)
+      : stored_(stored), reference_(reference), relation_(relation) {
+    transpose();
+    for (std::size_t axis = 0; axis < axes_.size(); ++axis) order_positions(axis);
+  }
+
+  /// What differs after the alignment.
+  [[nodiscard]] GridMismatch mismatch(const std::string& where, const std::string& origin) const {
+    GridMismatch found;
+    for (const Coordinate& own : grid_.coordinates) {
+      const bool paired = own.axes.size() == 1 && grid_.along(own.axes[0]) == &own && partners_[own.axes[0]];
+      const Coordinate* other = paired ? reference_.along(*partners_[own.axes[0]]) : nullptr;
+      if (other == nullptr) other = reference_.find(own.role);
+      if (other == nullptr || agree(own, *other)) continue;
+      if (must_agree(own)) return {difference_text(own, where, *other, origin), true};
+      if (found.text.empty()) found.text = difference_text(own, where, *other, origin);
+    }
+    return found;
+  }
+
+  void apply(StoredTensor& tensor) const {
+    if (changed_.empty()) return;
+    std::vector<IndexOrder> offsets = positions_;
+    for (std::size_t axis = 0; axis < axes_.size(); ++axis)
+      for (std::size_t inner = axes_[axis] + 1; inner < axes_.size(); ++inner)
+        for (std::size_t& offset : offsets[axis])
+          offset *= static_cast<std::size_t>(stored_.shape.extents()[inner]);
+    tensor.reader = std::make_unique<GatheringReader>(tensor, std::move(offsets));
+    tensor.spec.shape = grid_.shape;
+    tensor.spec.grid = std::make_shared<Grid>(grid_);
+  }
+
+  /// Names of the axes that are moved or reordered.
+  [[nodiscard]] const std::vector<std::string>& changed() const { return changed_; }
+
+ private:
+  [[nodiscard]] bool must_agree(const Coordinate& own) const {
+    if (relation_ == GridRelation::same_variable) return own.role == "level" || is_channel_axis(own);
+    return !is_channel_axis(own) && !is_time_axis(own);
+  }
+
+  [[nodiscard]] bool is_free(std::size_t partner) const {
+    return std::ranges::find(partners_, std::optional(partner)) == partners_.end();
+  }
+
+  [[nodiscard]] std::optional<std::size_t> find_partner(std::size_t axis) const {
+    const std::string& name = stored_.dimensions[axis];
+    const Coordinate* own = stored_.along(axis);
+    std::optional<std::size_t> by_name;
+    for (std::size_t partner = 0; partner < reference_.dimensions.size(); ++partner) {
+      if (!is_free(partner)) continue;
+      const Coordinate* other = reference_.along(partner);
+      if (own != nullptr && other != nullptr && own->role == other->role) return partner;
+      if (!by_name && !name.empty() && name == reference_.dimensions[partner]) by_name = partner;
+    }
+    return by_name;
+  }
+
+  /// Axes with a partner are sorted like their partners. The others stay, and pair by position from the end.
+  void transpose() {
+    const std::size_t rank = stored_.dimensions.size(), reference_rank = reference_.dimensions.size();
+    std::vector<std::pair<std::size_t, std::size_t>> pairs;  // partner, stored axis
+    for (std::size_t axis = 0; axis < rank; ++axis) {
+      partners_.push_back(find_partner(axis));
+      if (partners_.back()) pairs.emplace_back(*partners_.back(), axis);
+    }
+    std::ranges::sort(pairs);
+    axes_ = identity_order(rank);
+    for (std::size_t axis = 0, next = 0; axis < rank; ++axis)
+      if (partners_[axis]) std::tie(partners_[axis], axes_[axis]) = pairs[next++];
+    grid_ = stored_.transposed(axes_);
+    // Of two variables only the planes correspond; their channels and features are unrelated.
+    const std::size_t common = std::min(rank, reference_rank);
+    const std::size_t positional = relation_ == GridRelation::same_variable ? common : common < 2 ? 0 : 2;
+    for (std::size_t i = 1; i <= positional; ++i)
+      if (!partners_[rank - i] && is_free(reference_rank - i)) partners_[rank - i] = reference_rank - i;
+  }
+
+  /// Spatial axes with other values at least run in the direction of their partner.
+  void order_positions(std::size_t axis) {
+    IndexOrder order = identity_order(static_cast<std::size_t>(grid_.shape.extents()[axis]));
+    const Coordinate* own = grid_.along(axis);
+    const Coordinate* other = partners_[axis] ? reference_.along(*partners_[axis]) : nullptr;
+    if (own != nullptr && other != nullptr) {
+      if (auto matched = matching_order(*own, *other)) {
+        order = std::move(*matched);
+      } else if (own->role == other->role && !is_channel_axis(*own) && !is_time_axis(*own) &&
+                 direction_of(*own) * direction_of(*other) < 0) {
+        std::ranges::reverse(order);
+      }
+    }
+    if (axes_[axis] != axis || !std::ranges::is_sorted(order)) {
+      changed_.push_back(own != nullptr ? own->name : grid_.dimensions[axis]);
+      grid_.reorder(axis, order);
+    }
+    positions_.push_back(std::move(order));
+  }
+
+  [[nodiscard]] bool agree(const Coordinate& own, const Coordinate& other) const {
+    const bool horizontal =
+        own.role.ends_with("latitude") || is_longitude(own) || own.role == "x" || own.role == "y";
+    const bool single = own.values.size() == 1 || other.values.size() == 1;
+    if (relation_ == GridRelation::same_variable && own.role == "time" && other.role == "time") return true;
+    if (relation_ == GridRelation::same_samples && single && !horizontal) return true;
+    if (own.values.size() != other.values.size()) {
+      if (relation_ == GridRelation::same_variable) return false;
+      return !horizontal || single || own.axes.size() != 1 || other.axes.size() != 1 ||
+             covers_same_region(own, other);
+    }
+    IndexOrder axes = own.axes;  // in the order in which `other` stores them
+    std::ranges::sort(axes, {}, [&](std::size_t axis) {
+      return std::ranges::find(other.axes, partners_[axis].value_or(axis)) - other.axes.begin();
+    });
+    return own.units == other.units && same_positions(grid_.broadcast(own, axes), other);
+  }
+
+  const Grid& stored_;
+  const Grid& reference_;
+  GridRelation relation_;
+  Grid grid_;                                         ///< after the alignment
+  IndexOrder axes_;                                   ///< the stored axis of each axis of grid_
+  std::vector<std::optional<std::size_t>> partners_;  ///< per axis of grid_
+  std::vector<IndexOrder> positions_;                 ///< per axis of grid_
+  std::vector<std::string> changed_;
+};
+
+}  // namespace
+
+GridMismatch align_grid(StoredTensor& tensor, const TensorSpec& reference, const std::string& origin,
+                        GridRelation relation) {
+  if (!tensor.spec.grid || !reference.grid) return {};
+  const Grid stored = tensor.spec.grid->fitted(tensor.spec.shape);
+  const GridAlignment alignment(stored, *reference.grid, relation);
+  alignment.apply(tensor);
+  if (!alignment.changed().empty())
+    tensor.notes.push_back(fmt::format("'{}' is reordered along '{}' to match the coordinates of {}",
+                                       tensor.spec.name, fmt::join(alignment.changed(), "', '"), origin));
+  return alignment.mismatch(tensor.where, origin);
+}
+
+void align_rows(std::span<StoredTensor> tensors, const StoredTensor& reference) {
+  const StoredTensor& first = tensors.front();
+  const auto own = read_coordinate(*first.file, first.coordinate);
+  const auto other = read_coordinate(*reference.file, reference.coordinate);
+  if (!own || !other) return;
+  const auto order = matching_order(*own, *other);
+  if (!order || (!std::ranges::is_sorted(*order) && std::ssize(*order) != first.rows))
+    throw Error(Fault::data, difference_text(*own, first.where, *other, reference.where),
+                "list the files that hold different variables of the same samples next to each other, and "
+                "select the same values of this coordinate in each");
+  if (std::ranges::is_sorted(*order)) return;
+  for (StoredTensor& tensor : tensors) {
+    tensor.reader = std::make_unique<PermutedRows>(tensor, *order);
+    tensor.notes.push_back(fmt::format("'{}' is reordered along '{}' to match the coordinates of '{}'",
+                                       tensor.spec.name, own->name, reference.spec.name));
+  }
+}
+
+bool same_latitudes(const Grid& one, const Grid& other) {
+  const auto same = [&](const char* role) {
+    const Coordinate *a = one.find(role), *b = other.find(role);
+    return a == nullptr || b == nullptr ? a == b : same_positions(a->values, *b);
+  };
+  return same("latitude") && same("grid_latitude");
+}
+
+}  // namespace lockstep::data

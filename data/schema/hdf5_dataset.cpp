@@ -1,0 +1,176 @@
+// Samples by index from HDF5 files: one row of every tensor in the split's group.
+#include <algorithm>
+#include <charconv>
+#include <iterator>
+#include <optional>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "data/loader/loader.h"
+#include "data/schema/cf/cf_conventions.h"
+#include "data/schema/hdf5_samples.h"
+
+namespace lockstep::data {
+namespace {
+
+Error no_split(const Hdf5File& file, const std::string& split, const std::string& key) {
+  const auto splits = splits_of(file);
+  return {
+      Fault::data,
+      fmt::format(
+          "'{}' has no split '{}'; its groups are: {}", file.path(), split,
+          splits.empty() || splits.front() == "/" ? "none" : fmt::format("{}", fmt::join(splits, ", "))),
+      splits.empty() || splits.front() == "/"
+          ? fmt::format("if the samples lie at the top of the file, set {} to '/'; `lockstep data import "
+                        "hdf5` makes a data set of any HDF5 file",
+                        key)
+          : fmt::format("set {} to one of its groups, or import the file with `lockstep data import`", key)};
+}
+
+bool same_tensors(const std::vector<TensorSpec>& a, const std::vector<StoredTensor>& b) {
+  return std::ranges::equal(a, b, [](const TensorSpec& x, const StoredTensor& y) {
+    return x.name == y.spec.name && x.dtype == y.spec.dtype && x.shape == y.spec.shape;
+  });
+}
+
+/// The number of classes that the file states as `text`.
+std::int64_t class_count(const std::string& text, const std::string& path) {
+  std::int64_t number = 0;
+  const char* const end = text.data() + text.size();
+  const auto [next, failure] = std::from_chars(text.data(), end, number);
+  if (failure == std::errc{} && next == end) return number;
+  throw Error(Fault::data,
+              fmt::format("the attribute 'classes' of '{}' is '{}', not a whole number", path, excerpt(text)),
+              "set data.classes, or write the attribute as a number");
+}
+
+SplitPart open_part(const Hdf5File& file, const SplitPlace& place, const std::string& split,
+                    const WantedTensors& wanted, BlockCache& cache) {
+  SplitTensors found = open_tensors(file, place, wanted, cache);
+  if (found.tensors.empty()) {
+    throw Error(Fault::data, fmt::format("split '{}' of '{}' has no datasets", split, file.path()),
+                "`lockstep data info` lists what is in a file");
+  }
+  SplitPart part{file, place.group, std::move(found.tensors), std::move(found.beside), {}};
+  // The file is open: with thousands of them, each is opened again for what is asked later.
+  for (const char* key : {"classes", "class_names", "mean", "deviation", "table", "tokenizer"})
+    part.known.emplace(key, part.fact(key));
+  return part;
+}
+
+}  // namespace
+
+std::int64_t stated_classes(const std::string& classes, const std::string& class_names,
+                            const std::string& path) {
+  if (!classes.empty()) return class_count(classes, path);
+  return class_names.empty() ? 0 : 1 + std::ranges::count(class_names, '\n');
+}
+
+std::string SplitPart::fact(const std::string& key) const {
+  if (const auto found = known.find(key); found != known.end()) return found->second;
+  if (auto value = file.attribute(group, key)) return *value;
+  return file.attribute("/", key).value_or("");
+}
+
+std::vector<SplitPart> open_parts(const std::vector<std::string>& patterns, const std::string& split,
+                                  const std::string& split_key, const WantedTensors& wanted,
+                                  BlockCache& cache) {
+  std::vector<SplitPart> parts;
+  std::optional<Hdf5File> without;
+  for (const auto& path : expand_globs(patterns)) {
+    const auto file = Hdf5File::open(path);
+    if (const auto place = find_split(file, split)) {
+      parts.push_back(open_part(file, *place, split, wanted, cache));
+    } else {
+      without = file;
+    }
+  }
+  if (parts.empty() && without) throw no_split(*without, split, split_key);
+  if (parts.empty()) {
+    throw Error(Fault::data, "no data file was named", "give `data.files` one or more HDF5 files");
+  }
+  return parts;
+}
+
+Hdf5Samples::Hdf5Samples(std::string split, std::unique_ptr<BlockCache> cache, std::vector<SplitPart> parts)
+    : split_(std::move(split)), cache_(std::move(cache)), parts_(std::move(parts)) {
+  std::ranges::transform(parts_.front().tensors, std::back_inserter(tensors_), &StoredTensor::spec);
+  for (const SplitPart& part : parts_) add(part);
+}
+
+void Hdf5Samples::note(const std::string& sentence) {
+  if (!sentence.empty() && std::ranges::find(notes_, sentence) == notes_.end()) notes_.push_back(sentence);
+}
+
+void Hdf5Samples::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
+  for (std::size_t tensor = 0; tensor < tensors_.size(); ++tensor) {
+    if (into.tensors.at(tensor) != nullptr) read_tensor(tensor, indices, into.tensors[tensor]);
+  }
+}
+
+std::string Hdf5Samples::fact(std::string_view key) const {
+  const auto found = found_.find(key);
+  return found != found_.end() ? found->second : parts_.front().fact(std::string(key));
+}
+
+std::int64_t Hdf5Samples::classes() const {
+  return stated_classes(fact("classes"), fact("class_names"), parts_.front().file.path());
+}
+
+std::string Hdf5Samples::where(std::int64_t index) const {
+  const auto part = part_of(index);
+  return fmt::format("'{}', sample {} of split '{}'", ranges_[part].path, index - ranges_[part].first,
+                     split_);
+}
+
+void Hdf5Samples::add(const SplitPart& part) {
+  if (!same_tensors(tensors_, part.tensors)) {
+    throw Error(
+        Fault::data,
+        fmt::format("'{}' and '{}' hold different tensors in split '{}'", parts_.front().file.path(),
+                    part.file.path(), split_),
+        "files of one data set have the same tensors, types and shapes; inputs and targets may lie in "
+        "two files that data.files names one after the other");
+  }
+  if (!ranges_.empty()) join_conventions(tensors_, part.tensors, part.file.path());
+  const std::int64_t rows = part.tensors.front().rows;
+  ranges_.push_back({part.file.path(), size_, rows});
+  size_ += rows;
+}
+
+std::size_t Hdf5Samples::part_of(std::int64_t index) const {
+  if (index < 0 || index >= size_) {
+    throw Error(Fault::internal, fmt::format("sample {} asked of a set of {}", index, size_));
+  }
+  const auto after = std::ranges::upper_bound(ranges_, index, {}, &FileRange::first);
+  return static_cast<std::size_t>(after - ranges_.begin()) - 1;
+}
+
+/// Neighbouring indices are read as one run.
+void Hdf5Samples::read_tensor(std::size_t tensor, std::span<const std::int64_t> indices,
+                              std::byte* into) const {
+  const std::size_t bytes = tensors_[tensor].bytes();
+  for (std::size_t at = 0; at < indices.size();) {
+    const std::size_t part = part_of(indices[at]);
+    const std::int64_t end = ranges_[part].first + ranges_[part].count;
+    std::size_t run = 1;
+    while (at + run < indices.size() && indices[at + run] == indices[at] + static_cast<std::int64_t>(run) &&
+           indices[at + run] < end) {
+      ++run;
+    }
+    parts_[part].tensors[tensor].reader->read(indices[at] - ranges_[part].first,
+                                              static_cast<std::int64_t>(run), into + at * bytes);
+    at += run;
+  }
+}
+
+std::unique_ptr<Dataset> open_hdf5(const std::vector<std::string>& files, const std::string& split,
+                                   std::size_t cache_bytes, const std::string& split_key) {
+  auto cache = std::make_unique<BlockCache>(cache_bytes);
+  auto parts = open_parts(files, split, split_key, {}, *cache);
+  return std::make_unique<Hdf5Samples>(split, std::move(cache), std::move(parts));
+}
+
+}  // namespace lockstep::data

@@ -1,0 +1,72 @@
+// A split of one or many HDF5 files as one data set. Opened first, then put into the form that models take,
+// then joined.
+#pragma once
+
+#include <map>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "data/schema/split_tensors.h"
+
+namespace lockstep::data {
+
+/// One file's part of a split.
+struct SplitPart {
+  Hdf5File file;
+  std::string group;  ///< whose attributes are facts of the split
+  std::vector<StoredTensor> tensors;
+  std::vector<std::string> beside;           ///< datasets that are left out
+  std::map<std::string, std::string> known;  ///< facts that are asked of every part
+
+  /// An attribute of the split, or else of the file; empty when absent.
+  [[nodiscard]] std::string fact(const std::string& key) const;
+};
+
+/// The split in every file that has it. Throws Fault::data, naming the setting `split_key`, when none has.
+/// `cache` must outlive the parts.
+[[nodiscard]] std::vector<SplitPart> open_parts(const std::vector<std::string>& patterns,
+                                                const std::string& split, const std::string& split_key,
+                                                const WantedTensors& wanted, BlockCache& cache);
+
+/// The samples of all parts, one after the other.
+class Hdf5Samples final : public Dataset {
+ public:
+  /// Throws Fault::data when the parts hold different tensors.
+  Hdf5Samples(std::string split, std::unique_ptr<BlockCache> cache, std::vector<SplitPart> parts);
+
+  /// What was found out wins over what the files state.
+  void state(const std::string& key, const std::string& text) { found_[key] = text; }
+  /// Keeps a sentence for notes(), once; an empty one is none.
+  void note(const std::string& sentence);
+
+  [[nodiscard]] std::int64_t size() const noexcept override { return size_; }
+  [[nodiscard]] std::span<const TensorSpec> sample() const noexcept override { return tensors_; }
+  [[nodiscard]] std::span<const FileRange> files() const noexcept override { return ranges_; }
+  [[nodiscard]] std::span<const std::string> notes() const noexcept override { return notes_; }
+  void read(std::span<const std::int64_t> indices, SampleBuffers& into) const override;
+  [[nodiscard]] std::string fact(std::string_view key) const override;
+  [[nodiscard]] std::int64_t classes() const override;
+  [[nodiscard]] std::string where(std::int64_t index) const override;
+
+ private:
+  void add(const SplitPart& part);
+  [[nodiscard]] std::size_t part_of(std::int64_t index) const;
+  void read_tensor(std::size_t tensor, std::span<const std::int64_t> indices, std::byte* into) const;
+
+  std::string split_;
+  std::unique_ptr<BlockCache> cache_;
+  std::vector<TensorSpec> tensors_;
+  std::vector<SplitPart> parts_;
+  std::vector<FileRange> ranges_;
+  std::int64_t size_ = 0;
+  std::map<std::string, std::string, std::less<>> found_;
+  std::vector<std::string> notes_;
+};
+
+/// The number of classes that the file `path` states by `classes` or `class_names`; 0: none. Throws
+/// Fault::data when `classes` is no number.
+[[nodiscard]] std::int64_t stated_classes(const std::string& classes, const std::string& class_names,
+                                          const std::string& path);
+
+}  // namespace lockstep::data

@@ -1,0 +1,81 @@
+// What a model predicts, as datasets hold it: numbers, names of classes, or tables on their side as MATLAB
+// writes them.
+#include <algorithm>
+#include <cstring>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/memory_rows.h"
+#include "data/schema/stored_tensor.h"
+
+namespace lockstep::data {
+namespace {
+
+constexpr std::int64_t kTextsAtOnce = 1 << 14;
+
+/// Calls `use` with every string of the dataset in order.
+template <class Use>
+void each_text(const Hdf5Array& array, const Use& use) {
+  const std::int64_t rows = array.storage().shape[0];
+  for (std::int64_t first = 0; first < rows; first += kTextsAtOnce) {
+    for (const auto& text : array.read_texts(first, std::min(kTextsAtOnce, rows - first))) use(text);
+  }
+}
+
+StoredTensor open_texts(const Hdf5File& file, const std::string& path, const std::string& name) {
+  const Hdf5Array array = file.dataset(path);
+  std::map<std::string, std::int32_t> numbers;
+  each_text(array, [&](const std::string& text) { numbers[text] = 0; });
+  StoredTensor tensor;
+  for (auto& [text, number] : numbers) {
+    number = static_cast<std::int32_t>(tensor.names.size());
+    tensor.names[number] = text;
+  }
+  tensor.notes.push_back(fmt::format("'{}' holds names: they are classes in sorted order", name));
+  std::vector<std::byte> labels(static_cast<std::size_t>(array.storage().shape[0]) * sizeof(std::int32_t));
+  auto* next = reinterpret_cast<std::int32_t*>(labels.data());
+  each_text(array, [&](const std::string& text) { *next++ = numbers[text]; });
+  tensor.spec = {name, Dtype::i32, Shape{}};
+  tensor.rows = array.storage().shape[0];
+  tensor.where = array.where();
+  tensor.file = file;
+  tensor.path = path;
+  if (const auto scales = file.scales(path); !scales.empty()) tensor.coordinate = scales.front();
+  tensor.reader = std::make_unique<MemoryRows>(std::move(labels), sizeof(std::int32_t));
+  return tensor;
+}
+
+/// Booleans are enumerations too; their names say nothing.
+bool are_booleans(const std::map<std::int64_t, std::string>& names) {
+  return names == std::map<std::int64_t, std::string>{{0, "FALSE"}, {1, "TRUE"}};
+}
+
+}  // namespace
+
+StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
+                         BlockCache& cache) {
+  const Hdf5Array array = file.dataset(path);
+  if (array.storage().type == "string") return open_texts(file, path, name);
+  StoredTensor tensor = open_tensor(file, path, name, cache);
+  if (auto names = array.enumeration(); !are_booleans(names)) tensor.names = std::move(names);
+  return tensor;
+}
+
+void turn_table(StoredTensor& tensor) {
+  const std::size_t element = size_of(tensor.spec.dtype);
+  const auto rows = static_cast<std::size_t>(tensor.rows),
+             columns = static_cast<std::size_t>(tensor.spec.shape[0]);
+  std::vector<std::byte> stored(rows * columns * element), turned(stored.size());
+  tensor.reader->read(0, tensor.rows, stored.data());
+  for (std::size_t row = 0; row < rows; ++row)
+    for (std::size_t column = 0; column < columns; ++column)
+      std::memcpy(turned.data() + (column * rows + row) * element,
+                  stored.data() + (row * columns + column) * element, element);
+  tensor.reader = std::make_unique<MemoryRows>(std::move(turned), rows * element);
+  tensor.spec.shape = tensor.rows == 1 ? Shape{} : Shape{tensor.rows};
+  tensor.rows = static_cast<std::int64_t>(columns);
+  tensor.coordinate.clear();
+}
+
+}  // namespace lockstep::data

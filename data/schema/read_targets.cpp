@@ -1,0 +1,189 @@
+#include "data/schema/read_targets.h"
+
+#include <algorithm>
+#include <iterator>
+#include <set>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/schema/class_labels.h"
+#include "data/schema/layout.h"
+#include "data/schema/missing.h"
+#include "data/tensor_names.h"
+
+namespace lockstep::data {
+namespace {
+
+using Names = std::vector<std::string>;
+
+/// Floats are classes when the loss, the name or a stated number of classes says so.
+bool are_classes(const StoredTensor& target, const TargetQuestion& question) {
+  const TensorSpec& spec = target.spec;
+  if (question.kind != Targets::any) return question.kind == Targets::classes;
+  const bool stated = question.classes > 0 || question.first != 0;
+  if (!is_float(spec.dtype) || is_class_name(spec.name) || stated) return true;
+  if (looks_one_hot(target)) return true;
+  if (!looks_whole(target)) return false;
+  throw Error(
+      Fault::config,
+      fmt::format("{} holds whole numbers as floats: are they classes, or numbers to predict?", target.where),
+      "for classes set data.classes to how many there are; for numbers set loss.name to mse; when importing, "
+      "add --task classes or --task numbers");
+}
+
+Names names_of(const StoredTensor& file) {
+  Names names;
+  for (const auto& [number, name] : file.names) names.push_back(name);
+  return names;
+}
+
+/// The classes of all files: in sorted order where every file sorts its own, else as they first appear.
+Names united(std::span<StoredTensor* const> files) {
+  const Names first = names_of(*files.front());
+  if (std::ranges::all_of(files, [&](const StoredTensor* file) { return names_of(*file) == first; }))
+    return first;  // two classes may have one name, as two of ImageNet's have
+  Names all;
+  bool sorted = true;
+  for (const StoredTensor* file : files) {
+    const Names own = names_of(*file);
+    sorted = sorted && std::ranges::is_sorted(own);
+    std::ranges::copy_if(own, std::back_inserter(all),
+                         [&](const std::string& name) { return std::ranges::find(all, name) == all.end(); });
+  }
+  if (sorted) std::ranges::sort(all);
+  return all;
+}
+
+/// Which class each number of a file is; empty when the numbers are the classes.
+std::map<std::int64_t, std::int64_t> numbers_by_name(const StoredTensor& file, const Names& classes) {
+  std::map<std::int64_t, std::int64_t> numbers;
+  bool same = true;
+  const bool identical = names_of(file) == classes;
+  std::int64_t place = 0;
+  for (const auto& [number, name] : file.names) {
+    const auto found = identical ? classes.begin() + place++ : std::ranges::find(classes, name);
+    numbers[number] = found == classes.end() ? kNoClass : found - classes.begin();
+    same = same && numbers[number] == number;
+  }
+  if (same) numbers.clear();
+  return numbers;
+}
+
+/// Shape and code of labels: one a sample, or one a pixel of the input.
+LabelForm form_of(const Shape& stored, const TargetQuestion& question) {
+  LabelForm form{.shape = stored,
+                 .first = question.first,
+                 .ignored = question.ignored,
+                 .ignored_as = ignored_class(question.first, question.ignored)};
+  std::vector<std::int64_t> wide;
+  std::ranges::copy_if(stored.extents(), std::back_inserter(wide),
+                       [](std::int64_t each) { return each != 1; });
+  const Shape& input = question.input;
+  const Shape plane = input.rank() == 3 ? Shape{input[1], input[2]} : Shape{};
+  const bool three = stored.rank() == 3 && plane.count() > 1;
+  if (stored == plane && plane.count() > 1) return form;
+  if (three && Shape{stored[1], stored[2]} == plane) {
+    form.shape = plane;
+    form.one_hot = stored[0] > 1 ? stored[0] : 0;
+    form.stride = plane.count();
+  } else if (three && Shape{stored[0], stored[1]} == plane) {
+    form.shape = plane;
+    form.one_hot = stored[2] > 1 ? stored[2] : 0;
+  } else if (wide.size() < 2) {
+    form.shape = Shape{};
+    form.one_hot = wide.empty() ? 0 : wide.front();
+  }
+  return form;
+}
+
+/// Files whose classes differ can be matched by name only when each names every class once.
+void check_matchable(std::span<StoredTensor* const> files) {
+  for (const StoredTensor* file : files) {
+    const Names names = names_of(*file);
+    if (!names.empty() && std::set(names.begin(), names.end()).size() == names.size()) continue;
+    throw Error(Fault::data,
+                fmt::format("class names differ between files, and those of {} {}", file->where,
+                            names.empty() ? "are missing" : "repeat themselves"),
+                "give every file the attribute class_names, one name a line in the order of its labels");
+  }
+}
+
+/// The form of each file's labels, for the same classes in all.
+std::vector<LabelForm> forms_of(std::span<StoredTensor* const> files, const TargetQuestion& question,
+                                const Names& names) {
+  std::vector<LabelForm> forms;
+  for (StoredTensor* file : files) {
+    if (file->matlab) order_axes(*file, "auto");
+    forms.push_back(form_of(file->spec.shape, question));
+    forms.back().numbers = numbers_by_name(*file, names);
+    if (forms.back().one_hot > 0) forms.back().first = 0;
+  }
+  return forms;
+}
+
+/// Makes white the class 1 of black-and-white masks. Returns whether it did.
+bool map_white(std::span<StoredTensor* const> files, const TargetQuestion& question,
+               std::vector<LabelForm>& forms, TargetAnswer& answer) {
+  const std::int64_t classes = question.trained_classes > 0 ? question.trained_classes : question.classes;
+  const LabelForm& form = forms.front();
+  if (form.shape.rank() < 2 || form.one_hot > 0 || form.first != 0 || (classes != 0 && classes != 2))
+    return false;
+  const std::int64_t white = white_of_masks(files);
+  if (white == 0 || files.front()->names.contains(white)) return false;
+  const std::string found = fmt::format("the masks '{}' hold only 0 and {}", files.front()->spec.name, white);
+  if (white == question.ignored) {
+    answer.note = found + ", which is ignored: only one class is left";
+    if (classes > 0) return false;
+    throw Error(Fault::config, answer.note,
+                "remove data.ignore_label to train background and object as two classes");
+  }
+  for (LabelForm& each : forms) {
+    const auto class_of = [&](std::int64_t label) {
+      return each.numbers.contains(label) ? each.numbers.at(label) : label;
+    };
+    each.numbers = {{0, class_of(0)}, {white, class_of(1)}};
+  }
+  answer.note = found + ": they are read as classes 0 and 1";
+  return true;
+}
+
+void read_all_as_numbers(std::span<StoredTensor* const> files) {
+  for (StoredTensor* file : files) {
+    if (!file->names.empty())
+      throw Error(Fault::config, fmt::format("{} holds names, not numbers to predict", file->where),
+                  "set loss.name to softmax_cross_entropy to predict classes");
+    if (!is_float(file->spec.dtype)) read_as_numbers(*file);
+  }
+}
+
+}  // namespace
+
+TargetAnswer read_targets(std::span<StoredTensor* const> files, const TargetQuestion& question) {
+  if (question.kind == Targets::numbers) read_all_as_numbers(files);
+  if (question.kind == Targets::numbers || !are_classes(*files.front(), question)) return {};
+  TargetAnswer answer{.classes = true, .names = question.names.empty() ? united(files) : question.names};
+  auto forms = forms_of(files, question, answer.names);
+  const bool renumbered =
+      std::ranges::any_of(forms, [](const LabelForm& form) { return !form.numbers.empty(); });
+  const bool binary = map_white(files, question, forms, answer);
+  const bool one_hot = forms.front().one_hot > 0, shifted = forms.front().first != 0;
+  const bool unlike = std::ranges::any_of(files, [&](const StoredTensor* file) {
+    return is_float(file->spec.dtype) || file->spec.dtype != files.front()->spec.dtype;
+  });
+  for (std::size_t i = 0; i < files.size(); ++i) {
+    if (renumbered || binary || one_hot || shifted || unlike) read_as_classes(*files[i], forms[i]);
+    files[i]->spec.shape = forms[i].shape;
+  }
+  if (renumbered && question.names.empty()) {
+    if (files.size() > 1) check_matchable(files);
+    answer.note = fmt::format("labels are matched by class names: {}", fmt::join(answer.names, ", "));
+  }
+  answer.count = binary ? 2 : forms.front().one_hot;
+  answer.first = forms.front().first;
+  if (renumbered || question.classes == 0)
+    answer.count = std::max(answer.count, static_cast<std::int64_t>(answer.names.size()));
+  return answer;
+}
+
+}  // namespace lockstep::data

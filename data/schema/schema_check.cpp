@@ -1,0 +1,142 @@
+#include "data/schema/schema_check.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <set>
+#include <sstream>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "data/table/schema.h"
+#include "data/text/tokenizer.h"
+
+namespace lockstep::data {
+namespace {
+
+/// Spellings in use, each before the symbol that it means.
+constexpr std::pair<std::string_view, std::string_view> kSymbols[] = {
+    {"kelvin", "K"},      {"Kelvin", "K"},       {"degK", "K"},     {"celsius", "degC"}, {"Celsius", "degC"},
+    {"degree_C", "degC"}, {"degrees_C", "degC"}, {"deg_C", "degC"}, {"°C", "degC"},      {"meter", "m"},
+    {"meters", "m"},      {"metre", "m"},        {"metres", "m"},   {"second", "s"},     {"seconds", "s"},
+    {"sec", "s"},         {"pascal", "Pa"},      {"Pascal", "Pa"},  {"percent", "%"}};
+
+/// "m/s**2" as "m s-2": its factors in sorted order.
+std::string plain_units(std::string text) {
+  for (const std::string_view power : {"**", "^"})
+    for (auto at = text.find(power); at != std::string::npos; at = text.find(power))
+      text.erase(at, power.size());
+  for (auto at = text.find('/'); at != std::string::npos; at = text.find('/', at + 2)) text.insert(at, " ");
+  std::istringstream words(text);
+  std::multiset<std::string> factors;
+  for (std::string word; words >> word;) {
+    const bool divides = word.starts_with('/') && word.size() > 1;
+    if (divides) word.erase(0, 1);
+    const auto end = word.find_last_not_of("+-0123456789") + 1;
+    std::string name = word.substr(0, end), power = word.substr(end);
+    for (const auto& [spelling, symbol] : kSymbols)
+      if (name == spelling) name = symbol;
+    if (power.empty()) power = "1";
+    if (divides) power = power.starts_with('-') ? power.substr(1) : "-" + power;
+    if (!name.empty() || power != "1") factors.insert(name + power);
+  }
+  return fmt::format("{}", fmt::join(factors, " "));
+}
+
+bool say_the_same(const StatedFact& file, const StatedFact& learned) {
+  return file.text.empty() || learned.text.empty() || file.text == learned.text;
+}
+
+std::vector<std::string> lines_of(const std::string& text) {
+  std::vector<std::string> lines;
+  std::istringstream all(text);
+  for (std::string line; std::getline(all, line);) lines.push_back(line);
+  return lines;
+}
+
+/// What each number of a row means: those that are fed, and a target of numbers. Classes have names.
+std::vector<std::string> meanings_of(const StatedFact& stated) {
+  TableSchema schema = TableSchema::from_text(stated.text, stated.path);
+  if (!schema.classifies()) schema.inputs.push_back(schema.target);
+  std::vector<std::string> all;
+  for (const TableColumn& column : schema.inputs) {
+    for (const std::string& word : column.words)
+      all.push_back(fmt::format("whether '{}' is '{}'", excerpt(column.name), excerpt(word)));
+    if (!column.numbers()) continue;
+    all.push_back(
+        fmt::format("('{}' - {:.6g}) / {:.6g}", excerpt(column.name), column.mean, column.deviation));
+    if (column.gaps) all.push_back(fmt::format("whether '{}' is missing", excerpt(column.name)));
+  }
+  return all;
+}
+
+}  // namespace
+
+bool are_same_units(const std::string& one, const std::string& other) {
+  return one == other || plain_units(one) == plain_units(other);
+}
+
+std::string other_tokens(const StatedFact& file, const StatedFact& learned) {
+  if (say_the_same(file, learned)) return {};
+  const auto here = tokenizer_from_text(file.text), there = tokenizer_from_text(learned.text);
+  const std::int64_t common = std::min(here->vocabulary_size(), there->vocabulary_size());
+  for (std::int32_t token = 0; token < common; ++token) {
+    const std::string own = here->decode({&token, 1}), known = there->decode({&token, 1});
+    if (own != known)
+      return fmt::format("'{}' is in other tokens than '{}': {} is '{}', not '{}'", file.path, learned.path,
+                         token, excerpt(own), excerpt(known));
+  }
+  return {};
+}
+
+std::string other_columns(const StatedFact& file, const StatedFact& learned) {
+  if (say_the_same(file, learned)) return {};
+  std::vector<std::string> here = meanings_of(file), there = meanings_of(learned);
+  here.resize(std::max(here.size(), there.size()), "nothing");
+  there.resize(here.size(), "nothing");
+  const auto [own, known] = std::ranges::mismatch(here, there);
+  if (own == here.end()) return {};
+  return fmt::format("'{}' encodes its table otherwise than '{}': number {} of a row is {}, not {}",
+                     file.path, learned.path, own - here.begin() + 1, *own, *known);
+}
+
+std::string other_classes(const StatedFact& file, const StatedFact& learned) {
+  if (say_the_same(file, learned)) return {};
+  const std::vector<std::string> here = lines_of(file.text), there = lines_of(learned.text);
+  const auto [own, known] = std::ranges::mismatch(here, there);
+  if (here.size() != there.size() || own == here.end()) return {};
+  return fmt::format("'{}' has other classes than '{}': {} is '{}', not '{}'", file.path, learned.path,
+                     own - here.begin(), excerpt(*own), excerpt(*known));
+}
+
+void require_same_tokens(const StatedFact& file, const StatedFact& learned) {
+  const std::string difference = other_tokens(file, learned);
+  if (difference.empty()) return;
+  const std::string kind(tokenizer_from_text(learned.text)->kind());
+  throw Error(Fault::data, difference,
+              kind == "characters"
+                  ? "characters are numbered by the text that they come from: import both texts at once, "
+                    "this one as --validation"
+                  : fmt::format("import the text with the same tokenizer, '{}'", kind));
+}
+
+void require_same_columns(const StatedFact& file, const StatedFact& learned) {
+  const std::string difference = other_columns(file, learned);
+  if (difference.empty()) return;
+  throw Error(Fault::data, difference,
+              "`lockstep predict` reads new CSV files as the first one was read; to train on several, import "
+              "them as one");
+}
+
+std::string other_units(const std::string& where, const std::string& units, const std::string& learned) {
+  if (units.empty() || learned.empty() || are_same_units(units, learned)) return {};
+  return fmt::format(
+      "{} is in '{}', but the model learned from '{}': convert the values, unless both mean the same", where,
+      units, learned);
+}
+
+}  // namespace lockstep::data

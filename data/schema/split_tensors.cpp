@@ -1,0 +1,108 @@
+#include "data/schema/split_tensors.h"
+
+#include <algorithm>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+#include "data/split_names.h"
+#include "data/tensor_names.h"
+
+namespace lockstep::data {
+namespace {
+
+std::vector<std::string> names_of(const SplitPlace& place) {
+  std::vector<std::string> names;
+  for (const auto& each : place.tensors) names.push_back(each.name);
+  return names;
+}
+
+bool can_be_samples(const Hdf5Storage& storage) { return storage.dtype && storage.shape.rank() > 0; }
+
+Error unlike_rows(const StoredTensor& tensor, std::int64_t samples) {
+  return {Fault::data,
+          fmt::format("{} has {} rows, but there are {} samples", tensor.where, tensor.rows, samples),
+          tensor.matlab ? "MATLAB stores axes in reverse order: let the last one count samples, as in x = x'"
+                        : "every tensor of a split has one row per sample: make the file again"};
+}
+
+/// Where input and target are known, what has other rows than they only lies beside them.
+class Opened {
+ public:
+  Opened(const SplitPlace& place, const WantedTensors& wanted) {
+    const auto names = names_of(place);
+    input_ = find_named(names, wanted.input, input_names());
+    target_ = find_named(names, wanted.target, target_names());
+    if (input_ < 0 && target_ >= 0 && names.size() == 2) input_ = 1 - target_;
+  }
+  [[nodiscard]] bool counts(int index) const { return index == input_ || index == target_; }
+  [[nodiscard]] bool is_target(int index) const { return index == target_; }
+  [[nodiscard]] bool known() const { return input_ >= 0 || target_ >= 0; }
+  /// How many samples there are. MATLAB stores tables on their side: then the labels tell.
+  [[nodiscard]] std::int64_t samples(const Hdf5File& file, const SplitPlace& place) const {
+    const auto storage_of = [&](int index) {
+      return file.dataset(place.tensors[static_cast<std::size_t>(index)].path).storage();
+    };
+    const Shape first = storage_of(input_ >= 0 ? input_ : std::max(target_, 0)).shape;
+    const std::int64_t rows = first.rank() == 0 ? 1 : first[0];
+    if (input_ < 0 || target_ < 0 || first.rank() != 2) return rows;
+    const std::int64_t labels = storage_of(target_).shape.count();
+    return rows != labels && first[1] == labels ? labels : rows;
+  }
+
+ private:
+  int input_ = -1, target_ = -1;
+};
+
+}  // namespace
+
+int find_named(std::span<const std::string> names, const std::string& given,
+               std::span<const char* const> usual) {
+  const auto position = [&](const std::string& wanted, bool exact) {
+    const auto found = std::ranges::find_if(names, [&](const std::string& name) {
+      return exact ? name == wanted : take_apart(name).tensor == take_apart(wanted).tensor;
+    });
+    return found == names.end() ? -1 : static_cast<int>(found - names.begin());
+  };
+  if (!given.empty()) return position(given, true) >= 0 ? position(given, true) : position(given, false);
+  for (const bool exact : {true, false}) {
+    for (const char* name : usual) {
+      if (const int index = position(name, exact); index >= 0) return index;
+    }
+  }
+  return -1;
+}
+
+SplitTensors open_tensors(const Hdf5File& file, const SplitPlace& place, const WantedTensors& wanted,
+                          BlockCache& cache) {
+  SplitTensors split;
+  const Opened roles(place, wanted);
+  const auto open = [&](std::size_t i) {
+    const auto& [path, name] = place.tensors[i];
+    return roles.is_target(static_cast<int>(i)) ? open_target(file, path, name, cache)
+                                                : open_tensor(file, path, name, cache);
+  };
+  if (place.tensors.empty()) return split;
+  const std::int64_t samples = roles.samples(file, place);
+  for (std::size_t i = 0; i < place.tensors.size(); ++i) {
+    const auto& [path, name] = place.tensors[i];
+    const bool counts = roles.counts(static_cast<int>(i));
+    if (!counts && roles.known() && !file.has_dataset(path)) {
+      split.beside.insert(split.beside.begin(), name + " (unreadable, see `lockstep data info`)");
+      continue;
+    }
+    if (!counts && roles.known() && !can_be_samples(file.dataset(path).storage())) {
+      split.beside.push_back(name);
+      continue;
+    }
+    StoredTensor tensor = open(i);
+    if (counts && tensor.rows != samples && tensor.spec.shape == Shape{samples}) turn_table(tensor);
+    const bool fits = tensor.rows == samples;
+    if (!fits && (counts || !roles.known())) throw unlike_rows(tensor, samples);
+    if (fits) split.tensors.push_back(std::move(tensor));
+    if (!fits) split.beside.push_back(name);
+  }
+  return split;
+}
+
+}  // namespace lockstep::data

@@ -1,0 +1,84 @@
+#include "data/schema/stacked_tensor.h"
+
+#include <cstring>
+#include <utility>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+
+namespace lockstep::data {
+namespace {
+
+/// [channels, height, width] of a plane or of planes.
+Shape planes_of(const TensorSpec& spec) {
+  if (spec.shape.rank() == 2) return Shape{1, spec.shape[0], spec.shape[1]};
+  if (spec.shape.rank() == 3) return spec.shape;
+  throw Error(Fault::data, fmt::format("samples {} of '{}' are no planes", spec.shape.text(), spec.name),
+              "only fields of [height, width] or [channels, height, width] can be channels of one tensor");
+}
+
+class StackedReader final : public RowReader {
+ public:
+  StackedReader(std::vector<StoredTensor> parts, std::int64_t samples_per_row)
+      : parts_(std::move(parts)), samples_per_row_(samples_per_row) {
+    for (const auto& part : parts_) sample_bytes_ += part.spec.bytes();
+  }
+
+  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
+    const auto samples = static_cast<std::size_t>(count * samples_per_row_);
+    std::vector<std::byte> rows;
+    for (const auto& part : parts_) {
+      const std::size_t bytes = part.spec.bytes();
+      rows.resize(samples * bytes);
+      part.reader->read(first, count, rows.data());
+      for (std::size_t i = 0; i < samples; ++i)
+        std::memcpy(into + i * sample_bytes_, rows.data() + i * bytes, bytes);
+      into += bytes;
+    }
+  }
+
+ private:
+  std::vector<StoredTensor> parts_;
+  std::int64_t samples_per_row_;
+  std::size_t sample_bytes_ = 0;
+};
+
+void check_alike(const StoredTensor& first, const StoredTensor& part, const std::string& dataset) {
+  const Shape a = planes_of(first.spec), b = planes_of(part.spec);
+  if (part.rows == first.rows && part.samples_per_row == first.samples_per_row && a[1] == b[1] &&
+      a[2] == b[2] && part.spec.dtype == first.spec.dtype) {
+    return;
+  }
+  throw Error(Fault::data,
+              fmt::format("channel {} of '{}' has {} rows of {} {}, the first has {} of {} {}", dataset,
+                          part.spec.name, part.rows, name_of(part.spec.dtype), part.spec.shape.text(),
+                          first.rows, name_of(first.spec.dtype), first.spec.shape.text()),
+              "channels of one tensor have the same rows, planes and types");
+}
+
+}  // namespace
+
+StoredTensor stack_tensors(std::vector<StoredTensor> parts) {
+  if (parts.size() == 1) return std::move(parts.front());
+  StoredTensor whole;
+  whole.rows = parts.front().rows;
+  whole.samples_per_row = parts.front().samples_per_row;
+  whole.spec = parts.front().spec;
+  std::int64_t channels = 0;
+  for (std::size_t i = 0; i < parts.size(); ++i) {
+    const TensorSpec& spec = parts[i].spec;
+    check_alike(parts.front(), parts[i], std::to_string(i));
+    channels += planes_of(spec)[0];
+    whole.spec.missing = whole.spec.missing || spec.missing;
+    if (i > 0 && spec.units != parts.front().spec.units) whole.spec.units += ", " + spec.units;
+    if (i > 0) whole.spec.standard_name += " " + spec.standard_name;
+    whole.notes.insert(whole.notes.end(), parts[i].notes.begin(), parts[i].notes.end());
+  }
+  const Shape plane = planes_of(whole.spec);
+  whole.spec.shape = Shape{channels, plane[1], plane[2]};
+  whole.reader = std::make_unique<StackedReader>(std::move(parts), whole.samples_per_row);
+  return whole;
+}
+
+}  // namespace lockstep::data

@@ -1,0 +1,34 @@
+// Which operations are losses, and the targets that they compare predictions with.
+#include <spdlog/fmt/fmt.h>
+
+#include <variant>
+
+#include "core/error.h"
+#include "models/graph/shape_inference.h"
+
+namespace lockstep::models {
+
+Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::string& node) {
+  if (!std::holds_alternative<SoftmaxCrossEntropy>(loss)) return prediction;
+  const auto& extents = prediction.extents();
+  switch (prediction.rank()) {
+    case 2:
+      return {extents[0]};
+    case 3:
+      return {extents[0], extents[1]};
+    case 4:
+      return {extents[0], extents[2], extents[3]};
+    default:
+      throw Error(Fault::config,
+                  fmt::format("node '{}': cross-entropy wants a prediction [N, K], [N, T, K] or "
+                              "[N, K, H, W], got {}",
+                              node, prediction.text()));
+  }
+}
+
+bool is_loss(const OpSpec& spec) noexcept {
+  return std::holds_alternative<SoftmaxCrossEntropy>(spec) ||
+         std::holds_alternative<MeanSquaredError>(spec) || std::holds_alternative<SmoothL1>(spec);
+}
+
+}  // namespace lockstep::models

@@ -1,0 +1,284 @@
+// A model that a recipe describes as a list of layers, each a line such as "conv 32 kernel=5". Layers are
+// numbered from 0 and their slots named like those of PyTorch's nn.Sequential, so it loads the exports.
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <array>
+#include <sstream>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "models/zoo/blocks.h"
+#include "models/zoo/rows.h"
+
+namespace lockstep::models {
+namespace {
+
+constexpr Setting kSettings[] = {
+    {"list", SettingType::texts, "[]",
+     "layers from first to last, such as [conv 32, norm, relu, max_pool, flatten, linear]"},
+    kSynchronisedNorm,
+};
+
+/// Where a layer is added, and what it must know of its surroundings.
+struct Place {
+  GraphBuilder& builder;
+  int x;
+  std::string name;      ///< of its slots
+  Options options;       ///< the words behind the layer's name
+  std::int64_t outputs;  ///< what the data set asks for: classes, channels or numbers
+  bool first;            ///< it gets the samples
+  bool before_norm;      ///< the next layer is a norm
+  BatchNorm norm;
+
+  [[nodiscard]] std::int64_t width(std::string_view key) const {
+    return options.given(key) ? options.integer(key) : outputs;
+  }
+  [[nodiscard]] Pair pair(std::string_view key) const { return {options.integer(key), options.integer(key)}; }
+};
+
+constexpr Setting kName{"name", SettingType::text, "", "of its slots, instead of its number"};
+constexpr Setting kNoSettings[] = {kName};
+constexpr Setting kConv[] = {{"channels", SettingType::integer, "0", "", "[1,inf)"},
+                             {"kernel", SettingType::integer, "3", "", "[1,inf)"},
+                             {"stride", SettingType::integer, "1", "", "[1,inf)"},
+                             {"padding", SettingType::integer, "0", "", "[0,inf)"},
+                             {"bias", SettingType::boolean, "true", ""},
+                             {"start", SettingType::text, "random", "", "random|identity|whitened"},
+                             kName};
+constexpr Setting kNorm[] = {kName,
+                             {"scale", SettingType::boolean, "true", ""},
+                             {"momentum", SettingType::real, "0.1", "", "(0,1]"},
+                             {"epsilon", SettingType::real, "1e-5", "", "(0,inf)"}};
+constexpr Setting kResidual[] = {{"channels", SettingType::integer, "0", "", "[1,inf)"},
+                                 {"stride", SettingType::integer, "1", "", "[1,inf)"},
+                                 kName};
+constexpr Setting kPool[] = {{"size", SettingType::integer, "2", "", "[1,inf)"},
+                             {"stride", SettingType::integer, "2", "", "[1,inf)"},
+                             {"padding", SettingType::integer, "0", "", "[0,inf)"},
+                             kName};
+constexpr Setting kGelu[] = {{"form", SettingType::text, "tanh", "", "tanh|exact"}, kName};
+constexpr Setting kDropout[] = {{"rate", SettingType::real, "0.5", "", "[0,1)"}, kName};
+constexpr Setting kLinear[] = {{"features", SettingType::integer, "0", "", "[1,inf)"},
+                               {"start", SettingType::text, "random", "", "random|zeros"},
+                               kName};
+
+/// What the published recipe adds to the variance of patches.
+constexpr float kWhiteningEpsilon = 5e-4f;
+
+/// Weights from the data: an output and its negative for each direction of a patch, at most.
+Init whitened(const Place& at, const Conv2d& spec) {
+  const Shape& in = at.builder.shape(at.x);
+  if (!at.first || in.rank() != 4)
+    throw Error(Fault::config, "start=whitened takes its weights from images that it is fed",
+                "put the layer first, or leave that out");
+  const std::int64_t most = 2 * in[1] * spec.kernel[0] * spec.kernel[1];
+  if (spec.out_channels % 2 != 0 || spec.out_channels > most)
+    throw Error(Fault::config, fmt::format("start=whitened makes {} channels at most, an even number", most),
+                fmt::format("write 'conv {}'", most));
+  return Init::whitening(kWhiteningEpsilon);
+}
+
+/// With a norm behind it a bias has no effect, so it is there only where the recipe asks for it.
+int conv(const Place& at) {
+  const Pair kernel = at.pair("kernel");
+  const Pair same{kernel[0] / 2, kernel[1] / 2};
+  const Conv2d spec{.out_channels = at.width("channels"),
+                    .kernel = kernel,
+                    .stride = at.pair("stride"),
+                    .padding = at.options.given("padding") ? at.pair("padding") : same,
+                    .bias = at.options.given("bias") ? at.options.boolean("bias") : !at.before_norm};
+  const Shape& in = at.builder.shape(at.x);
+  const Init bias = uniform_fan_in((in.rank() == 4 ? in[1] : 1) * kernel[0] * kernel[1]);
+  Init weight = at.before_norm ? he_fan_out(spec.out_channels, kernel) : bias;
+  const std::string start = at.options.text("start");
+  weight.identity = start == "identity";
+  if (start == "whitened") weight = whitened(at, spec);
+  return at.builder.conv2d(at.x, at.name, spec, weight, weight.identity ? Init::constant(0) : bias);
+}
+
+int norm(const Place& at) {
+  BatchNorm spec = at.norm;
+  spec.momentum = static_cast<float>(at.options.real("momentum"));
+  spec.epsilon = static_cast<float>(at.options.real("epsilon"));
+  Init scale = Init::constant(1);
+  scale.fixed = !at.options.boolean("scale");
+  return at.builder.batch_norm(at.x, at.name, spec, scale);
+}
+
+template <class Op>
+int plain(const Place& at) {
+  return at.builder.apply(Op{}, {at.x}, at.name);
+}
+
+template <class Op>
+int pool(const Place& at) {
+  const Pair size = at.pair("size");
+  return at.builder.apply(Op{.kernel = size,
+                             .stride = at.options.given("stride") ? at.pair("stride") : size,
+                             .padding = at.pair("padding")},
+                          {at.x}, at.name);
+}
+
+int gelu(const Place& at) {
+  return at.builder.apply(Gelu{.tanh = at.options.text("form") == "tanh"}, {at.x}, at.name);
+}
+
+int drop(const Place& at) { return dropout(at.builder, at.x, at.options.real("rate"), at.name); }
+
+int dense(const Place& at) {
+  const Shape& in = at.builder.shape(at.x);
+  if (in.rank() != 2)
+    throw Error(Fault::config, "a linear layer takes one row of numbers a sample",
+                "put 'flatten' or 'global_pool' before it");
+  const std::int64_t features = at.width("features");
+  if (at.options.text("start") == "random") return linear(at.builder, at.x, at.name, features);
+  return at.builder.linear(at.x, at.name, Linear{.out_features = features}, Init::constant(0));
+}
+
+/// The basic block of a ResNet (He et al., 2016), with torchvision's names.
+int residual(const Place& at) {
+  const std::int64_t stride = at.options.integer("stride"), channels = at.width("channels");
+  const auto conv_of = [&](int from, const char* conv, const char* norm_name, std::int64_t kernel,
+                           std::int64_t step) {
+    const Conv2d spec{.out_channels = channels,
+                      .kernel = {kernel, kernel},
+                      .stride = {step, step},
+                      .padding = {kernel / 2, kernel / 2}};
+    return conv_norm(
+        at.builder, from,
+        {.conv = at.name + conv, .norm = at.name + norm_name, .spec = spec, .batch_norm = at.norm});
+  };
+  int y = relu(at.builder, conv_of(at.x, ".conv1", ".bn1", 3, stride), at.name + ".relu1");
+  y = conv_of(y, ".conv2", ".bn2", 3, 1);
+  const bool same = stride == 1 && at.builder.shape(at.x)[1] == channels;
+  const int around = same ? at.x : conv_of(at.x, ".downsample.0", ".downsample.1", 1, stride);
+  return relu(at.builder, at.builder.apply(Add{}, {y, around}, at.name + ".add"), at.name + ".relu");
+}
+
+struct Kind {
+  std::string_view name;
+  std::span<const Setting> settings;  ///< a bare value is that of the first
+  int (*add)(const Place&);
+};
+constexpr std::array kKinds{
+    Kind{"conv", kConv, conv},
+    Kind{"norm", kNorm, norm},
+    Kind{"relu", kNoSettings, plain<Relu>},
+    Kind{"leaky_relu", kNoSettings, plain<LeakyRelu>},
+    Kind{"gelu", kGelu, gelu},
+    Kind{"max_pool", kPool, pool<MaxPool>},
+    Kind{"average_pool", kPool, pool<AveragePool>},
+    Kind{"global_pool", kNoSettings, plain<GlobalAveragePool>},
+    Kind{"residual", kResidual, residual},
+    Kind{"dropout", kDropout, drop},
+    Kind{"flatten", kNoSettings, plain<Flatten>},
+    Kind{"linear", kLinear, dense},
+};
+
+const Kind& kind_named(const std::string& name) {
+  std::vector<std::string> names;
+  for (const Kind& kind : kKinds) {
+    if (kind.name == name) return kind;
+    names.emplace_back(kind.name);
+  }
+  throw unknown_name("layer", name, names);
+}
+
+struct Layer {
+  std::string where;  ///< "layer 3, 'max_pool 2'"
+  std::string name;
+  const Kind* kind = nullptr;
+  Options options;
+};
+
+/// Says of which layer an error speaks.
+template <class Action>
+auto within(const std::string& where, const Action& action) {
+  try {
+    return action();
+  } catch (const Error& error) {
+    throw Error(error.fault(), where + ": " + error.what(),
+                error.hint().empty() ? "docs/recipe.md tells what each layer takes" : error.hint());
+  }
+}
+
+/// "conv 32 kernel=5": the name, a value for its first setting, others by name.
+Layer read_layer(std::string line, std::size_t number) {
+  Layer layer{.where = fmt::format("layer {}, '{}'", number, excerpt(line)), .name = std::to_string(number)};
+  std::ranges::replace(line, ',', ' ');
+  std::istringstream words(line);
+  std::string word;
+  words >> word;
+  within(layer.where, [&] {
+    layer.kind = &kind_named(word);
+    std::vector<std::pair<std::string, std::string>> given;
+    while (words >> word) {
+      const std::size_t equals = word.find('=');
+      const bool bare = equals == std::string::npos;
+      if (bare && !given.empty())
+        throw Error(Fault::config, fmt::format("what is '{}'?", excerpt(word)), "write it as KEY=VALUE");
+      given.emplace_back(bare ? std::string(layer.kind->settings[0].key) : word.substr(0, equals),
+                         bare ? word : word.substr(equals + 1));
+    }
+    layer.options = Options::of(layer.kind->settings, given, "its settings");
+  });
+  if (layer.options.given("name")) layer.name = layer.options.text("name");
+  return layer;
+}
+
+std::int64_t outputs_of(const Task& task) {
+  if (task.classes > 0) return task.classes;
+  return task.target.rank() == 3 ? task.target[0] : task.target.count();
+}
+
+class Layers final : public Model {
+ public:
+  explicit Layers(const Options& options) : norm_{.synchronised = options.boolean("synchronised_norm")} {
+    for (const std::string& line : options.texts("list")) layers_.push_back(read_layer(line, layers_.size()));
+    if (layers_.empty())
+      throw Error(Fault::config, fmt::format("{} has no layers", options.where("list")),
+                  "docs/recipe.md shows a model as a list of layers");
+  }
+
+  void build(GraphBuilder& builder, const Task& task) const override {
+    if (task.input_dtype != Dtype::f32)
+      throw Error(Fault::config, "model 'layers' takes numbers, the data set has tokens", "use model gpt2");
+    int x = builder.input(task.input, task.input_dtype);
+    for (std::size_t i = 0; i < layers_.size(); ++i) {
+      const Layer& layer = layers_[i];
+      const bool before_norm = i + 1 < layers_.size() && layers_[i + 1].kind->add == norm;
+      const std::string met = fmt::format("{}, which gets {}", layer.where, sample_of(builder, x).text());
+      x = within(met, [&] {
+        return layer.kind->add(
+            {builder, x, layer.name, layer.options, outputs_of(task), i == 0, before_norm, norm_});
+      });
+    }
+    expect_answer(sample_of(builder, x), task);
+    builder.predict(x);
+  }
+
+ private:
+  static Shape sample_of(const GraphBuilder& builder, int x) {
+    const auto& extents = builder.shape(x).extents();
+    return Shape(std::vector<std::int64_t>(extents.begin() + 1, extents.end()));
+  }
+  /// A class or some numbers a sample; whatever maps fields is compared with its targets later.
+  void expect_answer(const Shape& answer, const Task& task) const {
+    if (task.target.rank() > 1 || answer == Shape{outputs_of(task)}) return;
+    throw Error(Fault::config,
+                fmt::format("{} is the last and gives {}, the data set wants {}", layers_.back().where,
+                            answer.text(), Shape{outputs_of(task)}.text()),
+                "end the list with 'linear', which has as many outputs as there are classes");
+  }
+
+  std::vector<Layer> layers_;
+  BatchNorm norm_;
+};
+
+}  // namespace
+
+std::span<const Setting> layers_settings() noexcept { return kSettings; }
+std::unique_ptr<Model> make_layers(const Options& options) { return std::make_unique<Layers>(options); }
+
+}  // namespace lockstep::models

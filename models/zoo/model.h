@@ -1,0 +1,76 @@
+// A model: a name, settings, and a function that adds its nodes to a graph.
+#pragma once
+
+#include <memory>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "core/config/options.h"
+#include "core/config/registry.h"
+#include "models/graph/graph.h"
+
+namespace lockstep::models {
+
+/// What the data set offers and wants; zero where it does not apply.
+struct Task {
+  Shape input;                     ///< of one sample: [3, 32, 32], [64] for tokens
+  Dtype input_dtype = Dtype::f32;  ///< i32 for tokens
+  Shape target;  ///< of one sample: [] for a class, [64] for next tokens, [1, 64, 128] for a field
+  std::int64_t classes = 0;  ///< labels or vocabulary size; 0 for fields
+};
+
+class Model {
+ public:
+  virtual ~Model() = default;
+  /// Adds nodes from input to prediction (not the loss). Throws Fault::config when the task does not fit,
+  /// with the cure.
+  virtual void build(GraphBuilder& builder, const Task& task) const = 0;
+  /// Pairs (our slot name, name in the ecosystem's files) where they differ, and whether that file stores the
+  /// transpose (GPT-2's Conv1D): used by import and export. A slot may have several: export writes the first,
+  /// import takes whichever is there (all that are must be equal: tied weights stored twice).
+  struct ForeignName {
+    std::string ours, theirs;
+    bool transposed = false;
+    /// Of a table with a row per token or position: the setting that says how many there are.
+    std::string_view length_setting = {};
+  };
+  [[nodiscard]] virtual std::vector<ForeignName> foreign_names() const { return {}; }
+  /// Endings of names in such files that hold no weights (constant masks): import passes over them.
+  [[nodiscard]] virtual std::vector<std::string> ignored_endings() const { return {}; }
+  /// What the config.json beside such files must say for their weights to mean the same here. Only what names
+  /// and shapes of tensors do not tell.
+  struct ForeignFact {
+    std::string key;
+    std::vector<std::string> values;  ///< any of these, numbers as JSON writes them
+    std::string_view setting = {};    ///< takes the file's value; empty: none does
+  };
+  [[nodiscard]] virtual std::vector<ForeignFact> foreign_facts() const { return {}; }
+};
+
+[[nodiscard]] const Registry<Model>& models();
+
+/// Losses by name (softmax_cross_entropy, mse, smooth_l1) as settings of the config kind "loss".
+struct LossChoice {
+  virtual ~LossChoice() = default;
+  [[nodiscard]] virtual OpSpec spec() const = 0;
+};
+
+}  // namespace lockstep::models
+
+template <>
+struct lockstep::RowTraits<lockstep::models::LossChoice> {
+  bool class_labels = false;  ///< its targets are classes, and it has the setting `ignore_index`
+};
+
+namespace lockstep::models {
+
+[[nodiscard]] const Registry<LossChoice>& losses();
+
+/// The whole graph: model, then loss (null: none, for inference). Throws Fault::config when the loss or the
+/// model's output does not fit the task's targets.
+[[nodiscard]] Graph build_graph(const Model& model, const Task& task, std::int64_t microbatch,
+                                const OpSpec* loss);
+
+}  // namespace lockstep::models

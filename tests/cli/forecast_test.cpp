@@ -1,0 +1,74 @@
+// `lockstep forecast`: a table and JSON without data set, GPU or other ranks, and refusals that name the
+// cure.
+#include "tests/cli/program_test.h"
+
+namespace lockstep::programs {
+namespace {
+
+class ForecastCommand : public ProgramTest {
+ protected:
+  void SetUp() override {
+    write_text(file("r.yaml"),
+               "model: cnn\ndata: {files: [none.h5]}\nbatch: {global: 64}\ntrain: {steps: 1}\nrate: {peak: "
+               "0.1}\n");
+  }
+  [[nodiscard]] std::string words(const std::string& more) const {
+    return "$L forecast " + file("r.yaml") + " --compute-ms 20 " + more;
+  }
+  /// The rows of the JSON file.
+  [[nodiscard]] Json rows(const std::string& more) const {
+    run(words("--json " + file("f.json") + " " + more));
+    return json_of(file("f.json")).at("rows");
+  }
+};
+
+TEST_F(ForecastCommand, tells_step_schedule_and_efficiency_for_each_number_of_ranks) {
+  const std::string table = run(words("--ranks 1,2,64 --link 10Gbit,5us"));
+  for (const char* part : {"ranks", "schedule", "step", "exposed", "efficiency", "10 Gbit/s and 5 us",
+                           "no data set, so it assumes samples of [1, 28, 28], 10 classes"})
+    EXPECT_PRED2(holds, table, part);
+  const Json all = rows("--ranks 1,2,64 --link 10Gbit,5us");
+  ASSERT_EQ(all.size(), 3);
+  EXPECT_EQ(all[0].at("step_ms"), 20);
+  EXPECT_EQ(all[2].at("ranks"), 64);
+  for (const Json& row : all) {
+    const double step = row.at("step_ms"), compute = row.at("compute_ms");
+    EXPECT_NEAR(step, compute + row.at("exposed_comm_ms").get<double>(), 1e-9);
+    EXPECT_NEAR(row.at("efficiency"), 20 / step, 1e-9);
+  }
+}
+
+TEST_F(ForecastCommand, tells_all_schedules_or_the_named_ones) {
+  EXPECT_GT(rows("--ranks 4 --schedule all").size(), 5);
+  const Json two = rows("--ranks 4 --schedule ring,double_tree:segment=4096");
+  ASSERT_EQ(two.size(), 2);
+  EXPECT_LE(two[0].at("step_ms"), two[1].at("step_ms"));
+}
+
+TEST_F(ForecastCommand, tells_what_other_links_would_bring) {
+  EXPECT_PRED2(holds, run(words("--ranks 8 --link 1Gbit --links")), "no latency");
+  static_cast<void>(rows("--ranks 8 --link 1Gbit --links"));
+  const Json links = json_of(file("f.json")).at("links").at(0);
+  EXPECT_EQ(links.at("efficiency").at(2), json_of(file("f.json")).at("rows").at(0).at("efficiency"));
+  EXPECT_LT(links.at("efficiency").at(0), links.at("efficiency").at(4));
+}
+
+TEST_F(ForecastCommand, takes_the_link_from_a_measurement) {
+  run("$MPI -n 2 $L bench allreduce --min 1K --max 64K -n 2 --schedule ring --json " + file("b.json"));
+  EXPECT_PRED2(holds, run(words("--measured " + file("b.json"))), "link measured between 2 ranks");
+  expect_refused(shell(words("--link 1Gbit --measured " + file("b.json"))), 2, {"--link", "--measured"});
+  expect_refused(shell(words("--measured " + file("none.json"))), 2, {"none.json"});
+}
+
+TEST_F(ForecastCommand, impossible_words_are_refused) {
+  expect_refused(shell("$L forecast " + file("r.yaml")), 2, {"compute-ms"});
+  expect_refused(shell(words("--link fast")), 2, {"'fast' is not a link", "100Gbit,2us"});
+  expect_refused(shell(words("--ranks 0")), 2, {"ranks"});
+  expect_refused(shell(words("--fabric mesh")), 2, {"fat_tree"});
+  expect_refused(shell(words("--sample 3x")), 2, {"3x224x224"});
+  expect_refused(shell(words("--schedule auto")), 2, {"auto"});
+  expect_refused(shell(words("--json /nowhere/f.json")), 2, {"/nowhere/f.json"});
+}
+
+}  // namespace
+}  // namespace lockstep::programs

@@ -1,0 +1,70 @@
+// How long `lockstep train` trains: as the recipe says, for a trial, or until it gets no better.
+#include "tests/cli/program_test.h"
+
+namespace lockstep::programs {
+namespace {
+
+class Length : public ProgramTest {
+ protected:
+  /// An evaluation of this model changes only with its weights.
+  Length() { write_images("c.yaml", "{name: mlp, mlp: {hidden: [8]}}"); }
+  std::string train(const std::string& words) const {
+    return run("$L train " + file("c.yaml") + " " + words);
+  }
+};
+
+TEST_F(Length, steps_try_a_recipe_with_warm_up_and_evaluation_to_match) {
+  const std::string output = train("--steps 3 --set rate.warmup_steps=200 --run-dir " + file("run"));
+  EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 3);
+  EXPECT_PRED2(holds, output, "samples 12") << "3 microbatches of 4";
+  EXPECT_FALSE(holds(output, "warmup_steps")) << output;
+  expect_refused(shell("$L train " + file("c.yaml") + " --steps 0"), 2, {"--steps"});
+}
+
+TEST_F(Length, larger_batch_leaves_epochs_out_and_a_resumed_run_says_how_to_see_them) {
+  const std::string there = " --run-dir " + file("run"), larger = "--resume --set batch.global=32";
+  train("--set train.steps=0 --set train.epochs=2" + there);  // 12 steps of 16 samples
+  const std::string three = train(larger + " --set train.steps=0 --set train.epochs=3" + there);
+  EXPECT_PRED2(holds, three, "192 of 288 samples");
+  EXPECT_PRED2(holds, three, "done after 12 steps: nothing is left");
+  ASSERT_PRED2(holds, three, "--set train.epochs=0 --set train.steps=15");
+  train(larger + " --set train.epochs=0 --set train.steps=15" + there);
+  EXPECT_EQ(json_of(file("run/summary.json")).at("samples"), 288);
+  std::vector<std::int64_t> seen;
+  for (const Json& line : lines_of(file("run/metrics.jsonl")))
+    if (line.at("event") == "step") seen.push_back(line.at("samples"));
+  EXPECT_EQ(seen.back(), 288);
+  const std::string all = train(larger + " --set train.steps=0 --set train.epochs=3" + there);
+  EXPECT_PRED2(holds, all, "done after 15 steps: nothing is left");
+  EXPECT_FALSE(holds(all, "of 288 samples")) << all;
+}
+
+TEST_F(Length, patience_ends_a_training_that_gets_no_better) {
+  // A rate of nothing: the first evaluation stays the best.
+  const std::string words = "--set rate.peak=1e-30 --set train.steps=12 --set eval.every_steps=2 --run-dir ";
+  train(words + file("patient"));
+  EXPECT_EQ(json_of(file("patient/summary.json")).at("steps"), 12);
+  EXPECT_PRED2(holds, train(words + file("run") + " --set train.patience=2"), "since step 2 no evaluation");
+  EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 6);
+  train(words + file("run") + " --set train.patience=2 --resume");
+  EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 6);
+  expect_refused(shell("$L train " + file("c.yaml") + " --set train.patience=2"), 2,
+                 {"train.patience", "eval.every_steps"});
+}
+
+TEST_F(Length, target_ends_a_training_and_a_resumed_one_says_so) {
+  const std::string words =
+      "--set eval.every_steps=2 --set 'train.until={loss: 100}' --run-dir " + file("run");
+  EXPECT_PRED2(holds, train(words), "target   loss 100 reached in ");
+  const Json target = json_of(file("run/summary.json")).at("target");
+  EXPECT_EQ(target.at("step"), 2);
+  double parts = 0;
+  for (const auto& [name, seconds] : target.at("parts").items()) parts += seconds.get<double>();
+  EXPECT_NEAR(parts, target.at("seconds").get<double>(), 1e-9);
+  EXPECT_PRED2(holds, train(words + " --resume"), "done after 2 steps, which reached loss 100");
+  EXPECT_FALSE(holds(train(words + " --set train.until.loss=1e-9 --resume"), "nothing is left"));
+  EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 6);
+}
+
+}  // namespace
+}  // namespace lockstep::programs

@@ -1,0 +1,73 @@
+// A rank that is killed or stands still under any rule of synchronisation: the job ends soon, with the exit
+// code that docs/run-files.md gives, and says which rank it was.
+#include <gtest/gtest.h>
+
+#include <fstream>
+#include <string>
+#include <vector>
+
+#include "tests/support/shell.h"
+#include "tests/support/tiny_run.h"
+#include "trainer/sync/registry.h"
+
+namespace lockstep::programs {
+namespace {
+
+class LostRank : public testing::TestWithParam<std::string> {
+ protected:
+  LostRank() {
+    const std::string& dir = scratch_.path();
+    trainer::write_tiny_images(dir + "/images.h5");
+    std::ofstream(dir + "/c.yaml") << "model: {name: mlp}\n"
+                                   << "data: {files: [" << dir << "/images.h5]}\n"
+                                   << "batch: {global: 16}\n"
+                                   << "train: {steps: 100000000}\n"
+                                   << "rate: {peak: 1e-6}\n"  // no rule diverges
+                                   << "device: reference\n"
+                                   << "run: {deadline_s: 3, log_every: 1}\n"
+                                   << "sync: {name: " << GetParam() << ", period: 2}\n";
+  }
+
+  /// Trains on four ranks without end, and sends `signal` to the last one after some steps.
+  [[nodiscard]] Ran lose(const std::string& signal) const {
+    const std::string& dir = scratch_.path();
+    return shell("$MPI -n 4 $L train " + dir + "/c.yaml --run-dir " + dir + "/run & MPIRUN=$!\n" +
+                 "for i in $(seq 300); do grep -qs '\"step\":20,' " + dir +
+                 "/run/metrics.jsonl && break; sleep 0.1; done\n"
+                 "kill -" +
+                 signal +
+                 " $(pgrep -P $MPIRUN | tail -n 1)\n"
+                 "SECONDS=0; wait $MPIRUN; echo ended with $? after $SECONDS s");
+  }
+
+ private:
+  ScratchDirectory scratch_;
+};
+
+TEST_P(LostRank, killed_ends_the_job_and_is_named) {
+  const Ran ran = lose("KILL");
+  EXPECT_EQ(ran.code, 0) << "still there after a minute";
+  const bool by_launcher = ran.output.find("ended with 137 after") != std::string::npos;
+  const bool by_other_rank = ran.output.find("ended with 4 after") != std::string::npos;
+  EXPECT_TRUE(by_launcher || by_other_rank) << ran.output;  // whichever saw it first
+  EXPECT_NE(ran.output.find("rank 3"), std::string::npos) << ran.output;
+}
+
+TEST_P(LostRank, paused_ends_the_job_and_is_named) {
+  const Ran ran = lose("STOP");
+  EXPECT_EQ(ran.code, 0) << "still there after a minute";
+  EXPECT_NE(ran.output.find("ended with 4 after"), std::string::npos) << ran.output;
+  EXPECT_NE(ran.output.find("rank 3 did not answer"), std::string::npos) << ran.output;
+}
+
+std::vector<std::string> all_rules() {
+  std::vector<std::string> names;
+  for (const trainer::SyncRegistry::Row& row : trainer::synchronisers().rows()) names.emplace_back(row.name);
+  return names;
+}
+
+INSTANTIATE_TEST_SUITE_P(EveryRule, LostRank, testing::ValuesIn(all_rules()),
+                         [](const auto& row) { return row.param; });
+
+}  // namespace
+}  // namespace lockstep::programs

@@ -1,0 +1,82 @@
+// Ready recipes by name, and what completion offers: both in any folder, from wherever the program lies.
+#include "tests/cli/program_test.h"
+
+namespace lockstep::programs {
+namespace {
+
+/// A small data set where the quickstart looks for its own, which takes seconds to make.
+const std::string kMade = "$L data generate weather --train 64 --test 8 --output weather.h5 >/dev/null\n";
+
+TEST(ReadyRecipes, quickstart_makes_its_data_in_an_empty_folder) {
+  const Ran ran = shell("$L train quickstart --dry-run && ls", 240);
+  EXPECT_EQ(ran.code, 0) << ran.output;
+  EXPECT_PRED2(holds, ran.output, "made weather.h5 (weather, train ");
+  EXPECT_PRED2(holds, ran.output, "\nweather.h5\n");
+  const Ran control = shell("$L train quickstart --dry-run --set data.generate=none");
+  expect_refused(control, 3, {"no file 'weather.h5'"});
+}
+
+TEST(ReadyRecipes, data_that_is_there_is_not_made) {
+  const Ran ran = shell(kMade + "$L train quickstart --dry-run && $L data info weather.h5");
+  EXPECT_EQ(ran.code, 0) << ran.output;
+  EXPECT_FALSE(holds(ran.output, "made ")) << ran.output;
+}
+
+TEST(ReadyRecipes, own_file_of_the_name_wins_and_is_said) {
+  const std::string own =
+      "echo 'model: mlp\ndata: {files: [mine.h5]}\nbatch: {global: 8}\ntrain: {steps: 1}' > "
+      "quickstart.yaml\n";
+  const Ran ran = shell(own + "$L train quickstart --dry-run");
+  expect_refused(
+      ran, 3, {"no file 'mine.h5'", "note: 'quickstart.yaml' of this folder is used, not the ready recipe"});
+  const Ran other = shell(kMade + "mkdir quickstart\n$L train quickstart --dry-run");
+  EXPECT_EQ(other.code, 0) << other.output;
+  EXPECT_FALSE(holds(other.output, "note:"));
+}
+
+TEST(ReadyRecipes, unknown_name_lists_the_nearest) {
+  expect_refused(shell("$L train quikstart"), 2,
+                 {"'quikstart'", "did you mean 'quickstart'?", "cifar_resnet20"});
+  expect_refused(shell("$L train quickstart.yml"), 2, {"cannot read the config 'quickstart.yml'"});
+}
+
+TEST(ReadyRecipes, moved_program_finds_its_own) {
+  const std::string move = kMade + "mkdir -p here/bin && cp $L here/bin && mv here there\n";
+  const Ran bare = shell(move + "there/bin/lockstep train quickstart --dry-run");
+  expect_refused(bare, 2, {"'quickstart'"});
+  const Ran whole = shell("mkdir -p here/share && cp -r $(dirname $L)/share/lockstep here/share\n" + move +
+                          "there/bin/lockstep train quickstart --dry-run");
+  EXPECT_EQ(whole.code, 0) << whole.output;
+}
+
+/// What bash offers for the last of `words`, between blanks.
+std::string offered(const std::string& words) {
+  const Ran ran = shell(
+      "source $(dirname $L)/completion/lockstep\n"
+      "COMP_WORDS=(" +
+      words +
+      ") COMP_CWORD=$((${#COMP_WORDS[@]} - 1))\n"
+      "COMP_WORDS[0]=$L; _lockstep; echo \" ${COMPREPLY[*]} \"");
+  EXPECT_EQ(ran.code, 0) << ran.output;
+  return ran.output;
+}
+
+TEST(Completion, offers_commands_options_and_recipes) {
+  EXPECT_EQ(offered("lockstep tr"), " train \n");
+  for (const char* command :
+       {" train ", " eval ", " generate ", " data ", " bench ", " export ", " --version "})
+    EXPECT_PRED2(holds, offered("lockstep ''"), command);
+  EXPECT_EQ(offered("lockstep train qui"), " quickstart \n");
+  EXPECT_EQ(offered("lockstep bench step gpt"), " gpt2_124m gpt_fast \n");
+  EXPECT_EQ(offered("lockstep train quickstart --dr"), " --dry-run \n");
+  EXPECT_EQ(offered("lockstep bench ''"), " allreduce compress step \n");
+  EXPECT_EQ(offered("lockstep bench step --sus"), " --sustain \n");
+  EXPECT_EQ(offered("lockstep data ''"), " import generate info \n");
+  EXPECT_EQ(offered("lockstep data generate ''"), " weather noise_images noise_tokens \n");
+  EXPECT_EQ(offered("lockstep data import i"), " idx images \n");
+  EXPECT_EQ(offered("lockstep data import idx --comp"), " --compression \n");
+  EXPECT_EQ(offered("lockstep data info x"), "  \n");  // files, by the shell
+}
+
+}  // namespace
+}  // namespace lockstep::programs

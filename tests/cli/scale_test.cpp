@@ -1,0 +1,161 @@
+// `lockstep scale` and `lockstep report`: real launches of a tiny model, their files, and going on.
+#include <csignal>
+
+#include "tests/cli/program_test.h"
+
+namespace lockstep::programs {
+namespace {
+
+class ScaleCommand : public ProgramTest {
+ protected:
+  ScaleCommand() { write_images("q.yaml", "mlp"); }
+  /// With the folder of the study at the end.
+  [[nodiscard]] std::string scale(const std::string& words, const std::string& folder = "study") const {
+    return "OMPI_MCA_rmaps_base_oversubscribe=1 $L scale " + file("q.yaml") + " --steps 30 " + words +
+           " --output " + file(folder);
+  }
+  [[nodiscard]] std::size_t launches(const std::string& folder = "study") const {
+    std::size_t all = 0;
+    const Json study = json_of(file(folder + "/scaling.json"));
+    for (const Json& point : study.at("points")) all += point.at("launches").size();
+    return all;
+  }
+};
+
+TEST_F(ScaleCommand, measures_every_point_and_goes_on_with_what_is_missing) {
+  const std::string first = run(scale("--ranks 1,2 --repeat 1"));
+  for (const char* part : {"Strong scaling", "round 1/1", "speed-up", "load balance", "report.html"})
+    EXPECT_PRED2(holds, first, part);
+  EXPECT_EQ(launches(), 2U);
+  const std::string second = run(scale("--ranks 1,2 --repeat 2 --mode both"));
+  EXPECT_FALSE(holds(second, "round 1/2    1 rank ")) << second;
+  EXPECT_EQ(launches(), 6U);  // three points, of which weak scaling added one
+  const std::string third = run(scale("--ranks 1,2 --repeat 2 --mode both"));
+  EXPECT_FALSE(holds(third, "round")) << third;
+  EXPECT_PRED2(holds, third, "Weak scaling");
+  for (const char* name : {"report.html", "scaling.csv", "scaling.md"})
+    EXPECT_PRED2(holds, text_of(file("study/") + name), "weak") << name;
+}
+
+TEST_F(ScaleCommand, what_training_would_refuse_is_refused_before_the_first_launch) {
+  expect_refused(shell(scale("--ranks 1,5")), 2, {"5 ranks", "4 microbatches"});
+  expect_refused(shell(scale("--ranks two")), 2, {"two", "--ranks"});
+  expect_refused(shell(scale("--sweep allreduce.nmae=ring")), 2, {"allreduce.nmae", "allreduce.name"});
+  expect_refused(shell(scale("--sweep batch.global=8,16")), 2, {"batch.global=8", "--set", "--output"});
+  expect_refused(shell(scale("--sweep batch.per_rank=8")), 2, {"batch.per_rank=8"});
+  expect_refused(shell(scale("--sweep sync.name=bulk,diloco")), 2, {"'diloco'", "100 steps", "--steps 200"});
+  expect_refused(shell(scale("--set sync.name=local_sgd --set sync.period=16")), 2,
+                 {"16 steps", "sync.period"});
+  expect_refused(shell(scale("--mode string")), 2, {"string", "strong"});
+  expect_refused(shell(scale("--forecast 64,none")), 2, {"--forecast", "64,none"});
+  expect_refused(shell(scale("--forecast 64 --link fast")), 2, {"'fast' is not a link"});
+  expect_refused(shell(scale("--forecast 64 --set sync.name=gossip")), 2, {"gossip"});
+  expect_refused(shell(scale("--forecast 64 --sweep sync.name=gossip,bulk")), 2, {"gossip"});
+  expect_refused(shell(scale("--launcher mpriun")), 2, {"mpriun", "mpirun"});
+  write_text(file("notes.txt"), "mine");
+  expect_refused(shell(scale("", ".")), 2, {"other files"});
+}
+
+/// Only Slurm has `srun`: here a script takes its words, keeps them, and starts the ranks.
+TEST_F(ScaleCommand, starts_ranks_by_srun_on_as_few_nodes_as_hold_them) {
+  write_text(file("srun"), "#!/bin/bash\nprintf '%s ' \"$@\" >> " + file("words") +
+                               "\nfor word; do shift; [[ $word == --mpi=* || $word == --nodes=* || $word == "
+                               "--cpus-per-task=* ]] || set -- "
+                               "\"$@\" \"$word\"; done\n"
+                               "unset SLURM_NTASKS_PER_NODE; exec $MPI \"$@\"\n");
+  const std::string job =
+      "chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; export SLURM_NTASKS_PER_NODE=";
+  const std::string words = "--repeat 1 --launcher srun --launcher-options '--mpi=pmix";
+  run(job + "2; " + scale("--ranks 1,4 " + words + "'"));
+  EXPECT_EQ(launches(), 2U);
+  EXPECT_PRED2(holds, text_of(file("words")), "-n 1 --nodes=1 --mpi=pmix ");
+  EXPECT_PRED2(holds, text_of(file("words")), "-n 4 --nodes=2 --mpi=pmix ");
+  run(job + "1; " + scale("--ranks 2 " + words + " --nodes=1'", "own"));
+  EXPECT_PRED2(holds, text_of(file("words")), "--mpi=pmix --nodes=1 ");
+  EXPECT_FALSE(holds(text_of(file("words")), "-n 2 --nodes="));
+  run("export SLURM_CPUS_PER_TASK=3; " + job + "1; " + scale("--ranks 1 " + words + "'", "cores"));
+  EXPECT_PRED2(holds, text_of(file("words")), "--mpi=pmix --cpus-per-task=3 ");
+  run("export SLURM_CPUS_PER_TASK=3; " + job + "1; " +
+      scale("--ranks 1 " + words + " --cpus-per-task=2'", "fewer"));
+  EXPECT_PRED2(holds, text_of(file("words")), "--mpi=pmix --cpus-per-task=2 ");
+  EXPECT_FALSE(holds(text_of(file("words")), "--cpus-per-task=2 --cpus"));
+}
+
+TEST_F(ScaleCommand, sweeps_settings_within_its_time_and_forecasts_from_them) {
+  const std::string output =
+      run(scale("--ranks 1,2 --repeat 9 --minutes 0.001 --sweep allreduce.name=ring,shared --forecast 4,8 "
+                "--link 1Gbit,20us"));
+  EXPECT_EQ(launches(), 3U) << "one of each point, for the time is up: " << output;
+  for (const char* part :
+       {"Forecast, not measured: links of 1Gbit,20us", "first settings of the sweep, allreduce.name=ring.",
+        "No forecast of strong scaling on 5 ranks", "Forecast for 8 ranks"})
+    EXPECT_EQ(holds(output, part), !holds(part, "5 ranks")) << part;
+  EXPECT_PRED2(holds, text_of(file("study/report.html")), "Forecast for 8 ranks");
+  const std::string again = run(scale("--ranks 1,2,4 --repeat 9 --minutes 0 --forecast 8 --link 1Gbit,20us"));
+  EXPECT_EQ(launches(), 3U) << "none of 4 ranks: " << again;
+  EXPECT_PRED2(holds, again, "Forecast for 8 ranks");
+  expect_refused(shell(scale("--ranks 1 --minutes 0", "none")), 2, {"--minutes 0", "--output"});
+  run("$L report " + file("study"));
+  EXPECT_PRED2(holds, text_of(file("study/report.html")), "Forecast for 8 ranks");
+}
+
+TEST_F(ScaleCommand, leaves_out_combinations_that_training_would_refuse) {
+  const std::string sweep =
+      "--ranks 2 --repeat 1 --sweep sync.name=bulk,local_sgd --sweep compress.name=none,int8";
+  const std::string output = run(scale(sweep));
+  EXPECT_EQ(launches(), 3U);
+  EXPECT_PRED2(holds, output,
+               "Left out sync.name=local_sgd, compress.name=int8: sync.name 'local_sgd' sends");
+  expect_refused(shell(scale("--sweep sync.name=local_sgd --sweep compress.name=int8", "none")), 2,
+                 {"local_sgd", "compress.name"});
+}
+
+TEST_F(ScaleCommand, a_launch_that_fails_tells_its_own_reason) {
+  expect_refused(shell(scale("--ranks 1 --set data.files=" + file("none.h5"))), 3,
+                 {"none.h5", "launch on 1 rank failed"});
+}
+
+TEST_F(ScaleCommand, another_recipe_does_not_mix_with_a_study) {
+  run(scale("--ranks 1 --repeat 1"));
+  expect_refused(shell(scale("--ranks 1 --repeat 2 --set rate.peak=0.01")), 2, {"rate.peak"});
+}
+
+TEST_F(ScaleCommand, launches_of_another_launcher_do_not_mix_with_a_study) {
+  run(scale("--ranks 1 --repeat 1"));
+  const std::string other = scale("--ranks 1 --repeat 1 --launcher-options '--map-by node'");
+  expect_refused(shell(other), 2, {"'mpirun'", "'mpirun --map-by node'", "--output"});
+  std::string older = text_of(file("study/scaling.json"));
+  const std::string told = ",\n  \"launcher\": \"mpirun\"";
+  ASSERT_PRED2(holds, older, told);
+  write_text(file("study/scaling.json"), older.erase(older.find(told), told.size()));
+  run(other);
+  EXPECT_EQ(launches(), 1U) << "a study that does not tell is read as it is";
+}
+
+/// In its warm-up `dgc` would send a quarter of the elements.
+TEST_F(ScaleCommand, times_what_comes_behind_the_warm_up) {
+  run(scale("--ranks 2 --repeat 1 --sweep compress.name=none,dgc --set allreduce.name=ring"));
+  const Json points = json_of(file("study/scaling.json")).at("points");
+  const auto bytes = [&](int point) { return points[point]["launches"][0]["wire_bytes"].get<double>(); };
+  EXPECT_GT(bytes(1), 0);
+  EXPECT_LT(bytes(1), 0.1 * bytes(0));
+}
+
+TEST_F(ScaleCommand, measures_recipes_that_end_by_their_evaluations) {
+  run(scale(
+      "--ranks 1 --repeat 1 --set eval.every_steps=5 --set train.patience=2 --set train.until.accuracy=0.5 "
+      "--set train.until.loss=3 --set run.noise_scale=true"));
+  EXPECT_EQ(launches(), 1U);
+}
+
+TEST_F(ScaleCommand, stops_when_asked_and_keeps_what_it_has) {
+  const Ran ran =
+      shell(scale("--ranks 1 --repeat 1000000 --minutes 1000") + " & pid=$!; until grep -qs '\"round\": 0' " +
+            file("study/scaling.json") + "; do sleep 0.1; done; kill -TERM $pid; wait $pid");
+  EXPECT_EQ(ran.code, 75) << ran.output;
+  EXPECT_PRED2(holds, ran.output, "stopped by SIGTERM");
+  EXPECT_GE(launches(), 1U);
+}
+
+}  // namespace
+}  // namespace lockstep::programs

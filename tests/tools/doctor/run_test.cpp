@@ -1,0 +1,103 @@
+// The real command on this machine: all is well, then one fault after another. Links, disks and interfaces of
+// several hosts are in ../cluster/doctor_test.sh.
+#include <unistd.h>
+
+#include <thread>
+
+#include "tests/cli/program_test.h"
+
+namespace lockstep::programs {
+namespace {
+
+class Doctor : public ProgramTest {
+ protected:
+  Doctor() { write_images("recipe.yaml", "mlp"); }
+  /// The checks whose lines begin with "bad". Not the speed: other tests may run beside this one.
+  static std::vector<std::string> alarms(const std::string& json) {
+    std::vector<std::string> names;
+    const Json found = json_of(json);
+    for (const Json& check : found["checks"])
+      if (check["state"] == "bad" && check["check"] != "speed") names.push_back(check["check"]);
+    return names;
+  }
+};
+using Names = std::vector<std::string>;
+
+TEST_F(Doctor, a_healthy_machine_gives_no_alarm) {
+  const std::string words = " doctor " + file("recipe.yaml") + " --json " + file("found.json");
+  for (const std::string& start : {std::string("$L"), std::string("$MPI -n 2 $L")}) {
+    const Ran ran = shell(start + words);
+    EXPECT_EQ(alarms(file("found.json")), Names{}) << ran.output;
+    const Json found = json_of(file("found.json"));
+    EXPECT_EQ(ran.code, found["exit_code"]) << ran.output;
+    EXPECT_EQ(found["checks"].size(), 14U);
+    for (const Json& check : found["checks"]) EXPECT_PRED2(holds, ran.output, std::string(check["value"]));
+  }
+}
+
+TEST_F(Doctor, tasks_that_do_not_see_each_other_are_bad) {
+  const Ran ran = shell("SLURM_JOB_ID=1 SLURM_NTASKS=4 SLURM_PROCID=0 $L doctor");
+  expect_refused(ran, 77, {"bad   ranks", "Slurm started 4 tasks but MPI sees 1", "--mpi=pmix"});
+}
+
+TEST_F(Doctor, a_time_limit_too_short_to_save_is_bad) {
+  const std::string job = "SLURM_JOB_ID=1 SLURM_NTASKS=1 SLURM_PROCID=0 SLURM_JOB_END_TIME=$(($(date +%s) + ";
+  expect_refused(shell(job + "90)) $L doctor --json " + file("found.json")), 77,
+                 {"bad   time left", "--time"});
+  EXPECT_EQ(alarms(file("found.json")), Names{"time left"});
+  static_cast<void>(shell(job + "900)) $L doctor --json " + file("found.json")));
+  EXPECT_EQ(alarms(file("found.json")), Names{});
+}
+
+TEST_F(Doctor, a_blocked_warning_signal_is_bad) {
+  expect_refused(shell("env --block-signal=USR1 $L doctor"), 77, {"bad   signals", "SIGUSR1 blocked"});
+}
+
+TEST_F(Doctor, data_that_cannot_be_read_is_bad) {
+  const Ran ran = shell("$L doctor " + file("recipe.yaml") + " --set data.files=[gone.h5]");
+  expect_refused(ran, 77, {"bad   data", "gone.h5"});
+}
+
+TEST_F(Doctor, what_hangs_is_ended_and_named) {
+  const auto start = std::chrono::steady_clock::now();
+  const Ran ran =
+      shell("mkfifo pipe; $L doctor " + file("recipe.yaml") + " --set data.files=[pipe] --time-limit 7");
+  EXPECT_EQ(ran.code, 77);
+  EXPECT_PRED2(holds, ran.output, "bad   data        did not end in time");
+  EXPECT_PRED2(holds, ran.output, "ok    ranks") << "what was found before is told";
+  EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(20));
+}
+
+/// Ranks on cores of their own, of which the second is wanted by others too. A session of its own, so that it
+/// can be raised above whatever else runs on this machine, where that is allowed.
+constexpr const char* kThrottled = R"(
+echo -15 2>/dev/null >/proc/self/autogroup
+for i in 1 2 3 4; do
+  taskset -c 1 timeout 30 sh -c 'while :; do :; done' &
+  busy="$busy $!"
+done
+$MPI -n 2 sh -c 'exec taskset -c $OMPI_COMM_WORLD_RANK $L doctor --scratch .'
+code=$?
+kill $busy
+exit $code
+)";
+
+TEST_F(Doctor, a_throttled_rank_is_named) {
+  if (std::thread::hardware_concurrency() < 2) GTEST_SKIP() << "needs two cores";
+  write_text(file("throttled.sh"), kThrottled);
+  const Ran ran = shell("setsid -w bash " + file("throttled.sh"));
+  if (holds(ran.output, "note  speed")) GTEST_SKIP() << "the other core is busy too\n" << ran.output;
+  EXPECT_EQ(ran.code, 77);
+  EXPECT_PRED2(holds, ran.output, "bad   speed       rank 1 on ");
+  EXPECT_PRED2(holds, ran.output, "other processes take its core");
+}
+
+TEST_F(Doctor, words_that_make_no_sense_are_errors_of_the_command_line) {
+  expect_refused(shell("$L doctor --time-limit 0"), 2, {"--time-limit takes 1 to 3600 seconds"});
+  expect_refused(shell("$L doctor gone.yaml"), 2, {"gone.yaml"});
+  write_text(file("precious.json"), "[1, 2]");
+  expect_refused(shell("$L doctor --json " + file("precious.json")), 2, {"was not written by Lockstep"});
+}
+
+}  // namespace
+}  // namespace lockstep::programs

@@ -1,0 +1,156 @@
+// A cause is planted in the traces of a made-up machine; the last words must name it, and no other.
+#include "tools/scaling/findings.h"
+
+#include <gtest/gtest.h>
+
+#include "tests/tools/scaling/made_study.h"
+#include "tools/scaling/tables.h"
+
+namespace lockstep::scaling {
+namespace {
+
+struct Cause {
+  const char* name;
+  const char* words;
+  MadeMachine machine;  ///< 4 ranks; one rank alone works 80 ms a step
+};
+
+void PrintTo(const Cause& cause, std::ostream* out) { *out << cause.name; }
+
+MadeMachine planted(std::function<MadeWork(int, int)> work) { return {std::move(work), 1}; }
+
+const Cause kCauses[] = {
+    {"none", "Nothing limits 4 ranks", even(80, 1)},
+    {"slow_loader", "a slow loader. Ranks wait for samples, 30 ms of a step of 111 ms (27 %)",
+     planted([](int, int) { return MadeWork{.samples = 30}; })},
+    {"uneven_samples", "uneven samples.",
+     planted([](int rank, int step) { return MadeWork{.samples = rank == step % 4 ? 30.0 : 0}; })},
+    {"samples_of_one_rank", "Rank 1 waits longest for its samples, 30 ms a step",
+     planted([](int rank, int) { return MadeWork{.samples = rank == 1 ? 30.0 : 0}; })},
+    {"slow_rank", "a slow rank. Rank 2 comes last in 100 % of the steps",
+     planted([](int rank, int) { return MadeWork{.work = rank == 2 ? 130.0 : 80}; })},
+    {"uneven_work", "Ranks are late in turn",
+     planted([](int rank, int step) { return MadeWork{.work = rank == step % 4 ? 130.0 : 80}; })},
+    {"slow_link", "slow communication. Ranks wait for sums, 50 ms of a step of 130 ms (38 %)", even(80, 50)},
+    {"shared_cores", "ranks that share cores", even(120, 1)},
+};
+
+class Findings : public testing::TestWithParam<Cause> {};
+
+TEST_P(Findings, end_with_the_planted_cause_alone) {
+  Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
+  measure_made(study, 3,
+               [](const Point& point, int) { return point.ranks == 1 ? even(80) : GetParam().machine; });
+  const std::string last = findings_of(study, rows_of(study)).back();
+  for (const Cause& cause : kCauses) {
+    const bool both_uneven =
+        std::string(cause.name) == "uneven_samples" && std::string(GetParam().name) == "samples_of_one_rank";
+    EXPECT_EQ(last.find(cause.words) != std::string::npos, cause.name == GetParam().name || both_uneven)
+        << cause.name << "\n"
+        << last;
+  }
+}
+
+INSTANTIATE_TEST_SUITE_P(Causes, Findings, testing::ValuesIn(kCauses),
+                         [](const auto& each) { return each.param.name; });
+
+/// Both readers are slow; the one that is a little faster fills its queue while it waits for the other.
+TEST(SlowLoader, is_the_cause_where_the_reference_already_waits_for_samples) {
+  Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
+  measure_made(study, 3, [](const Point& point, int) {
+    return MadeMachine{[&](int rank, int) {
+                         return MadeWork{.samples = point.ranks == 1 || rank == 1 ? 100.0 : 0, .work = 20};
+                       },
+                       30};
+  });
+  const std::string last = findings_of(study, rows_of(study)).back();
+  EXPECT_NE(last.find("a slow loader. Ranks wait for samples, 100 ms"), std::string::npos) << last;
+}
+
+TEST(OtherPrograms, are_the_cause_where_they_leave_too_few_cores) {
+  const auto last_words = [](double idle_cores) {
+    Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
+    measure_made(study, 3, [](const Point& point, int) { return even(point.ranks == 1 ? 80 : 120); });
+    for (Point& point : study.points)
+      for (Launch& launch : point.launches) launch.other_cores = 2, launch.idle_cores = idle_cores;
+    return findings_of(study, rows_of(study)).back();
+  };
+  EXPECT_NE(last_words(2).find("other programs. They kept 2.0 cores"), std::string::npos) << last_words(2);
+  EXPECT_NE(last_words(60).find("ranks that share cores"), std::string::npos);
+}
+
+/// A batch of 8 samples that one rank computes in `work` ms, dealt to 4; sums take 1 ms.
+std::string last_words_of_strong_scaling(double work) {
+  Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::strong}, .batch = 8});
+  measure_made(study, 3,
+               [&](const Point& point, int) { return point.ranks == 1 ? even(work) : even(work / 4, 1); });
+  return findings_of(study, rows_of(study)).back();
+}
+
+TEST(SmallBatch, is_the_cause_where_a_rank_computes_for_a_moment) {
+  EXPECT_NE(
+      last_words_of_strong_scaling(8).find("a batch too small. With 2 samples a rank computes for 2 ms"),
+      std::string::npos)
+      << last_words_of_strong_scaling(8);
+  EXPECT_NE(last_words_of_strong_scaling(800).find("Nothing limits"), std::string::npos);
+}
+
+/// Ranks that leave steps apart gave a communication factor above 1 and waits below 0.
+TEST(RelaxedRules, have_neither_factors_nor_a_cause) {
+  const auto rows_with = [](Study& study, const std::string& recipe) {
+    study.config = "sync:\n  name: " + recipe + "  # --set\n";
+    measure_made(study, 3, [](const Point&, int) { return even(80, 50); });
+    return rows_of(study);
+  };
+  Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
+  const std::vector<Row> rows = rows_with(study, "local_sgd");
+  EXPECT_EQ(factor_table(rows).rows.size(), 1U) << "one rank alone has no rule";
+  EXPECT_PRED2(holds, findings_of(study, rows).back(), "Only sync.name=bulk has factors");
+  for (const std::string& finding : findings_of(study, rows)) EXPECT_FALSE(holds(finding, "communication"));
+  Study sweep = plan_study({.ranks = {1, 4},
+                            .modes = {Mode::weak},
+                            .batch = 64,
+                            .settings = {{"sync.name=bulk"}, {"sync.name=local_sgd"}}});
+  EXPECT_EQ(factor_table(rows_with(sweep, "delayed")).rows.size(), 3U);
+}
+
+/// Points that were added later are compared with a reference of an earlier day.
+TEST(Calls, are_told_where_speed_ups_span_them) {
+  Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
+  measure_made(study, 3, [](const Point&, int) { return even(80); });
+  const auto told = [&] {
+    return std::ranges::any_of(findings_of(study, rows_of(study)),
+                               [](const auto& finding) { return holds(finding, "of several calls"); });
+  };
+  EXPECT_FALSE(told()) << "nobody told the calls";
+  for (Point& point : study.points)
+    for (Launch& launch : point.launches) launch.call = launch.round + 1;
+  EXPECT_FALSE(told()) << "each round is of one call";
+  study.points[1].launches[2].call = 4;
+  EXPECT_TRUE(told());
+  const Study read = read_study(study_text(study), "scaling.json");
+  EXPECT_EQ(read.points[1].launches[2].call, 4);
+}
+
+std::string findings_of_sweep(double ring_ms, double noise) {
+  Study study = plan_study({.ranks = {1, 2},
+                            .modes = {Mode::strong},
+                            .batch = 64,
+                            .settings = {{"allreduce.name=shared"}, {"allreduce.name=ring"}}});
+  measure_made(study, 5, [&](const Point& point, int round) {
+    const bool ring = !point.settings.empty() && point.settings.front().ends_with("ring");
+    return even((ring ? ring_ms : 50.0) * (1 + noise * ((3 * round + (ring ? 1 : 0)) % 5)));
+  });
+  std::string text;
+  for (const std::string& finding : findings_of(study, rows_of(study))) text += finding + "\n";
+  return text;
+}
+
+TEST(Sweeps, the_best_setting_is_named_only_where_it_is_certain) {
+  EXPECT_NE(findings_of_sweep(40, 0.01).find("Best of 2 settings"), std::string::npos);
+  EXPECT_NE(findings_of_sweep(49.9, 0.05).find("do not differ for certain"), std::string::npos);
+  EXPECT_NE(findings_of_sweep(60, 0.01).find("none beats allreduce.name=shared"), std::string::npos);
+}
+
+}  // namespace
+}  // namespace lockstep::scaling

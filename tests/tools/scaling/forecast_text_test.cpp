@@ -1,0 +1,62 @@
+// What a forecast says in words, and that it survives its file.
+#include "tools/scaling/forecast_text.h"
+
+#include <gtest/gtest.h>
+
+#include "tests/tools/scaling/made_study.h"
+
+namespace lockstep::scaling {
+namespace {
+
+Outlook made_outlook(double compute_ms, double step_ms, double gain) {
+  return {
+      .machine = "links of 10Gbit",
+      .points = {{.mode = Mode::weak,
+                  .ranks = 64,
+                  .batch = 64,
+                  .step_ms = 50,
+                  .compute_ms = 50,
+                  .even_ms = 50,
+                  .speedup = 64},
+                 {.mode = Mode::weak,
+                  .ranks = 1024,
+                  .batch = 1024,
+                  .schedule = "ring",
+                  .step_ms = step_ms,
+                  .compute_ms = compute_ms,
+                  .even_ms = 50,
+                  .speedup = 1024 * 50 / step_ms}},
+      .alternatives = {{Mode::weak, "compress.name=int8", gain}, {Mode::weak, "exchange.bucket_mib=4", 0.9}},
+      .notes = {}};
+}
+
+std::string last_words(const Outlook& outlook) { return words_of(outlook).back(); }
+
+TEST(Outlook, names_what_limits_the_most_ranks_and_the_setting_that_helps) {
+  const std::string sums = last_words(made_outlook(50, 100, 1.6));
+  EXPECT_PRED2(holds, sums,
+               "1024 ranks (weak scaling): efficiency 0.50 against 1 rank. Communication would limit it");
+  const std::vector<std::string> headers = outlook_tables(made_outlook(50, 100, 1.6)).front().headers;
+  EXPECT_EQ(std::ranges::count(headers, "efficiency against 1 rank"), 1)
+      << "others are against the first row";
+  EXPECT_PRED2(holds, sums, "(50 %)");
+  EXPECT_PRED2(holds, sums, "compress.name=int8: 1.60 times");
+  EXPECT_PRED2(holds, last_words(made_outlook(80, 82, 1.6)), "The slowest rank");
+  const std::string none = last_words(made_outlook(50, 51, 1.02));
+  EXPECT_PRED2(holds, none, "Nothing would limit it");
+  EXPECT_PRED2(holds, none, "No setting is expected to bring 5 %");
+}
+
+TEST(Outlook, of_a_study_is_kept_in_its_file) {
+  Study study;
+  EXPECT_FALSE(holds(study_text(study), "forecast"));
+  study.outlook = made_outlook(50, 100, 1.6);
+  const std::string text = study_text(study);
+  const Study back = read_study(text, "a");
+  EXPECT_EQ(study_text(back), text);
+  EXPECT_EQ(words_of(back.outlook), words_of(study.outlook));
+  EXPECT_TRUE(outlook_tables(Outlook{}).empty());
+}
+
+}  // namespace
+}  // namespace lockstep::scaling

@@ -1,0 +1,126 @@
+// Two live jobs never write into one run directory, and a dead one keeps nobody out. A claim of another
+// machine is a file that says so; whether its job lives is whether it beats.
+#include "trainer/files/run_lock.h"
+
+#include <fcntl.h>
+#include <gtest/gtest.h>
+#include <sys/file.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <atomic>
+#include <chrono>
+#include <csignal>
+#include <filesystem>
+#include <fstream>
+#include <thread>
+
+#include "tests/support/refusal.h"
+#include "tests/support/scratch_directory.h"
+
+namespace lockstep::trainer {
+namespace {
+
+namespace fs = std::filesystem;
+using std::chrono::steady_clock;
+
+class Claims : public testing::Test {
+ protected:
+  [[nodiscard]] const std::string& directory() const { return scratch_.path(); }
+  [[nodiscard]] std::string file() const { return directory() + "/.claim"; }
+  [[nodiscard]] std::string text() const {
+    std::ifstream in(file());
+    return {std::istreambuf_iterator<char>(in), {}};
+  }
+  void write_far_claim(int beat) const {
+    std::ofstream(file())
+        << R"({"host": "node7", "boot": "another", "job": "", "cluster": "", "restarts": 0,)"
+        << R"( "beat": )" << beat << "}\n";
+  }
+  /// Quick enough for a test: a beat each 20 ms, dead after 400.
+  static ClaimOptions quick(std::function<void()> on_loss = {}) {
+    return {.beat_s = 0.02, .patience_s = 0.4, .on_loss = std::move(on_loss)};
+  }
+
+ private:
+  ScratchDirectory scratch_;
+};
+
+TEST_F(Claims, of_a_live_job_refuses_others_and_stays_as_it_was) {
+  RunClaim first(quick());
+  first.take(directory());
+  for (int attempt = 0; attempt < 2; ++attempt) {
+    RunClaim second(quick());
+    expect_error(Fault::busy, {"another job is at work", directory()}, [&] { second.take(directory()); });
+  }
+  EXPECT_NE(text().find("\"beat\""), std::string::npos) << "a refused claim wiped it";
+}
+
+TEST_F(Claims, ends_with_its_job_or_its_process) {
+  { RunClaim(quick()).take(directory()); }
+  EXPECT_EQ(text(), "");
+  const pid_t child = fork();
+  if (child == 0) {
+    RunClaim claim(quick());
+    claim.take(directory());
+    std::ofstream(directory() + "/taken").put('x').flush();
+    pause();
+  }
+  while (!fs::exists(directory() + "/taken")) std::this_thread::sleep_for(std::chrono::milliseconds(5));
+  RunClaim next(quick());
+  EXPECT_THROW(next.take(directory()), Error);
+  kill(child, SIGKILL);
+  waitpid(child, nullptr, 0);
+  EXPECT_NE(text(), "") << "nobody tidied up";
+  RunClaim last(quick());
+  last.take(directory());
+}
+
+TEST_F(Claims, of_a_dead_node_is_taken_over_even_while_its_lock_stays) {
+  write_far_claim(17);
+  const int lock = ::open(file().c_str(), O_RDWR);
+  ASSERT_EQ(::flock(lock, LOCK_EX | LOCK_NB), 0);
+  testing::internal::CaptureStderr();
+  RunClaim claim(quick());
+  claim.take(directory());
+  const std::string said = testing::internal::GetCapturedStderr();
+  EXPECT_NE(said.find("took over the run directory"), std::string::npos) << said;
+  EXPECT_NE(said.find("node7"), std::string::npos) << said;
+  RunClaim other(quick());
+  EXPECT_THROW(other.take(directory()), Error) << "the new claim does not hold";
+  ::close(lock);
+}
+
+/// Also where the file system's lock says nothing: here nobody holds one.
+TEST_F(Claims, of_a_live_job_on_another_node_refuses) {
+  write_far_claim(1);
+  std::atomic<bool> over{false};
+  std::thread far([&] {
+    for (int beat = 2; !over; ++beat) {
+      std::this_thread::sleep_for(std::chrono::milliseconds(20));
+      write_far_claim(beat);
+    }
+  });
+  RunClaim claim(quick());
+  expect_error(Fault::busy, {"another job is at work", "node7"}, [&] { claim.take(directory()); });
+  over = true;
+  far.join();
+  EXPECT_NE(text().find("node7"), std::string::npos) << "its claim was touched";
+}
+
+TEST_F(Claims, tells_a_job_that_another_has_taken_its_place) {
+  std::atomic<bool> lost{false};
+  RunClaim suspended(quick([&] { lost = true; }));
+  suspended.take(directory());
+  std::this_thread::sleep_for(std::chrono::milliseconds(100));
+  EXPECT_FALSE(lost);
+  std::ofstream(directory() + "/new") << "{}\n";
+  fs::rename(directory() + "/new", file());
+  const auto start = steady_clock::now();
+  while (!lost && steady_clock::now() - start < std::chrono::seconds(10))
+    std::this_thread::sleep_for(std::chrono::milliseconds(5));
+  EXPECT_TRUE(lost);
+}
+
+}  // namespace
+}  // namespace lockstep::trainer

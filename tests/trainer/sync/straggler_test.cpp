@@ -1,0 +1,68 @@
+// The artificially slow rank of experiments.
+#include <gtest/gtest.h>
+
+#include <chrono>
+#include <vector>
+
+#include "core/device/stream.h"
+#include "tests/support/untouched_stream.h"
+#include "trainer/run/straggler.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::trainer {
+namespace {
+
+Config slow_rank(const std::string& factor) {
+  return Config::parse("{model: mlp}", "slow.yaml",
+                       {"debug.straggler_rank=1", "debug.straggler_factor=" + factor}, config_schema());
+}
+
+TEST(Straggler, sleeps_in_proportion_to_what_its_own_steps_take) {
+  const Config config = slow_rank("3");
+  Straggler slow(config.section("debug"), 1, 2);
+  const auto compute = make_stream(Device{});
+  slow.delay(0, *compute);
+  EXPECT_EQ(slow.sleep_s(), 0) << "nothing is known of its steps";
+  slow.took(0, 0.003, 0.001);  // two milliseconds of its own
+  EXPECT_DOUBLE_EQ(slow.sleep_s(), 0.004);
+  slow.delay(1, *compute);
+  slow.took(1, 0.006, 0);  // of which it slept four
+  EXPECT_NEAR(slow.sleep_s(), 0.004, 1e-9);
+  compute->synchronize();
+}
+
+TEST(Straggler, leaves_other_ranks_alone) {
+  const Config config = slow_rank("3");
+  Straggler other(config.section("debug"), 0, 2);
+  UntouchedStream compute;
+  other.delay(0, compute);
+  other.took(0, 1, 0);
+  EXPECT_EQ(other.sleep_s(), 0);
+}
+
+TEST(Straggler, by_turns_slows_one_rank_a_step) {
+  const Config config = Config::parse(
+      "{model: mlp}", "slow.yaml", {"debug.straggler_rank=-2", "debug.step_ms=1", "debug.straggler_factor=9"},
+      config_schema());
+  const auto compute = make_stream(Device{});
+  std::vector<double> slow(3);
+  for (std::int64_t step = 0; step < 12; ++step) {
+    int late = 0;
+    for (int rank = 0; rank < 3; ++rank) {
+      Straggler each(config.section("debug"), rank, 3);
+      const auto start = std::chrono::steady_clock::now();
+      each.delay(step, *compute);
+      compute->synchronize();
+      const std::chrono::duration<double> took = std::chrono::steady_clock::now() - start;
+      EXPECT_GE(took.count(), 1e-3);
+      const bool slept_more = took.count() >= 9e-3;
+      late += slept_more ? 1 : 0;
+      slow[static_cast<std::size_t>(rank)] += slept_more ? 1 : 0;
+    }
+    EXPECT_GE(late, 1);
+  }
+  for (const double times : slow) EXPECT_GT(times, 0);
+}
+
+}  // namespace
+}  // namespace lockstep::trainer

@@ -1,0 +1,125 @@
+// `lockstep doctor` looks at the place where a job would run: a table of checks, each with one finding. A
+// check measures on every rank, gathers, and judges; the judgement is a pure function, tested on measured
+// values. A new check is a function in the file of its group and a row in registry.cpp.
+#pragma once
+
+#include <cstdint>
+#include <cstring>
+#include <exception>
+#include <span>
+#include <string>
+#include <string_view>
+#include <type_traits>
+#include <vector>
+
+#include "comm/collectives.h"
+#include "comm/topology.h"
+#include "core/config/options.h"
+#include "core/system/launcher.h"
+#include "tools/doctor/deadline.h"
+#include "tools/doctor/limits.h"
+
+namespace lockstep::doctor {
+
+enum class State : std::uint8_t {
+  ok,
+  note,  ///< works, but not well
+  bad,   ///< the job should not start here
+};
+
+struct Finding {
+  State state = State::ok;
+  std::string value;                      ///< what was found, with ranks and hosts
+  std::string limit = {};                 ///< what it was held to
+  std::string cure = {};                  ///< what the reader can do; empty when all is well
+  std::vector<std::string> avoid = {};    ///< nodes that other jobs should leave out too
+  std::vector<std::string> details = {};  ///< single measurements, for --json
+};
+
+/// Where ranks are.
+struct Places {
+  comm::Topology nodes = 1;
+  std::vector<std::string> hosts;  ///< by rank
+
+  [[nodiscard]] int ranks() const { return nodes.ranks(); }
+  [[nodiscard]] const std::string& host(int rank) const { return hosts[static_cast<std::size_t>(rank)]; }
+  [[nodiscard]] const std::string& host_of_node(int node) const { return host(nodes.ranks_of(node).front()); }
+  /// The first rank of its node speaks for it.
+  [[nodiscard]] bool speaks(int rank) const { return nodes.ranks_of(nodes.node_of(rank)).front() == rank; }
+  /// "rank 3 on n2"
+  [[nodiscard]] std::string name(int rank) const {
+    return "rank " + std::to_string(rank) + " on " + host(rank);
+  }
+};
+
+/// Signals that this process was started with.
+struct Signals {
+  std::uint64_t blocked = 0;  ///< bit N - 1: signal N
+  std::uint64_t ignored = 0;
+};
+
+/// What is to run, and where.
+struct Job {
+  comm::World& world;
+  comm::Control& control;
+  const Config& config;
+  bool recipe = false;  ///< the config is somebody's, so its data should be there
+  Launch launch;
+  Signals signals;
+  std::string run_directory, scratch;
+  Places places;
+};
+
+struct Check {
+  std::string_view name;
+  Finding (*run)(Job& job);  ///< collective
+};
+/// In the order in which they run: cheap ones, and those that explain others, first.
+[[nodiscard]] std::span<const Check> checks();
+
+/// Collective. Everyone's facts, by rank.
+template <class Facts>
+[[nodiscard]] std::vector<Facts> gather(comm::Control& control, const Facts& mine) {
+  std::string bytes(sizeof(Facts), '\0');
+  std::memcpy(bytes.data(), &mine, sizeof(Facts));
+  std::vector<Facts> all;
+  for (const std::string& each : control.gather(bytes)) {
+    Facts facts;
+    std::memcpy(&facts, each.data(), sizeof(Facts));
+    all.push_back(facts);
+  }
+  return all;
+}
+
+/// What a rank found by itself, or why it found nothing.
+template <class Facts>
+struct Answer {
+  Facts facts = {};
+  bool late = false;       ///< it took too long
+  std::string error = {};  ///< empty: the facts hold
+};
+
+/// Collective. Every rank, or with `Whom::nodes` the first one of each node, does `work` by itself, for
+/// kOwnWork_s at most; the answers by rank. `work` must own what it uses: one that is late goes on.
+enum class Whom : std::uint8_t { ranks, nodes };
+template <class Work>
+[[nodiscard]] auto ask(Job& job, Whom whom, const Work& work) {
+  using Facts = decltype(work());
+  static_assert(std::is_trivially_copyable_v<Facts>);
+  Answer<Facts> mine;
+  try {
+    if (whom == Whom::ranks || job.places.speaks(job.world.rank())) mine.facts = within(kOwnWork_s, work);
+  } catch (const std::exception& error) {
+    mine.late = dynamic_cast<const Late*>(&error) != nullptr;
+    mine.error = error.what();
+  }
+  const std::vector<Facts> facts = gather(job.control, mine.facts);
+  const std::vector<bool> late = gather(job.control, mine.late);
+  const std::vector<std::string> errors = job.control.gather(mine.error);
+  std::vector<Answer<Facts>> answers;
+  for (std::size_t rank = 0; rank < facts.size(); ++rank)
+    answers.push_back({facts[rank], late[rank], errors[rank]});
+  return answers;
+}
+
+}  // namespace lockstep::doctor

@@ -1,0 +1,195 @@
+#include "tools/doctor/disks.h"
+
+#include <fcntl.h>
+#include <spdlog/fmt/fmt.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <chrono>
+#include <cstddef>
+#include <filesystem>
+#include <fstream>
+#include <optional>
+
+#include "core/device/memory.h"
+
+namespace lockstep::doctor {
+namespace {
+
+namespace fs = std::filesystem;
+using Clock = std::chrono::steady_clock;
+
+/// A slow disk is known as such after this.
+constexpr double kEnough_s = 2;
+
+fs::path existing(const std::string& folder) {
+  fs::path path = fs::absolute(folder);
+  std::error_code unknown;
+  while (!fs::exists(path, unknown) && path.has_relative_path()) path = path.parent_path();
+  return path;
+}
+
+/// Room at `path`.
+Disk room(const std::string& path) {
+  struct statvfs found = {};
+  if (::statvfs(path.c_str(), &found) != 0)
+    throw Error(Fault::data, "cannot look at '" + path + "': " + std::strerror(errno));
+  const auto unit = static_cast<std::int64_t>(found.f_frsize);
+  return {.size = unit * static_cast<std::int64_t>(found.f_blocks),
+          .free = unit * static_cast<std::int64_t>(found.f_bavail)};
+}
+
+/// A file without a name: it goes when it is closed, also when this process is killed.
+class TestFile {
+ public:
+  explicit TestFile(const fs::path& folder) : folder_(folder.string()) {
+    std::string name = folder_ + "/.lockstep-doctor-XXXXXX";
+    file_ = ::mkostemp(name.data(), O_CLOEXEC);
+    if (file_ < 0) fail();
+    ::unlink(name.c_str());
+  }
+  TestFile(const TestFile&) = delete;
+  TestFile& operator=(const TestFile&) = delete;
+  ~TestFile() { ::close(file_); }
+
+  void write(const std::vector<char>& piece) const {
+    for (std::size_t done = 0; done < piece.size();) {
+      const ssize_t written = ::write(file_, piece.data() + done, piece.size() - done);
+      if (written <= 0) fail();
+      done += static_cast<std::size_t>(written);
+    }
+  }
+  void flush() const {
+    if (::fsync(file_) != 0 && errno != EINVAL) fail();  // some file systems have nothing to flush
+  }
+
+ private:
+  [[noreturn]] void fail() const {
+    throw Error(Fault::data, "cannot write in '" + folder_ + "': " + std::strerror(errno));
+  }
+  std::string folder_;
+  int file_ = -1;
+};
+
+std::string gib(std::int64_t bytes) {
+  return bytes_text(static_cast<std::size_t>(std::max<std::int64_t>(0, bytes)));
+}
+
+/// The file by which other nodes see whether they share the folder of the run.
+class Marker {
+ public:
+  explicit Marker(const fs::path& path) : path_(path) { static_cast<void>(std::ofstream(path_).put('\n')); }
+  Marker(const Marker&) = delete;
+  Marker& operator=(const Marker&) = delete;
+  ~Marker() {
+    std::error_code ignored;
+    fs::remove(path_, ignored);
+  }
+
+ private:
+  fs::path path_;
+};
+
+std::string cure_of(Folder kind) {
+  return kind == Folder::run ? "choose another with --run-dir, or free some space; a quota counts too"
+                             : "choose another with --scratch or TMPDIR, or clean it up; if only one node "
+                               "has this, leave it out";
+}
+
+}  // namespace
+
+Disk test_write(const std::string& folder) {
+  const fs::path path = existing(folder);
+  Disk disk = room(path.string());
+  const TestFile file(path);
+  const std::vector<char> piece(1 << 20, 'x');
+  const auto start = Clock::now();
+  const auto seconds = [&] { return std::chrono::duration<double>(Clock::now() - start).count(); };
+  double written = 0;
+  while (written < static_cast<double>(kTestWrite) && seconds() < kEnough_s) {
+    file.write(piece);
+    written += static_cast<double>(piece.size());
+  }
+  file.flush();
+  disk.bytes_per_s = written / seconds();
+  return disk;
+}
+
+Finding judge_disks(Folder kind, const std::string& folder, const std::vector<Answer<Disk>>& disks,
+                    const Places& places) {
+  Finding found{.limit = gib(kFreeSpace) + " free, writable on every node"};
+  const auto tell = [&](State state, const std::string& value, const std::string& cure) {
+    if (state > found.state) found.state = state, found.value = value, found.cure = cure;
+  };
+  std::optional<Disk> least;
+  for (int node = 0; node < places.nodes.nodes(); ++node) {
+    const auto& [disk, late, error] = disks[static_cast<std::size_t>(places.nodes.ranks_of(node).front())];
+    const std::string& host = places.host_of_node(node);
+    const std::string room_text =
+        fmt::format("{} free, {:.0f} MB/s", gib(disk.free), 1e-6 * disk.bytes_per_s);
+    found.details.push_back(host + ": " + (error.empty() ? room_text : error));
+    if (!least || disk.free < least->free) least = disk;
+    if (!error.empty()) {
+      tell(State::bad, host + ": " + error, cure_of(kind));
+    } else if (kind == Folder::run && !disk.shared) {
+      tell(State::bad, host + " does not see what " + places.host_of_node(0) + " writes in '" + folder + "'",
+           "choose a folder on the shared file system with --run-dir: a job that is requeued may begin "
+           "elsewhere");
+    } else if (disk.free < kFreeSpace) {
+      tell(State::note, host + ": " + room_text + " in '" + folder + "'", cure_of(kind));
+    }
+  }
+  if (found.state == State::ok)
+    found.value =
+        fmt::format("{} free, {:.0f} MB/s in '{}'", gib(least->free), 1e-6 * least->bytes_per_s, folder);
+  return found;
+}
+
+Finding judge_shared_memory(const std::vector<Answer<Disk>>& memory, const Places& places) {
+  Finding found{.limit = gib(kSharedMemoryPerRank) + " free for each rank of a node"};
+  for (int node = 0; node < places.nodes.nodes(); ++node) {
+    const std::vector<int> ranks = places.nodes.ranks_of(node);
+    const auto& [disk, late, error] = memory[static_cast<std::size_t>(ranks.front())];
+    const std::string told = places.host_of_node(node) + ": " +
+                             (error.empty() ? gib(disk.free) + " of " + gib(disk.size) + " free" : error);
+    found.details.push_back(told);
+    if (found.value.empty()) found.value = told;
+    const bool enough = disk.free >= kSharedMemoryPerRank * static_cast<std::int64_t>(ranks.size());
+    if ((error.empty() && enough) || ranks.size() == 1 || found.state == State::bad) continue;
+    found.state = State::bad;
+    found.value = told;
+    found.cure =
+        "give the container more (--shm-size=1g, or --ipc=host), or delete what ended jobs left in /dev/shm";
+  }
+  return found;
+}
+
+Finding check_run_directory(Job& job) {
+  const std::string folder = job.run_directory;
+  std::string name = (existing(folder) / (".lockstep-doctor-" + std::to_string(::getpid()))).string();
+  name = job.control.broadcast(name);
+  std::optional<Marker> marker;
+  if (job.world.rank() == 0) marker.emplace(name);
+  job.control.barrier();
+  const auto disks = ask(job, Whom::nodes, [=] {
+    Disk disk = test_write(folder);
+    std::error_code unknown;
+    disk.shared = fs::exists(name, unknown);
+    return disk;
+  });
+  return judge_disks(Folder::run, folder, disks, job.places);
+}
+
+Finding check_scratch(Job& job) {
+  const std::string folder = job.scratch;
+  return judge_disks(Folder::scratch, folder, ask(job, Whom::nodes, [=] { return test_write(folder); }),
+                     job.places);
+}
+
+Finding check_shared_memory(Job& job) {
+  return judge_shared_memory(ask(job, Whom::nodes, [] { return room("/dev/shm"); }), job.places);
+}
+
+}  // namespace lockstep::doctor

@@ -1,0 +1,136 @@
+#include "tools/doctor/gpus.h"
+
+#include <algorithm>
+#include <cstddef>
+#include <iterator>
+#include <sstream>
+
+#include "core/device/backends.h"
+#include "core/system/command_output.h"
+#include "trainer/setup/placement.h"
+
+namespace lockstep::doctor {
+namespace {
+
+/// Newer drivers say "event" where older ones said "throttle".
+std::string question(const std::string& word) {
+  std::string fields = "--query-gpu=uuid,ecc.errors.uncorrected.volatile.total";
+  for (const char* reason : {"hw_slowdown", "hw_thermal_slowdown", "sw_thermal_slowdown"})
+    fields += ",clocks_" + word + "_reasons." + reason;
+  return fields;
+}
+
+std::string ask_driver() {
+  for (const char* word : {"event", "throttle"}) {
+    const auto answer =
+        command_output({"nvidia-smi", question(word), "--format=csv,noheader"}, kOwnWork_s / 3);
+    if (answer && answer->exit_code == 0) return answer->text;
+  }
+  return {};
+}
+
+std::string trimmed(const std::string& word) {
+  const std::size_t from = word.find_first_not_of(' ');
+  return from == std::string::npos ? "" : word.substr(from, word.find_last_not_of(" \r") - from + 1);
+}
+
+/// What the driver says of the GPU of `rank`, as a sentence; empty: nothing wrong.
+std::string complaint(const std::string& identity, const std::vector<GpuHealth>& health) {
+  const auto known = std::ranges::find(health, identity, &GpuHealth::identity);
+  if (known == health.end()) return {};
+  if (!known->errors.empty()) return known->errors + " memory errors that ECC could not correct";
+  return known->throttled ? "throttled: too hot, or short of power" : "";
+}
+
+/// The first rank before this one that has the same GPU of the same node, or -1.
+int sharing_rank(int rank, const std::vector<std::string>& identities, const Places& places) {
+  for (const int other : places.nodes.ranks_of(places.nodes.node_of(rank))) {
+    const bool same =
+        identities[static_cast<std::size_t>(other)] == identities[static_cast<std::size_t>(rank)];
+    if (other < rank && same) return other;
+  }
+  return -1;
+}
+
+}  // namespace
+
+Device own_device(const Job& job) {
+  std::string why;
+  const int visible = visible_devices(DeviceKind::cuda, why);
+  if (visible == 0 || !trainer::wants_gpu(job.config)) return {};
+  const auto wanted = static_cast<int>(job.config.part("device", "cuda").integer("index"));
+  if (wanted >= 0) return {DeviceKind::cuda, std::min(wanted, visible - 1)};
+  return {DeviceKind::cuda, visible == 1 ? 0 : job.world.local_rank() % visible};
+}
+
+std::vector<GpuHealth> read_gpu_health(std::string_view lines) {
+  std::vector<GpuHealth> all;
+  std::istringstream text{std::string(lines)};
+  for (std::string line; std::getline(text, line);) {
+    std::istringstream fields(line);
+    std::vector<std::string> words;
+    for (std::string word; std::getline(fields, word, ',');) words.push_back(trimmed(word));
+    if (words.size() < 3 || !words[0].starts_with("GPU-")) continue;
+    GpuHealth gpu{.identity = "GPU-"};
+    std::ranges::copy_if(words[0].substr(4), std::back_inserter(gpu.identity),
+                         [](char c) { return c != '-'; });
+    const bool counted = words[1].find_first_not_of("0123456789") == std::string::npos;
+    if (counted && words[1].find_first_not_of('0') != std::string::npos) gpu.errors = words[1];
+    gpu.throttled = std::find(words.begin() + 2, words.end(), "Active") != words.end();
+    all.push_back(gpu);
+  }
+  return all;
+}
+
+Finding judge_gpus(const std::vector<std::string>& identities,
+                   const std::vector<std::vector<GpuHealth>>& health, const Places& places, bool share) {
+  Finding found{.value = "every rank has a GPU of its own",
+                .limit = "one rank a GPU, no ECC errors, not throttled"};
+  const auto refuse = [&](const std::string& value, const std::string& cure) {
+    if (found.state != State::bad) found.value = value, found.cure = cure;
+    found.state = State::bad;
+    found.details.push_back(value);
+  };
+  for (int rank = 0; rank < places.ranks(); ++rank) {
+    const std::string& own = identities[static_cast<std::size_t>(rank)];
+    if (own.empty()) {
+      refuse(places.name(rank) + " sees no GPU",
+             "check --gpus-per-node, CUDA_VISIBLE_DEVICES and nvidia-smi there");
+      continue;
+    }
+    if (const int other = share ? -1 : sharing_rank(rank, identities, places); other >= 0)
+      refuse("ranks " + std::to_string(other) + " and " + std::to_string(rank) + " share " + own + " of " +
+                 places.host(rank),
+             "start as many ranks a node as it has GPUs; ask for --gpus-per-node, not --gpus-per-task, and "
+             "leave CUDA_VISIBLE_DEVICES alone");
+    const std::string wrong = complaint(own, health[static_cast<std::size_t>(places.nodes.node_of(rank))]);
+    if (wrong.empty()) continue;
+    refuse(own + " of " + places.name(rank) + ": " + wrong,
+           "leave this node out, and tell its administrators");
+    found.avoid.push_back(places.host(rank));
+  }
+  return found;
+}
+
+Finding check_gpus(Job& job) {
+  if (!is_built(DeviceKind::cuda)) return {.value = "not looked at: this build computes on CPUs alone"};
+  const std::string named = job.config.part_name("device");
+  if (named != "auto" && named != "cuda") return {.value = "not looked at: the recipe says device: " + named};
+  std::string why;
+  const int visible = visible_devices(DeviceKind::cuda, why);
+  const Device own = own_device(job);
+  const auto identities = job.control.gather(visible > 0 ? backend_of(own).identity(own) : "");
+  if (std::ranges::all_of(identities, &std::string::empty) && named != "cuda")
+    return {.value = "none: ranks compute on CPUs (" + why + ")"};
+  const bool speaks = job.places.speaks(job.world.rank());
+  const auto told = job.control.gather(speaks ? ask_driver() : "");
+  std::vector<std::vector<GpuHealth>> health;
+  for (int node = 0; node < job.places.nodes.nodes(); ++node)
+    health.push_back(
+        read_gpu_health(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())]));
+  const bool shares =
+      own.kind == DeviceKind::cuda && trainer::device_settings(job.config, own).boolean("share");
+  return judge_gpus(identities, health, job.places, shares);
+}
+
+}  // namespace lockstep::doctor

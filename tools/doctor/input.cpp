@@ -1,0 +1,184 @@
+#include "tools/doctor/input.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <chrono>
+#include <cstddef>
+#include <cstring>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+#include <optional>
+
+#include "core/device/memory.h"
+#include "core/system/path_text.h"
+#include "data/hdf5/hdf5_file.h"
+#include "tools/bench/bench_rig.h"
+#include "tools/doctor/gpus.h"
+#include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/input_paths.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+#include "trainer/setup/run_plan.h"
+
+namespace lockstep::doctor {
+namespace {
+
+using Clock = std::chrono::steady_clock;
+constexpr double kMeasured_s = 1;
+
+/// How often `work` is done in a second, after it was done `before` times.
+template <class Work>
+double rate_of(int before, const Work& work) {
+  for (int i = 0; i < before; ++i) work();
+  const auto start = Clock::now();
+  const auto seconds = [&] { return std::chrono::duration<double>(Clock::now() - start).count(); };
+  int done = 0;
+  for (; done == 0 || seconds() < kMeasured_s; ++done) work();
+  return done / seconds();
+}
+
+/// Microbatches a second that the loader of a rank delivers to somebody who only waits for them.
+double loader_rate(const Config& config, Device device, int rank, int ranks) {
+  const auto dataset = trainer::open_dataset(config);
+  const auto loader = trainer::open_training_loader(config, *dataset,
+                                                    trainer::plan_of(config, *dataset, rank, ranks), device);
+  constexpr int kReadAhead = 8;  // more than a loader holds ready
+  return rate_of(kReadAhead, [&] { static_cast<void>(loader->next()); });
+}
+
+/// Microbatches a second that a rank computes, on made-up samples.
+double step_rate(const Config& config, Device device, int ranks) {
+  const auto dataset = trainer::open_dataset(config);
+  const std::int64_t microbatch = trainer::plan_of(config, *dataset, 0, ranks).microbatch;
+  const auto options = trainer::replica_options(config, device, microbatch, true);
+  const auto model = models::models().create(options.model, options.model_settings);
+  const auto samples = data::describe_samples(*dataset, config.section("data"), true);
+  const models::Graph graph = trainer::graph_of(*model, samples, options);
+  const trainer::Replica planned = trainer::plan_model(config, samples, microbatch, ranks);
+  trainer::require_none(trainer::model_conflicts(config, trainer::plan_run(config, {ranks}),
+                                                 planned.executor().parameter_layout(), ranks));
+  const auto backend = models::make_backend(options.backend, options.backend_options);
+  const auto& how = options.backend_options;
+  models::Rig rig(graph, *backend, {.compute = how.compute, .threads = how.threads},
+                  {.fuse = true, .reuse_memory = true});
+  return rate_of(0, [&] { rig.step(); });
+}
+
+/// Collective. The file that rank 0 will generate when training starts; empty when there is none.
+std::string pending_file(Job& job) {
+  return job.control.broadcast(job.world.rank() == 0 ? trainer::file_to_generate(job.config) : "");
+}
+
+}  // namespace
+
+Files read_files(const std::vector<std::string>& files) {
+  Files read;
+  for (const std::string& file : data::expand_globs(files)) {
+    std::ifstream in(file, std::ios::binary);
+    char first = 0;
+    if (!in || !in.get(first))
+      throw Error(Fault::data, "cannot read '" + file + "': " + std::strerror(errno));
+    ++read.count;
+    read.bytes += static_cast<std::int64_t>(std::filesystem::file_size(file));
+  }
+  return read;
+}
+
+Finding judge_files(const std::vector<Answer<Files>>& files, const Places& places) {
+  const Files first = files.front().facts;
+  Finding found{
+      .value = fmt::format("{} file(s), {}", first.count, bytes_text(static_cast<std::size_t>(first.bytes))),
+      .limit = "readable on every node, the same everywhere"};
+  for (int node = 0; node < places.nodes.nodes(); ++node) {
+    const auto& [own, late, error] = files[static_cast<std::size_t>(places.nodes.ranks_of(node).front())];
+    const std::string told =
+        places.host_of_node(node) + ": " +
+        (error.empty() ? fmt::format("{} file(s), {} bytes", own.count, own.bytes) : error);
+    found.details.push_back(told);
+    if ((error.empty() && (own == first || !files.front().error.empty())) || found.state == State::bad)
+      continue;
+    found.state = State::bad;
+    found.value = error.empty() ? told + ", but " + found.details.front() : told;
+    found.cure = late
+                     ? "the file system hangs there: leave the node out, and tell its administrators"
+                     : "name a path on the shared file system in data.files, or copy the files to every node";
+  }
+  return found;
+}
+
+Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places) {
+  Finding found{.limit = "as many as a rank computes"};
+  std::optional<Feed> scarcest;
+  for (int rank = 0; rank < places.ranks(); ++rank) {
+    const auto& [feed, late, error] = feeds[static_cast<std::size_t>(rank)];
+    if (!error.empty()) {
+      // What refuses a loader refuses the training too; one that is late may only be cold.
+      return {.state = late ? State::note : State::bad,
+              .value = places.name(rank) + ": " + error,
+              .limit = found.limit,
+              .cure = late
+                          ? "see whether the data lies on a slow file system: copy it to each node's own disk"
+                          : "`lockstep train RECIPE --dry-run` tells more"};
+    }
+    found.details.push_back(fmt::format("{}: {:.1f} microbatches/s loaded, {:.1f} computed",
+                                        places.name(rank), feed.loaded, feed.computed));
+    const auto plenty = [](const Feed& each) { return each.loaded / std::max(each.computed, 1e-9); };
+    if (scarcest && plenty(feed) >= plenty(*scarcest)) continue;
+    scarcest = feed;
+    found.value = found.details.back();
+  }
+  if (scarcest->computed == 0) found.limit = "not compared: a step takes longer than this examination has";
+  if (scarcest->loaded >= scarcest->computed) return found;
+  found.state = State::note;
+  found.cure =
+      "training waits for data: raise data.threads, give ranks more cores, or copy the files to each node's "
+      "own disk";
+  return found;
+}
+
+Finding check_recipe(Job& job) {
+  if (!job.recipe) return {.value = "not checked: no recipe was named"};
+  const trainer::RunPlan plan = trainer::plan_run(
+      job.config, {job.world.size(), own_device(job).kind, trainer::on_one_node(job.world)});
+  if (plan.conflicts.empty()) return {.value = fmt::format("valid on {} rank(s)", job.world.size())};
+  Finding found{.state = State::bad};
+  for (const Error& conflict : plan.conflicts) {
+    const std::string separator = found.value.empty() ? "" : "; ";
+    found.value += separator + conflict.what();
+    found.cure += separator + conflict.hint();
+  }
+  return found;
+}
+
+Finding check_data(Job& job) {
+  if (!job.recipe) return {.value = "not looked at: no recipe was named"};
+  const std::string generated = pending_file(job);
+  std::vector<std::string> files;
+  for (const trainer::InputSetting& setting : trainer::input_settings(job.config))
+    if (!setting.weights) std::ranges::transform(setting.paths, std::back_inserter(files), expand_path);
+  std::erase(files, generated);
+  if (files.empty() && !generated.empty()) return {.value = "training will generate '" + generated + "'"};
+  return judge_files(ask(job, Whom::nodes, [=] { return read_files(files); }), job.places);
+}
+
+Finding check_loader(Job& job) {
+  if (!job.recipe) return {.value = "not looked at: no recipe was named"};
+  if (!pending_file(job).empty()) return {.value = "not measured: the data is not generated yet"};
+  const int rank = job.world.rank(), ranks = job.world.size();
+  const Device device = own_device(job);
+  auto feeds = ask(job, Whom::ranks, [=, config = job.config] {
+    return Feed{.loaded = loader_rate(config, device, rank, ranks)};
+  });
+  const auto steps =
+      ask(job, Whom::ranks, [=, config = job.config] { return step_rate(config, device, ranks); });
+  for (std::size_t i = 0; i < feeds.size(); ++i) {
+    feeds[i].facts.computed = steps[i].facts;
+    if (!steps[i].late && feeds[i].error.empty()) feeds[i].error = steps[i].error;
+  }
+  return judge_feed(feeds, job.places);
+}
+
+}  // namespace lockstep::doctor

@@ -1,0 +1,144 @@
+#include "tools/doctor/interfaces.h"
+
+#include <arpa/inet.h>
+#include <ifaddrs.h>
+#include <net/if.h>
+
+#include <algorithm>
+#include <charconv>
+#include <cstddef>
+#include <iterator>
+#include <sstream>
+#include <string_view>
+
+namespace lockstep::doctor {
+namespace {
+
+constexpr const char* kInclude = "OMPI_MCA_btl_tcp_if_include";
+constexpr const char* kExclude = "OMPI_MCA_btl_tcp_if_exclude";
+
+std::vector<std::string> words_of(const std::string& text, char separator) {
+  std::vector<std::string> words;
+  std::istringstream in(text);
+  for (std::string word; std::getline(in, word, separator);) words.push_back(word);
+  return words;
+}
+
+/// The address as a number whose highest bits are the network's; 0 for what is none.
+std::uint32_t number_of(const std::string& address) {
+  in_addr number{};
+  return inet_pton(AF_INET, address.c_str(), &number) == 1 ? ntohl(number.s_addr) : 0;
+}
+
+/// `entry`: a name or a network.
+bool names(const std::string& entry, const Interface& interface) {
+  const std::size_t slash = entry.find('/');
+  if (slash == std::string::npos) return entry == interface.name;
+  int bits = 32;
+  std::from_chars(entry.data() + slash + 1, entry.data() + entry.size(), bits);
+  const std::uint64_t kept = ~std::uint64_t{0} << (32 - std::clamp(bits, 0, 32));
+  return ((number_of(entry.substr(0, slash)) ^ number_of(interface.address)) & kept & 0xffffffffU) == 0;
+}
+
+bool names_any(const std::string& list, const Interface& interface) {
+  return std::ranges::any_of(words_of(list, ','),
+                             [&](const std::string& entry) { return names(entry, interface); });
+}
+
+std::string text_of(const std::vector<Interface>& interfaces) {
+  std::string text;
+  for (const Interface& each : interfaces) text += (text.empty() ? "" : " ") + each.name + "=" + each.address;
+  return text;
+}
+
+std::vector<Interface> read_interfaces(const std::string& text) {
+  std::vector<Interface> all;
+  for (const std::string& word : words_of(text, ' ')) {
+    const std::size_t equals = word.find('=');
+    all.push_back({word.substr(0, equals), word.substr(equals + 1)});
+  }
+  return all;
+}
+
+}  // namespace
+
+std::vector<Interface> own_interfaces() {
+  std::vector<Interface> all;
+  ifaddrs* first = nullptr;
+  if (getifaddrs(&first) != 0) return all;
+  for (const ifaddrs* each = first; each != nullptr; each = each->ifa_next) {
+    if (each->ifa_addr == nullptr || each->ifa_addr->sa_family != AF_INET || (each->ifa_flags & IFF_UP) == 0)
+      continue;
+    char address[INET_ADDRSTRLEN] = {};
+    inet_ntop(AF_INET, &reinterpret_cast<const sockaddr_in*>(each->ifa_addr)->sin_addr, address,
+              sizeof address);
+    all.push_back({each->ifa_name, address});
+  }
+  freeifaddrs(first);
+  return all;
+}
+
+bool leads_nowhere(const std::string& interface) {
+  constexpr std::string_view kLocal[] = {"docker", "veth", "virbr", "br-",  "cni", "flannel",
+                                         "podman", "lxc",  "lxd",   "vnet", "tap"};
+  return interface == "lo" ||
+         std::ranges::any_of(kLocal, [&](std::string_view start) { return interface.starts_with(start); });
+}
+
+InterfaceChoice own_choice(const Variables& variable) {
+  InterfaceChoice choice;
+  if (const char* include = variable(kInclude)) choice.include = include;
+  if (const char* exclude = variable(kExclude)) choice.exclude = exclude;
+  return choice;
+}
+
+std::vector<Interface> taken(const std::vector<Interface>& all, const InterfaceChoice& choice) {
+  std::vector<Interface> some;
+  std::ranges::copy_if(all, std::back_inserter(some), [&](const Interface& each) {
+    return choice.include.empty() ? !names_any(choice.exclude, each) : names_any(choice.include, each);
+  });
+  return some;
+}
+
+std::string interface_cure(const std::vector<Interface>& all, const InterfaceChoice& choice) {
+  const auto good =
+      std::ranges::find_if(all, [](const Interface& each) { return !leads_nowhere(each.name); });
+  const std::string name = good == all.end() ? "NAME" : good->name;
+  std::string wrong;
+  for (const Interface& each : taken(all, choice))
+    if (leads_nowhere(each.name)) wrong += (wrong.empty() ? "" : ", ") + each.name;
+  return (wrong.empty() ? "MPI may have taken a wrong interface"
+                        : "MPI may take " + wrong + ", which leads to no other node") +
+         ": export " + kInclude + "=" + name + " NCCL_SOCKET_IFNAME=" + name;
+}
+
+Finding judge_interfaces(const std::vector<std::vector<Interface>>& interfaces, const InterfaceChoice& choice,
+                         const Places& places) {
+  if (places.nodes.nodes() == 1) return {.value = "one node: no message leaves it"};
+  Finding found{.value = "", .limit = "none of containers, virtual machines or loopback"};
+  for (int node = 0; node < places.nodes.nodes(); ++node) {
+    const auto& all = interfaces[static_cast<std::size_t>(node)];
+    const std::string told = places.host_of_node(node) + ": " + text_of(taken(all, choice));
+    found.details.push_back(told);
+    if (found.value.empty()) found.value = "MPI over TCP takes, on " + told;
+    const bool wrong = std::ranges::any_of(taken(all, choice),
+                                           [](const Interface& each) { return leads_nowhere(each.name); });
+    if (!wrong || found.state != State::ok) continue;
+    // Where messages pass all the same, MPI has a better network, or luck.
+    found.state = State::note;
+    found.value = "MPI over TCP takes, on " + told;
+    found.cure = interface_cure(all, choice);
+  }
+  return found;
+}
+
+Finding check_interfaces(Job& job) {
+  const std::vector<std::string> told = job.control.gather(text_of(own_interfaces()));
+  std::vector<std::vector<Interface>> interfaces;
+  for (int node = 0; node < job.places.nodes.nodes(); ++node)
+    interfaces.push_back(
+        read_interfaces(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())]));
+  return judge_interfaces(interfaces, own_choice(), job.places);
+}
+
+}  // namespace lockstep::doctor

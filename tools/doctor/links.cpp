@@ -1,0 +1,189 @@
+#include "tools/doctor/links.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <chrono>
+#include <cstddef>
+#include <limits>
+
+#include "core/device/memory.h"
+
+namespace lockstep::doctor {
+namespace {
+
+using Clock = std::chrono::steady_clock;
+
+/// Large enough for the rate of 10 Gbit/s, and for a quarter of a second over 100 Mbit/s.
+constexpr std::int64_t kBytes = 2 << 20;
+constexpr int kTries = 3;      ///< the fastest counts: others' messages only slow it down
+constexpr int kMessages = 20;  ///< whose time is the latency
+/// What is slow is measured again: another job's burst is over by then, a broken cable is not.
+constexpr int kPasses = 3;
+/// Where there are hundreds of nodes and the network is slow, some pairs are left out.
+constexpr double kBudget_s = 12;
+
+/// Messages between this rank and a partner, both ways at once.
+class Exchange {
+ public:
+  explicit Exchange(comm::World& world)
+      : transport_(world.transport(kPeers_s)),
+        stream_(make_stream(Device{}, {.name = "doctor", .threads = 1})),
+        out_(make_array(Device{}, Dtype::u8, kBytes)),
+        in_(make_array(Device{}, Dtype::u8, kBytes)) {}
+
+  Link measure(int partner, int round) {
+    sequence_ = round + 1;
+    Link link{.latency_s = seconds(partner, 8, kMessages) / kMessages};
+    link.latency_s = std::min(link.latency_s, seconds(partner, 8, kMessages) / kMessages);
+    double fastest = std::numeric_limits<double>::max();
+    for (int i = 0; i < kTries; ++i) fastest = std::min(fastest, seconds(partner, kBytes, 1));
+    link.bytes_per_s = static_cast<double>(kBytes) / fastest;
+    return link;
+  }
+
+ private:
+  double seconds(int partner, std::int64_t bytes, int messages) {
+    const comm::Send send{partner, out_.memory.view(Dtype::u8, bytes)};
+    const comm::Recv receive{partner, in_.memory.view(Dtype::u8, bytes)};
+    const auto start = Clock::now();
+    for (int i = 0; i < messages; ++i)
+      transport_->transfer({&send, 1}, {&receive, 1},
+                           {.name = "exchange of two nodes", .sequence = sequence_, .bytes = bytes},
+                           *stream_);
+    stream_->synchronize();
+    return std::chrono::duration<double>(Clock::now() - start).count();
+  }
+
+  std::unique_ptr<comm::Transport> transport_;
+  std::unique_ptr<Stream> stream_;
+  FlatArray out_, in_;
+  std::int64_t sequence_ = 0;
+};
+
+/// The upper quartile: with one broken node of three, two links of three are slow.
+double usual(const std::vector<Link>& links) {
+  std::vector<double> rates;
+  for (const Link& link : links) rates.push_back(link.bytes_per_s);
+  std::ranges::sort(rates);
+  return rates[rates.size() * 3 / 4];
+}
+
+/// Leaves out the node with most of the links, again and again, until none is left; of equals the last, so
+/// that the first node, where the output goes, stays.
+std::vector<std::string> cover(std::vector<Link> slow, const Places& places) {
+  std::vector<std::string> hosts;
+  while (!slow.empty()) {
+    std::vector<int> counts(static_cast<std::size_t>(places.nodes.nodes()));
+    for (const Link& link : slow) {
+      ++counts[static_cast<std::size_t>(link.a)];
+      ++counts[static_cast<std::size_t>(link.b)];
+    }
+    const int worst = static_cast<int>(counts.rend() - std::max_element(counts.rbegin(), counts.rend())) - 1;
+    hosts.push_back(places.host_of_node(worst));
+    std::erase_if(slow, [&](const Link& link) { return link.a == worst || link.b == worst; });
+  }
+  return hosts;
+}
+
+std::string text_of(const Link& link, const Places& places) {
+  return fmt::format("{}-{} {:.0f} MB/s and {:.0f} us", places.host_of_node(link.a),
+                     places.host_of_node(link.b), 1e-6 * link.bytes_per_s, 1e6 * link.latency_s);
+}
+
+/// Collective. What the pairs of a round measured.
+std::vector<Link> meet(Job& job, Exchange& exchange, int round) {
+  const int node = job.places.nodes.node_of(job.world.rank());
+  const int partner =
+      job.places.speaks(job.world.rank()) ? partner_of(node, round, job.places.nodes.nodes()) : -1;
+  Link mine;
+  if (partner >= 0) mine = exchange.measure(job.places.nodes.ranks_of(partner).front(), round);
+  mine.a = node;
+  mine.b = partner;
+  std::vector<Link> links = gather(job.control, mine);
+  std::erase_if(links, [](const Link& link) { return link.b <= link.a; });  // nobody's, or told by the other
+  return links;
+}
+
+/// Collective. Every pair once, as far as the time goes; always in the same order.
+std::vector<Link> meet_all(Job& job, Exchange& exchange, Clock::time_point start) {
+  std::vector<Link> links;
+  for (int round = 0; round < rounds_of(job.places.nodes.nodes()); ++round) {
+    std::ranges::copy(meet(job, exchange, round), std::back_inserter(links));
+    const double spent = std::chrono::duration<double>(Clock::now() - start).count();
+    if (job.control.maximum(spent) > kBudget_s) break;
+  }
+  return links;
+}
+
+void keep_best(const std::vector<Link>& newer, std::vector<Link>& links) {
+  if (links.empty()) links = newer;
+  for (std::size_t i = 0; i < std::min(newer.size(), links.size()); ++i) {
+    links[i].latency_s = std::min(links[i].latency_s, newer[i].latency_s);
+    links[i].bytes_per_s = std::max(links[i].bytes_per_s, newer[i].bytes_per_s);
+  }
+}
+
+}  // namespace
+
+int rounds_of(int nodes) { return nodes < 2 ? 0 : nodes - 1 + nodes % 2; }
+
+// The circle method of tournaments: seats are numbers modulo the rounds, but for the last, which sits in the
+// middle and meets whoever would meet itself. With an odd number of nodes nobody sits there.
+int partner_of(int node, int round, int nodes) {
+  const int rounds = rounds_of(nodes);
+  if (node == rounds) {
+    for (int other = 0; other < rounds; ++other)
+      if (2 * other % rounds == round) return other;
+  }
+  const int other = ((round - node) % rounds + rounds) % rounds;
+  if (other != node) return other;
+  return rounds < nodes ? rounds : -1;
+}
+
+Finding judge_links(const std::vector<Link>& links, const Places& places) {
+  if (links.empty()) return {.value = "one node: there is no pair to measure"};
+  const double most = usual(links);
+  std::vector<Link> slow;
+  Finding found{.limit = fmt::format("{:.0f} % of the usual rate", 100 * kSlowLink)};
+  for (const Link& link : links) {
+    found.details.push_back(text_of(link, places));
+    if (link.bytes_per_s < kSlowLink * most) slow.push_back(link);
+  }
+  const Link slowest = *std::ranges::min_element(links, {}, &Link::bytes_per_s);
+  const int nodes = places.nodes.nodes();
+  const int pairs = nodes * (nodes - 1) / 2;
+  const std::string all =
+      fmt::format("{} of {} pair(s) of nodes, {:.0f} MB/s each way", links.size(), pairs, 1e-6 * most);
+  if (!slow.empty()) {
+    found.state = State::bad;
+    found.value = text_of(slowest, places) + "; " + all;
+    found.avoid = cover(slow, places);
+    found.cure =
+        "the slowest link sets the pace of all: leave out " + fmt::format("{}", fmt::join(found.avoid, ", "));
+    return found;
+  }
+  found.value = all + ", slowest " + text_of(slowest, places);
+  if (most >= kLinkMbPerS * 1e6) return found;
+  found.state = State::note;
+  found.limit = fmt::format("{:.0f} MB/s", kLinkMbPerS);
+  found.cure =
+      "choose a faster network (OMPI_MCA_btl_tcp_if_include), or compress gradients: docs/compression.md";
+  return found;
+}
+
+Finding check_links(Job& job) {
+  if (job.places.nodes.nodes() == 1) return judge_links({}, job.places);
+  Exchange exchange(job.world);
+  std::vector<Link> links;
+  Finding found;
+  const auto start = Clock::now();
+  for (int pass = 0; pass < kPasses; ++pass) {
+    keep_best(meet_all(job, exchange, start), links);
+    found = judge_links(links, job.places);
+    if (found.avoid.empty()) break;
+  }
+  return found;
+}
+
+}  // namespace lockstep::doctor

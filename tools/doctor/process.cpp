@@ -1,0 +1,168 @@
+#include "tools/doctor/process.h"
+
+#include <sched.h>
+
+#include <algorithm>
+#include <csignal>
+#include <cstddef>
+#include <string>
+
+#include "trainer/setup/placement.h"
+
+namespace lockstep::doctor {
+namespace {
+
+struct Named {
+  int number;
+  const char* name;
+};
+/// Those by which batch systems ask a job to end.
+constexpr Named kWarnings[] = {{SIGTERM, "SIGTERM"}, {SIGUSR1, "SIGUSR1"}, {SIGUSR2, "SIGUSR2"}};
+
+std::uint64_t bit(int signal) { return std::uint64_t{1} << (signal - 1); }
+
+std::string names_of(std::uint64_t signals) {
+  std::string names;
+  for (const Named& each : kWarnings)
+    if ((signals & bit(each.number)) != 0) names += (names.empty() ? "" : ", ") + std::string(each.name);
+  return names;
+}
+
+comm::ProcessorSet both(const comm::ProcessorSet& a, const comm::ProcessorSet& b) {
+  comm::ProcessorSet common{};
+  for (std::size_t i = 0; i < a.size(); ++i) common[i] = a[i] & b[i];
+  return common;
+}
+void add(const comm::ProcessorSet& more, comm::ProcessorSet& all) {
+  for (std::size_t i = 0; i < all.size(); ++i) all[i] |= more[i];
+}
+
+/// All that the system lets a thread of this process run on, whatever its launcher chose.
+comm::ProcessorSet usable_processors() {
+  return within(kOwnWork_s, [] {
+    cpu_set_t all;
+    for (std::size_t i = 0; i < CPU_SETSIZE; ++i) CPU_SET(i, &all);
+    static_cast<void>(sched_setaffinity(0, sizeof all, &all));  // of this thread alone
+    return comm::own_processors();
+  });
+}
+
+/// What a node's ranks have together.
+struct NodeCores {
+  comm::ProcessorSet used = {}, usable = {};
+  int threads = 0;
+  std::string starved, sharing;  ///< the first rank with fewer cores than threads, the first two that share
+};
+
+NodeCores cores_of(const std::vector<Answer<Cores>>& cores, const Places& places, int node) {
+  NodeCores all;
+  for (const int rank : places.nodes.ranks_of(node)) {
+    const Cores& mine = cores[static_cast<std::size_t>(rank)].facts;
+    if (all.starved.empty() && comm::count(mine.own) < mine.threads)
+      all.starved = places.name(rank) + " may use " + std::to_string(comm::count(mine.own)) +
+                    " core(s) for " + std::to_string(mine.threads) + " threads";
+    if (all.sharing.empty() && comm::count(both(mine.own, all.used)) > 0)
+      all.sharing = places.name(rank) + " shares cores with a rank before it";
+    add(mine.own, all.used);
+    add(mine.usable, all.usable);
+    all.threads += mine.threads;
+  }
+  return all;
+}
+
+}  // namespace
+
+Signals own_signals() {
+  Signals own;
+  sigset_t blocked;
+  static_cast<void>(pthread_sigmask(SIG_BLOCK, nullptr, &blocked));
+  for (const Named& each : kWarnings) {
+    struct sigaction action = {};
+    if (sigismember(&blocked, each.number) == 1) own.blocked |= bit(each.number);
+    if (sigaction(each.number, nullptr, &action) == 0 && action.sa_handler == SIG_IGN)
+      own.ignored |= bit(each.number);
+  }
+  return own;
+}
+
+Finding judge_ranks(const Launch& launch, const Places& places) {
+  const int ranks = places.ranks();
+  const std::string started = launch.launcher == Launcher::srun ? "srun" : "mpirun";
+  Finding found{.value = std::to_string(ranks) + " rank(s) on " + std::to_string(places.nodes.nodes()) +
+                         " node(s)"};
+  if (launch.launcher == Launcher::none) return found;
+  found.limit = std::to_string(std::max(launch.ranks, ranks)) + " started by " + started;
+  if (launch.ranks <= ranks) return found;
+  found.state = State::bad;
+  found.value = "MPI sees " + std::to_string(ranks) + " rank(s)";
+  found.cure = launch.launcher == Launcher::srun
+                   ? "start the program with 'srun --mpi=pmix' or with 'mpirun'; alone in a job with 'srun "
+                     "-n 1'"
+                   : "use the mpirun of the MPI library that `lockstep --version` names";
+  return found;
+}
+
+Finding judge_cores(const std::vector<Answer<Cores>>& cores, const Places& places) {
+  Finding found{.limit = "a core for each computing thread"};
+  for (int node = 0; node < places.nodes.nodes(); ++node) {
+    const NodeCores all = cores_of(cores, places, node);
+    const int used = comm::count(all.used), usable = comm::count(all.usable);
+    const std::string& host = places.host_of_node(node);
+    const std::string summary = std::to_string(places.nodes.ranks_of(node).size()) + " rank(s) use " +
+                                std::to_string(used) + " of " + std::to_string(usable) + " cores of " + host;
+    if (found.value.empty()) found.value = summary;
+    found.details.push_back(summary);
+    const bool crowded = all.threads > used;
+    const bool idle = used < usable;
+    if ((all.starved.empty() && !crowded) || found.state == State::bad) continue;
+    // Where every core is in use already, ranks are merely many; else the launcher bound them wrongly.
+    found.state = idle ? State::bad : State::note;
+    found.value = (all.starved.empty() ? all.sharing : all.starved) + "; " + summary;
+    found.cure = idle ? "mpirun --map-by slot:PE=CORES or --bind-to none; srun --cpus-per-task=CORES "
+                        "--cpu-bind=cores"
+                      : "start fewer ranks, or set device.cpu.threads to less";
+  }
+  return found;
+}
+
+Finding judge_signals(const std::vector<Answer<Signals>>& signals, const Places& places) {
+  Finding found{.value = "SIGTERM, SIGUSR1 and SIGUSR2 reach every rank", .limit = "not blocked"};
+  for (int rank = 0; rank < places.ranks(); ++rank) {
+    const Signals& own = signals[static_cast<std::size_t>(rank)].facts;
+    if (own.blocked != 0) {
+      return {.state = State::bad,
+              .value = places.name(rank) + " was started with " + names_of(own.blocked) + " blocked",
+              .limit = found.limit,
+              .cure =
+                  "no checkpoint would be saved at the time limit: unblock them in what starts the job "
+                  "(a wrapper, a scheduler's prolog)"};
+    }
+    // Training listens nevertheless; a shell between it and the launcher does not.
+    if (own.ignored != 0 && found.state == State::ok) {
+      found.state = State::note;
+      found.value = places.name(rank) + " was started with " + names_of(own.ignored) + " ignored";
+      found.cure =
+          "training listens all the same; take `trap '' ...` or nohup out of the job's script where "
+          "the script should hear them too";
+    }
+  }
+  return found;
+}
+
+Finding check_ranks(Job& job) { return judge_ranks(job.launch, job.places); }
+
+Finding check_cores(Job& job) {
+  const int threads = trainer::wants_gpu(job.config)
+                          ? 1
+                          : static_cast<int>(trainer::device_settings(job.config, {}).integer("threads"));
+  const comm::ProcessorSet own = comm::own_processors();
+  const auto cores = ask(
+      job, Whom::ranks, [=] { return Cores{.own = own, .usable = usable_processors(), .threads = threads}; });
+  return judge_cores(cores, job.places);
+}
+
+Finding check_signals(Job& job) {
+  return judge_signals(ask(job, Whom::ranks, [own = job.signals] { return own; }), job.places);
+}
+
+}  // namespace lockstep::doctor

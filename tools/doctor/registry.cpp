@@ -1,0 +1,33 @@
+#include "tools/doctor/check.h"
+#include "tools/doctor/disks.h"
+#include "tools/doctor/gpus.h"
+#include "tools/doctor/input.h"
+#include "tools/doctor/interfaces.h"
+#include "tools/doctor/links.h"
+#include "tools/doctor/process.h"
+#include "tools/doctor/speed.h"
+#include "tools/doctor/time_left.h"
+
+namespace lockstep::doctor {
+
+std::span<const Check> checks() {
+  static constexpr Check kChecks[] = {
+      {"ranks", check_ranks},
+      {"cores", check_cores},
+      {"signals", check_signals},
+      {"time left", check_time},
+      {"gpus", check_gpus},
+      {"recipe", check_recipe},
+      {"data", check_data},
+      {"interfaces", check_interfaces},
+      {"links", check_links},
+      {"/dev/shm", check_shared_memory},
+      {"run folder", check_run_directory},
+      {"scratch", check_scratch},
+      {"speed", check_speed},
+      {"loader", check_loader},
+  };
+  return kChecks;
+}
+
+}  // namespace lockstep::doctor

@@ -1,0 +1,38 @@
+// What was found, for people and for programs.
+#pragma once
+
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "tools/doctor/check.h"
+
+namespace lockstep::doctor {
+
+/// Exit code when the job should not start here; RequeueExit and the like may name it.
+inline constexpr int kUnfitExitCode = 77;
+
+struct Line {
+  std::string check;
+  Finding finding;
+};
+
+/// "bad   links       n2-n4 11 MB/s ... (limit: ...)", and the cure on a line of its own.
+[[nodiscard]] std::string text_of(const Line& line);
+
+[[nodiscard]] bool fit(const std::vector<Line>& lines);
+
+/// A node that another job should leave out, and why.
+struct Avoided {
+  std::string host, reason;
+};
+/// Each node once.
+[[nodiscard]] std::vector<Avoided> avoided(const std::vector<Line>& lines);
+/// "--exclude=n2,n4", as sbatch and srun take it; empty when there is none.
+[[nodiscard]] std::string exclude_option(const std::vector<Avoided>& nodes);
+
+/// {"ranks": 4, "fit": false, "exit_code": 77, "exclude": ["n4"], "checks": [{"check", "state", "value",
+/// "limit", "cure", "details"}, ...]}
+[[nodiscard]] std::string json_of(const std::vector<Line>& lines, int ranks);
+
+}  // namespace lockstep::doctor

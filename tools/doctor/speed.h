@@ -1,0 +1,20 @@
+// Whether every rank computes as fast as the others: one matrix product, again and again.
+#pragma once
+
+#include <vector>
+
+#include "tools/doctor/check.h"
+
+namespace lockstep::doctor {
+
+struct Speed {
+  double flops_per_s = 0;
+  double share = 1;  ///< of its core that the rank got; the rest went to other processes
+};
+/// `crowded`: there are more ranks than cores, which are not expected to be equally fast.
+[[nodiscard]] Finding judge_speed(const std::vector<Answer<Speed>>& speeds, const Places& places,
+                                  bool crowded);
+
+[[nodiscard]] Finding check_speed(Job& job);
+
+}  // namespace lockstep::doctor

@@ -1,0 +1,65 @@
+#include "tools/doctor/time_left.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <cstdint>
+#include <ctime>
+#include <fstream>
+
+#include "core/json_text.h"
+#include "core/system/slurm_queue.h"
+
+namespace lockstep::doctor {
+namespace {
+
+struct Times {
+  std::optional<double> left_s, save_s;
+};
+
+Times own_times(const std::string& run_directory) {
+  const auto job = read_slurm_job();
+  if (!job) return {};
+  std::optional<std::int64_t> end = job->end;
+  if (!end) {
+    if (const auto record = ask_slurm(job->id)) end = record->end;
+  }
+  if (!end) return {};
+  return {static_cast<double>(*end - std::time(nullptr)), save_seconds(run_directory)};
+}
+
+}  // namespace
+
+std::optional<double> save_seconds(const std::string& run_directory) {
+  std::ifstream log(run_directory + "/metrics.jsonl");
+  std::optional<double> newest;
+  for (std::string line; std::getline(log, line);) {
+    if (line.find("\"checkpoint\"") == std::string::npos) continue;
+    const auto event = parse_json(line);
+    if (!event.is_object() || event.value("event", nlohmann::json()) != "checkpoint") continue;
+    if (const auto seconds = event.value("seconds", nlohmann::json()); seconds.is_number())
+      newest = seconds.get<double>();
+  }
+  return newest;
+}
+
+Finding judge_time(std::optional<double> left_s, std::optional<double> save_s) {
+  if (!left_s) return {.value = "no batch system limits the time"};
+  const double needed = kStart_s + kSaves * save_s.value_or(kUnknownSave_s);
+  Finding found{.value = fmt::format(
+                    "{:.0f} s left, {}", *left_s,
+                    save_s ? fmt::format("a save takes {:.1f} s", *save_s) : "no save was measured yet"),
+                .limit = fmt::format("{:.0f} s: start-up and {:.0f} saves", needed, kSaves)};
+  if (*left_s >= needed) return found;
+  found.state = State::bad;
+  found.cure = "ask for more time (--time): the job would end before it got anywhere";
+  return found;
+}
+
+Finding check_time(Job& job) {
+  const bool asks = job.world.rank() == 0;  // one for all: controllers serve thousands of jobs
+  const auto times =
+      ask(job, Whom::ranks, [=, folder = job.run_directory] { return asks ? own_times(folder) : Times{}; });
+  return judge_time(times.front().facts.left_s, times.front().facts.save_s);
+}
+
+}  // namespace lockstep::doctor

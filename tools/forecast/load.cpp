@@ -1,0 +1,103 @@
+#include "tools/forecast/load.h"
+
+#include <algorithm>
+#include <map>
+#include <string>
+
+#include "comm/buckets.h"
+#include "core/dtype.h"
+#include "trainer/setup/compression.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/run_plan.h"
+#include "trainer/setup/synchronisation.h"
+#include "trainer/step/step_reduction.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Shares of the work do not depend on it; batch norms need more than one value.
+constexpr std::int64_t kPlannedSamples = 2;
+
+/// By name of a parameter: the part of backward after which its gradient is complete. A shared one waits for
+/// the first layer that uses it.
+std::map<std::string, double> completion_of(const Replica& replica) {
+  const std::vector<models::NodeReport> kernels = replica.executor().report();
+  std::map<std::string, double> done_after;  // by kernel
+  double done = 0;
+  for (auto kernel = kernels.rbegin(); kernel != kernels.rend(); ++kernel) {
+    done += kernel->work.backward_flops + (kernel->repeated ? kernel->work.forward_flops : 0);
+    done_after[kernel->name] = done;
+  }
+  std::map<std::string, double> complete;
+  double after = done;
+  for (const models::Node& node : replica.graph().nodes()) {
+    if (const auto kernel = done_after.find(node.name); kernel != done_after.end()) after = kernel->second;
+    for (const int parameter : node.parameters) {
+      double& latest = complete[replica.graph().parameters()[static_cast<std::size_t>(parameter)].name];
+      latest = std::max(latest, done > 0 ? after / done : 1);
+    }
+  }
+  return complete;
+}
+
+double forward_share(const Replica& replica) {
+  double forward = 0, all = 0;
+  for (const models::NodeReport& kernel : replica.executor().report()) {
+    forward += kernel.work.forward_flops;
+    all += kernel.work.forward_flops * (kernel.repeated ? 2 : 1) + kernel.work.backward_flops;
+  }
+  return all > 0 ? forward / all : 0;
+}
+
+/// Of a rank. A global batch is that of one rank alone, whose time forecasts begin with.
+std::int64_t microbatches_of(const Options& batch) {
+  const std::int64_t per_rank = batch.integer("per_rank"), microbatch = batch.integer("microbatch");
+  const std::int64_t own = per_rank > 0 ? per_rank : batch.integer("global");
+  return own > 0 && microbatch > 0 ? std::max<std::int64_t>(1, own / microbatch) : 1;
+}
+
+/// Statistics of normalisation layers and the step's own numbers, which go out before all gradients.
+StepLoad::Sum agreement_of(const Replica& replica) {
+  const std::int64_t elements = replica.executor().state_layout().stored_count() + kTailElements;
+  return {0, {.summed = static_cast<double>(elements) * sizeof(float)}};
+}
+
+}  // namespace
+
+StepLoad load_of(const Config& config, const GivenSamples& given) {
+  const RunPlan plan = plan_run(config, {});
+  if (!plan.sync.traits.rhythm) {
+    throw Error(Fault::config, "no forecast knows what '" + plan.sync.name + "' sends",
+                "choose bulk, delayed, local_sgd, slowmo, easgd or diloco: --set sync.name=bulk");
+  }
+  const PlannedSamples samples = planned_samples(config, given);
+  const Replica replica = plan_model(config, samples.spec, kPlannedSamples);
+  const SlotLayout& all = replica.executor().parameter_layout();
+  const SlotLayout layout = all.trainable();
+  const std::map<std::string, double> complete = completion_of(replica);
+  const comm::ExchangeOptions exchange = exchange_options(config);
+  const double narrower =
+      static_cast<double>(size_of(dtype_named(config.section("train").text("gradients")))) / sizeof(float);
+  const bool overlap = config.section("exchange").boolean("overlap");
+  StepLoad load{.sums = {agreement_of(replica)},
+                .parameters = all.canonical_count(),
+                .forward = forward_share(replica),
+                .microbatches = microbatches_of(config.section("batch")),
+                .rhythm = *plan.sync.traits.rhythm,
+                .note = samples.note};
+  for (const Error& conflict :
+       plan.conflicts.empty() ? model_conflicts(config, plan, all, kSeveralRanks) : plan.conflicts)
+    load.conflicts.emplace_back(conflict.what());
+  for (const comm::Bucket& bucket :
+       comm::cut_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {
+    double ready = overlap ? 0 : 1;
+    for (int slot = bucket.first_slot; slot < bucket.last_slot; ++slot)
+      ready = std::max(ready, complete.at(layout.slots()[static_cast<std::size_t>(slot)].name));
+    load.sums.push_back({ready, comm::wire_shares(layout, bucket, exchange.compression)});
+    load.sums.back().wire.summed *= narrower;
+  }
+  return load;
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,104 @@
+#include "tools/report/evaluation_record.h"
+
+#include <algorithm>
+#include <fstream>
+#include <iterator>
+#include <numeric>
+
+#include "core/json_text.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+using Stored = nlohmann::ordered_json;
+
+/// The value of a key, or `otherwise` where it is missing or of another type.
+template <class Value>
+Value value_at(const Stored& object, const char* key, Value otherwise) {
+  const auto found = object.is_object() ? object.find(key) : object.end();
+  if (!object.is_object() || found == object.end()) return otherwise;
+  if constexpr (std::is_same_v<Value, std::string>) {
+    return found->is_string() ? found->template get<std::string>() : otherwise;
+  } else if constexpr (std::is_same_v<Value, bool>) {
+    return found->is_boolean() ? found->template get<bool>() : otherwise;
+  } else {
+    return found->is_number() ? found->template get<double>() : otherwise;
+  }
+}
+
+const Stored& list_at(const Stored& object, const char* key) {
+  static const Stored kNone = Stored::array();
+  const auto found = object.is_object() ? object.find(key) : object.end();
+  return object.is_object() && found != object.end() && found->is_array() ? *found : kNone;
+}
+
+bool is_base64(const std::string& text) {
+  return std::ranges::all_of(text, [](char c) {
+    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '+' ||
+           c == '/' || c == '=';
+  });
+}
+
+ShownSample sample_of(const Stored& json) {
+  ShownSample sample{.place = value_at(json, "place", std::string()),
+                     .target = value_at(json, "target", std::string()),
+                     .said = value_at(json, "prediction", std::string()),
+                     .loss = value_at(json, "loss", 0.0),
+                     .wrong = value_at(json, "wrong", false),
+                     .hardest = value_at(json, "hardest", false)};
+  for (const Stored& each : list_at(json, "pictures"))
+    if (const std::string png = value_at(each, "png", std::string()); !png.empty() && is_base64(png))
+      sample.pictures.emplace_back(value_at(each, "name", std::string()), png);
+  for (const Stored& each : list_at(json, "fields"))
+    if (each.is_array() && each.size() == 2 && each[0].is_string() && each[1].is_string())
+      sample.fields.emplace_back(each[0], each[1]);
+  for (const Stored& each : list_at(json, "tokens"))
+    if (each.is_array() && each.size() == 2 && each[0].is_string())
+      sample.tokens.emplace_back(each[0], each[1].is_number() ? each[1].get<double>() : 0.0);
+  return sample;
+}
+
+/// Every class has a count for every class.
+bool is_square(const Stored& matrix, std::size_t classes) {
+  return matrix.size() == classes && std::ranges::all_of(matrix, [&](const Stored& row) {
+           return row.is_array() && row.size() == classes &&
+                  std::ranges::all_of(row, [](const Stored& count) { return count.is_number(); });
+         });
+}
+
+}  // namespace
+
+EvaluationRecord read_evaluation(const std::string& file) {
+  std::ifstream in(file);
+  const auto json = parse_json<Stored>(std::string(std::istreambuf_iterator<char>(in), {}));
+  EvaluationRecord record{.weights = value_at(json, "weights", std::string())};
+  const Stored &names = list_at(json, "classes"), &matrix = list_at(json, "confusion");
+  const bool named = std::ranges::all_of(names, [](const Stored& name) { return name.is_string(); });
+  if (named && !names.empty() && is_square(matrix, names.size())) {
+    record.classes = names.get<std::vector<std::string>>();
+    record.confusion = matrix.get<std::vector<std::vector<double>>>();
+  }
+  for (const Stored& each : list_at(json, "examples")) record.samples.push_back(sample_of(each));
+  return record;
+}
+
+std::vector<ClassResult> class_results(const EvaluationRecord& record) {
+  std::vector<ClassResult> results;
+  for (std::size_t label = 0; label < record.classes.size(); ++label) {
+    std::vector<double> row = record.confusion[label];
+    ClassResult result{.name = record.classes[label],
+                       .samples = std::accumulate(row.begin(), row.end(), 0.0),
+                       .right = row[label]};
+    row[label] = 0;
+    const auto most = std::ranges::max_element(row);
+    if (*most > 0) {
+      result.taken_for = record.classes[static_cast<std::size_t>(most - row.begin())];
+      result.taken = *most;
+    }
+    results.push_back(result);
+  }
+  return results;
+}
+
+}  // namespace lockstep::scaling

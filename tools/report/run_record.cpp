@@ -1,0 +1,189 @@
+#include "tools/report/run_record.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <cmath>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+#include <set>
+#include <sstream>
+
+#include "core/error.h"
+#include "core/json_text.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+/// The value of a key of an object, of any type; null where there is none.
+Json at(const Json& object, const std::string& key) {
+  const auto found = object.find(key);
+  return object.is_object() && found != object.end() ? *found : Json();
+}
+
+/// Numbers that were not finite are texts.
+double real(const Json& object, const std::string& key) {
+  const Json value = at(object, key);
+  return value.is_number() ? value.get<double>() : kUnknown;
+}
+
+std::string text(const Json& value) {
+  if (value.is_string()) return value.get<std::string>();
+  if (value.is_number_float()) {
+    const double number = value.get<double>();
+    return std::abs(number) < 1e4 || std::abs(number) > 1e12 ? fmt::format("{:.4g}", number)
+                                                             : fmt::format("{:.0f}", number);
+  }
+  return value.is_null() ? "" : value.dump(-1, ' ', false, Json::error_handler_t::replace);
+}
+
+Json json_in(const std::string& file) {
+  std::ifstream in(file);
+  const auto json = parse_json<Json>(std::string(std::istreambuf_iterator<char>(in), {}));
+  return json.is_object() ? json : Json::object();
+}
+
+/// "accuracy" and 0.93 of {"accuracy": 0.93, "loss": 0.2}.
+LoggedEvaluation first_value(const Json& values, const RunPlace& at) {
+  if (!values.is_object() || values.empty()) return {};
+  const std::string metric = values.begin().key();
+  return {at, metric, real(values, metric)};
+}
+
+/// Finds out how far a run was at a line. Lines of older runs tell no samples and no time, those of
+/// evaluations no epoch.
+class Way {
+ public:
+  /// `batch`: samples of a step, where the run's end tells them.
+  explicit Way(double batch) : batch_(batch) {}
+  RunPlace at(const Json& line) {
+    const double step = real(line, "step"), samples = real(line, "samples"), ms = real(line, "step_ms");
+    if (std::isfinite(samples)) batch_ = samples / step;
+    if (std::isfinite(real(line, "epoch"))) epochs_a_step_ = real(line, "epoch") / step;
+    if (std::isfinite(ms) && step > step_) {
+      seconds_ += ms / 1e3 * (step - step_);
+      step_ = step;
+    }
+    const double told = real(line, "elapsed_s");
+    if (std::isfinite(told)) seconds_ = told;
+    return {epochs_a_step_ * step, batch_ * step, seconds_};
+  }
+
+ private:
+  double batch_, epochs_a_step_ = kUnknown;
+  double step_ = 0, seconds_ = 0;
+};
+
+void read_lines(const std::string& file, double batch, RunRecord& run) {
+  std::ifstream in(file);
+  Way way(batch);
+  for (std::string line; std::getline(in, line);) {
+    const auto json = parse_json<Json>(line);
+    const std::string event = json.is_object() ? text(at(json, "event")) : "";
+    if (event == "step" && at(json, "sent") != false)
+      run.steps.push_back({way.at(json), real(json, "loss"), real(json, "step_ms")});
+    if (event == "evaluation") run.evaluations.push_back(first_value(at(json, "eval"), way.at(json)));
+    if (event == "noise_scale") run.noise.push_back({way.at(json), real(json, "noise_scale")});
+    if (event == "note") run.notes.push_back(text(at(json, "text")));
+  }
+}
+
+void add_fact(const std::string& name, const std::string& value, RunRecord& run) {
+  run.facts.emplace_back(name, value);
+}
+
+/// What became of train.until.
+void add_target(const Json& target, RunRecord& run) {
+  if (!target.is_object()) return;
+  const std::string until = text(at(target, "until"));
+  const bool reached = at(target, "reached") == true;
+  run.target = until;
+  add_fact("target", until + (reached ? "" : ", not reached"), run);
+  if (!reached) return;
+  for (const auto& [unit, key] : {std::pair("steps", "step"), std::pair("seconds", "seconds")}) {
+    add_fact(unit + std::string(" to the target"), text(at(target, key)), run);
+    run.results[unit + (" to " + until)] = real(target, key);
+  }
+}
+
+void add_results(const Json& summary, RunRecord& run) {
+  for (const auto& [name, key] : std::vector<std::pair<std::string, std::string>>{
+           {"steps", "steps"}, {"ranks", "ranks"}, {"model", "model"}, {"parameters", "parameters"}})
+    add_fact(name, text(at(summary, key)), run);
+  add_fact("train loss of the last step", text(at(summary, "final_train_loss")), run);
+  const std::set<std::string> counts{"correct", "samples", "tokens"};  // which say nothing of quality
+  const Json values = at(summary, "eval");
+  for (const auto& [name, value] : values.items()) {
+    add_fact("evaluation: " + name, text(value), run);
+    if (value.is_number() && !counts.contains(name)) run.results[name] = value.get<double>();
+  }
+  // The usual step is the median one under some rules of synchronisation and the mean under others.
+  const char* const speed = summary.contains("mean_samples_per_s") ? "mean_samples_per_s" : "samples_per_s";
+  if (real(summary, speed) > 0) run.results[kSpeed] = real(summary, speed);
+  if (summary.contains("mean_samples_per_s")) run.median_speed = real(summary, "samples_per_s");
+  const Json times = at(summary, "step_ms");
+  add_fact(kSpeed, text(at(summary, speed)), run);
+  add_fact("step ms, median", text(at(times, "median")), run);
+  add_fact("step ms, 95 of 100 below", text(at(times, "p95")), run);
+  add_fact("of a step waiting for sums, ms", text(at(summary, "exposed_comm_ms")), run);
+  const double bytes = real(summary, "wire_bytes_per_step");
+  add_fact("rank 0 sends MB a step", std::isfinite(bytes) ? fmt::format("{:.3g}", bytes / 1e6) : "", run);
+  add_fact("seconds", text(at(summary, "seconds")), run);
+  add_target(at(summary, "target"), run);
+  if (const double joules = real(summary, "energy_j"); std::isfinite(joules))
+    add_fact("energy of the devices, kJ", fmt::format("{:.4g}", joules / 1e3), run);
+  if (const std::string noise = text(at(summary, "noise_scale")); !noise.empty())
+    add_fact("gradient noise scale, samples", noise, run);
+}
+
+}  // namespace
+
+/// A line is a key on its level, and a value with its origin behind it, or keys of the next level below.
+std::map<std::string, std::string> settings_in(const std::string& resolved) {
+  std::map<std::string, std::string> settings;
+  std::vector<std::string> path;
+  std::istringstream lines(resolved);
+  for (std::string line; std::getline(lines, line);) {
+    if (line.starts_with('#')) continue;
+    const std::size_t indent = line.find_first_not_of(' '), colon = line.find(':');
+    if (indent == std::string::npos || colon == std::string::npos || indent / 2 > path.size()) continue;
+    path.resize(indent / 2);
+    path.push_back(line.substr(indent, colon - indent));
+    const std::size_t value = line.find_first_not_of(' ', colon + 1), origin = line.rfind("  # ");
+    if (value == std::string::npos) continue;
+    settings[fmt::format("{}", fmt::join(path, "."))] =
+        line.substr(value, origin == std::string::npos || origin < value ? origin : origin - value);
+  }
+  return settings;
+}
+
+RunRecord read_run(const std::string& directory) {
+  namespace fs = std::filesystem;
+  std::error_code unknown;
+  const bool logged = fs::exists(directory + "/metrics.jsonl", unknown);
+  const Json summary = json_in(directory + "/summary.json"), outcome = json_in(directory + "/outcome.json");
+  if (!logged && summary.empty())
+    throw Error(Fault::config, "'" + directory + "' holds no run: no metrics.jsonl and no summary.json",
+                "name what `lockstep train` calls its run directory, or the folder of a scaling study");
+  RunRecord run;
+  fs::path path = fs::absolute(directory).lexically_normal();
+  if (!path.has_filename()) path = path.parent_path();
+  run.name = path.filename();
+  const Json status = at(outcome, "status");
+  run.status = text(status.is_null() ? at(summary, "status") : status);
+  add_fact("status", run.status, run);
+  if (const std::string reason = text(at(outcome, "reason")); !reason.empty())
+    add_fact("reason", reason, run);
+  if (!summary.empty()) add_results(summary, run);
+  std::ifstream config(directory + "/config.yaml");
+  run.settings = settings_in({std::istreambuf_iterator<char>(config), {}});
+  const double batch = real(summary, "samples_per_s") * real(at(summary, "step_ms"), "median") / 1e3;
+  read_lines(directory + "/metrics.jsonl", std::round(batch), run);
+  run.last = read_evaluation(directory + "/evaluation.json");
+  return run;
+}
+
+}  // namespace lockstep::scaling

@@ -1,0 +1,186 @@
+#include "tools/report/runs_page.h"
+
+#include <algorithm>
+#include <cmath>
+#include <set>
+
+#include "tools/report/chart.h"
+#include "tools/report/evaluation_page.h"
+#include "tools/report/page.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+/// More marks than these no page shows apart.
+constexpr std::size_t kMostMarks = 200;
+
+std::vector<std::string> names_of(const std::vector<RunRecord>& runs) {
+  std::vector<std::string> names{""};
+  for (const RunRecord& run : runs) names.push_back(run.name);
+  return names;
+}
+
+/// What a figure is drawn against, in a unit that keeps its numbers short.
+struct Against {
+  double RunPlace::*place;
+  std::string label;
+  double unit = 1;
+};
+
+template <class Logged>
+double farthest(const std::vector<Logged>& logged, double RunPlace::*place) {
+  double most = 0;
+  for (const Logged& each : logged) most = std::max(most, std::isfinite(each.at.*place) ? each.at.*place : 0);
+  return most;
+}
+
+/// Samples, or epochs where a run does not tell them.
+Against samples_seen(const std::vector<RunRecord>& runs) {
+  double most = 0;
+  for (const RunRecord& run : runs) {
+    const double samples = farthest(run.steps, &RunPlace::samples);
+    if (samples == 0 && !run.steps.empty()) return {&RunPlace::epoch, "epochs"};
+    most = std::max(most, samples);
+  }
+  if (most >= 2e6) return {&RunPlace::samples, "million samples", 1e6};
+  return most >= 2e3 ? Against{&RunPlace::samples, "thousand samples", 1e3}
+                     : Against{&RunPlace::samples, "samples"};
+}
+
+Against time_taken(const std::vector<RunRecord>& runs) {
+  double most = 0;
+  for (const RunRecord& run : runs) most = std::max(most, farthest(run.steps, &RunPlace::seconds));
+  if (most >= 2 * 3600) return {&RunPlace::seconds, "hours", 3600};
+  return most >= 2 * 60 ? Against{&RunPlace::seconds, "minutes", 60} : Against{&RunPlace::seconds, "seconds"};
+}
+
+/// A line through the medians of neighbouring steps.
+Line curve(const std::string& name, const std::vector<LoggedStep>& steps, double LoggedStep::*value,
+           const Against& against) {
+  Line line{.name = name, .dots = false};
+  const std::size_t together = (steps.size() + kMostMarks - 1) / kMostMarks;
+  for (std::size_t from = 0; from < steps.size(); from += together) {
+    std::vector<double> values;
+    const std::size_t to = std::min(steps.size(), from + together);
+    for (std::size_t step = from; step < to; ++step)
+      if (std::isfinite(steps[step].*value)) values.push_back(steps[step].*value);
+    const double x = steps[to - 1].at.*against.place / against.unit;
+    if (!values.empty() && std::isfinite(x)) line.marks.push_back({x, {.value = median(values)}});
+  }
+  return line;
+}
+
+std::string loss_figure(const std::vector<RunRecord>& runs, const Against& against) {
+  LineChart chart{.title = "Training loss", .x_label = against.label, .y_label = "loss", .from_zero = false};
+  for (const RunRecord& run : runs)
+    chart.lines.push_back(curve(run.name, run.steps, &LoggedStep::loss, against));
+  return html_figure(svg(chart), "Of single steps; medians of neighbours where there are many.");
+}
+
+/// The first logged step allocates and warms caches.
+std::string time_figure(const std::vector<RunRecord>& runs, const Against& against) {
+  LineChart chart{.title = "Time of a step", .x_label = against.label, .y_label = "ms"};
+  for (const RunRecord& run : runs) {
+    const std::size_t cold = std::min<std::size_t>(1, run.steps.size());
+    const std::vector<LoggedStep> warm(run.steps.begin() + static_cast<std::ptrdiff_t>(cold),
+                                       run.steps.end());
+    chart.lines.push_back(curve(run.name, warm, &LoggedStep::ms, against));
+  }
+  return html_figure(svg(chart), "Of logged steps, without the first.");
+}
+
+std::string metric_figure(const std::vector<RunRecord>& runs, const std::string& metric,
+                          const Against& against) {
+  LineChart chart{
+      .title = "Evaluation: " + metric, .x_label = against.label, .y_label = metric, .from_zero = false};
+  for (const RunRecord& run : runs) {
+    Line line{.name = run.name};
+    for (const LoggedEvaluation& each : run.evaluations)
+      if (const double x = each.at.*against.place / against.unit; each.metric == metric && std::isfinite(x))
+        line.marks.push_back({x, {.value = each.value}});
+    if (!line.marks.empty()) chart.lines.push_back(line);
+  }
+  return html_figure(svg(chart), "Of data that training does not see.");
+}
+
+std::string noise_figure(const std::vector<RunRecord>& runs, const Against& against) {
+  LineChart chart{.title = "Gradient noise scale", .x_label = against.label, .y_label = "samples"};
+  for (const RunRecord& run : runs) {
+    Line line{.name = run.name};
+    for (const LoggedNoise& each : run.noise)
+      if (const double x = each.at.*against.place / against.unit; std::isfinite(x))
+        line.marks.push_back({x, {.value = each.samples}});
+    if (!line.marks.empty()) chart.lines.push_back(line);
+  }
+  return html_figure(svg(chart), "Batches far below it waste steps, batches far above it waste samples.");
+}
+
+/// Against samples on the left, against time on the right. Runs may have different metrics.
+std::string figures_of(const std::vector<RunRecord>& runs) {
+  std::set<std::string> metrics;
+  for (const RunRecord& run : runs)
+    for (const LoggedEvaluation& each : run.evaluations)
+      if (!each.metric.empty()) metrics.insert(each.metric);
+  const Against samples = samples_seen(runs), time = time_taken(runs);
+  std::string figures = loss_figure(runs, samples) + loss_figure(runs, time);
+  if (runs.size() > 1 || runs.front().evaluations.size() > 1)  // else the table tells it
+    for (const std::string& metric : metrics)
+      figures += metric_figure(runs, metric, samples) + metric_figure(runs, metric, time);
+  return figures + time_figure(runs, samples) + noise_figure(runs, samples);
+}
+
+std::string settings_text_of(const RunRecord& run) {
+  std::string text;
+  for (const auto& [key, value] : run.settings) text += key + ": " + value + "\n";
+  return text;
+}
+
+}  // namespace
+
+Table results_table(const std::vector<RunRecord>& runs) {
+  Table table{.title = "Results", .headers = names_of(runs)};
+  for (const RunRecord& run : runs)
+    for (const auto& fact : run.facts) {
+      const std::string& name = fact.first;
+      auto row = std::ranges::find_if(table.rows, [&](const auto& each) { return each.front() == name; });
+      if (row == table.rows.end()) row = table.rows.insert(row, std::vector<std::string>(runs.size() + 1));
+      row->front() = name;
+      (*row)[static_cast<std::size_t>(&run - runs.data()) + 1] = fact.second;
+    }
+  return table;
+}
+
+Table differences_table(const std::vector<RunRecord>& runs) {
+  Table table{.title = "Settings that differ", .headers = names_of(runs)};
+  std::set<std::string> keys;
+  for (const RunRecord& run : runs)
+    for (const auto& [key, value] : run.settings) keys.insert(key);
+  for (const std::string& key : keys) {
+    std::vector<std::string> row{key};
+    for (const RunRecord& run : runs) {
+      const auto found = run.settings.find(key);
+      row.push_back(found == run.settings.end() ? "-" : found->second);
+    }
+    if (std::ranges::any_of(row.begin() + 1, row.end(), [&](const auto& each) { return each != row[1]; }))
+      table.rows.push_back(row);
+  }
+  return table;
+}
+
+std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comparison) {
+  std::string body;
+  if (!comparison.words.empty()) body += html_list(comparison.words) + html_table(comparison.table);
+  body += html_table(results_table(runs));
+  if (const Table differences = differences_table(runs); !differences.rows.empty())
+    body += html_table(differences);
+  body += "<div class=\"figures\">\n" + figures_of(runs) + "</div>\n";
+  for (const RunRecord& run : runs) body += evaluation_part(run.last, runs.size() > 1 ? run.name : "");
+  for (const RunRecord& run : runs) {
+    if (!run.notes.empty()) body += "<h2>Notes of " + html_text(run.name) + "</h2>\n" + html_list(run.notes);
+    if (!run.settings.empty()) body += html_details("every setting of " + run.name, settings_text_of(run));
+  }
+  return html_page(runs.size() == 1 ? "Training run " + runs.front().name : "Training runs", body);
+}
+
+}  // namespace lockstep::scaling

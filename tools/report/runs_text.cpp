@@ -1,0 +1,77 @@
+#include "tools/report/runs_text.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <array>
+#include <cmath>
+
+#include "tools/report/escape.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+constexpr std::size_t kColumns = 48, kLines = 8, kWeakest = 5;
+
+/// A curve of ASCII characters, which every terminal shows: one for each column and height.
+std::string plotted(const std::string& title, const std::vector<double>& values) {
+  std::vector<double> points;
+  const std::size_t count = std::min(kColumns, values.size());
+  for (std::size_t point = 0; point < count; ++point) {
+    const auto from = values.begin() + static_cast<std::ptrdiff_t>(point * values.size() / count);
+    const auto to = values.begin() + static_cast<std::ptrdiff_t>((point + 1) * values.size() / count);
+    points.push_back(median(std::vector<double>(from, to)));
+  }
+  if (points.size() < 2) return "";
+  const auto [low, high] = std::ranges::minmax(points);
+  const double step = (high - low) / static_cast<double>(kLines - 1);
+  std::string text = title + "\n";
+  for (std::size_t line = 0; line < kLines; ++line) {
+    const double value = high - step * static_cast<double>(line);
+    text += line % (kLines - 1) == 0 ? fmt::format("{:>10.4g} |", value) : std::string(10, ' ') + " |";
+    std::string row;
+    for (const double point : points)
+      row += static_cast<std::size_t>(std::lround(step > 0 ? (high - point) / step : 0)) == line ? '*' : ' ';
+    row.erase(row.find_last_not_of(' ') + 1);
+    text += row + "\n";
+  }
+  return text;
+}
+
+std::string weakest_classes(const EvaluationRecord& record) {
+  std::vector<ClassResult> results = class_results(record);
+  std::erase_if(results, [](const ClassResult& each) { return each.samples == 0; });
+  std::ranges::stable_sort(results, {}, [](const ClassResult& each) { return each.right / each.samples; });
+  if (results.size() > kWeakest) results.resize(kWeakest);
+  if (results.empty()) return "";
+  Table table{.title = "Weakest classes", .headers = {"", "right", "most often taken for"}};
+  for (const ClassResult& each : results)
+    table.rows.push_back({each.name, fmt::format("{:.1f} %", 100 * each.right / each.samples),
+                          each.taken_for.empty() ? "-" : each.taken_for});
+  return terminal_table(table) + "\n";
+}
+
+std::string curves_of(const RunRecord& run) {
+  std::vector<double> losses, values;
+  for (const LoggedStep& step : run.steps)
+    if (std::isfinite(step.loss)) losses.push_back(step.loss);
+  for (const LoggedEvaluation& each : run.evaluations)
+    if (std::isfinite(each.value)) values.push_back(each.value);
+  const std::string text = plotted("training loss", losses);
+  return text + plotted("first value of evaluations", values);
+}
+
+}  // namespace
+
+std::string runs_text(const std::vector<RunRecord>& runs) {
+  std::string text;
+  for (const RunRecord& run : runs) {
+    Table table{.title = "Run " + run.name, .headers = {"", ""}};
+    for (const auto& [name, value] : run.facts) table.rows.push_back({name, value});
+    text += terminal_table(table) + "\n" + curves_of(run) + "\n" + weakest_classes(run.last);
+  }
+  return text;
+}
+
+}  // namespace lockstep::scaling

@@ -1,0 +1,72 @@
+#include "tools/scaling/forecast_text.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+
+#include "tools/scaling/tables.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+/// A smaller gain is within what a forecast errs.
+constexpr double kWorthTrying = 1.05;
+/// Less than this of a step limits nothing.
+constexpr double kFelt = 0.05;
+
+std::string limit_of(const Predicted& point) {
+  const double sums = point.step_ms - point.compute_ms, slowest = point.compute_ms - point.even_ms;
+  const double most = std::max(sums, slowest);
+  if (most < kFelt * point.step_ms) return "Nothing would limit it";
+  return fmt::format("{} would limit it: {} ms of a step of {} ms ({:.0f} %)",
+                     sums >= slowest ? "Communication" : "The slowest rank, for which all others wait,",
+                     estimate_text({most}), estimate_text({point.step_ms}), 100 * most / point.step_ms);
+}
+
+std::string advice_of(const Outlook& outlook, Mode mode) {
+  const auto best = std::ranges::find(outlook.alternatives, mode, &Alternative::mode);
+  if (best == outlook.alternatives.end()) return "";
+  if (best->gain < kWorthTrying)
+    return fmt::format(" No setting is expected to bring 5 % or more; the best of {} is {}.",
+                       std::ranges::count(outlook.alternatives, mode, &Alternative::mode), best->settings);
+  return fmt::format(
+      " The setting expected to help most is {}: {:.2f} times as many samples a second. Compare what both "
+      "learn.",
+      best->settings, best->gain);
+}
+
+}  // namespace
+
+std::vector<Table> outlook_tables(const Outlook& outlook) {
+  if (outlook.points.empty()) return {};
+  Table table{.title = "Forecast, not measured: " + outlook.machine,
+              .headers = {"scaling", "ranks", "batch", "step ms", "samples/s", "speed-up against 1 rank",
+                          "efficiency against 1 rank", "waiting for sums ms", "schedule"}};
+  for (const Predicted& point : outlook.points)
+    table.rows.push_back({mode_name(point.mode), fmt::format("{}", point.ranks),
+                          fmt::format("{}", point.batch), estimate_text({point.step_ms}),
+                          fmt::format("{:.0f}", 1e3 * static_cast<double>(point.batch) / point.step_ms),
+                          fmt::format("{:.1f}", point.speedup), fmt::format("{:.2f}", point.efficiency()),
+                          estimate_text({point.step_ms - point.compute_ms}), point.schedule});
+  Table others{.title = "What other settings are expected to bring on the most ranks",
+               .headers = {"setting", "scaling", "times as many samples/s"}};
+  for (const Alternative& each : outlook.alternatives)
+    others.rows.push_back({each.settings, mode_name(each.mode), fmt::format("{:.2f}", each.gain)});
+  return {table, others};
+}
+
+std::vector<std::string> words_of(const Outlook& outlook) {
+  std::vector<std::string> words = outlook.notes;
+  for (const Mode mode : {Mode::strong, Mode::weak}) {
+    const auto last = std::find_if(outlook.points.rbegin(), outlook.points.rend(),
+                                   [&](const Predicted& point) { return point.mode == mode; });
+    if (last == outlook.points.rend()) continue;
+    words.push_back(fmt::format("Forecast for {} ranks ({} scaling): efficiency {:.2f} against 1 rank. {}.{}",
+                                last->ranks, mode_name(mode), last->efficiency(), limit_of(*last),
+                                advice_of(outlook, mode)));
+  }
+  return words;
+}
+
+}  // namespace lockstep::scaling

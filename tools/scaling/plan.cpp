@@ -1,0 +1,110 @@
+#include "tools/scaling/plan.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+
+#include "core/error.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+/// Settings of these sections matter between ranks alone.
+bool matters_alone(const std::string& setting) {
+  const std::string section = setting.substr(0, setting.find_first_of(".="));
+  return std::ranges::none_of(
+      std::vector<std::string>{"allreduce", "compress", "exchange", "sync", "transport"},
+      [&](const std::string& each) { return each == section; });
+}
+
+/// Where the study holds this point; it is added when it does not.
+std::size_t position_of(Point point, Study& study) {
+  if (point.ranks == 1) std::erase_if(point.settings, [](const auto& each) { return !matters_alone(each); });
+  const auto found =
+      std::ranges::find_if(study.points, [&](const Point& each) { return each.same_as(point); });
+  const auto position = static_cast<std::size_t>(found - study.points.begin());
+  if (found == study.points.end()) study.points.push_back(point);
+  return position;
+}
+
+}  // namespace
+
+Study plan_study(const Wanted& wanted) {
+  Study study;
+  for (const Mode mode : wanted.modes) {
+    for (const auto& settings :
+         wanted.settings.empty() ? std::vector<std::vector<std::string>>(1) : wanted.settings) {
+      Curve curve{.mode = mode, .settings = settings};
+      for (const int ranks : wanted.ranks) {
+        const std::int64_t batch =
+            mode == Mode::strong ? wanted.batch : wanted.batch / wanted.ranks.front() * ranks;
+        curve.points.push_back(position_of({.ranks = ranks, .batch = batch, .settings = settings}, study));
+      }
+      study.curves.push_back(curve);
+    }
+  }
+  return study;
+}
+
+void take_launches(const Study& before, Study& study) {
+  for (const Point& old : before.points) {
+    const auto same =
+        std::ranges::find_if(study.points, [&](const Point& each) { return each.same_as(old); });
+    if (same == study.points.end())
+      study.points.push_back(old);
+    else
+      same->launches = old.launches;
+  }
+}
+
+std::vector<std::string> timing_settings(const Config& recipe, int steps) {
+  const Options rate = recipe.section("rate");
+  const std::int64_t warmup = rate.integer("warmup_steps");
+  std::vector<std::string> settings = {"train.epochs=0",
+                                       "train.patience=0",
+                                       fmt::format("train.steps={}", steps + kTracedSteps),
+                                       "run.log_every=1",
+                                       "run.noise_scale=false",
+                                       fmt::format("run.trace_steps={}", kTracedSteps),
+                                       fmt::format("run.trace_from={}", steps),
+                                       "eval.every_steps=0",
+                                       "eval.microbatches=1",
+                                       "checkpoint.every_steps=0",
+                                       "checkpoint.every_minutes=0",
+                                       "checkpoint.best=false",
+                                       "compress.exact_steps=0",
+                                       "compress.sample_every=0",
+                                       "compress.dgc.warmup_steps=0",
+                                       "sync.delayed.warmup_steps=0",
+                                       "sync.bounded_staleness.warmup_steps=0",
+                                       "rate_shape.name=constant"};
+  if (warmup > steps) {
+    settings.push_back(fmt::format("rate.warmup_steps={}", steps));
+    settings.push_back(
+        fmt::format("rate.peak={:.9g}", rate.real("peak") * steps / static_cast<double>(warmup)));
+  }
+  return settings;
+}
+
+void check_period(const Config& config, std::int64_t period, int steps) {
+  const std::string rule = config.part_name("sync");
+  if (period == 1 || 2 * period <= steps) return;
+  throw Error(
+      Fault::config,
+      fmt::format("sync.name '{}' exchanges every {} steps, but a launch times {}", rule, period, steps),
+      fmt::format("time two exchanges with --steps {}, or lower sync.period", 2 * period));
+}
+
+std::vector<std::string> point_settings(const Config& config, const Point& point) {
+  std::vector<std::string> settings = point.settings;
+  settings.emplace_back("batch.per_rank=0");
+  settings.push_back(fmt::format("batch.global={}", point.batch));
+  if (point.ranks == 1 || sync_rule(point, config.part_name("sync")) != "bulk") return settings;
+  const std::int64_t steps = config.section("train").integer("steps");
+  settings.push_back(fmt::format("train.steps={}", steps + kComparedSteps));
+  settings.push_back(fmt::format("debug.unsent_from={}", steps));
+  return settings;
+}
+
+}  // namespace lockstep::scaling

@@ -1,0 +1,128 @@
+#include "tools/scaling/run_times.h"
+
+#include <algorithm>
+#include <fstream>
+#include <numeric>
+
+#include "core/error.h"
+#include "core/json_text.h"
+#include "tools/report/statistics.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+using Json = nlohmann::json;
+
+StepTimes step_of(const Json& line) {
+  StepTimes step{.ms = line.value("step_ms", 0.0),
+                 .wire_bytes = line.value("wire_bytes", 0.0),
+                 .sent = line.value("sent", true),
+                 .agreed = line.value("agreed", true)};
+  for (const Json& bucket : line.value("compression", Json::array()))
+    step.encoding_ms += bucket.value("encode_ms", 0.0) + bucket.value("decode_ms", 0.0);
+  return step;
+}
+
+std::vector<StepTimes> logged_steps(const std::string& directory) {
+  std::vector<StepTimes> steps;
+  std::ifstream file(directory + "/metrics.jsonl");
+  for (std::string text; std::getline(file, text);) {
+    const Json line = parse_json(text);
+    if (line.is_object() && line.value("event", "") == "step") steps.push_back(step_of(line));
+  }
+  return steps;
+}
+
+std::vector<Span> traced_spans(const std::string& file) {
+  std::ifstream in(file);
+  const Json trace = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
+  std::vector<Span> spans;
+  if (!trace.is_object()) return spans;
+  for (const Json& event : trace.value("traceEvents", Json::array())) {
+    if (event.value("ph", "") != "X") continue;
+    const double begin = event.value("ts", 0.0) / 1e3;
+    spans.push_back({.track = event.value("cat", ""),
+                     .name = event.value("name", ""),
+                     .step = event.at("args").value("step", std::int64_t{0}),
+                     .begin = begin,
+                     .end = begin + event.value("dur", 0.0) / 1e3});
+  }
+  return spans;
+}
+
+/// For each step whether ranks exchanged in it. Nobody counts the bytes of `library`, and older logs do not
+/// tell in which steps ranks agreed.
+std::vector<bool> exchanges_in(std::span<const StepTimes> steps) {
+  const bool told = std::ranges::find(steps, false, &StepTimes::agreed) != steps.end();
+  std::vector<bool> exchanges;
+  for (const StepTimes& step : steps) exchanges.push_back(told ? step.agreed : step.wire_bytes > 0);
+  return exchanges;
+}
+
+/// Mean step of each whole period: from behind one exchange to the end of the next.
+std::vector<double> period_means(std::span<const double> times, const std::vector<bool>& exchanges) {
+  std::vector<double> means;
+  double sum = 0;
+  int count = -1;  // steps since an exchange; none was seen yet
+  for (std::size_t step = 0; step < times.size(); ++step) {
+    if (count >= 0) sum += times[step], ++count;
+    if (!exchanges[step]) continue;
+    if (count > 0) means.push_back(sum / count);
+    sum = 0, count = 0;
+  }
+  return means;
+}
+
+}  // namespace
+
+Launch launch_of_steps(const std::vector<StepTimes>& steps) {
+  std::vector<double> all;
+  for (const StepTimes& step : steps) all.push_back(step.ms);
+  const std::size_t cold = warm_up(all);
+  const std::span<const StepTimes> warm = std::span(steps).subspan(cold);
+  const std::span<const double> times = std::span<const double>(all).subspan(cold);
+  const auto count = static_cast<double>(std::max<std::size_t>(1, warm.size()));
+  Launch launch{.step_ms = median(times),
+                .p95_ms = quantile(times, 0.95),
+                .steps = static_cast<std::int64_t>(warm.size()),
+                .left_out = static_cast<std::int64_t>(cold)};
+  for (const StepTimes& step : warm) {
+    launch.wire_bytes += step.wire_bytes / count;
+    launch.phases.encoding += step.encoding_ms / count;
+  }
+  const std::vector<bool> exchanges = exchanges_in(warm);
+  const auto exchanging = std::ranges::count(exchanges, true);
+  if (exchanging == 0 || exchanging == std::ssize(warm)) return launch;
+  const std::vector<double> means = period_means(times, exchanges);
+  launch.step_ms = means.empty() ? std::accumulate(times.begin(), times.end(), 0.0) / count : median(means);
+  return launch;
+}
+
+double exposed_of(const std::vector<StepTimes>& steps) {
+  const auto first = std::ranges::find(steps, false, &StepTimes::sent);
+  const auto turn = std::ranges::find(first, steps.end(), true, &StepTimes::sent) - first;
+  if (turn == 0 || first - steps.begin() < turn) return kUnknown;
+  std::vector<double> sent, unsent;
+  for (auto step = first - turn + 1; step != steps.end(); ++step)
+    if (step->sent == (step - 1)->sent) (step->sent ? sent : unsent).push_back(step->ms);
+  return median(sent) - median(unsent);
+}
+
+Launch read_launch_times(const std::string& directory, int ranks, int timed) {
+  std::vector<StepTimes> steps = logged_steps(directory);
+  const double exposed_ms = exposed_of(steps);
+  steps.resize(std::min(steps.size(), static_cast<std::size_t>(timed)));
+  if (steps.empty())
+    throw Error(Fault::internal, "the launch in '" + directory + "' logged no steps",
+                "look at launch.log there");
+  Launch launch = launch_of_steps(steps);
+  launch.exposed_ms = exposed_ms;
+  std::vector<std::vector<Span>> traces;
+  for (int rank = 0; rank < ranks; ++rank)
+    traces.push_back(traced_spans(directory + "/trace/rank-" + std::to_string(rank) + ".json"));
+  add_traces(traces, launch);
+  return launch;
+}
+
+}  // namespace lockstep::scaling

@@ -1,0 +1,243 @@
+// scaling.json.
+#include "tools/scaling/study.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "core/error.h"
+#include "core/json_text.h"
+#include "tools/scaling/analysis.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+constexpr const char* kFormat = "lockstep-scaling";
+constexpr int kVersion = 1;
+
+Mode mode_of(const Json& json) { return json.at("mode") == "weak" ? Mode::weak : Mode::strong; }
+
+Json phases_json(const Phases& phases) {
+  return {{"data", phases.data},         {"forward", phases.forward},
+          {"backward", phases.backward}, {"update", phases.update},
+          {"exposed", phases.exposed},   {"other", phases.other},
+          {"encoding", phases.encoding}, {"communication", phases.communication}};
+}
+
+Phases phases_of(const Json& json) {
+  return {.data = json.at("data"),
+          .forward = json.at("forward"),
+          .backward = json.at("backward"),
+          .update = json.at("update"),
+          .exposed = json.at("exposed"),
+          .other = json.at("other"),
+          .encoding = json.at("encoding"),
+          .communication = json.at("communication")};
+}
+
+/// JSON has no NaN.
+Json number(double value) { return std::isfinite(value) ? Json(value) : Json(); }
+double number_of(const Json& json) { return json.is_null() ? kUnknown : json.get<double>(); }
+
+Json waits_json(const Waits& waits) {
+  return {{"communication", waits.communication},
+          {"samples", waits.samples},
+          {"uneven_samples", waits.uneven_samples},
+          {"uneven_work", waits.uneven_work}};
+}
+
+Waits waits_of(const Json& json) {
+  return {.communication = json.at("communication"),
+          .samples = json.at("samples"),
+          .uneven_samples = json.at("uneven_samples"),
+          .uneven_work = json.at("uneven_work")};
+}
+
+Json ranks_json(const std::vector<RankWork>& ranks) {
+  Json all = Json::array();
+  for (const RankWork& rank : ranks)
+    all.push_back({{"busy_ms", rank.busy_ms}, {"samples_ms", rank.samples_ms}, {"last", rank.last}});
+  return all;
+}
+
+std::vector<RankWork> ranks_of(const Json& json) {
+  std::vector<RankWork> all;
+  for (const Json& rank : json)
+    all.push_back(
+        {.busy_ms = rank.at("busy_ms"), .samples_ms = rank.at("samples_ms"), .last = rank.at("last")});
+  return all;
+}
+
+Json launch_json(const Launch& launch) {
+  return {{"round", launch.round},
+          {"call", launch.call},
+          {"other_cores", launch.other_cores},
+          {"idle_cores", launch.idle_cores},
+          {"step_ms", launch.step_ms},
+          {"p95_ms", launch.p95_ms},
+          {"steps", launch.steps},
+          {"left_out", launch.left_out},
+          {"wire_bytes", launch.wire_bytes},
+          {"exposed_ms", number(launch.exposed_ms)},
+          {"traced_ms", launch.traced_ms},
+          {"ranks", ranks_json(launch.ranks)},
+          {"least_work_ms", launch.least_work_ms},
+          {"waits_ms", waits_json(launch.waits)},
+          {"phases_ms", phases_json(launch.phases)}};
+}
+
+Launch launch_of(const Json& json) {
+  return {.round = json.at("round"),
+          .call = json.value("call", 0),
+          .other_cores = json.at("other_cores"),
+          .idle_cores = json.at("idle_cores"),
+          .step_ms = json.at("step_ms"),
+          .p95_ms = json.at("p95_ms"),
+          .steps = json.at("steps"),
+          .left_out = json.at("left_out"),
+          .wire_bytes = json.at("wire_bytes"),
+          .exposed_ms = number_of(json.at("exposed_ms")),
+          .traced_ms = json.at("traced_ms"),
+          .ranks = ranks_of(json.at("ranks")),
+          .least_work_ms = json.at("least_work_ms"),
+          .waits = waits_of(json.at("waits_ms")),
+          .phases = phases_of(json.at("phases_ms"))};
+}
+
+Json point_json(const Point& point) {
+  Json launches = Json::array();
+  for (const Launch& launch : point.launches) launches.push_back(launch_json(launch));
+  return {{"ranks", point.ranks},
+          {"global_batch", point.batch},
+          {"settings", point.settings},
+          {"launches", launches}};
+}
+
+Point point_of(const Json& json) {
+  Point point{.ranks = json.at("ranks"),
+              .batch = json.at("global_batch"),
+              .settings = json.at("settings").get<std::vector<std::string>>()};
+  for (const Json& launch : json.at("launches")) {
+    point.launches.push_back(launch_of(launch));
+    if (!(point.launches.back().step_ms > 0)) throw Json::other_error::create(501, "no time", &json);
+  }
+  return point;
+}
+
+Curve curve_of(const Json& json, std::size_t points) {
+  Curve curve{.mode = mode_of(json),
+              .settings = json.at("settings").get<std::vector<std::string>>(),
+              .points = json.at("points").get<std::vector<std::size_t>>()};
+  for (const std::size_t point : curve.points)
+    if (point >= points) throw Json::other_error::create(501, "no such point", &json);
+  return curve;
+}
+
+/// As people read it by script; rows_of() makes it anew from the points.
+Json results_json(const Study& study) {
+  const auto interval = [](const Estimate& estimate) {
+    return Json{
+        {"value", number(estimate.value)}, {"low", number(estimate.low)}, {"high", number(estimate.high)}};
+  };
+  Json results = Json::array();
+  for (const Row& row : rows_of(study))
+    results.push_back({{"mode", mode_name(row.curve->mode)},
+                       {"settings", row.curve->settings},
+                       {"ranks", row.point->ranks},
+                       {"global_batch", row.point->batch},
+                       {"reference", row.reference},
+                       {"step_ms", interval(row.step_ms)},
+                       {"samples_per_s", row.samples_per_s},
+                       {"speedup", interval(row.speedup)},
+                       {"efficiency", interval(row.efficiency)},
+                       {"serial_fraction", interval(row.serial_fraction)},
+                       {"exposed_communication_ms", interval(row.exposed_ms)},
+                       {"parallel_efficiency", number(row.factors.parallel())},
+                       {"load_balance", number(row.factors.load_balance)},
+                       {"communication_efficiency", number(row.factors.communication)},
+                       {"data_supply", number(row.factors.data_supply)},
+                       {"computation_efficiency", number(row.factors.computation)}});
+  return results;
+}
+
+Json outlook_json(const Outlook& outlook) {
+  Json points = Json::array(), alternatives = Json::array();
+  for (const Predicted& point : outlook.points)
+    points.push_back({{"mode", mode_name(point.mode)},
+                      {"ranks", point.ranks},
+                      {"global_batch", point.batch},
+                      {"schedule", point.schedule},
+                      {"step_ms", point.step_ms},
+                      {"compute_ms", point.compute_ms},
+                      {"even_compute_ms", point.even_ms},
+                      {"speedup", point.speedup},
+                      {"efficiency", point.efficiency()}});
+  for (const Alternative& each : outlook.alternatives)
+    alternatives.push_back(
+        {{"mode", mode_name(each.mode)}, {"settings", each.settings}, {"gain", each.gain}});
+  return {{"machine", outlook.machine},
+          {"points", points},
+          {"alternatives", alternatives},
+          {"notes", outlook.notes}};
+}
+
+Outlook outlook_of(const Json& json) {
+  Outlook outlook{.machine = json.at("machine"), .notes = json.at("notes").get<std::vector<std::string>>()};
+  for (const Json& point : json.at("points"))
+    outlook.points.push_back({.mode = mode_of(point),
+                              .ranks = point.at("ranks"),
+                              .batch = point.at("global_batch"),
+                              .schedule = point.at("schedule"),
+                              .step_ms = point.at("step_ms"),
+                              .compute_ms = point.at("compute_ms"),
+                              .even_ms = point.at("even_compute_ms"),
+                              .speedup = point.at("speedup")});
+  for (const Json& each : json.at("alternatives"))
+    outlook.alternatives.push_back({mode_of(each), each.at("settings"), each.at("gain")});
+  return outlook;
+}
+
+Study study_of(const Json& json) {
+  if (json.at("format") != kFormat || json.at("version") != kVersion)
+    throw Json::other_error::create(501, "another format", &json);
+  Study study{.recipe = json.at("recipe"),
+              .config = json.at("config"),
+              .launcher = json.value("launcher", ""),
+              .machine = json.at("machine").get<std::vector<std::string>>(),
+              .notes = json.at("notes").get<std::vector<std::string>>()};
+  if (json.contains("forecast")) study.outlook = outlook_of(json.at("forecast"));
+  for (const Json& point : json.at("points")) study.points.push_back(point_of(point));
+  for (const Json& curve : json.at("curves")) study.curves.push_back(curve_of(curve, study.points.size()));
+  return study;
+}
+
+}  // namespace
+
+std::string study_text(const Study& study) {
+  Json points = Json::array(), curves = Json::array();
+  for (const Point& point : study.points) points.push_back(point_json(point));
+  for (const Curve& curve : study.curves)
+    curves.push_back(
+        {{"mode", mode_name(curve.mode)}, {"settings", curve.settings}, {"points", curve.points}});
+  Json json{{"format", kFormat},      {"version", kVersion},
+            {"recipe", study.recipe}, {"results", results_json(study)},
+            {"notes", study.notes},   {"machine", study.machine},
+            {"curves", curves},       {"points", points},
+            {"config", study.config}};
+  if (!study.launcher.empty()) json["launcher"] = study.launcher;
+  if (!study.outlook.machine.empty()) json["forecast"] = outlook_json(study.outlook);
+  return json.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+}
+
+Study read_study(const std::string& text, const std::string& file) {
+  try {
+    return study_of(parse_json<Json>(text));
+  } catch (const Json::exception&) {
+    throw Error(Fault::config, "'" + file + "' holds no scaling study",
+                "name the folder or the scaling.json that `lockstep scale` wrote");
+  }
+}
+
+}  // namespace lockstep::scaling

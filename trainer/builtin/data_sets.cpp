@@ -1,0 +1,197 @@
+// Opens the splits that a config names: which one where it names none, and what their targets are for.
+#include <algorithm>
+#include <filesystem>
+#include <set>
+
+#include "data/schema/class_labels.h"
+#include "data/schema/split_location.h"
+#include "data/schema/split_tensors.h"
+#include "data/tensor_names.h"
+#include "models/zoo/model.h"
+#include "trainer/metric/target.h"
+#include "trainer/metric/test_time_augmentation.h"
+#include "trainer/setup/parts.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+bool has_class_labels(const Config& config) {
+  return models::losses().row(config.part_name("loss")).traits.class_labels;
+}
+
+std::vector<std::string> files_of(const Config& config) {
+  const std::vector<std::string> files = config.section("data").texts("files");
+  if (!files.empty()) return files;
+  throw Error(Fault::config, "data.files is empty",
+              "name the HDF5 file of the data set; `lockstep data` makes one");
+}
+
+/// What the loss compares with. Cross-entropy says nothing: it is the default, which may have been forgotten.
+data::Targets targets_of(const Config& config) {
+  return has_class_labels(config) ? data::Targets::any : data::Targets::numbers;
+}
+
+/// The same config with one more key given.
+Config with(const Config& config, const std::string& key, std::int64_t value) {
+  return config.with({key + "=" + std::to_string(value)});
+}
+
+/// Section "data", with the label that the loss ignores where only the loss names one.
+Options reading_settings(const Config& config) {
+  const Options settings = config.section("data");
+  if (settings.given("ignore_label") || !has_class_labels(config)) return settings;
+  const Options loss = config.part("loss");
+  if (!loss.given("ignore_index")) return settings;
+  return with(config, "data.ignore_label", loss.integer("ignore_index")).section("data");
+}
+
+data::ChosenSplit training_split(const Config& config) {
+  const Options settings = config.section("data");
+  const std::string split = settings.text("split");
+  return settings.given("split") ? data::ChosenSplit{split, ""}
+                                 : data::choose_training_split(files_of(config), split);
+}
+
+/// Test splits of competitions have no targets.
+void expect_target(const Config& config, const data::Dataset& set, const std::string& split,
+                   const data::Dataset& trained) {
+  const Options settings = config.section("data");
+  const auto target_of = [&](const data::Dataset& samples) {
+    std::vector<std::string> names;
+    for (const auto& tensor : samples.sample()) names.push_back(tensor.name);
+    const int found = data::find_named(names, settings.text("target"), data::target_names());
+    return found < 0 ? "" : names[static_cast<std::size_t>(found)];
+  };
+  const std::string target = target_of(trained);
+  if (settings.integer("downsample") > 1 || target.empty() || !target_of(set).empty()) return;
+  throw Error(
+      Fault::config,
+      "split '" + split + "' of '" + set.files().front().path + "' has no '" + target +
+          "' to compare answers with",
+      !config.section("eval").texts("files").empty()
+          ? "add the files that hold the targets to eval.files"
+          : "evaluate another: eval.split=" + training_split(config).name + ", or a validation split");
+}
+
+std::unique_ptr<data::Dataset> open_split(const Config& config, const std::string& section,
+                                          const data::ChosenSplit& split, const data::Dataset* trained) {
+  std::vector<std::string> files = config.section(section).texts("files");
+  if (files.empty()) files = files_of(config);
+  auto set = data::open_samples(files, split.name,
+                                {.settings = reading_settings(config),
+                                 .targets = targets_of(config),
+                                 .trained = trained,
+                                 .split_key = section + ".split",
+                                 .note = split.note});
+  if (set->size() > 0) {
+    if (trained != nullptr) expect_target(config, *set, split.name, *trained);
+    return set;
+  }
+  throw Error(Fault::data, "split '" + split.name + "' of '" + files.front() + "' has no samples",
+              "set " + section + ".split to a split that has some; `lockstep data info` counts them");
+}
+
+/// "[1, 28, 28] with targets [] of 10 classes".
+std::string sample_text(const data::LoaderSpec& spec) {
+  return spec.input.text() + " with targets " + spec.target.text() + " of " + std::to_string(spec.classes) +
+         " classes";
+}
+
+/// A warning if training reads the same split of one of eval.files.
+std::string overlap_note(const Config& config, const std::string& split, const data::Dataset& trained) {
+  const auto resolved = [](const std::string& path) {
+    std::error_code ignored;
+    return std::filesystem::weakly_canonical(path, ignored);
+  };
+  if (split != "/" && split != config.section("data").text("split")) return {};
+  std::set<std::filesystem::path> training;
+  for (const data::FileRange& file : trained.files()) training.insert(resolved(file.path));
+  for (const std::string& path : data::expand_globs(config.section("eval").texts("files")))
+    if (training.contains(resolved(path)))
+      return "'" + path + "' is in both eval.files and data.files: evaluation reads training data";
+  return {};
+}
+
+std::unique_ptr<data::Dataset> open_evaluation_split(const Config& config, const data::Dataset* trained) {
+  const Options settings = config.section("eval");
+  const std::string split = settings.text("split");
+  if (const auto files = settings.texts("files"); !files.empty()) {
+    auto chosen =
+        settings.given("split") ? data::ChosenSplit{split, ""} : data::choose_held_out_split(files, split);
+    if (trained != nullptr && chosen.note.empty()) chosen.note = overlap_note(config, chosen.name, *trained);
+    return open_split(config, "eval", chosen, trained);
+  }
+  const std::string training = training_split(config).name;
+  const data::ChosenSplit chosen = settings.given("split") && split != training
+                                       ? data::ChosenSplit{split, ""}
+                                       : data::choose_evaluation_split(files_of(config), split, training);
+  return open_split(config, "eval", chosen, trained);
+}
+
+}  // namespace
+
+Options loss_settings(const Config& config) {
+  const Options loss = config.part("loss"), settings = reading_settings(config);
+  if (!has_class_labels(config) || !settings.given("ignore_label")) return loss;
+  const std::int64_t stored = settings.integer("ignore_label");
+  const std::int64_t ignored = data::ignored_class(settings.integer("first_label"), stored);
+  if (loss.given("ignore_index") && ignored == stored) return loss;
+  return with(config, loss.path() + ".ignore_index", ignored).part("loss");
+}
+
+std::int64_t ignore_index(const Config& config) {
+  return has_class_labels(config) ? loss_settings(config).integer("ignore_index") : data::kIgnoredTarget;
+}
+
+std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
+  return open_split(config, "data", training_split(config), nullptr);
+}
+
+std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config) {
+  if (config.section("data").texts("files").empty()) return open_evaluation_split(config, nullptr);
+  const std::string split = training_split(config).name;
+  if (!data::has_split(files_of(config), split)) return open_evaluation_split(config, nullptr);
+  // Classes and normalisation are those of the training split; its labels are nobody's concern here.
+  const auto trained = data::open_samples(
+      files_of(config), split,
+      {.settings = reading_settings(config), .targets = targets_of(config), .check_labels = false});
+  return open_evaluation_split(config, trained.get());
+}
+
+std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const data::Dataset& trained) {
+  auto set = open_evaluation_split(config, &trained);
+  const Options settings = config.section("data");
+  const data::LoaderSpec ours = data::describe_samples(trained, settings, true);
+  const data::LoaderSpec theirs = data::describe_samples(*set, settings, false);
+  Target(config.section("train.until"))
+      .expect_from(*make_metric(config.part_name("metric"), config.part("metric"), judged_samples(theirs)));
+  static_cast<void>(Views(config.section("eval").integer("views"), theirs, 1));
+  if (theirs.input != ours.input || theirs.target != ours.target || theirs.classes != ours.classes) {
+    const Options evaluation = config.section("eval");
+    const std::string source =
+        evaluation.texts("files").empty() ? "eval.split '" + evaluation.text("split") + "'" : "eval.files";
+    throw Error(Fault::data,
+                "samples of " + source + " are " + sample_text(theirs) + ", those of data.split '" +
+                    settings.text("split") + "' " + sample_text(ours),
+                "set eval.split to a split of like samples; data.size brings images to one size");
+  }
+  return set;
+}
+
+std::unique_ptr<data::Dataset> open_judged_set(const Config& config, const data::Dataset& known) {
+  return open_evaluation_split(config, &known);
+}
+
+std::vector<std::string> data_notes(const data::Dataset& trained, const data::Dataset& evaluated,
+                                    const data::LoaderSpec& dealt) {
+  std::vector<std::string> notes(trained.notes().begin(), trained.notes().end());
+  const auto add = [&](const std::string& note) {
+    if (!note.empty() && std::ranges::find(notes, note) == notes.end()) notes.push_back(note);
+  };
+  std::ranges::for_each(evaluated.notes(), add);
+  add(dealt.tail_note);
+  return notes;
+}
+
+}  // namespace lockstep::trainer

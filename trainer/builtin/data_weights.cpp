@@ -1,0 +1,26 @@
+#include "trainer/builtin/data_weights.h"
+
+#include <cstring>
+
+#include "data/loader/sample_inputs.h"
+#include "models/graph/whitening.h"
+
+namespace lockstep::trainer {
+
+void start_from_data(Replica& replica, const data::Dataset& dataset, const Options& data_settings,
+                     comm::Control& control) {
+  const std::int64_t samples = models::samples_to_whiten(replica.graph());
+  if (samples == 0) return;
+  ParameterStore& store = replica.store();
+  if (control.rank() == 0)
+    models::whiten_inputs(replica.graph(), data::spread_inputs(dataset, data_settings, samples), store);
+  for (const models::ParameterSpec& spec : replica.graph().parameters()) {
+    if (spec.init.kind != models::Init::Kind::whitening) continue;
+    std::vector<float> values = store.read(spec.name);
+    const std::string mine(reinterpret_cast<const char*>(values.data()), values.size() * sizeof(float));
+    std::memcpy(values.data(), control.broadcast(mine).data(), mine.size());
+    store.write(spec.name, values);
+  }
+}
+
+}  // namespace lockstep::trainer

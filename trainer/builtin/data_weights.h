@@ -1,0 +1,16 @@
+// Initial weights that depend on the training data (models/graph/whitening.h).
+#pragma once
+
+#include "comm/collectives.h"
+#include "core/config/options.h"
+#include "data/dataset.h"
+#include "trainer/step/replica.h"
+
+namespace lockstep::trainer {
+
+/// Collective, blocking. Rank 0 looks at some samples; all replicas get the same weights. Does nothing for
+/// models that have none of that kind.
+void start_from_data(Replica& replica, const data::Dataset& dataset, const Options& data_settings,
+                     comm::Control& control);
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,209 @@
+// What --dry-run prints: operations with their FLOPs, parameters and bytes; memory; batches; buckets and what
+// their exchange costs.
+#include <algorithm>
+#include <cstdio>
+
+#include "comm/buckets.h"
+#include "comm/tree_accumulator.h"
+#include "data/loader/store_images.h"
+#include "trainer/optim/parameter_rates.h"
+#include "trainer/run/training.h"
+#include "trainer/setup/compression.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+#include "trainer/setup/run_plan.h"
+#include "trainer/setup/synchronisation.h"
+#include "trainer/step/model_update.h"
+#include "trainer/sync/wire_costs.h"
+#include "trainer/weights/weight_file.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+std::string format(const char* pattern, auto... values) {
+  char line[256];
+  std::snprintf(line, sizeof line, pattern, values...);
+  return line;
+}
+
+std::string bytes_text(double bytes) {
+  const char* units[] = {"B", "KiB", "MiB", "GiB"};
+  int unit = 0;
+  while (bytes >= 1024 && unit < 3) {
+    bytes /= 1024;
+    ++unit;
+  }
+  return format(unit == 0 ? "%.0f %s" : "%.1f %s", bytes, units[unit]);
+}
+
+std::string operations_table(const models::Executor& executor) {
+  std::string table = format("%-34s %-26s %-20s %12s %10s %10s\n", "operation", "kind", "output",
+                             "parameters", "MFLOP fwd", "activation");
+  for (const models::NodeReport& node : executor.report()) {
+    table += format("%-34s %-26s %-20s %12lld %10.2f %10s\n", node.name.c_str(), node.op.c_str(),
+                    node.output.text().c_str(), static_cast<long long>(node.parameters),
+                    node.work.forward_flops * 1e-6,
+                    bytes_text(static_cast<double>(node.activation_bytes)).c_str());
+  }
+  return table;
+}
+
+std::string work_lines(const models::Executor& executor, std::int64_t microbatch) {
+  double forward = 0, backward = 0, repeated = 0;
+  int kernels = 0;
+  for (const models::NodeReport& node : executor.report()) {
+    forward += node.work.forward_flops;
+    backward += node.work.backward_flops;
+    repeated += node.repeated ? node.work.forward_flops : 0;
+    kernels += node.repeated ? 1 : 0;
+  }
+  std::string lines = format("work         %.3f GFLOP forward, %.3f GFLOP backward a microbatch of %lld\n",
+                             forward * 1e-9, backward * 1e-9, static_cast<long long>(microbatch));
+  if (kernels > 0)
+    lines += format("recomputed   %d of %d kernels, %.3f GFLOP forward a second time\n", kernels,
+                    executor.kernels(), repeated * 1e-9);
+  return lines;
+}
+
+std::string memory_lines(const Replica& replica, const Optimizer& optimizer, const BatchPlan& plan,
+                         const Options& train, int sharded_over, std::int64_t image_bytes) {
+  const SlotLayout& all = replica.executor().parameter_layout();
+  const SlotLayout layout = all.trainable();
+  const auto elements = static_cast<double>(layout.stored_count());
+  const double array = 4.0 * static_cast<double>(all.stored_count());
+  const int gradient_arrays =
+      train.boolean("reproducible") ? comm::tree_arrays(static_cast<int>(plan.shard.count)) : 1;
+  const double gradient_bytes =
+      elements * gradient_arrays * static_cast<double>(size_of(dtype_named(train.text("gradients"))));
+  const double optimizer_bytes =
+      static_cast<double>(largest_part(layout, sharded_over)) * optimizer.state_bytes_per_parameter();
+  const double activations = static_cast<double>(replica.executor().arena_bytes());
+  return "memory of a rank\n" + format("  values       %s\n", bytes_text(array).c_str()) +
+         format("  gradients    %s (%d arrays)\n", bytes_text(gradient_bytes).c_str(), gradient_arrays) +
+         format("  optimizer    %s", bytes_text(optimizer_bytes).c_str()) +
+         (sharded_over > 1 ? "; " + sharding_text(optimizer, layout, sharded_over) : "") + "\n" +
+         format("  activations  %s\n", bytes_text(activations).c_str()) +
+         (image_bytes > 0
+              ? format("  images       %s\n", bytes_text(static_cast<double>(image_bytes)).c_str())
+              : "") +
+         format("  together     %s\n", bytes_text(array + gradient_bytes + optimizer_bytes + activations +
+                                                  static_cast<double>(image_bytes))
+                                           .c_str()) +
+         format("  saving       %s more on rank 0 while a checkpoint is written\n",
+                bytes_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes).c_str());
+}
+
+std::string bucket_line(const WireCosts& wire, const comm::Bucket& bucket, int ranks, std::int64_t step) {
+  const std::string sent = "; rank 0 sends " + bytes_text(static_cast<double>(wire.payload(bucket, step)));
+  if (wire.compression().stated_bytes(bucket, wire.schedule(), step)) return sent + " after compression";
+  if (wire.schedule().library()) return "";
+  const comm::Cost cost = wire.schedule().stated_cost(0, ranks, bucket.range.count);
+  return sent + format(" in %lld messages, %lld rounds", static_cast<long long>(cost.messages),
+                       static_cast<long long>(cost.rounds));
+}
+
+/// The mean over the last steps of the run: whole periods, after the uncompressed start.
+std::string traffic_line(const WireCosts& wire, std::int64_t period, std::int64_t steps) {
+  constexpr std::int64_t kSteps = 120;  // a multiple of most intervals
+  const std::int64_t compressed = steps - wire.compression().exact_steps();
+  std::int64_t window = std::min(compressed > 0 ? compressed : steps, std::max(kSteps, period));
+  if (window > period) window -= window % period;
+  double bytes = 0;
+  for (std::int64_t step = steps - window; step < steps; ++step)
+    bytes += static_cast<double>(wire.bytes_in(step));
+  return format("  traffic of rank 0: %s%.0f bytes per step, the mean of the last %lld steps\n",
+                wire.schedule().library() ? "about " : "", bytes / static_cast<double>(window),
+                static_cast<long long>(window));
+}
+
+std::string exchange_lines(const Config& config, const Replica& replica, const BatchPlan& plan,
+                           const RunSite& site, const RunPlan& run) {
+  const int ranks = plan.shard.ranks;
+  StepOptions options = step_options(config, plan, replica.device(), site.resumed.has_value());
+  fit_buckets(options, replica.executor().parameter_layout().trainable());
+  const WireCosts wire(replica.executor(), dtype_named(config.section("train").text("gradients")), options,
+                       ranks, run.all_reduce);
+  const std::string name = schedule_name(config, replica.device(), site.one_node);
+  std::string lines =
+      format("exchange by %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks, wire.buckets().size());
+  if (name == "auto")
+    lines += "  schedule and buckets are measured and chosen when a run starts; these are shared's\n";
+  if (options.exchange.compression.name == "auto")
+    lines += "  the compressor is chosen when a run starts; these bytes are uncompressed\n";
+  for (const comm::Bucket& bucket : wire.buckets()) {
+    lines += format("  bucket %d: slots %d to %d, %s", bucket.index, bucket.first_slot, bucket.last_slot - 1,
+                    bytes_text(4.0 * static_cast<double>(bucket.range.count)).c_str());
+    if (options.sync.traits.payload != SyncTraits::Payload::parameters)
+      lines += bucket_line(wire, bucket, ranks, plan.steps - 1);
+    lines += "\n";
+  }
+  if (options.shard && ranks > 1)
+    lines += format("  updated values: rank 0 sends %s in %d messages, 1 round\n",
+                    bytes_text(static_cast<double>(wire.shard())).c_str(), wire.shard() > 0 ? ranks - 1 : 0);
+  return lines + traffic_line(wire, options.sync.period, plan.steps);
+}
+
+std::string note_lines(const std::vector<std::string>& notes) {
+  std::string lines;
+  for (const std::string& note : notes)
+    if (!note.empty()) lines += "note         " + note + "\n";
+  return lines;
+}
+
+/// A plan needs no weights, so a missing file is only reported.
+std::string weights_note(const Config& config) {
+  try {
+    if (const std::string path = config.section("init").text("weights"); !path.empty())
+      static_cast<void>(open_weights(path));
+    return "";
+  } catch (const Error& error) {
+    return std::string("training would fail at init.weights: ") + error.what();
+  }
+}
+
+/// Of both sets, in the memory of a GPU.
+std::int64_t image_bytes_of(const Config& config, const data::Dataset& trained,
+                            const data::Dataset& evaluated, Device device) {
+  const Options settings = config.section("data");
+  return data::stored_image_bytes(trained, settings, true, device) +
+         data::stored_image_bytes(evaluated, settings, false, device);
+}
+
+}  // namespace
+
+std::string describe_plan(const Config& config, int ranks, bool one_node,
+                          const std::optional<ResumePoint>& resumed) {
+  const Device device = lone_device(config);
+  const RunSite site{ranks, device.kind, one_node, resumed};
+  const RunPlan run = require_plan(config, site);
+  const auto dataset = open_dataset(config);
+  const auto evaluated = open_evaluation_set(config, *dataset);  // found missing now, not after training
+  const BatchPlan plan = plan_of(config, *dataset, 0, ranks, run.batch);
+  const auto loader = open_training_loader(config, *dataset, plan, {});
+  ReplicaOptions planned = replica_options(config, device, plan.microbatch, true);
+  planned.plan_only = true;
+  planned.backend_options.ranks = ranks;
+  const Replica replica(loader->spec(), planned);
+  const SlotLayout layout = replica.executor().parameter_layout();
+  require_none(model_conflicts(config, run, layout, ranks));
+  const SlotLayout trainable = layout.trainable();
+  const auto optimizer = make_optimizer(config, layout, trainable, replica.device());
+  const int sharded_over = config.section("optimizer").boolean("shard") ? ranks : 1;
+  return config.resolved() + "\n" + operations_table(replica.executor()) + "\n" +
+         format("parameters   %lld\n", static_cast<long long>(layout.canonical_count())) +
+         work_lines(replica.executor(), plan.microbatch) +
+         format(
+             "batch        %lld samples a step in %lld microbatches, %lld of them on rank 0; %lld steps, "
+             "%lld an epoch\n",
+             static_cast<long long>(plan.global), static_cast<long long>(plan.shard.per_step),
+             static_cast<long long>(plan.shard.count), static_cast<long long>(plan.steps),
+             static_cast<long long>(plan.steps_per_epoch)) +
+         memory_lines(replica, *optimizer, plan, config.section("train"), sharded_over,
+                      image_bytes_of(config, *dataset, *evaluated, device)) +
+         exchange_lines(config, replica, plan, site, run) + note_lines(run.notes) +
+         note_lines({rates_text(*optimizer, layout), resumed ? "" : weights_note(config)}) +
+         note_lines(data_notes(*dataset, *evaluated, loader->spec()));
+}
+
+}  // namespace lockstep::trainer

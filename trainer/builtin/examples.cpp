@@ -1,0 +1,232 @@
+#include "trainer/builtin/examples.h"
+
+#include <algorithm>
+#include <charconv>
+#include <cmath>
+#include <numeric>
+#include <optional>
+#include <sstream>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "data/loader/assemble.h"
+#include "data/table/schema.h"
+#include "data/text/tokenizer.h"
+#include "models/ops/kernel.h"
+#include "trainer/builtin/example_images.h"
+#include "trainer/inference/prediction_writer.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+constexpr std::size_t kEach = 6;      ///< samples of either kind
+constexpr std::size_t kAnswers = 3;   ///< classes told
+constexpr std::size_t kTokens = 160;  ///< of a text
+constexpr std::size_t kNumbers = 6;
+
+std::vector<float> numbers_at(const void* data, Dtype dtype, std::int64_t row, std::int64_t each) {
+  const auto first = static_cast<std::size_t>(row * each), count = static_cast<std::size_t>(each);
+  if (dtype == Dtype::f32) {
+    const auto* values = static_cast<const float*>(data) + first;
+    return {values, values + count};
+  }
+  if (dtype != Dtype::i32) return {};
+  std::vector<float> values(count);
+  std::transform(static_cast<const std::int32_t*>(data) + first,
+                 static_cast<const std::int32_t*>(data) + first + count, values.begin(),
+                 [](std::int32_t value) { return static_cast<float>(value); });
+  return values;
+}
+
+/// Over the rows that count; none where no row does.
+std::optional<double> mean_loss(std::span<const float> losses) {
+  double sum = 0;
+  std::int64_t count = 0;
+  for (const float loss : losses) {
+    if (loss == models::kIgnoredRow) continue;
+    sum += static_cast<double>(loss);
+    ++count;
+  }
+  return count > 0 ? std::optional(sum / static_cast<double>(count)) : std::nullopt;
+}
+
+/// The likeliest class of each point, as numbers to draw.
+std::vector<float> drawn_classes(const std::vector<float>& scores, std::size_t points) {
+  const std::vector<std::int32_t> best = best_classes(scores, points);
+  return {best.begin(), best.end()};
+}
+
+}  // namespace
+
+std::vector<std::string> names_of_classes(const data::Dataset& samples, std::int64_t classes) {
+  std::vector<std::string> names;
+  std::istringstream lines(samples.fact("class_names"));
+  for (std::string name; std::getline(lines, name) && std::ssize(names) < classes;) names.push_back(name);
+  const std::string first = samples.fact("first_label");
+  std::int64_t number = 0;
+  std::from_chars(first.data(), first.data() + first.size(), number);
+  for (number += std::ssize(names); std::ssize(names) < classes; ++number)
+    names.push_back("class " + std::to_string(number));
+  return names;
+}
+
+ExampleKeeper::ExampleKeeper(const data::Dataset& samples, const data::LoaderSpec& spec,
+                             const Options& settings, std::int64_t microbatches)
+    : samples_(samples),
+      spec_(spec),
+      input_(data::make_assembler(samples, settings, {.train = false})->input_tensor()),
+      every_(std::max<std::int64_t>(1, microbatches / static_cast<std::int64_t>(kEach))) {}
+
+ExampleKeeper::Kept ExampleKeeper::row_of(const Evaluated& batch, const data::Microbatch& fed,
+                                          std::int64_t row) const {
+  const auto rows = static_cast<std::size_t>(batch.target_shape[0]);
+  const std::size_t losses = batch.losses.size() / rows, scores = batch.prediction.size() / rows;
+  const auto at = static_cast<std::size_t>(row);
+  const auto part = [at](std::span<const float> values, std::size_t each) {
+    const auto own = values.subspan(at * each, each);
+    return std::vector<float>(own.begin(), own.end());
+  };
+  return {.index = fed.indices[at],
+          .input = fed.images != nullptr ? std::vector<float>()  // pictures are shown as they are stored
+                                         : numbers_at(fed.input, spec_.input_dtype, row, spec_.input.count()),
+          .prediction = part(batch.prediction, scores),
+          .target = numbers_at(fed.target, spec_.target_dtype, row, spec_.target.count()),
+          .losses = part(batch.losses, losses)};
+}
+
+void ExampleKeeper::look(const Evaluated& batch, const data::Microbatch& fed) {
+  if (batch.rows > 0 && seen_++ % every_ == 0 && spread_.size() < kEach) {
+    Kept kept = row_of(batch, fed, (seen_ / every_) % batch.rows);
+    if (mean_loss(kept.losses)) spread_.push_back(std::move(kept));
+  }
+  const std::size_t each = batch.losses.size() / static_cast<std::size_t>(batch.target_shape[0]);
+  for (std::int64_t row = 0; row < batch.rows && spec_.input_dtype != Dtype::i32; ++row) {
+    const auto loss = mean_loss(batch.losses.subspan(static_cast<std::size_t>(row) * each, each));
+    if (!loss || !std::isfinite(*loss) || (hardest_.size() == kEach && *loss <= hardest_.back().loss))
+      continue;
+    Kept kept = row_of(batch, fed, row);
+    kept.loss = *loss;
+    hardest_.insert(std::ranges::find_if(hardest_, [&](const Kept& other) { return other.loss < *loss; }),
+                    std::move(kept));
+    if (hardest_.size() > kEach) hardest_.pop_back();
+  }
+}
+
+std::vector<Example> ExampleKeeper::examples() const {
+  std::vector<Example> all;
+  for (const Kept& kept : spread_) all.push_back(shown(kept));
+  for (const Kept& kept : hardest_) {
+    all.push_back(shown(kept));
+    all.back().hardest = true;
+  }
+  return all;
+}
+
+Example ExampleKeeper::shown(const Kept& kept) const {
+  Example example{.place = samples_.where(kept.index), .loss = mean_loss(kept.losses).value_or(0)};
+  if (spec_.input_dtype == Dtype::i32) {
+    tell_tokens(kept, example);
+    return example;
+  }
+  if (!samples_.fact("table").empty()) tell_cells(kept, example);
+  show_pictures(kept, example);
+  if (kept.prediction.empty() || is_picture(spec_.target)) return example;
+  spec_.classes > 0 ? tell_class(kept, example) : tell_numbers(kept, example);
+  return example;
+}
+
+void ExampleKeeper::tell_class(const Kept& kept, Example& example) const {
+  if (kept.target.size() != 1) return;
+  const std::vector<std::string> names = names_of_classes(samples_, spec_.classes);
+  const auto& scores = kept.prediction;
+  std::vector<std::size_t> order(scores.size());
+  std::iota(order.begin(), order.end(), 0);
+  std::ranges::stable_sort(order, [&](std::size_t a, std::size_t b) { return scores[a] > scores[b]; });
+  double sum = 0;
+  for (const float score : scores) sum += std::exp(static_cast<double>(score - scores[order[0]]));
+  for (std::size_t i = 0; i < std::min(kAnswers, order.size()); ++i) {
+    const double share = std::exp(static_cast<double>(scores[order[i]] - scores[order[0]])) / sum;
+    if (i > 0 && share < 0.01) break;
+    example.said += fmt::format("{}{} {:.0f} %", i > 0 ? ", " : "", names[order[i]], 100 * share);
+  }
+  const auto label = static_cast<std::size_t>(kept.target[0]);
+  if (label < names.size()) example.target = names[label];
+  example.wrong = order[0] != label;
+}
+
+void ExampleKeeper::tell_numbers(const Kept& kept, Example& example) const {
+  const auto text = [&](const std::vector<float>& numbers) {
+    std::string all;
+    for (std::size_t i = 0; i < std::min(kNumbers, numbers.size()); ++i) {
+      const std::size_t channel =
+          spec_.target_scale.empty() ? 0 : i * spec_.target_scale.size() / numbers.size();
+      const double number =
+          spec_.target_scale.empty()
+              ? static_cast<double>(numbers[i])
+              : static_cast<double>(numbers[i]) * spec_.target_scale[channel] + spec_.target_offset[channel];
+      all += fmt::format("{}{:.5g}", i > 0 ? ", " : "", number);
+    }
+    return all + (numbers.size() > kNumbers ? ", ..." : "") +
+           (spec_.target_units.empty() ? "" : " " + spec_.target_units);
+  };
+  example.target = text(kept.target);
+  example.said = text(kept.prediction);
+}
+
+/// Undoes what the import made of the cells.
+void ExampleKeeper::tell_cells(const Kept& kept, Example& example) const {
+  const auto schema = data::TableSchema::from_text(samples_.fact("table"), example.place);
+  if (schema.features() != std::ssize(kept.input)) return;
+  std::size_t at = 0;
+  for (const data::TableColumn& column : schema.inputs) {
+    const auto fed = std::span(kept.input).subspan(at, static_cast<std::size_t>(column.features()));
+    at += fed.size();
+    std::string cell = "missing";
+    if (!column.numbers()) {
+      const auto one = std::ranges::max_element(fed);
+      if (*one > 0) cell = column.words[static_cast<std::size_t>(one - fed.begin())];
+    } else if (!column.gaps || fed[1] == 0) {
+      cell = fmt::format("{:.4g}", static_cast<double>(fed[0]) * column.deviation + column.mean);
+    }
+    example.fields.emplace_back(column.name, cell);
+  }
+}
+
+/// A loss belongs to the token behind the one that was fed.
+void ExampleKeeper::tell_tokens(const Kept& kept, Example& example) const {
+  const std::string stored = samples_.fact("tokenizer");
+  if (stored.empty() || kept.losses.size() != kept.target.size()) return;
+  const auto tokenizer = data::tokenizer_from_text(stored);
+  for (std::size_t i = 0; i < std::min(kTokens, kept.target.size()); ++i) {
+    const auto token = static_cast<std::int32_t>(kept.target[i]);
+    if (token < 0 || token >= tokenizer->vocabulary_size() || kept.losses[i] == models::kIgnoredRow) continue;
+    example.tokens.emplace_back(tokenizer->decode({&token, 1}), static_cast<double>(kept.losses[i]));
+  }
+}
+
+void ExampleKeeper::show_pictures(const Kept& kept, Example& example) const {
+  const auto tensors = samples_.sample();
+  const data::TensorSpec& stored = tensors[static_cast<std::size_t>(std::max(0, input_))];
+  if (input_ >= 0 && stored.dtype == Dtype::u8 && is_picture(stored.shape)) {
+    std::vector<std::uint8_t> pixels(stored.bytes());
+    data::SampleBuffers into{.tensors = std::vector<std::byte*>(tensors.size(), nullptr)};
+    into.tensors[static_cast<std::size_t>(input_)] = reinterpret_cast<std::byte*>(pixels.data());
+    samples_.read({&kept.index, 1}, into);
+    const std::vector<float> values(pixels.begin(), pixels.end());
+    example.pictures.emplace_back("input", picture_of(values, stored.shape, 0, 255));
+  } else if (is_picture(spec_.input) && !kept.input.empty()) {
+    const auto [low, high] = range_of(kept.input);
+    example.pictures.emplace_back("input", picture_of(kept.input, spec_.input, low, high));
+  }
+  if (!is_picture(spec_.target) || kept.prediction.empty()) return;
+  const bool classes = spec_.classes > 0;
+  const std::vector<float> said =
+      classes ? drawn_classes(kept.prediction, kept.target.size()) : kept.prediction;
+  const auto [low, high] =
+      classes ? std::pair(0.0F, static_cast<float>(spec_.classes - 1)) : range_of(kept.target);
+  for (const auto& [name, values] : {std::pair("target", &kept.target), std::pair("prediction", &said)})
+    example.pictures.emplace_back(name, picture_of(*values, spec_.target, low, high));
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,250 @@
+#include "trainer/builtin/saved_schema.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <numeric>
+#include <utility>
+#include <vector>
+
+#include "core/error.h"
+#include "core/json_text.h"
+#include "core/system/input_file.h"
+#include "core/system/log.h"
+#include "core/system/output.h"
+#include "data/loader/assemble.h"
+#include "data/schema/schema_check.h"
+#include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/schema.h"
+#include "trainer/weights/published_normalisation.h"
+#include "trainer/weights/weight_file.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+std::string known_file(const std::string& run_directory) { return run_directory + "/samples.json"; }
+
+/// The run that a checkpoint lies in; empty: none.
+std::string run_around(const std::string& place) { return folder_around(place, "samples.json"); }
+
+/// What an exported file says beside its weights; none: it says nothing.
+std::optional<data::KnownSamples> told_by_export(const std::string& file) {
+  const auto facts = facts_beside_weights(file);
+  if (facts.empty()) return {};
+  const nlohmann::json text{{"tensors", nlohmann::json::array()},
+                            {"input", -1},
+                            {"samples", 0},
+                            {"classes", 0},
+                            {"facts", facts},
+                            {"file", file}};
+  return data::KnownSamples(text.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace), file);
+}
+
+/// What weights learned from, by the file itself or by the run that they lie in.
+std::optional<data::KnownSamples> learned_by(const std::string& weights) {
+  auto told = told_by_export(weights);
+  return told ? std::move(told) : read_known_samples(run_around(weights));
+}
+
+/// Settings override what the samples state, where there are `settings`.
+InputScale scale_of(const data::Dataset& samples, const Options* settings) {
+  const auto numbers = [&](const char* key, double fallback) {
+    std::vector<double> found;
+    if (settings == nullptr || settings->boolean("normalise")) {
+      if (settings != nullptr) found = settings->reals(key);
+      if (found.empty()) found = data::stated_numbers(samples, key);
+    }
+    return found.empty() ? std::vector{fallback} : found;
+  };
+  return {numbers("mean", 0), numbers("deviation", 1)};
+}
+
+/// The same up to a tenth of the deviation: other pictures of one kind differ by as much.
+bool are_alike(const InputScale& own, const InputScale& learned) {
+  constexpr double kSame = 0.1;
+  const std::size_t channels =
+      std::max({own.mean.size(), own.deviation.size(), learned.mean.size(), learned.deviation.size()});
+  const auto at = [](const std::vector<double>& each, std::size_t i) { return each[i % each.size()]; };
+  for (std::size_t i = 0; i < channels; ++i) {
+    const double deviation = at(learned.deviation, i), most = kSame * deviation;
+    if (std::abs(at(own.mean, i) - at(learned.mean, i)) > most) return false;
+    if (std::abs(at(own.deviation, i) - deviation) > most) return false;
+  }
+  return true;
+}
+
+struct LearnedScale {
+  InputScale scale;
+  bool inherited = false;  ///< it came with pretrained weights and stays with them
+};
+
+/// What the inputs of weights were normalised by, as their file, their published config or their run says.
+std::optional<LearnedScale> learned_scale(const std::string& weights) {
+  if (const auto told = told_by_export(weights))
+    return LearnedScale{scale_of(*told, nullptr), told->fact("normalisation") == "weights"};
+  if (const auto published = published_normalisation(weights)) return LearnedScale{*published, true};
+  try {
+    const std::string run = run_around(weights);
+    const auto samples = read_known_samples(run);
+    if (!samples) return {};
+    const Config config = Config::load(run + "/config.yaml", {}, config_schema());
+    const Options settings = config.section("data");
+    return LearnedScale{scale_of(*samples, &settings),
+                        config.section("init").text("normalisation") == "weights"};
+  } catch (const Error&) {  // damaged, or of another version
+    return {};
+  }
+}
+
+/// Follows the adaptation of the first convolution: the average for one channel, otherwise repeated.
+InputScale fitted_to(InputScale scale, const data::TensorSpec& input) {
+  const auto channels = static_cast<std::size_t>(input.shape.rank() == 3 ? input.shape[0] : 1);
+  for (std::vector<double>* values : {&scale.mean, &scale.deviation}) {
+    const std::vector<double> stated = *values;
+    if (stated.size() == 1) continue;
+    values->resize(channels);
+    for (std::size_t i = 0; i < channels; ++i) (*values)[i] = stated[i % stated.size()];
+    if (channels == 1)
+      *values = {std::accumulate(stated.begin(), stated.end(), 0.0) / static_cast<double>(stated.size())};
+  }
+  return scale;
+}
+
+std::string scale_text(const InputScale& scale) {
+  return fmt::format("data.mean=[{:.6g}] and data.deviation=[{:.6g}]", fmt::join(scale.mean, ","),
+                     fmt::join(scale.deviation, ","));
+}
+
+/// Answers of a model whose targets were normalised stand for other numbers under another mean or deviation.
+/// A hundredth of the deviation is less than models tell apart.
+std::string other_targets(const std::string& file, const data::Dataset& own, const std::string& place,
+                          const data::Dataset& learned) {
+  constexpr double kSame = 0.01;
+  const auto numbers = [](const data::Dataset& set) {
+    return std::pair(data::stated_numbers(set, "target_mean"), data::stated_numbers(set, "target_deviation"));
+  };
+  const auto [mean, deviation] = numbers(own);
+  const auto [known_mean, known_deviation] = numbers(learned);
+  bool same = mean.size() == known_mean.size() && deviation.size() == known_deviation.size();
+  for (std::size_t i = 0; same && i < std::min(mean.size(), deviation.size()); ++i)
+    same = std::abs(mean[i] - known_mean[i]) <= kSame * known_deviation[i] &&
+           std::abs(deviation[i] - known_deviation[i]) <= kSame * known_deviation[i];
+  if (same) return {};
+  return fmt::format(
+      "targets of '{}' have the means [{:.6g}] and deviations [{:.6g}], those of '{}' [{:.6g}] and "
+      "[{:.6g}]",
+      file, fmt::join(mean, ", "), fmt::join(deviation, ", "), place, fmt::join(known_mean, ", "),
+      fmt::join(known_deviation, ", "));
+}
+
+}  // namespace
+
+std::string folder_around(const std::string& place, const std::string& file) {
+  std::error_code unknown;
+  std::filesystem::path folder = std::filesystem::absolute(place, unknown).lexically_normal();
+  for (int up = 0; up < 4 && folder.has_relative_path(); ++up, folder = folder.parent_path())
+    if (std::filesystem::is_regular_file(folder / file, unknown)) return folder.string();
+  return "";
+}
+
+void keep_known_samples(const std::string& run_directory, const data::Dataset& trained,
+                        const Options& settings) {
+  const std::string text = data::KnownSamples(trained, settings).to_text();
+  const std::error_code failure = replace_file(known_file(run_directory), text);
+  if (failure) log::warn("cannot write {}: {}", known_file(run_directory), failure.message());
+}
+
+std::optional<data::KnownSamples> read_known_samples(const std::string& run_directory) {
+  const std::string file = known_file(run_directory);
+  std::error_code unknown;
+  if (run_directory.empty() || !std::filesystem::is_regular_file(file, unknown)) return {};
+  return data::KnownSamples(read_file(file, {.fault = Fault::data, .what = "the description of samples"}),
+                            file);
+}
+
+std::string other_meaning(const std::string& place, const data::Dataset& dataset, const Options& settings) {
+  try {
+    const auto learned = learned_by(place);
+    if (!learned || dataset.files().empty()) return {};
+    // What is no UTF-8 was changed when the run kept it.
+    const data::KnownSamples own(data::KnownSamples(dataset, settings).to_text(), place);
+    const auto compare = [&](const char* key, const auto& differ) {
+      return differ({dataset.files().front().path, own.fact(key)}, {place, learned->fact(key)});
+    };
+    std::string difference = compare("class_names", data::other_classes);
+    if (difference.empty()) difference = compare("table", data::other_columns);
+    if (difference.empty()) difference = compare("tokenizer", data::other_tokens);
+    return difference.empty() ? other_targets(dataset.files().front().path, own, place, *learned)
+                              : difference;
+  } catch (const Error&) {  // damaged, or of another version
+    return {};
+  }
+}
+
+std::string other_normalisation(const std::string& weights, const data::Dataset& dataset,
+                                const Options& settings) {
+  try {
+    const auto learned = learned_scale(weights);
+    if (!learned || dataset.files().empty()) return {};
+    const InputScale own = scale_of(dataset, &settings);
+    if (are_alike(own, learned->scale)) return {};
+    const data::KnownSamples samples(dataset, settings);
+    const InputScale wanted = fitted_to(learned->scale, samples.input());
+    if (are_alike(own, wanted)) return {};
+    return fmt::format(
+        "inputs of '{}' are normalised by mean [{:.6g}] and deviation [{:.6g}], '{}' learned with {}: set "
+        "these to feed it as it was trained",
+        dataset.files().front().path, fmt::join(own.mean, ","), fmt::join(own.deviation, ","), weights,
+        scale_text(wanted));
+  } catch (const Error&) {  // damaged, or of another version
+    return {};
+  }
+}
+
+Config with_normalisation_of(const Config& config, const std::string& weights, const std::string& run) {
+  const Options settings = config.section("data");
+  const std::string source = config.section("init").text("normalisation");
+  const bool chosen = !settings.boolean("normalise") || !settings.reals("mean").empty() ||
+                      !settings.reals("deviation").empty();
+  if (weights.empty() || chosen || source == "data") return config;
+  const bool required = source == "weights";
+  const auto learned = learned_scale(weights);
+  if (!learned && required)
+    throw Error(Fault::config,
+                "init.normalisation is 'weights', but no normalisation is stored with '" + weights + "'",
+                "check the path, or set data.mean and data.deviation");
+  if (!learned || (!required && !learned->inherited)) return config;
+  auto samples = read_known_samples(run);
+  if (!samples) samples.emplace(*open_evaluation_set(config), settings);
+  // Only 8-bit images have a known range. Floats may be normalised already: other_normalisation() reports
+  // them.
+  if (samples->is_text() || (!required && samples->input().dtype != Dtype::u8)) return config;
+  const InputScale scale = fitted_to(learned->scale, samples->input());
+  const std::string adapted =
+      scale.mean == learned->scale.mean ? "" : ", adapted from " + scale_text(learned->scale);
+  return config.with(
+      {fmt::format("data.mean=[{}]", fmt::join(scale.mean, ", ")),
+       fmt::format("data.deviation=[{}]", fmt::join(scale.deviation, ", ")), "init.normalisation=weights"},
+      fmt::format("using the input normalisation of '{}': {}{}", weights, scale_text(scale), adapted));
+}
+
+Config with_initial_normalisation(const Config& config, const std::string& resumed) {
+  const std::string weights = config.section("init").text("weights");
+  const bool resumes = !resumed.empty() && !steps_in(checkpoints_of(resumed)).empty();
+  return resumes ? with_normalisation_of(config, resumed, resumed) : with_normalisation_of(config, weights);
+}
+
+void require_same_meaning(const std::string& weights, const data::Dataset& dataset, const Options& settings) {
+  const std::string difference = other_meaning(weights, dataset, settings);
+  if (difference.empty()) return;
+  throw Error(Fault::data, difference,
+              "name the run of these weights in the place of the recipe, and files to evaluate with --set "
+              "data.files: then classes are matched by name");
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,140 @@
+#include "trainer/builtin/stage_in.h"
+
+#include <chrono>
+#include <filesystem>
+#include <map>
+#include <sstream>
+#include <utility>
+#include <vector>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/device/memory.h"
+#include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/self_contained.h"
+#include "trainer/files/file_broadcast.h"
+#include "trainer/setup/config_change.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+/// What rank 0 found, as text for the others.
+std::string find_sources(const Options& section) {
+  std::string found;
+  for (const std::string& path : data::expand_globs(section.texts("files"))) {
+    if (const std::string object = data::object_elsewhere(path); !object.empty())
+      throw Error(Fault::data,
+                  "data.stage_in cannot copy '" + path + "': its " + object + " lies in another file",
+                  "leave out data.stage_in, or store the data itself in one file");
+    found += std::to_string(fs::file_size(path)) + " " + path + '\0';
+  }
+  return found;
+}
+
+std::vector<SourceFile> read_sources(const std::string& text) {
+  std::vector<SourceFile> sources;
+  std::istringstream in(text);
+  for (std::string line; std::getline(in, line, '\0');) {
+    const std::size_t space = line.find(' ');
+    sources.push_back({line.substr(space + 1), std::stoll(line.substr(0, space))});
+  }
+  return sources;
+}
+
+std::vector<ScratchFiles::File> copies_of(const std::vector<SourceFile>& sources) {
+  std::vector<ScratchFiles::File> files;
+  for (const SourceFile& source : sources)
+    files.push_back({fs::path(source.path).filename().string(), source.bytes});
+  return files;
+}
+
+/// "copied 2 files (1.5 GiB) to /scratch on each of 4 nodes in 3.1 s, reading them once".
+std::string text_of(const std::vector<SourceFile>& sources, const std::string& place, int nodes,
+                    double seconds) {
+  std::size_t bytes = 0;
+  for (const SourceFile& source : sources) bytes += static_cast<std::size_t>(source.bytes);
+  return fmt::format("copied {} file{} ({}) to {} on {} in {:.1f} s, reading {} once", sources.size(),
+                     sources.size() == 1 ? "" : "s", bytes_text(bytes), place,
+                     nodes == 1 ? "this node" : fmt::format("each of {} nodes", nodes), seconds,
+                     sources.size() == 1 ? "it" : "them");
+}
+
+/// By rank: what the first rank of its node says.
+std::string said_on_node(const std::vector<std::string>& said, const comm::Topology& topology, int rank) {
+  return said[static_cast<std::size_t>(topology.ranks_of(topology.node_of(rank)).front())];
+}
+
+/// The distinct files to copy, and for each setting the positions of its files among them.
+struct StagedFiles {
+  std::vector<SourceFile> sources;
+  std::map<std::string, std::vector<std::size_t>> by_setting;
+};
+
+/// Collective.
+StagedFiles list_staged_files(const Config& config, comm::Control& control) {
+  StagedFiles staged;
+  std::map<std::string, std::size_t> positions;
+  for (const std::string section : {"data", "eval"}) {
+    const std::string found =
+        control.broadcast(control.rank() == 0 ? find_sources(config.section(section)) : "");
+    for (const SourceFile& source : read_sources(found)) {
+      const auto [position, fresh] = positions.try_emplace(source.path, staged.sources.size());
+      if (fresh) staged.sources.push_back(source);
+      staged.by_setting[section + ".files"].push_back(position->second);
+    }
+  }
+  return staged;
+}
+
+/// Whether readers will close some of the files and reopen them by name.
+bool are_reopened(const StagedFiles& staged) {
+  constexpr std::size_t kOtherFiles = 32;  // checkpoints and weights
+  std::size_t opened = kOtherFiles;
+  for (const auto& [key, files] : staged.by_setting) opened += 2 * files.size();  // once per split
+  return opened > data::max_open_hdf5_files();
+}
+
+}  // namespace
+
+StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
+  const std::string place = config.section("data").text("stage_in");
+  if (place.empty()) return;
+  const auto began = std::chrono::steady_clock::now();
+  const double deadline_s = config.section("run").real("deadline_s");
+  const std::shared_ptr<const comm::Schedule> schedule =
+      comm::schedules().create("recursive_doubling", Options());
+  auto transport = world.transport(deadline_s);
+  const comm::Topology topology = transport->topology();
+  control_.emplace(comm::make_collectives(world.transport(deadline_s), schedule));
+  const StagedFiles staged = list_staged_files(config, *control_);
+  const std::vector<SourceFile>& sources = staged.sources;
+  keeps_names_ = control_->maximum(are_reopened(staged) ? 1.0 : 0.0) > 0;
+  const std::vector<ScratchFiles::File> files = copies_of(sources);
+  if (world.local_rank() == 0)
+    copies_ = std::make_unique<ScratchFiles>(
+        place, files, keeps_names_ ? ScratchFiles::Names::kept : ScratchFiles::Names::lent);
+  bytes_read_ =
+      relay_parts(sources, copies_.get(), comm::make_collectives(std::move(transport), schedule), topology);
+  const std::vector<std::string> folders = control_->gather(copies_ ? copies_->lend_names() : "");
+  const std::string folder = said_on_node(folders, topology, world.rank());
+  for (const auto& [key, positions] : staged.by_setting) {
+    std::vector<std::string> paths;
+    for (const std::size_t file : positions)
+      paths.push_back(ScratchFiles::path_in(folder, file, files[file].name));
+    config_ = with_texts(config_, key, paths);
+  }
+  const std::chrono::duration<double> took = std::chrono::steady_clock::now() - began;
+  text_ = text_of(sources, place, topology.nodes(), took.count());
+}
+
+void StageIn::release() {
+  if (!control_) return;
+  control_->barrier();
+  if (!keeps_names_) copies_.reset();
+  control_.reset();
+}
+
+}  // namespace lockstep::trainer

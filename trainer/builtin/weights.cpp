@@ -1,0 +1,300 @@
+// What becomes of a file's tensors once they are matched to slots: taken, drawn anew, or refused.
+#include "trainer/builtin/weights.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <iterator>
+#include <set>
+#include <string_view>
+#include <utility>
+
+#include "core/error.h"
+#include "trainer/builtin/weight_match.h"
+#include "trainer/builtin/weight_metadata.h"
+#include "trainer/optim/parameter_rates.h"
+#include "trainer/weights/safetensors.h"
+
+namespace lockstep::trainer {
+namespace {
+
+constexpr const char* kChooseModel =
+    "choose the model and settings (depth, shortcut, layers) the file was made with";
+
+std::vector<float> transposed(const std::vector<float>& values, std::int64_t rows, std::int64_t cols) {
+  std::vector<float> result(values.size());
+  for (std::int64_t row = 0; row < rows; ++row) {
+    for (std::int64_t col = 0; col < cols; ++col) {
+      result[static_cast<std::size_t>(col * rows + row)] = values[static_cast<std::size_t>(row * cols + col)];
+    }
+  }
+  return result;
+}
+
+std::vector<float> values_of(const Match::Source& source) {
+  const Shape& shape = source.tensor->shape;
+  return source.transposed ? transposed(source.tensor->read(), shape[0], shape[1]) : source.tensor->read();
+}
+
+/// "layer1.0.conv1" of "layer1.0.conv1.weight".
+std::string_view layer_of(std::string_view slot) { return slot.substr(0, slot.rfind('.')); }
+std::string_view top_of(std::string_view name) { return name.substr(0, name.find('.')); }
+
+std::string_view first_layer(const SlotLayout& layout) {
+  return layout.slots().empty() ? std::string_view() : layer_of(layout.slots().back().name);
+}
+
+std::string text(const Misfit& misfit) {
+  if (misfit.shape == nullptr) return fmt::format("'{}' (missing there)", misfit.place->name);
+  return fmt::format("'{}' ({} there, {} here)", misfit.place->name, misfit.shape->text(),
+                     misfit.wanted.text());
+}
+
+std::string text(const std::vector<Misfit>& misfits) {
+  constexpr std::size_t kShown = 8;
+  std::string list;
+  for (std::size_t i = 0; i < std::min(misfits.size(), kShown); ++i)
+    list += (i > 0 ? ", " : "") + text(misfits[i]);
+  return misfits.size() > kShown ? fmt::format("{} and {} more", list, misfits.size() - kShown) : list;
+}
+
+Error misshaped(const std::string& origin, const std::string& name, const Shape& there, const Place& place,
+                const Shape& wanted, const std::string& hint) {
+  return {Fault::checkpoint,
+          fmt::format("'{}': tensor '{}' has shape {}, the model's '{}' wants {}", origin, name, there.text(),
+                      place.name, wanted.text()),
+          hint};
+}
+
+/// Refuses whatever does not fit: evaluation must not guess.
+void expect_all(const Matching& found, const std::string& origin) {
+  std::vector<std::string> missing;
+  for (const Misfit& each : found.misfits) {
+    if (each.shape != nullptr)
+      throw misshaped(origin, each.name, *each.shape, *each.place, each.wanted,
+                      "choose the model, settings and number of classes the file was made with");
+    missing.push_back(each.place->name);
+  }
+  for (const Match& each : found.matches) {
+    if (each.rows >= 0)
+      throw misshaped(origin, each.sources[0].name, each.sources[0].tensor->shape, *each.place,
+                      each.place->shape, fmt::format("set {} to {}", each.place->length_setting, each.rows));
+  }
+  const bool without_biases = missing.empty() && found.extra.empty();
+  for (const Place* each : found.zeros) missing.push_back(each->name);
+  if (missing.empty() && found.extra.empty()) return;
+  std::string what = fmt::format("'{}' does not fit the model:", origin);
+  if (!missing.empty()) what += fmt::format(" it lacks {}", listing(missing));
+  if (!found.extra.empty())
+    what += fmt::format("{} the model has no {}", missing.empty() ? "" : ";", listing(found.extra));
+  throw Error(
+      Fault::checkpoint, what,
+      without_biases ? "the file has no biases: a training that starts from it makes them 0" : kChooseModel);
+}
+
+/// Whether a tensor without a slot belongs to a head that is drawn anew, or to no part of the model at all.
+bool is_foreign_part(const std::string& name, const Matching& found, const std::vector<Place>& places) {
+  const std::string_view bare = std::string_view(name).substr(found.prefix.size());
+  const bool of_head = std::ranges::any_of(found.misfits, [&](const Misfit& each) {
+    return bare.starts_with(std::string(layer_of(each.place->name)) + ".");
+  });
+  const bool of_model = std::ranges::any_of(places, [&](const Place& place) {
+    return std::ranges::any_of(place.candidates,
+                               [&](const auto& each) { return top_of(each.theirs) == top_of(bare); });
+  });
+  return of_head || !of_model;
+}
+
+/// Refuses a file of another model; what else does not fit keeps its initial values.
+void expect_most(const Matching& found, const std::vector<Place>& places, const SlotLayout& layout,
+                 const std::string& origin, Misfits misfits) {
+  if ((found.matches.size() + found.zeros.size()) * 2 < places.size() || found.matches.empty()) {
+    throw Error(Fault::checkpoint,
+                fmt::format("'{}' is of another model: {} of {} slots do not fit: {}", origin,
+                            found.misfits.size(), places.size(), text(found.misfits)),
+                kChooseModel);
+  }
+  if (misfits == Misfits::new_slots) return;
+  const std::string_view first = first_layer(layout), last = layer_of(layout.slots().front().name);
+  std::vector<Misfit> inner;
+  std::ranges::copy_if(found.misfits, std::back_inserter(inner), [&](const Misfit& each) {
+    return layer_of(each.place->name) != first && layer_of(each.place->name) != last;
+  });
+  std::vector<std::string> extra;
+  std::ranges::copy_if(found.extra, std::back_inserter(extra),
+                       [&](const std::string& name) { return !is_foreign_part(name, found, places); });
+  if (inner.empty() && extra.empty()) return;
+  std::string what = fmt::format("'{}' does not fit the model:", origin);
+  if (!inner.empty()) what += " " + text(inner);
+  if (!extra.empty()) what += fmt::format("{} the model has no {}", inner.empty() ? "" : ";", listing(extra));
+  throw Error(Fault::checkpoint, what,
+              std::string(kChooseModel) + "; init.mismatch: new_slots draws any slot anew");
+}
+
+/// A slot that is drawn anew and never trains would stay random.
+void expect_frozen(const Matching& found, const std::vector<std::string>& frozen, const std::string& origin) {
+  for (const Misfit& each : found.misfits) {
+    const std::string& name = each.place->name;
+    if (std::ranges::find(frozen, name) == frozen.end()) continue;
+    throw Error(Fault::checkpoint,
+                fmt::format("'{}' has no fitting '{}', and optimizer.rates freezes it: it would stay random",
+                            origin, name),
+                fmt::format("let it train: begin optimizer.rates with \"{}=1\"", name));
+  }
+}
+
+/// Tied weights that a file holds twice must be equal.
+void expect_tied(const Matching& found, const std::string& origin) {
+  for (const Match& match : found.matches) {
+    for (std::size_t i = 1; i < match.sources.size(); ++i) {
+      if (values_of(match.sources[i]) == values_of(match.sources[0])) continue;
+      throw Error(Fault::checkpoint,
+                  fmt::format("'{}': '{}' differs from the weights it is tied to ('{}')", origin,
+                              match.sources[i].name, match.place->name),
+                  "this model shares them, the file's does not: set model.gpt2.tied to false");
+    }
+  }
+}
+
+/// As timm's adapt_input_conv: one channel gets the sum over RGB; otherwise the RGB filters are repeated and
+/// scaled by 3 / channels.
+std::vector<float> adapted_from_rgb(const std::vector<float>& rgb, const Shape& shape) {
+  const auto channels = static_cast<std::size_t>(shape[1]),
+             area = static_cast<std::size_t>(shape[2] * shape[3]);
+  std::vector<float> values(static_cast<std::size_t>(shape.count()));
+  for (std::size_t i = 0; i < values.size(); ++i) {
+    const std::size_t filter = i / area / channels, channel = i / area % channels;
+    const auto colour = [&](std::size_t index) { return rgb[(filter * 3 + index) * area + i % area]; };
+    values[i] = channels == 1 ? colour(0) + colour(1) + colour(2)
+                              : colour(channel % 3) * (3 / static_cast<float>(channels));
+  }
+  return values;
+}
+
+void write(const Match& match, ParameterStore& store) {
+  std::vector<float> values = values_of(match.sources[0]);
+  if (match.from_rgb) values = adapted_from_rgb(values, match.place->shape);
+  if (match.rows >= 0) {
+    std::vector<float> table = store.read(match.place->name);
+    std::copy_n(values.begin(), std::min(values.size(), table.size()), table.begin());
+    values = std::move(table);
+  }
+  store.write(match.place->name, values);
+}
+
+std::vector<std::string> notes_on(const Matching& found, const std::string& origin) {
+  std::vector<std::string> notes;
+  const auto note = [&](const std::string& what) {
+    notes.push_back(fmt::format("weights of '{}': {}", origin, what));
+  };
+  if (!found.prefix.empty()) note(fmt::format("names begin with '{}', which is taken off", found.prefix));
+  if (found.linear_order)
+    note("matrices lie as in nn.Linear (nanoGPT), not as in Hugging Face's GPT-2: they are transposed");
+  for (const Match& match : found.matches) {
+    if (match.from_rgb)
+      note(fmt::format("'{}' was trained on 3 input channels, the data has {}: its filters are {}",
+                       match.place->name, match.place->shape[1],
+                       match.place->shape[1] == 1 ? "summed over RGB" : "repeated and rescaled"));
+    if (match.rows < 0) continue;
+    const std::int64_t here = match.place->shape[0];
+    note(fmt::format("'{}' has {} rows there, {} here: {}", match.place->name, match.rows, here,
+                     match.rows > here ? "the first ones are taken" : "the others are drawn anew"));
+  }
+  if (!found.zeros.empty()) note("its layers have no biases: the model's begin at 0");
+  if (!found.misfits.empty()) note("drawn anew, for they do not fit: " + text(found.misfits));
+  std::vector<std::string> passed = found.beside;
+  passed.insert(passed.end(), found.extra.begin(), found.extra.end());
+  if (!passed.empty()) note("passed over, for the model has no such slots: " + listing(passed));
+  return notes;
+}
+
+}  // namespace
+
+NamedTensors read_weights(const std::string& path) { return read_all(open_weights(path).tensors); }
+
+std::vector<std::string> assign_weights(const WeightFile& file, const models::Model& model,
+                                        ParameterStore& store, const WeightOptions& options) {
+  std::vector<std::string> notes = check_facts(file, model);
+  std::vector<Place> places = places_of(model, store, file.ours);
+  for (Place& place : places) place.reads_input = layer_of(place.name) == first_layer(store.all_parameters());
+  if (!file.ours) add_other_names(places, file.tensors);
+  std::vector<std::string> ignored = model.ignored_endings();
+  ignored.emplace_back("num_batches_tracked");
+  const Matching found = match_weights(file, places, ignored, options);
+  if (options.misfits == Misfits::refuse) {
+    expect_all(found, file.path);
+  } else {
+    expect_most(found, places, store.all_parameters(), file.path, options.misfits);
+  }
+  expect_frozen(found, options.frozen, file.path);
+  expect_tied(found, file.path);
+  for (const Match& match : found.matches) write(match, store);
+  for (const Place* each : found.zeros)
+    store.write(each->name, std::vector<float>(static_cast<std::size_t>(each->shape.count())));
+  std::ranges::move(notes_on(found, file.path), std::back_inserter(notes));
+  return notes;
+}
+
+std::vector<std::string> assign_weights(const NamedTensors& tensors, const std::string& origin,
+                                        const models::Model& model, ParameterStore& store,
+                                        const WeightOptions& options) {
+  return assign_weights({origin, lend(tensors)}, model, store, options);
+}
+
+std::vector<std::string> load_weights(const std::string& path, const models::Model& model,
+                                      ParameterStore& store, const WeightOptions& options) {
+  return assign_weights(open_weights(path), model, store, options);
+}
+
+std::vector<std::string> load_initial_weights(const Config& config, const models::Model& model,
+                                              ParameterStore& store) {
+  const Options init = config.section("init");
+  if (init.text("weights").empty()) return {};
+  const std::string mismatch = init.text("mismatch");
+  const Misfits misfits = mismatch == "refuse"     ? Misfits::refuse
+                          : mismatch == "new_head" ? Misfits::new_head
+                                                   : Misfits::new_slots;
+  WeightOptions options{misfits, init.text("prefix")};
+  const std::vector<std::string> rates = config.section("optimizer").texts("rates");
+  for (const Slot& slot : store.all_parameters().slots())
+    if (slot.role != Role::fixed && freezes(rates, slot.name)) options.frozen.push_back(slot.name);
+  return load_weights(init.text("weights"), model, store, options);
+}
+
+std::vector<std::string> load_trained_weights(const Config& config, const std::string& path,
+                                              const models::Model& model, ParameterStore& store) {
+  const WeightFile file = open_weights(path);
+  std::string prefix = config.section("init").text("prefix");
+  // The recipe may mean the file that the training began with.
+  if (existing_prefix(file, prefix).empty()) prefix.clear();
+  return assign_weights(file, model, store, {.prefix = prefix, .grey_from_rgb = !file.ours});
+}
+
+NamedTensors with_foreign_names(const models::Model& model, NamedTensors ours) {
+  const auto foreign = model.foreign_names();
+  NamedTensors theirs;
+  for (auto& [name, tensor] : ours) {
+    const auto found = std::ranges::find_if(foreign, [&](const auto& each) { return each.ours == name; });
+    // What is no matrix is left to the check of shapes.
+    if (found != foreign.end() && found->transposed && tensor.shape.rank() == 2) {
+      tensor.values = transposed(tensor.values, tensor.shape[0], tensor.shape[1]);
+      tensor.shape = {tensor.shape[1], tensor.shape[0]};
+    }
+    theirs[found == foreign.end() ? name : found->theirs] = std::move(tensor);
+  }
+  return theirs;
+}
+
+NamedTensors collect_weights(const models::Model& model, const ParameterStore& store) {
+  NamedTensors ours;
+  for (const SlotLayout* layout : {&store.all_parameters(), &store.state_layout()}) {
+    for (const Slot& slot : layout->slots()) ours[slot.name] = {slot.shape, store.read(slot.name)};
+  }
+  return with_foreign_names(model, std::move(ours));
+}
+
+void export_safetensors(const std::string& path, const models::Model& model, const ParameterStore& store) {
+  write_safetensors(path, collect_weights(model, store));
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,72 @@
+// Checkpoints: checkpoints/step-N/{manifest.json, shared.h5, rank-R.h5} in the run directory. `shared` is
+// what all ranks hold alike (by slot name, canonical), `mine` what differs per rank. A checkpoint appears
+// whole or not at all: it is written aside, flushed and renamed, then `latest` is pointed at it. Files carry
+// checksums; a damaged or foreign one is refused by name and the one before is used.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "comm/collectives.h"
+#include "core/tensor/state.h"
+
+namespace lockstep::trainer {
+
+struct Checkpoint {
+  std::int64_t step = 0;    ///< updates done
+  std::string fingerprint;  ///< of the config that a resumed run must repeat
+  StateMap shared;
+  StateMap mine;
+  int ranks = 0;                ///< of a loaded one: how many wrote it
+  std::vector<StateMap> parts;  ///< see state_of_rank()
+  /// Nobody asked for it: it bridges the time to the next one, and goes when that is written.
+  bool guard = false;
+};
+
+struct KeepRule {
+  std::int64_t newest = 2;           ///< how many to keep
+  std::optional<std::int64_t> best;  ///< a step whose checkpoint is kept besides
+};
+
+/// Where a run keeps the checkpoint of `step`, relative to its directory; empty for -1, none.
+[[nodiscard]] std::string checkpoint_name(std::int64_t step);
+
+/// Collective, blocking. Rank 0 writes shared.h5 and the manifest, every rank its own file. Returns the path
+/// relative to the run directory. Throws Fault::checkpoint (disk full, unwritable) on every rank, leaving
+/// older checkpoints valid and no litter.
+[[nodiscard]] std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
+                                          const KeepRule& keep, comm::Control& control);
+
+/// The same by one rank, without the others: for the end of a run that they cannot be asked at. Every rank's
+/// own state must be empty. Ranks that do so at once for one step write it once. Throws
+/// Fault::checkpoint or std::filesystem_error.
+[[nodiscard]] std::string save_checkpoint_alone(const std::string& run_directory,
+                                                const Checkpoint& checkpoint, const KeepRule& keep, int rank,
+                                                int ranks);
+
+/// For rank 0. The checkpoint of `step` is one that was asked for, if it was a guard.
+void keep_checkpoint(const std::string& run_directory, std::int64_t step, const KeepRule& keep);
+/// For rank 0. What became known after the checkpoint of `step` was written: a run that loads it finds
+/// `later` in place of the same keys of the shared state. Throws Fault::checkpoint or std::filesystem_error.
+void add_to_checkpoint(const std::string& run_directory, std::int64_t step, const StateMap& later);
+
+/// Collective, blocking. The newest whole checkpoint, the same on every rank; empty when there is none at
+/// all. Every file is verified and read by one rank. Damaged ones are named in `notes` and passed over.
+/// Throws Fault::checkpoint when there are checkpoints but none is whole.
+[[nodiscard]] std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_directory,
+                                                               comm::Control& control,
+                                                               std::vector<std::string>& notes);
+
+/// Collective, blocking. What old rank `old` saved for itself, of a loaded checkpoint. Each old rank's file
+/// is read once, by rank `old` mod ranks, which hands it to all.
+[[nodiscard]] StateMap state_of_rank(const Checkpoint& checkpoint, int old, comm::Control& control);
+
+/// The shared part of one checkpoint (a step-N directory, its manifest.json, or a run directory: the newest),
+/// for evaluation and export.
+[[nodiscard]] StateMap read_shared_state(const std::string& path);
+/// The same as the path of its file, which is whole; files of single ranks are not looked at.
+[[nodiscard]] std::string shared_state_file(const std::string& path);
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,183 @@
+#include "trainer/checkpoint/checkpoint_folder.h"
+
+#include <fcntl.h>
+#include <sys/file.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <system_error>
+
+#include "core/error.h"
+#include "trainer/checkpoint/manifest.h"
+#include "trainer/checkpoint/state_file.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+/// The step of a directory called step-N, or -1; no run comes to more than 18 digits.
+std::int64_t step_of(const fs::path& path) {
+  const std::string name = path.filename().string();
+  if (name.rfind("step-", 0) != 0 || name.size() == 5 || name.size() > 5 + 18 ||
+      name.find_first_not_of("0123456789", 5) != std::string::npos)
+    return -1;
+  return std::stoll(name.substr(5));
+}
+
+bool is_guard(const fs::path& directory, std::int64_t step) {
+  std::error_code error;
+  return fs::exists(directory / step_name(step) / kGuard, error);
+}
+
+bool is_copied_link(const fs::path& link) {
+  std::error_code unknown;
+  return !fs::is_symlink(link, unknown) && fs::exists(link / "manifest.json", unknown);
+}
+
+/// Best effort. If the symlink cannot be created, nothing stale is left in its place.
+void point(const fs::path& directory, const std::string& name, std::int64_t step) {
+  const fs::path link = directory / name, aside = directory / ("." + name);
+  std::error_code failure, ignored;
+  if (is_copied_link(link)) fs::remove_all(link, ignored);
+  fs::remove_all(aside, ignored);
+  fs::create_directory_symlink(step_name(step), aside, failure);
+  if (!failure) fs::rename(aside, link, failure);
+  if (!failure) return;
+  fs::remove(aside, ignored);
+  fs::remove(link, ignored);
+}
+
+/// The step of the existing checkpoint that a symlink points to.
+std::optional<std::int64_t> linked_step(const fs::path& link) {
+  std::error_code unknown;
+  const std::int64_t step = step_of(fs::read_symlink(link, unknown));
+  if (step < 0 || !fs::exists(link.parent_path() / step_name(step), unknown)) return std::nullopt;
+  return step;
+}
+
+/// Every checkpoint records the step of the best evaluation so far.
+std::optional<std::int64_t> best_step_in(const fs::path& directory) {
+  if (const auto linked = linked_step(directory / "best")) return linked;
+  const auto newest = newest_step(directory);
+  if (!newest) return std::nullopt;
+  for (const char* name : {kLater, kSharedFile}) {
+    const fs::path file = directory / step_name(*newest) / name;
+    std::error_code unknown;
+    if (fs::exists(file, unknown)) return read_state_integer(file.string(), "progress/best_step");
+  }
+  return std::nullopt;
+}
+
+}  // namespace
+
+fs::path checkpoints_of(const std::string& run_directory) { return fs::path(run_directory) / "checkpoints"; }
+std::string step_name(std::int64_t step) { return "step-" + std::to_string(step); }
+
+std::vector<std::int64_t> steps_in(const fs::path& directory) {
+  std::vector<std::int64_t> steps;
+  std::error_code error;
+  for (const fs::directory_entry& entry : fs::directory_iterator(directory, error)) {
+    if (step_of(entry.path()) >= 0) steps.push_back(step_of(entry.path()));
+  }
+  std::sort(steps.rbegin(), steps.rend());
+  return steps;
+}
+
+bool is_whole(const fs::path& place) {
+  try {
+    if (!fs::exists(place)) return false;
+    const Manifest manifest = complete_manifest(place);
+    for (const auto& [name, sum] : manifest.files) verify_file(place, manifest, name);
+    return true;
+  } catch (const Error&) {
+    return false;
+  }
+}
+
+std::optional<std::int64_t> newest_step(const fs::path& directory) {
+  // A step above the symlink is either damaged and was skipped by a resume, or was copied in without the
+  // link.
+  const auto linked = linked_step(directory / "latest");
+  for (const std::int64_t step : steps_in(directory))
+    if (!linked || step == *linked || is_whole(directory / step_name(step))) return step;
+  return std::nullopt;
+}
+
+ResolvedCheckpoint resolve_checkpoint(const fs::path& path) {
+  std::error_code unknown;
+  fs::path place = path;
+  if (place.filename() == "manifest.json" || !place.has_filename()) place = place.parent_path();
+  if (path == "manifest.json") place = ".";
+  if (fs::is_directory(place / "checkpoints", unknown)) place = place / "checkpoints" / "latest";
+  const std::string alias = place.filename().string();
+  if (alias != "latest" && alias != "best") return {place, ""};
+  const fs::path directory = place.has_parent_path() ? place.parent_path() : ".";
+  const auto step = alias == "best" ? best_step_in(directory) : newest_step(directory);
+  if (!step || !fs::exists(directory / step_name(*step), unknown)) return {place, alias};
+  // A partial copy may hold its newest weights only under the name of the link.
+  if (is_copied_link(place) && read_manifest(place / "manifest.json").step > *step) return {place, alias};
+  return {directory / step_name(*step), alias};
+}
+
+void restore_links(const fs::path& directory) {
+  for (const char* name : {"latest", "best"}) {
+    const fs::path copy = directory / name;
+    if (!is_copied_link(copy) || !is_whole(copy)) continue;
+    const std::int64_t step = complete_manifest(copy).step;
+    if (const fs::path place = directory / step_name(step); !is_whole(place)) {
+      fs::remove_all(place);
+      fs::rename(copy, place);
+    }
+    point(directory, name, step);
+  }
+}
+
+void prune(const fs::path& directory, const KeepRule& keep, std::int64_t saved) {
+  std::int64_t room = keep.newest - 1;
+  const auto thin = [&](bool guards, std::int64_t most) {
+    for (const std::int64_t step : steps_in(directory)) {
+      if (step >= saved || is_guard(directory, step) != guards) continue;
+      if (most-- > 0 && room-- > 0) continue;
+      if (keep.best && step == *keep.best) continue;
+      std::error_code ignored;
+      fs::remove_all(directory / step_name(step), ignored);
+    }
+  };
+  thin(false, keep.newest);
+  thin(true, is_guard(directory, saved) ? 1 : 0);
+  std::error_code unknown;
+  if (keep.best && fs::exists(directory / step_name(*keep.best), unknown))
+    point(directory, "best", *keep.best);
+}
+
+void publish(const fs::path& directory, const fs::path& aside, std::int64_t step) {
+  sync_path(aside.string());
+  const fs::path final_place = directory / step_name(step);
+  const fs::path old = directory / (std::string(kAside) + "old");
+  fs::remove_all(old);
+  if (fs::exists(final_place)) fs::rename(final_place, old);  // it stays whole until the last moment
+  fs::rename(aside, final_place);
+  fs::remove_all(old);
+  point(directory, "latest", step);
+  sync_path(directory.string());
+}
+
+void clear_litter(const fs::path& directory) {
+  std::error_code ignored;
+  for (const fs::directory_entry& entry : fs::directory_iterator(directory, ignored)) {
+    if (entry.path().filename().string().starts_with(kAside)) fs::remove_all(entry.path(), ignored);
+  }
+}
+
+DirectoryLock::DirectoryLock(const fs::path& directory)
+    : descriptor_(::open(directory.c_str(), O_RDONLY | O_CLOEXEC)) {
+  if (descriptor_ >= 0) static_cast<void>(::flock(descriptor_, LOCK_EX));
+}
+
+DirectoryLock::~DirectoryLock() {
+  if (descriptor_ >= 0) ::close(descriptor_);
+}
+
+}  // namespace lockstep::trainer

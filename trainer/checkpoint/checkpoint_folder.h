@@ -1,0 +1,65 @@
+// The folder where a run keeps its checkpoints: their names, how one appears in it, and which ones stay.
+// The step-N directories are authoritative. The symlinks `latest` and `best` are a convenience: copy tools
+// drop them or turn them into directories, and some file systems have none.
+#pragma once
+
+#include <cstdint>
+#include <filesystem>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "trainer/checkpoint/checkpoint.h"
+
+namespace lockstep::trainer {
+
+/// How names begin of what is being written.
+inline constexpr const char* kAside = ".writing-";
+/// An empty file in a checkpoint that marks a guard.
+inline constexpr const char* kGuard = "guard";
+/// What became known of the run at this step after the checkpoint was written.
+inline constexpr const char* kLater = "later.h5";
+
+[[nodiscard]] std::filesystem::path checkpoints_of(const std::string& run_directory);
+[[nodiscard]] std::string step_name(std::int64_t step);
+/// Steps that have a directory, newest first.
+[[nodiscard]] std::vector<std::int64_t> steps_in(const std::filesystem::path& directory);
+
+/// True if every file of the checkpoint in `place` matches its manifest. Reads all of them.
+[[nodiscard]] bool is_whole(const std::filesystem::path& place);
+/// The step of the newest checkpoint, if there is one.
+[[nodiscard]] std::optional<std::int64_t> newest_step(const std::filesystem::path& directory);
+
+struct ResolvedCheckpoint {
+  std::filesystem::path directory;
+  std::string alias;  ///< "latest" or "best" if the path selected it that way, otherwise empty
+};
+/// The checkpoint that a user's path refers to: a run directory, `checkpoints/latest`, `checkpoints/best`, a
+/// checkpoint or its manifest. Works without symlinks. Any other path is returned unchanged.
+[[nodiscard]] ResolvedCheckpoint resolve_checkpoint(const std::filesystem::path& path);
+/// Turns `latest` and `best` back into symlinks if a copy made directories of them. A directory that holds
+/// the only valid copy of its step becomes step-N. Throws std::filesystem_error.
+void restore_links(const std::filesystem::path& directory);
+
+/// Removes checkpoints beyond the rule; never the one just saved. Later ones do not count: they are damaged,
+/// or the run would have gone on from them. Guards take the room that others leave: one beside a newer guard,
+/// none beside a newer checkpoint that was asked for. Points `best` at the one that the rule names.
+void prune(const std::filesystem::path& directory, const KeepRule& keep, std::int64_t saved);
+/// Makes the finished directory `aside` visible under its name and points `latest` at it.
+void publish(const std::filesystem::path& directory, const std::filesystem::path& aside, std::int64_t step);
+/// Removes what a process left that was killed while it wrote.
+void clear_litter(const std::filesystem::path& directory);
+
+/// Holds other processes off a directory while it lives, where the file system has locks.
+class DirectoryLock {
+ public:
+  explicit DirectoryLock(const std::filesystem::path& directory);
+  ~DirectoryLock();
+  DirectoryLock(const DirectoryLock&) = delete;
+  DirectoryLock& operator=(const DirectoryLock&) = delete;
+
+ private:
+  int descriptor_;
+};
+
+}  // namespace lockstep::trainer

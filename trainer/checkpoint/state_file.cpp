@@ -1,0 +1,157 @@
+#include "trainer/checkpoint/state_file.h"
+
+#include <zlib.h>
+
+#include <algorithm>
+#include <fstream>
+#include <span>
+#include <vector>
+
+#include "core/error.h"
+#include "core/system/input_file.h"
+#include "core/system/output.h"
+#include "data/hdf5/hdf5_file.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Runs `work`, turning data faults of the file layer into checkpoint faults.
+template <class Work>
+auto as_checkpoint_fault(Work&& work) {
+  try {
+    return work();
+  } catch (const Error& error) {
+    throw Error(Fault::checkpoint, error.what(), error.hint());
+  }
+}
+
+void make_groups(data::Hdf5File& file, const std::string& key) {
+  for (std::size_t slash = key.find('/'); slash != std::string::npos; slash = key.find('/', slash + 1)) {
+    const std::string group = "/" + key.substr(0, slash);
+    if (!file.has_group(group)) file.make_group(group);
+  }
+}
+
+FlatSpan elements(std::vector<std::byte>& bytes, Dtype dtype, const Shape& shape) {
+  return {bytes.data(), shape.count(), dtype, Device{}};
+}
+
+/// HDF5 does one thing at a time, and who reads training data shall not wait for long.
+void write_in_blocks(data::Hdf5Array& array, FlatSpan from, const Shape& shape) {
+  constexpr std::int64_t kBlockElements = 1 << 20;
+  const std::int64_t rows = shape.rank() == 0 ? 1 : shape[0], row = from.count / rows;
+  const std::int64_t most = std::max<std::int64_t>(1, kBlockElements / row);
+  for (std::int64_t first = 0; first < rows; first += most) {
+    const std::int64_t count = std::min(most, rows - first);
+    array.write_rows(first, count, from.part(first * row, count * row));
+  }
+}
+
+void read_datasets(const data::Hdf5File& file, const std::string& group, StateMap& state) {
+  for (const std::string& name : file.datasets(group)) {
+    const data::Hdf5Array array = file.dataset(group + name);
+    const data::Hdf5Storage& storage = array.storage();
+    if (!storage.dtype)
+      throw Error(Fault::checkpoint, array.where() + " is of type " + storage.type + ", not numbers",
+                  "it was not written by this program");
+    StateEntry entry{*storage.dtype, storage.shape, {}};
+    entry.bytes.resize(static_cast<std::size_t>(storage.shape.count()) * size_of(entry.dtype));
+    if (!entry.bytes.empty()) array.read(elements(entry.bytes, entry.dtype, entry.shape));
+    state.entries[(group + name).substr(1)] = std::move(entry);
+  }
+}
+
+StoredTensor slot_of(const data::Hdf5Array& array) {
+  const data::Hdf5Storage& storage = array.storage();
+  if (storage.dtype != Dtype::f32) {
+    throw Error(Fault::checkpoint, array.where() + " is of type " + storage.type + ", not f32",
+                "it was not written by this program");
+  }
+  return {storage.shape, "F32", [array] {
+            return as_checkpoint_fault([&] {
+              std::vector<float> values(static_cast<std::size_t>(array.storage().shape.count()));
+              array.read(flat(std::span(values)));
+              return values;
+            });
+          }};
+}
+
+}  // namespace
+
+void write_state_file(const std::string& path, const StateMap& state) {
+  as_checkpoint_fault([&] {
+    data::Hdf5File file = data::Hdf5File::create(path);
+    for (const auto& [key, entry] : state.entries) {
+      make_groups(file, key);
+      data::Hdf5Array array = file.make_dataset("/" + key, entry.dtype, entry.shape);
+      if (entry.bytes.empty()) continue;
+      std::vector<std::byte>& bytes =
+          const_cast<std::vector<std::byte>&>(entry.bytes);  // read only: FlatSpan has no const form
+      write_in_blocks(array, elements(bytes, entry.dtype, entry.shape), entry.shape);
+    }
+    file.close();
+  });
+}
+
+StateMap read_state_file(const std::string& path) {
+  return as_checkpoint_fault([&] {
+    StateMap state;
+    const data::Hdf5File file = data::Hdf5File::open(path);
+    for (const data::Hdf5Group& group : file.walk()) {
+      if (group.same_as.empty()) read_datasets(file, group.depth == 0 ? "/" : group.path + "/", state);
+    }
+    return state;
+  });
+}
+
+std::optional<std::int64_t> read_state_integer(const std::string& path, const std::string& key) {
+  return as_checkpoint_fault([&]() -> std::optional<std::int64_t> {
+    const auto file = data::Hdf5File::open(path);
+    if (!file.has_dataset("/" + key)) return std::nullopt;
+    const data::Hdf5Array array = file.dataset("/" + key);
+    if (array.storage().shape.count() != 1) return std::nullopt;
+    std::int64_t value = 0;
+    array.read(flat(std::span(&value, 1)));
+    return value;
+  });
+}
+
+StoredTensors open_model_state(const std::string& path) {
+  return as_checkpoint_fault([&] {
+    StoredTensors tensors;
+    const auto file = data::Hdf5File::open(path);
+    // Averaged weights come last, for they take the place of the values.
+    for (const std::string group : {"/model/values", "/model/state", "/average"}) {
+      if (!file.has_group(group)) continue;
+      for (const std::string& name : file.datasets(group))
+        tensors[name] = slot_of(file.dataset(group + "/" + name));
+    }
+    if (!tensors.empty()) return tensors;
+    throw Error(Fault::checkpoint, "the checkpoint's '" + path + "' holds no model",
+                "it was not written by this program");
+  });
+}
+
+FileSum sum_file(const std::string& path) {
+  expect_file(path, {.fault = Fault::checkpoint, .what = "the part of a checkpoint"});
+  std::ifstream file(path, std::ios::binary);
+  const auto unreadable = [&] {
+    return Error(Fault::checkpoint, "cannot read '" + path + "'", "check the path, and who may read it");
+  };
+  if (!file) throw unreadable();
+  FileSum sum{0, static_cast<std::uint32_t>(crc32(0, nullptr, 0))};
+  std::vector<char> block(1 << 20);
+  while (file.read(block.data(), static_cast<std::streamsize>(block.size())) || file.gcount() > 0) {
+    const auto got = file.gcount();
+    sum.bytes += got;
+    sum.crc = static_cast<std::uint32_t>(
+        crc32(sum.crc, reinterpret_cast<const Bytef*>(block.data()), static_cast<uInt>(got)));
+  }
+  if (file.bad()) throw unreadable();
+  return sum;
+}
+
+void sync_path(const std::string& path) { lockstep::sync_path(path, Fault::checkpoint); }
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,126 @@
+#include "trainer/inference/evaluation_run.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstddef>
+#include <numeric>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "comm/collectives.h"
+#include "core/random.h"
+#include "core/system/log.h"
+#include "data/text/tokenizer.h"
+#include "trainer/builtin/predictions.h"
+#include "trainer/builtin/saved_schema.h"
+#include "trainer/builtin/weights.h"
+#include "trainer/inference/next_token_model.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Draws one token: softmax of scores / temperature over the top_k likeliest.
+std::int32_t draw_token(std::span<const float> scores, const GenerationOptions& options,
+                        std::int64_t position) {
+  std::vector<std::int32_t> order(scores.size());
+  std::iota(order.begin(), order.end(), 0);
+  const auto score = [&](std::int32_t token) {
+    return static_cast<double>(scores[static_cast<std::size_t>(token)]);
+  };
+  std::ranges::stable_sort(order, [&](std::int32_t a, std::int32_t b) { return score(a) > score(b); });
+  if (options.temperature <= 0) return order.front();
+  if (options.top_k > 0) order.resize(std::min(order.size(), static_cast<std::size_t>(options.top_k)));
+  std::vector<double> cumulative;
+  double total = 0;
+  for (std::int32_t token : order) {
+    total += std::exp((score(token) - score(order.front())) / options.temperature);
+    cumulative.push_back(total);
+  }
+  const RandomSource random(options.seed, "generate", static_cast<std::uint64_t>(position));
+  const double at = static_cast<double>(random.uniform(0)) * total;
+  const auto found = std::ranges::upper_bound(cumulative, at);
+  return order[static_cast<std::size_t>(
+      std::min<std::ptrdiff_t>(found - cumulative.begin(), static_cast<std::ptrdiff_t>(order.size()) - 1))];
+}
+
+/// Without a prompt: the end of a line, or the first token of a vocabulary that has none.
+std::vector<std::int32_t> opening(const data::Tokenizer& tokenizer) {
+  try {
+    return tokenizer.encode("\n");
+  } catch (const Error&) {
+    return {0};
+  }
+}
+
+/// A recipe may name data in which the numbers mean something else than to the run that its weights are of.
+std::unique_ptr<data::Dataset> open_evaluated(const Config& config, const std::string& weights,
+                                              const data::Dataset* known) {
+  auto dataset = known != nullptr ? open_judged_set(config, *known) : open_evaluation_set(config);
+  require_same_meaning(weights, known != nullptr ? *known : *dataset, config.section("data"));
+  return dataset;
+}
+
+}  // namespace
+
+std::int64_t evaluation_microbatch(const Config& config) {
+  const Options batch = config.section("batch");
+  if (batch.integer("microbatch") > 0) return batch.integer("microbatch");
+  const std::int64_t given = std::max(batch.integer("per_rank"), batch.integer("global"));
+  return std::clamp<std::int64_t>(given, 1, 256);
+}
+
+Evaluation evaluate_file(const Config& config, const std::string& file, comm::World& world,
+                         const std::string& predictions, const data::Dataset* known) {
+  const auto dataset = open_evaluated(config, file, known);
+  if (world.rank() == 0)
+    for (const std::string& note : dataset->notes()) log::warn("{}", note);
+  const std::int64_t microbatch = evaluation_microbatch(config);
+  const data::LoaderSpec spec = data::describe_samples(*dataset, config.section("data"), false);
+  Replica replica(spec, replica_options(config, device_of(config, world), microbatch, false));
+  std::vector<std::string> notes = load_trained_weights(config, file, replica.model(), replica.store());
+  if (std::string other = other_normalisation(file, *dataset, config.section("data")); !other.empty())
+    notes.push_back(std::move(other));
+  const auto compute = compute_stream(config, replica.device());
+  comm::Control control(host_collectives(config, world));
+  EvaluationOptions options = evaluation_options(config, microbatch);
+  options.refuse_nan = true;
+  std::optional<PredictionFile> kept;
+  if (!predictions.empty()) {
+    kept.emplace(predictions, replica.graph(), evaluated_samples(spec.samples, options), microbatch,
+                 host_collectives(config, world), spec);
+    options.show = [&](const Evaluated& batch) { kept->add(batch); };
+  }
+  Evaluation evaluation = evaluate(replica, replica.store().values(), *dataset, config.section("data"),
+                                   options, control, *compute);
+  evaluation.notes = std::move(notes);
+  if (kept) kept->finish();
+  return evaluation;
+}
+
+void generate(const Config& config, const std::string& file, const GenerationOptions& options,
+              const std::function<void(const std::string&)>& piece) {
+  const auto opened = options.samples == nullptr ? open_dataset(config) : nullptr;
+  const data::Dataset& dataset = opened ? *opened : *options.samples;
+  const std::string stored = dataset.fact("tokenizer");
+  const data::LoaderSpec spec = data::describe_samples(dataset, config.section("data"), false);
+  if (stored.empty() || spec.input_dtype != Dtype::i32) {
+    throw Error(Fault::config,
+                "'" + config.section("data").texts("files").front() + "' has no tokenizer: it is not a text",
+                "generate needs a language model and a data set made by `lockstep data import text`");
+  }
+  const auto tokenizer = data::tokenizer_from_text(stored);
+  std::vector<std::int32_t> text =
+      options.prompt.empty() ? opening(*tokenizer) : data::encode_prompt(*tokenizer, options.prompt);
+  NextTokenModel model(config, file, spec, options.note);
+  piece(options.prompt);
+  for (std::int64_t i = 0; i < options.tokens; ++i) {
+    text.push_back(draw_token(model.after(text), options, i));
+    piece(tokenizer->decode(std::span(text).last(1)));
+  }
+}
+
+}  // namespace lockstep::trainer

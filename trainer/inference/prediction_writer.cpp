@@ -1,0 +1,66 @@
+#include "trainer/inference/prediction_writer.h"
+
+#include <algorithm>
+#include <array>
+#include <numeric>
+
+#include "core/error.h"
+#include "data/hdf5/output_file.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+struct AnswerFormat {
+  std::string_view ending;
+  std::unique_ptr<AnswerWriter> (*make)(const std::string& path, const AnswerForm& form);
+};
+
+constexpr std::array<AnswerFormat, 5> kFormats{{{".csv", answers_as_csv},
+                                                {".jsonl", answers_as_json},
+                                                {".ndjson", answers_as_json},
+                                                {".h5", answers_as_hdf5},
+                                                {".hdf5", answers_as_hdf5}}};
+
+const AnswerFormat& format_of(const std::string& path) {
+  const auto found =
+      std::ranges::find_if(kFormats, [&](const AnswerFormat& each) { return path.ends_with(each.ending); });
+  if (found != kFormats.end()) return *found;
+  throw Error(Fault::config, "the ending of '" + path + "' stands for no format of predictions",
+              "let the name end in .csv, .jsonl (a JSON object a line) or .h5");
+}
+
+}  // namespace
+
+void check_answer_file(const std::string& path) {
+  if (path.empty()) return;
+  static_cast<void>(format_of(path));
+  data::check_output(path, Fault::data);
+}
+
+std::unique_ptr<AnswerWriter> make_answer_writer(const std::string& path, const AnswerForm& form) {
+  return path.empty() ? answers_on_terminal(form) : format_of(path).make(path, form);
+}
+
+std::vector<std::size_t> likeliest(std::span<const float> probabilities, std::size_t most) {
+  std::vector<std::size_t> order(probabilities.size());
+  std::iota(order.begin(), order.end(), std::size_t{0});
+  const auto behind = order.begin() + static_cast<std::ptrdiff_t>(std::min(most, order.size()));
+  std::partial_sort(order.begin(), behind, order.end(), [&](std::size_t a, std::size_t b) {
+    return probabilities[a] != probabilities[b] ? probabilities[a] > probabilities[b] : a < b;
+  });
+  order.erase(behind, order.end());
+  return order;
+}
+
+std::vector<std::int32_t> best_classes(std::span<const float> probabilities, std::size_t points) {
+  std::vector<std::int32_t> best(points, 0);
+  for (std::size_t i = points; i < probabilities.size(); ++i) {
+    std::int32_t& so_far = best[i % points];
+    if (probabilities[i] > probabilities[static_cast<std::size_t>(so_far) * points + i % points])
+      so_far = static_cast<std::int32_t>(i / points);
+  }
+  return best;
+}
+
+}  // namespace lockstep::trainer

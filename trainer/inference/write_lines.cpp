@@ -1,0 +1,124 @@
+// Answers as text, a line a sample: CSV with a column for each class's probability, or JSON objects.
+#include <cstdio>
+#include <filesystem>
+#include <fstream>
+#include <system_error>
+
+#include <spdlog/fmt/fmt.h>
+#include <nlohmann/json.hpp>
+
+#include "core/csv.h"
+#include "core/error.h"
+#include "core/system/output.h"
+#include "trainer/inference/prediction_writer.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+/// More classes than columns of a table are read by; then the likeliest are told.
+constexpr std::size_t kMostColumns = 1000;
+constexpr std::size_t kLikeliestTold = 10;
+
+class LineWriter : public AnswerWriter {
+ public:
+  LineWriter(std::string path, AnswerForm form) : form_(std::move(form)), path_(std::move(path)) {
+    if (!form_.single() && (!form_.classes.empty() || form_.shape.rank() != 1 ||
+                            form_.shape.count() > static_cast<std::int64_t>(kMostColumns)))
+      throw Error(
+          Fault::config,
+          fmt::format("an answer of shape {} has no room in a line of '{}'", form_.shape.text(), path_),
+          "let the name end in .h5");
+    file_.open(path_ + ".partial", std::ios::binary);
+  }
+  LineWriter(const LineWriter&) = delete;
+  LineWriter& operator=(const LineWriter&) = delete;
+  ~LineWriter() override {
+    std::error_code ignored;
+    if (file_.is_open()) std::filesystem::remove(path_ + ".partial", ignored);
+  }
+
+  void finish() final {
+    file_.flush();
+    if (!file_) throw refused("the disk refuses it");
+    file_.close();
+    sync_path(path_ + ".partial", Fault::data);
+    std::error_code failure;
+    std::filesystem::rename(path_ + ".partial", path_, failure);
+    if (failure) throw refused(failure.message());
+  }
+
+ protected:
+  void put(const std::string& line) { file_ << line; }
+  [[nodiscard]] bool all_told() const { return form_.classes.size() <= kMostColumns; }
+
+  AnswerForm form_;
+
+ private:
+  [[nodiscard]] Error refused(const std::string& why) const {
+    return {Fault::data, "cannot write '" + path_ + "': " + why, "choose another place with --output"};
+  }
+  std::string path_;
+  std::ofstream file_;
+};
+
+class CsvWriter final : public LineWriter {
+ public:
+  CsvWriter(const std::string& path, const AnswerForm& form) : LineWriter(path, form) {
+    std::vector<std::string> names{"file"};
+    if (!form_.numbered_by.empty()) names.push_back(form_.numbered_by);
+    if (form_.single()) names.emplace_back("prediction");
+    for (std::int64_t i = 1; !form_.single() && i <= form_.shape.count(); ++i)
+      names.push_back(fmt::format("prediction {}", i));
+    if (!form_.classes.empty()) names.emplace_back("probability");
+    if (all_told())
+      for (const std::string& name : form_.classes) names.push_back("p(" + name + ")");
+    put(csv_line(names));
+  }
+
+  void add(const data::Origin& origin, std::span<const float> values) override {
+    std::vector<std::string> cells{origin.file};
+    if (!form_.numbered_by.empty()) cells.push_back(std::to_string(origin.number));
+    if (!form_.classes.empty()) {
+      const std::size_t best = likeliest(values, 1).front();
+      cells.push_back(form_.classes[best]);
+      cells.push_back(fmt::format("{}", values[best]));
+    }
+    if (form_.classes.empty() || all_told())
+      for (const float value : values) cells.push_back(fmt::format("{}", value));
+    put(csv_line(cells));
+  }
+};
+
+class JsonWriter final : public LineWriter {
+ public:
+  using LineWriter::LineWriter;
+
+  void add(const data::Origin& origin, std::span<const float> values) override {
+    Json line{{"file", origin.file}};
+    if (!form_.numbered_by.empty()) line[form_.numbered_by] = origin.number;
+    if (form_.classes.empty()) {
+      line["prediction"] = form_.single() ? Json(values.front()) : Json(values);
+    } else {
+      const auto told = likeliest(values, all_told() ? values.size() : kLikeliestTold);
+      line["prediction"] = form_.classes[told.front()];
+      line["probability"] = values[told.front()];
+      for (const std::size_t each : told) line["probabilities"][form_.classes[each]] = values[each];
+    }
+    put(line.dump(-1, ' ', false, Json::error_handler_t::replace) + '\n');
+  }
+};
+
+}  // namespace
+
+std::unique_ptr<AnswerWriter> answers_as_csv(const std::string& path, const AnswerForm& form) {
+  return std::make_unique<CsvWriter>(path, form);
+}
+
+std::unique_ptr<AnswerWriter> answers_as_json(const std::string& path, const AnswerForm& form) {
+  return std::make_unique<JsonWriter>(path, form);
+}
+
+}  // namespace lockstep::trainer

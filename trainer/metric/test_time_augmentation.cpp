@@ -1,0 +1,95 @@
+#include "trainer/metric/test_time_augmentation.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "core/error.h"
+#include "models/ops/kernel.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Shifted views count as much together as the others do.
+constexpr std::int64_t kUnshifted = 2;
+
+/// Which part of an image view `i` is.
+struct Part {
+  bool mirrored;
+  std::int32_t shift;  ///< down and to the right
+  explicit Part(std::int64_t i) : mirrored(i % 2 == 1), shift(i < kUnshifted ? 0 : i < 4 ? -1 : 1) {}
+};
+
+models::Graph loss_graph(const models::Graph& graph) {
+  const Shape& scores = graph.values()[static_cast<std::size_t>(graph.prediction())].shape;
+  const auto& extents = scores.extents();
+  models::GraphBuilder builder(graph.microbatch());
+  builder.predict(
+      builder.input(Shape(std::vector<std::int64_t>(extents.begin() + 1, extents.end())), Dtype::f32));
+  builder.loss(graph.nodes().back().spec);
+  return std::move(builder).finish();
+}
+
+}  // namespace
+
+Views::Views(std::int64_t count, const data::LoaderSpec& spec, std::int64_t microbatch)
+    : count_(count), microbatch_(microbatch), planes_(0), height_(0), width_(0) {
+  if (count == 1) return;
+  if (spec.input.rank() != 3 || spec.input_dtype != Dtype::f32 || spec.target.rank() != 0) {
+    throw Error(Fault::config,
+                "eval.views " + std::to_string(count) + " needs images with one label each, not " +
+                    spec.input.text() + " with targets " + spec.target.text(),
+                "leave eval.views at 1");
+  }
+  planes_ = microbatch * spec.input[0];
+  height_ = spec.input[1];
+  width_ = spec.input[2];
+}
+
+float Views::weight(std::int64_t i) const noexcept {
+  if (count_ <= kUnshifted) return 1.0f / static_cast<float>(count_);
+  return 0.5f / static_cast<float>(i < kUnshifted ? kUnshifted : count_ - kUnshifted);
+}
+
+const float* Views::view(std::int64_t i, const float* images) {
+  if (i == 0) return images;
+  view_.resize(static_cast<std::size_t>(planes_ * height_ * width_));
+  const auto [mirrored, shift] = Part(i);
+  float* into = view_.data();
+  for (std::int64_t row = 0; row < planes_ * height_; ++row) {
+    const float* from =
+        images + (row / height_ * height_ + reflected(row % height_ + shift, height_)) * width_;
+    for (std::int64_t col = 0; col < width_; ++col)
+      *into++ = from[reflected((mirrored ? width_ - 1 - col : col) + shift, width_)];
+  }
+  return view_.data();
+}
+
+const ImageView* Views::stored_view(std::int64_t i, const ImageView* whole) {
+  const Part part(i);
+  stored_.assign(whole, whole + microbatch_);
+  for (ImageView& view : stored_) {
+    view.top += part.shift;
+    view.left += part.shift;
+    view.mirrored = part.mirrored ? 1 : 0;
+  }
+  return stored_.data();
+}
+
+LossOfScores::LossOfScores(const models::Graph& graph)
+    : graph_(loss_graph(graph)),
+      backend_(models::make_backend("reference", {})),
+      executor_(models::make_executor(graph_, *backend_, {.training = false})),
+      stream_(make_stream(Device{})) {}
+
+void LossOfScores::losses(const float* scores, const void* target, std::int64_t rows, float* losses) {
+  models::Pass pass;
+  pass.mode = models::Mode::evaluate;
+  pass.rows = rows;
+  executor_->feed(scores, target, *stream_);
+  executor_->forward(pass, *stream_);
+  executor_->read_losses(losses, *stream_);
+  stream_->synchronize();
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,237 @@
+#include "trainer/run/checkpointer.h"
+
+#include <sys/resource.h>
+
+#include <algorithm>
+#include <filesystem>
+#include <utility>
+
+#include "core/hash.h"
+#include "core/system/log.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// A guard waits so many times as long as saving takes.
+constexpr double kShare = 20;
+
+/// How much the thread that writes is nicer than those that train: on a full machine it gets a tenth of what
+/// they get.
+constexpr int kPoliteness = 10;
+
+/// Lets updates happen again when the model was copied, or could not be.
+class Held {
+ public:
+  explicit Held(StepEngine& engine) : engine_(engine) {}
+  ~Held() { engine_.release_updates(); }
+  Held(const Held&) = delete;
+  Held& operator=(const Held&) = delete;
+
+ private:
+  StepEngine& engine_;
+};
+
+double seconds_since(std::chrono::steady_clock::time_point start) {
+  return std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
+}
+
+/// How long ago a checkpoint was written, also by a process before this one.
+std::string age_text(const std::string& place) {
+  std::error_code unknown;
+  const auto written = std::filesystem::last_write_time(place + "/manifest.json", unknown);
+  if (unknown) return "of unknown age";
+  const auto age = std::filesystem::file_time_type::clock::now() - written;
+  return duration_text(std::max(0.0, std::chrono::duration<double>(age).count())) + " old";
+}
+
+}  // namespace
+
+Saver::Saver(const Subject& run)
+    : run_(run),
+      every_s_(60 * run.config.section("checkpoint").real("every_minutes")),
+      background_(run.config.section("checkpoint").boolean("background")) {}
+
+bool Saver::due() const {
+  return run_.control.rank() == 0 && every_s_ > 0 && !writing_ &&
+         seconds_since(last_) >= std::max(every_s_, kShare * save_s_);
+}
+
+KeepRule Saver::rule(const Progress& at) const {
+  const Options& settings = run_.config.section("checkpoint");
+  KeepRule keep{settings.integer("keep"), std::nullopt};
+  if (settings.boolean("best")) keep.best = at.best_step;
+  return keep;
+}
+
+Checkpoint Saver::gather(const Progress& at, bool guard, bool alone, StateMap::Entries spare) const {
+  Checkpoint checkpoint;
+  checkpoint.shared.spare = std::move(spare);
+  checkpoint.step = at.done;
+  checkpoint.fingerprint = hash_text(run_.config.fingerprint());
+  checkpoint.guard = guard;
+  StateWriter own(checkpoint.mine);
+  run_.engine.save_own(own);
+  if (!alone && run_.control.rank() != 0) return checkpoint;
+  StateWriter shared(checkpoint.shared);
+  run_.engine.save(shared);
+  shared.all_of(run_.constants);
+  StateWriter progress = shared.scope("progress");
+  at.save(progress);
+  return checkpoint;
+}
+
+double Saver::write(const Progress& at, const Checkpoint& checkpoint) const {
+  const auto start = Clock::now();
+  static_cast<void>(save_checkpoint(run_.directory, checkpoint, rule(at), run_.control));
+  return seconds_since(start);
+}
+
+/// Where all that differs per rank is what updates change, the copy can be made while the next step runs.
+void Saver::begin(bool guard) {
+  const bool held = run_.control.rank() == 0 && run_.engine.saves_alone() && run_.engine.hold_updates();
+  Checkpoint checkpoint;
+  if (!held) checkpoint = gather(run_.at, guard, false, std::move(spare_));
+  auto work = [this, at = run_.at, guard, held, checkpoint = std::move(checkpoint)]() mutable {
+    if (held) {
+      const Held until_copied(run_.engine);
+      checkpoint = gather(at, guard, false, std::move(spare_));
+    }
+    ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kPoliteness);  // of this thread alone
+    const double seconds = write(at, checkpoint);
+    spare_ = std::move(checkpoint.shared.entries);
+    return seconds;
+  };
+  const std::lock_guard guard_writing(lock_);
+  writing_ = {run_.at.done, std::async(std::launch::async, std::move(work)).share()};
+}
+
+void Saver::close(std::int64_t step, double seconds) {
+  run_.at.saved = step;
+  save_s_ = std::max(save_s_, seconds);
+  run_.log.checkpoint(step, checkpoint_name(step), seconds);
+  const std::lock_guard guard(lock_);
+  newest_ = step;
+}
+
+void Saver::finish_writing() {
+  const auto start = Clock::now();
+  await_writing();
+  blocked_s_ += seconds_since(start);
+}
+
+void Saver::await_writing() {
+  if (!writing_) return;
+  const Writing written = *writing_;
+  try {
+    close(written.step, written.seconds.get());
+  } catch (const Error& error) {
+    if (error.fault() != Fault::checkpoint) throw;
+    run_.log.note("no checkpoint of step " + std::to_string(written.step) +
+                  ", the run goes on: " + error.what() + "; " + kept_text());
+  }
+  const std::lock_guard guard(lock_);
+  writing_.reset();
+  last_ = Clock::now();
+}
+
+void Saver::look() {
+  if (writing_ && writing_->seconds.wait_for(std::chrono::seconds(0)) == std::future_status::ready)
+    finish_writing();
+}
+
+void Saver::save(Occasion occasion) {
+  const auto start = Clock::now();
+  save_now(occasion);
+  blocked_s_ += seconds_since(start);
+}
+
+void Saver::save_now(Occasion occasion) {
+  await_writing();
+  if (run_.at.done == 0) return;  // what a new run begins with
+  if (run_.at.saved == run_.at.done) {
+    if (occasion != Occasion::guard && run_.control.rank() == 0)
+      keep_checkpoint(run_.directory, run_.at.done, rule(run_.at));
+    return;
+  }
+  run_.compute.synchronize();
+  if (occasion == Occasion::last) return close(run_.at.done, write(run_.at, gather(run_.at, false, false)));
+  begin(occasion == Occasion::guard);
+  if (!background_) await_writing();
+}
+
+void Saver::add_evaluation() {
+  if (run_.at.saved != run_.at.done || run_.control.rank() != 0) return;
+  StateMap later;
+  StateWriter progress = StateWriter(later).scope("progress");
+  run_.at.save(progress);
+  try {
+    add_to_checkpoint(run_.directory, run_.at.saved, later);
+  } catch (const std::exception& error) {  // a run that goes on from there evaluates again
+    log::warn("{}", error.what());
+  }
+}
+
+void Saver::write_alone(const Progress& at, const Checkpoint& checkpoint) const {
+  static_cast<void>(
+      save_checkpoint_alone(run_.directory, checkpoint, rule(at), run_.control.rank(), run_.control.size()));
+}
+
+void Saver::save_alone() noexcept {
+  if (run_.at.saved == run_.at.done || run_.at.done == 0 || !run_.engine.saves_alone()) return;
+  try {
+    write_alone(run_.at, gather(run_.at, true, true));
+    run_.at.saved = run_.at.done;
+  } catch (const std::exception& error) {
+    log::warn("no checkpoint of step {}: {}", run_.at.done, error.what());
+  }
+}
+
+/// Blocks until what save() began has ended: the step of the newest checkpoint then.
+std::int64_t Saver::newest() const {
+  std::unique_lock guard(lock_);
+  const std::optional<Writing> begun = writing_;
+  const std::int64_t before = newest_;
+  guard.unlock();
+  try {
+    if (begun) static_cast<void>(begun->seconds.get());
+    return begun ? begun->step : before;
+  } catch (const std::exception&) {  // finish_writing() tells
+    return before;
+  }
+}
+
+std::string Saver::save_meanwhile(Progress at) noexcept {
+  constexpr std::chrono::milliseconds kPatience{500};
+  try {
+    at.saved = std::max(at.saved, newest());
+    Checkpoint checkpoint;
+    const bool newer =
+        run_.engine.saves_alone() && run_.engine.between_updates(kPatience, [&](std::int64_t done) {
+          at.done = done;
+          if (done > at.saved) checkpoint = gather(at, true, true);
+        });
+    if (newer && at.done > at.saved) {
+      write_alone(at, checkpoint);
+      at.saved = at.done;
+    }
+  } catch (const std::exception& error) {
+    log::warn("no checkpoint of step {}: {}", at.done, error.what());
+  }
+  return kept_text(at);
+}
+
+std::string Saver::kept_text(const Progress& at) const {
+  if (at.done == 0) return "no step was finished: --resume begins the run";
+  if (at.saved < 0) return "no checkpoint was written yet";
+  const std::string place = run_.directory + "/" + checkpoint_name(at.saved);
+  const std::string how = ": go on from it with --resume";
+  if (at.saved == at.done) {
+    return place + " keeps " +
+           (at.done == 1 ? "the only step" : "all " + std::to_string(at.done) + " steps") + how;
+  }
+  return "the newest checkpoint is " + place + ", " + std::to_string(at.done - at.saved) +
+         " step(s) behind and " + age_text(place) + how;
+}
+
+}  // namespace lockstep::trainer

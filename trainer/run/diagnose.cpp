@@ -1,0 +1,138 @@
+#include "trainer/run/diagnose.h"
+
+#include <algorithm>
+#include <array>
+#include <cmath>
+#include <sstream>
+#include <string_view>
+#include <vector>
+
+#include "core/device/memory.h"
+#include "core/error.h"
+#include "core/hash.h"
+#include "core/random.h"
+#include "trainer/setup/schema.h"
+#include "trainer/step/feed.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Samples named at most, so that the sentence stays readable.
+constexpr std::size_t kNamed = 8;
+
+std::string sample_list(const data::Microbatch& batch) {
+  std::string list;
+  for (std::size_t i = 0; i < batch.indices.size() && i < kNamed; ++i) {
+    list += (i == 0 ? "" : ", ") + std::to_string(batch.indices[i]);
+  }
+  return batch.indices.size() > kNamed ? list + ", ..." : list;
+}
+
+/// The first slot, in the order backward completes them, that holds a non-finite number.
+std::string first_bad_slot(const ParameterStore& store) {
+  for (const Slot& slot : store.layout().slots()) {
+    const std::vector<float> gradient = read_slot(slot, store.gradients());
+    if (!std::ranges::all_of(gradient, [](float value) { return std::isfinite(value); })) return slot.name;
+  }
+  return {};
+}
+
+/// What is wrong with one microbatch, or empty.
+std::string examine(Replica& replica, const data::Microbatch& batch, FlatSpan statistics, Stream& compute) {
+  const FlatArray loss_sum = make_array(replica.device(), Dtype::f32, 1);
+  models::Pass pass = replica.pass(models::Mode::train, replica.store().values());
+  pass.statistics = statistics;
+  pass.first_sample = batch.first_position;
+  feed(replica.executor(), batch, compute);
+  replica.executor().forward(pass, compute);
+  replica.executor().add_loss(static_cast<float*>(loss_sum.span.data), compute);
+  replica.executor().backward(
+      pass, [](int) {}, compute);
+  compute.synchronize();
+  float loss = 0;
+  copy_to_host(loss_sum.span, &loss);
+  const std::string slot = first_bad_slot(replica.store());
+  if (std::isfinite(loss) && slot.empty()) return {};
+  return std::string(std::isfinite(loss) ? "the loss is finite" : "the loss is not finite") +
+         (slot.empty() ? "" : ", first bad gradient in slot '" + slot + "'") + ", samples " +
+         sample_list(batch);
+}
+
+}  // namespace
+
+std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, const BatchPlan& plan,
+                               std::int64_t first, std::int64_t last, comm::Control& control,
+                               Stream& compute) {
+  const FlatArray statistics = make_array(replica.device(), Dtype::f32, replica.store().state().count);
+  loader.seek(first);
+  std::string mine;
+  for (std::int64_t j = 0; j < plan.shard.count * (last + 1 - first) && mine.empty(); ++j) {
+    mine = examine(replica, loader.next(), statistics.span, compute);
+  }
+  std::string all;
+  const std::vector<std::string> findings = control.gather(mine);
+  for (std::size_t rank = 0; rank < findings.size(); ++rank) {
+    if (!findings[rank].empty())
+      all += (all.empty() ? "" : "; ") + ("rank " + std::to_string(rank)) + ": " + findings[rank];
+  }
+  return all.empty() ? "every rank's own gradients are finite: their sum overflowed" : all;
+}
+
+Error diverged(std::int64_t step, const std::string& culprit, bool skips) {
+  return {Fault::diverged, "step " + std::to_string(step) + " is not finite: " + culprit,
+          skips ? "more than train.max_skips steps were skipped: lower the learning rate or clip gradients"
+                : "lower the learning rate, clip gradients (train.clip_norm), or set "
+                  "train.on_nonfinite=skip; `lockstep data "
+                  "info` counts numbers in the data that are none, data.missing=mask feeds the mean in their "
+                  "place"};
+}
+
+void require_same_settings(const Config& config, comm::Control& control) {
+  const std::string own = config.resolved();
+  const std::string first = control.broadcast(own);
+  if (first == own) return;
+  for (std::string change : config.changes_since(Config::parse(first, "rank 0", {}, config_schema()))) {
+    const auto is_own = [&](const char* section) { return change.starts_with(section); };
+    if (std::ranges::any_of(std::array{"data.", "device.", "init.", "run."}, is_own)) continue;
+    constexpr std::string_view kNow = ", now ";
+    change.replace(change.rfind(kNow), kNow.size(), " on rank 0, ");
+    throw Error(Fault::config, "ranks have different settings: " + change + " here",
+                "start all ranks with the same recipe and the same --set");
+  }
+}
+
+void require_same_storage(const SlotLayout& layout, comm::Control& control) {
+  const auto order_of = [](const Slot& slot) { return slot.storage ? slot.storage->name() : "dense"; };
+  std::string orders;
+  for (const Slot& slot : layout.slots()) orders += slot.name + " " + order_of(slot) + "\n";
+  const std::vector<std::int64_t> hashes = control.gather(static_cast<std::int64_t>(name_hash(orders)));
+  const auto other = std::ranges::find_if(hashes, [&](std::int64_t hash) { return hash != hashes[0]; });
+  if (other == hashes.end()) return;
+  const auto rank = static_cast<int>(other - hashes.begin());
+  std::istringstream first(control.broadcast(orders, 0)), second(control.broadcast(orders, rank));
+  std::string here, there;
+  while (here == there && std::getline(first, here) && std::getline(second, there)) {
+  }
+  throw Error(Fault::device,
+              "rank " + std::to_string(rank) + " stores weights in another order (" + there +
+                  ") than rank 0 (" + here + "): their processors differ",
+              "train on nodes of one kind (sbatch --constraint), or let all ranks compute as the oldest "
+              "processor does: export ONEDNN_MAX_CPU_ISA=AVX2 (with mpirun: -x ONEDNN_MAX_CPU_ISA=AVX2)");
+}
+
+void check_replicas_agree(const ParameterStore& store, std::int64_t step, comm::Control& control) {
+  if (control.size() == 1) return;
+  const auto own = static_cast<std::int64_t>(store.parameter_hash());
+  const std::vector<std::int64_t> hashes = control.gather(own);
+  for (std::size_t rank = 0; rank < hashes.size(); ++rank) {
+    if (hashes[rank] == hashes[0]) continue;
+    throw Error(Fault::communication,
+                "rank " + std::to_string(rank) + " holds other parameters (" +
+                    hash_text(static_cast<std::uint64_t>(hashes[rank])) + ") than rank 0 (" +
+                    hash_text(static_cast<std::uint64_t>(hashes[0])) + ") at step " + std::to_string(step),
+                "all ranks must run the same program on the same kind of processor and read the same files");
+  }
+}
+
+}  // namespace lockstep::trainer

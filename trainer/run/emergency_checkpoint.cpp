@@ -1,0 +1,53 @@
+#include "trainer/run/emergency_checkpoint.h"
+
+#include <chrono>
+#include <utility>
+
+#include "core/system/log.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+constexpr std::chrono::milliseconds kLook{50};
+/// What the loop is given: short steps are saved by all ranks, which is no more than one save.
+constexpr std::chrono::milliseconds kLoopsTurn{150};
+
+}  // namespace
+
+UrgentSaver::UrgentSaver(Saver& saver, std::function<std::string()> reason)
+    : saver_(saver), reason_(std::move(reason)), thread_([this] { watch(); }) {}
+
+void UrgentSaver::begin(const Progress& at) {
+  const std::lock_guard guard(lock_);
+  at_ = at;
+  finished(at);
+  running_ = true;
+}
+
+void UrgentSaver::end() {
+  const std::lock_guard guard(lock_);
+  running_ = false;
+}
+
+void UrgentSaver::call_off() {
+  {
+    const std::lock_guard guard(lock_);
+    over_ = true;
+  }
+  wake_.notify_all();
+  thread_.join();
+}
+
+void UrgentSaver::watch() {
+  std::unique_lock guard(lock_);
+  const auto over = [this] { return over_; };
+  while (!over_ && reason_().empty()) wake_.wait_for(guard, kLook, over);
+  if (wake_.wait_for(guard, kLoopsTurn, over) || !running_) return;
+  at_.done = done_;
+  at_.wire_bytes = wire_bytes_;
+  const std::string kept = saver_.save_meanwhile(at_);
+  log::warn("asked to stop by {} while a step is under way; {}", reason_(), kept);
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,48 @@
+#include "trainer/run/refit_statistics.h"
+
+#include <algorithm>
+#include <cmath>
+#include <functional>
+#include <vector>
+
+#include "trainer/step/feed.h"
+
+namespace lockstep::trainer {
+namespace {
+
+/// Running statistics with the usual momentum of 0.1 are as noisy as a mean over 19 batches. Large batches
+/// need fewer.
+constexpr std::int64_t kRefitSteps = 20, kRefitSamples = 4096;
+
+}  // namespace
+
+void refit_statistics(const MovingAverage& ema, Replica& replica, data::Loader& loader, const BatchPlan& plan,
+                      std::int64_t done, comm::Control& control, Stream& compute) {
+  const std::int64_t steps = std::min({done, kRefitSteps, (kRefitSamples + plan.global - 1) / plan.global});
+  const FlatArray measured = make_array(replica.device(), Dtype::f32, ema.state().count);
+  models::Pass pass = replica.pass(models::Mode::train, ema.values());
+  pass.statistics = measured.span;
+  pass.losses_only = false;
+  std::vector<float> values(static_cast<std::size_t>(measured.span.count));
+  std::vector<double> sums(values.size() + 1);  // the last one counts microbatches
+  replica.refresh_working(ema.values(), compute);
+  loader.seek(done - steps);
+  for (std::int64_t j = 0; j < steps * plan.shard.count; ++j) {
+    const data::Microbatch& batch = loader.next();
+    pass.first_sample = batch.first_position;
+    feed(replica.executor(), batch, compute);
+    replica.executor().forward(pass, compute);
+    compute.synchronize();
+    copy_to_host(measured.span, values.data());
+    if (!std::ranges::all_of(values, [](float value) { return std::isfinite(value); })) continue;
+    std::ranges::transform(values, sums, sums.begin(), std::plus<double>());
+    ++sums.back();
+  }
+  replica.refresh_working(replica.store().values(), compute);
+  control.sum(sums);
+  if (sums.back() == 0) return;
+  for (std::size_t i = 0; i < values.size(); ++i) values[i] = static_cast<float>(sums[i] / sums.back());
+  copy_from_host(values.data(), ema.state());
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,200 @@
+#include "trainer/run/resume.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <filesystem>
+#include <utility>
+
+#include "core/hash.h"
+#include "trainer/checkpoint/manifest.h"
+#include "trainer/metric/evaluate.h"
+#include "trainer/optim/rate_schedule.h"
+#include "trainer/run/state_kinds.h"
+#include "trainer/run/step_engine.h"
+#include "trainer/setup/resume_policy.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Ranks that share an optimizer save its state in their own files, every slot in one of them.
+void join_optimizer_parts(Checkpoint& checkpoint, comm::Control& control) {
+  constexpr auto kScope = "optimizer";
+  if (StateReader(checkpoint.shared).scope(kScope).any()) return;
+  for (int old = 0; old < checkpoint.ranks; ++old) {
+    StateMap state = state_of_rank(checkpoint, old, control);
+    for (auto& [key, entry] : state.entries) {
+      if (key.starts_with(std::string(kScope) + "/"))
+        checkpoint.shared.entries.emplace(key, std::move(entry));
+    }
+  }
+}
+
+constexpr auto kBatching = "batching";
+
+/// The config of the run's last start; none if it is gone, or of another version.
+std::optional<Config> stored_config(const std::string& run_directory) {
+  try {
+    return Config::load(run_directory + "/config.yaml", {}, config_schema());
+  } catch (const Error&) {
+    return std::nullopt;
+  }
+}
+
+/// Collective. The same, read by rank 0 only.
+std::optional<Config> stored_config(const std::string& run_directory, comm::Control& control) {
+  const auto read = control.rank() == 0 ? stored_config(run_directory) : std::nullopt;
+  const std::string text = control.broadcast(read ? read->resolved() : "");
+  if (text.empty()) return std::nullopt;
+  return Config::parse(text, "config.yaml", {}, config_schema());
+}
+
+/// Lists the changed settings, and what each change does unless it simply applies.
+void note_changes(const Config& config, const Config& before, std::vector<std::string>& notes) {
+  const std::size_t list = notes.size();
+  notes.emplace_back(
+      "the configuration differs from the one that wrote the checkpoint: the run goes on under the new one");
+  const char* separator = ": ";
+  for (const std::string& change : config.changes_since(before)) {
+    notes[list] += std::exchange(separator, "; ") + change;
+    const std::string key = change.substr(0, change.find(' '));
+    const ResumePolicy& policy = resume_policy(key);
+    if (&policy != &resume_policies().back())
+      notes.push_back(fmt::format("{} changed: {}", key, policy.effect));
+  }
+}
+
+/// What an older checkpoint does not state follows from the config and the ranks that wrote it.
+ResumePoint resume_point(const StateReader& shared, int ranks, const Config& written_by) {
+  const Options batch = written_by.section("batch");
+  const auto value = [&](const char* scope, const char* key, std::int64_t setting, std::int64_t otherwise) {
+    const StateReader saved = shared.scope(scope);
+    return saved.has(key) ? saved.integer(key) : setting > 0 ? setting : otherwise;
+  };
+  const std::int64_t per_rank = value(kBatching, "per_rank", batch.integer("per_rank"), 0);
+  const std::int64_t global = value("progress", "global_batch", batch.integer("global"), per_rank * ranks);
+  return {{global, value(kBatching, "microbatch", batch.integer("microbatch"), global / ranks)},
+          per_rank,
+          saved_kind(shared, "optimizer")};
+}
+
+/// The rate of the last of `steps` steps under the config of the run's last start; none when that is gone.
+std::optional<double> last_rate(const std::string& run_directory, std::int64_t global_batch,
+                                std::int64_t steps) {
+  const auto before = stored_config(run_directory);
+  if (!before) return std::nullopt;
+  return make_rate(*before, global_batch, steps).at(steps - 1);
+}
+
+}  // namespace
+
+void save_batching(StateWriter& shared, const Config& config, const BatchPlan& plan, std::int64_t samples) {
+  StateWriter batching = shared.scope(kBatching);
+  batching.integer("per_rank", config.section("batch").integer("per_rank"));
+  batching.integer("microbatch", plan.microbatch);
+  batching.integer("samples", samples);
+}
+
+std::string samples_text(const Checkpoint& checkpoint, std::int64_t samples) {
+  const StateReader batching = StateReader(checkpoint.shared).scope(kBatching);
+  if (!batching.any() || batching.integer("samples") == samples) return "";
+  return fmt::format(
+      "the training set had {} samples when the checkpoint was written and has {} now, which changes the "
+      "length and order of epochs; check that data.files finds the intended files",
+      batching.integer("samples"), samples);
+}
+
+std::string unseen_text(const Config& config, const std::string& run_directory, const BatchPlan& plan) {
+  const std::int64_t seen = samples_when_done(run_directory), wanted = plan.steps * plan.global;
+  if (config.section("train").real("epochs") <= 0 || seen < 0 || seen >= wanted) return "";
+  const std::int64_t left = (wanted - seen + plan.global - 1) / plan.global;
+  return fmt::format(
+      "the run saw {} of {} samples: its steps had fewer than {}, and epochs count as if they always had as "
+      "many; for the rest go on with --set train.epochs=0 --set train.steps={}",
+      seen, wanted, plan.global, done_after(run_directory) + left);
+}
+
+std::string judge_text(const Config& config, const data::LoaderSpec& samples) {
+  const std::string metric = config.part_name("metric");
+  std::string text = (metric == "auto" ? automatic_metric(judged_samples(samples)) : metric) + " of " +
+                     config.section("eval").text("split");
+  // Without their directories, which change when a run is moved.
+  for (const std::string& file : config.section("eval").texts("files"))
+    text += " " + std::filesystem::path(file).filename().string();
+  return text;
+}
+
+std::string longer_text(const Config& config, const std::string& run_directory, const BatchPlan& plan,
+                        std::int64_t done) {
+  if (done_after(run_directory) != done || plan.steps <= done) return "";
+  const double next = make_rate(config, plan.global, plan.steps).at(done);
+  const std::optional<double> last = last_rate(run_directory, plan.global, done);
+  return fmt::format(
+      "the run was done after {} steps and goes on to {}: its learning rate follows the schedule of the "
+      "longer "
+      "run, {:.3g} in the next step{}",
+      done, plan.steps, next, last ? fmt::format(", after {:.3g} in the last one", *last) : "");
+}
+
+SavedRun find_saved_run(const Config& config, const std::string& run_directory, comm::Control& control) {
+  SavedRun run;
+  try {
+    run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes);
+  } catch (const Error& error) {
+    if (error.fault() != Fault::checkpoint) throw;
+    run.failure = std::current_exception();
+  }
+  if (!run.checkpoint) return run;
+  Checkpoint& found = *run.checkpoint;
+  const std::optional<Config> before = stored_config(run_directory, control);
+  if (found.fingerprint != hash_text(config.fingerprint()))
+    note_changes(config, before.value_or(config), run.notes);
+  add_missing_kinds(found.shared, before);
+  run.point = resume_point(StateReader(found.shared), found.ranks, before.value_or(config));
+  join_optimizer_parts(found, control);
+  return run;
+}
+
+std::optional<ResumePoint> resume_point_in(const Config& config, const std::string& run_directory) {
+  try {
+    const std::filesystem::path file = shared_state_file(run_directory);
+    StateMap shared = read_state_file(file.string());
+    const std::optional<Config> before = stored_config(run_directory);
+    add_missing_kinds(shared, before);
+    return resume_point(StateReader(shared), complete_manifest(file.parent_path()).ranks,
+                        before.value_or(config));
+  } catch (const Error&) {
+    return std::nullopt;
+  }
+}
+
+std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& compression,
+                           comm::Control& control) {
+  constexpr auto kScope = "compression";
+  const bool fits = compression.load(StateReader(checkpoint.mine).scope(kScope));
+  if (control.maximum(fits ? 0 : 1) == 0) return "";
+  bool any = false, other_units = false;
+  for (int old = 0; old < checkpoint.ranks; ++old) {
+    const StateMap state = state_of_rank(checkpoint, old, control);
+    const StateReader saved = StateReader(state).scope(kScope);
+    any = any || saved.any();
+    other_units = other_units || compression.other_units(saved);
+    compression.carry(saved);
+  }
+  if (other_units)
+    return "residuals of compression start at zero: those of the checkpoint are in the units of another "
+           "compressor";
+  if (!any) return "the checkpoint holds no residuals of compression: they start at zero";
+  return "residuals of compression were carried over from " + std::to_string(checkpoint.ranks) +
+         " rank(s): every rank starts from their mean";
+}
+
+std::string load_replicas(const Checkpoint& checkpoint, StepEngine& engine, int ranks) {
+  const bool own = engine.load_own(StateReader(checkpoint.mine));
+  const bool as_many = checkpoint.ranks == ranks;
+  if (own || as_many || engine.ranks_alike()) return "";
+  return "every rank starts from the model that all replicas had settled on";
+}
+
+}  // namespace lockstep::trainer

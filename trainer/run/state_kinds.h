@@ -1,0 +1,44 @@
+// Every scope of a checkpoint ("model", "optimizer", "sync", ...) is stored with its kind and version. A
+// resumed run loads a scope only if it expects that kind; otherwise the component starts fresh, and the log
+// says so.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "core/tensor/parameters.h"
+#include "trainer/checkpoint/checkpoint.h"
+#include "trainer/step/options.h"
+
+namespace lockstep::trainer {
+
+struct StateKind {
+  std::string scope;
+  std::string kind;
+  std::int64_t version = 1;  ///< the one that is written; all earlier ones are read too
+};
+using StateKinds = std::vector<StateKind>;
+
+/// What a run with this config, rule and frozen parameters writes.
+[[nodiscard]] StateKinds state_kinds(const Config& config, const SyncOptions& sync, const SlotLayout& frozen);
+void save_kinds(StateWriter& shared, const StateKinds& kinds);
+/// Empty if the checkpoint does not state it.
+[[nodiscard]] std::string saved_kind(const StateReader& shared, const std::string& scope);
+
+/// Gives a checkpoint that has no kinds those that follow from its other entries, or from the config that
+/// wrote it.
+void add_missing_kinds(StateMap& shared, const std::optional<Config>& written_by);
+
+/// Removes the scopes of other kinds than `expected` and returns a note for each. Throws Fault::checkpoint
+/// for a version that is newer than this program.
+[[nodiscard]] std::vector<std::string> drop_other_kinds(Checkpoint& checkpoint, const StateKinds& expected);
+
+/// Collective, for a model with frozen parameters. In version 1 of a rule's state these took part in dealing
+/// parameters to owners and to fragments. Gives each rank what the others owned, and drops a fragment in
+/// flight; returns a note if so.
+[[nodiscard]] std::string migrate_frozen_rule(Checkpoint& checkpoint, const SyncTraits& rule,
+                                              comm::Control& control);
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,272 @@
+#include "trainer/run/step_engine.h"
+
+#include <utility>
+
+#include "core/device/event_state.h"
+#include "trainer/device/backends.h"
+#include "trainer/sync/registry.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Bytes that StepScalars take in staging memory.
+constexpr std::size_t kBeforeNorm = 256;
+static_assert(sizeof(StepScalars) <= kBeforeNorm);
+
+}  // namespace
+
+/// What the streams fill in while a step is on its way.
+struct StepEngine::Record {
+  StepResult result;
+  Memory scalars;  ///< where the device's StepScalars are copied to, and behind them what OwnNorm measured
+  [[nodiscard]] void* own_norm() const { return static_cast<std::byte*>(scalars.data()) + kBeforeNorm; }
+  bool finished = false;
+};
+
+struct StepEngine::Flight {
+  std::shared_ptr<Record> record;
+  Event done;
+};
+
+namespace {
+
+/// Added to the key of a recording that sends nothing.
+constexpr std::int64_t kUnsent = std::int64_t{1} << 40;
+
+/// The optimizer, without the momentum that compressors make in its place.
+Optimizer& beside(const comm::Compression& compression, Optimizer& optimizer) {
+  using comm::MomentumKind;
+  const MomentumKind kind = compression.momentum();
+  if (kind != MomentumKind::none) {
+    optimizer.take_momentum(kind == MomentumKind::heavy_ball ? 0 : compression.exact_steps(),
+                            kind == MomentumKind::refreshed);
+  }
+  return optimizer;
+}
+
+}  // namespace
+
+StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives& collectives,
+                       const StepOptions& options, Stream& compute)
+    : site_{replica, collectives, compute, *device_kernels(replica.device()).step},
+      options_(options),
+      exchange_(replica.store().layout(), collectives, options.exchange),
+      agreement_(site_, options.rule),
+      model_(site_, beside(exchange_.compression(), optimizer), agreement_, options),
+      synchroniser_(make_synchroniser(options, site_, exchange_, agreement_, model_)),
+      labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(options_, *synchroniser_)
+                                           : nullptr),
+      own_norm_(options.own_norm ? std::make_unique<OwnNorm>(site_) : nullptr),
+      microbatches_(site_, agreement_, own_norm_.get(), options),
+      recordings_(site_) {
+  decide_recording();  // before anything is enqueued: it may refuse
+  model_.begin();
+}
+
+StepEngine::~StepEngine() {
+  try {
+    site_.compute.synchronize();
+  } catch (const Error&) {  // told to whoever collects a step
+  }
+}
+
+void StepEngine::decide_recording() {
+  if (options_.record == StepOptions::Record::never) return;
+  if (!can_record(site_.replica.device())) {
+    why_not_recorded_ = "the device cannot record";
+  } else if (!site_.collectives.capturable()) {
+    why_not_recorded_ = "messages go through the host";
+  } else if (!options_.sync.traits.capturable || (options_.sync.traits.bulk() && !compression().plain())) {
+    why_not_recorded_ = "compression or synchronisation takes the numbers of a step from the host";
+  }
+  if (options_.record == StepOptions::Record::always && !why_not_recorded_.empty()) {
+    throw Error(Fault::config, "device.cuda.graph is on, but " + why_not_recorded_,
+                "set device.cuda.graph to auto");
+  }
+  records_ = why_not_recorded_.empty();
+}
+
+std::shared_ptr<StepEngine::Record> StepEngine::open_record(const StepOpening& opening,
+                                                            const StepAsks& asks) {
+  auto record = std::make_shared<Record>();
+  record->result.step = opening.step;
+  record->result.rate = opening.rate;
+  record->result.agreed = synchroniser_->agrees_in(opening.step);
+  record->result.sent = exchange_.sends();
+  if (staging_.empty())
+    staging_.push_back(
+        allocate_staging(site_.replica.device(), kBeforeNorm + (own_norm_ ? own_norm_->bytes() : 0)));
+  record->scalars = std::move(staging_.back());
+  staging_.pop_back();
+  agreement_.open(opening, asks.stop);
+  return record;
+}
+
+void StepEngine::close_record(const std::shared_ptr<Record>& record) {
+  record->result.reported = record->result.step - synchroniser_->reports_age();
+  record->result.staleness = synchroniser_->staleness();
+  agreement_.read(static_cast<StepScalars*>(record->scalars.data()));
+  if (own_norm_) own_norm_->read(record->own_norm());
+  site_.kernels.note(site_.compute, [this, record] {
+    StepResult& result = record->result;
+    const std::int64_t sent = sent_bytes();
+    result.wire_bytes = sent - std::exchange(counted_bytes_, sent);
+    if (result.agreed) result.compressed = exchange_.report().compressed;
+    record->finished = true;
+  });
+  flights_.push_back({record, site_.compute.record()});
+}
+
+void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, const StepAsks& asks) {
+  // A launcher that ends a job leaves a second: what is asked while the step runs must not wait for the next.
+  const bool asks_late = site_.replica.device() == Device{};
+  const bool stop = !asks_late && asks.stop && asks.stop();
+  const StepOpening opening{.step = step,
+                            .rate = rate,
+                            .mean = 1.0f / static_cast<float>(synchroniser_->averaged_microbatches()),
+                            .asks = (stop ? kAskStop : 0) + (asks.save ? kAskSave : 0),
+                            .idle_steps = model_.idle_steps()};
+  if (site_.trace != nullptr) site_.trace->enter(step);
+  if (enqueued_ == 0)  // what began the run belongs to no step
+    site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });
+  const std::vector<LossWeight> weights =
+      labels_ ? labels_->weights(step, loader) : std::vector<LossWeight>();
+  const auto record = open_record(opening, asks_late ? asks : StepAsks{});
+  for (std::int64_t j = 0; j < options_.microbatches; ++j) {
+    microbatches_.feed(loader);
+    if (labels_) microbatches_.weigh(weights[static_cast<std::size_t>(j)]);
+    microbatch(j, opening);
+  }
+  close_record(record);
+  ++enqueued_;
+}
+
+void StepEngine::microbatch(std::int64_t j, const StepOpening& opening) {
+  const auto work = [&] { microbatches_.run(j, opening, *synchroniser_); };
+  // In the first step libraries prepare and scratch memory grows.
+  const bool first = enqueued_ == 0;
+  if (!records_ || site_.trace != nullptr || first || !synchroniser_->recordable_in(opening.step))
+    return work();
+  const std::int64_t key = microbatches_.recording_key(j) + (exchange_.sends() ? 0 : kUnsent);
+  if (!recordings_.run(key, work)) return;
+  exchange_.replayed();
+  synchroniser_->replayed();
+}
+
+std::int64_t StepEngine::sent_bytes() const {
+  return site_.collectives.traffic().bytes + synchroniser_->sent_bytes() + recordings_.sent_bytes();
+}
+
+StepResult StepEngine::collect() {
+  Flight flight = std::move(flights_.front());
+  flights_.pop_front();
+  flight.done.wait();
+  if (!flight.record->finished || flight.done.state()->failure()) {
+    site_.compute.synchronize();
+    throw Error(Fault::internal, "step " + std::to_string(flight.record->result.step) + " did not finish",
+                "");
+  }
+  StepResult& result = flight.record->result;
+  const auto& scalars = *static_cast<const StepScalars*>(flight.record->scalars.data());
+  result.loss = scalars.loss;
+  if (own_norm_) {
+    const double unscaled = static_cast<double>(scalars.gradient_scale) / static_cast<double>(scalars.mean);
+    result.own_square = own_norm_->sum(flight.record->own_norm()) * unscaled * unscaled;
+  }
+  result.gradient_norm = scalars.gradient_norm;
+  result.skipped = scalars.skip == kSkipNonfinite;
+  result.overflowed = scalars.skip == kSkipOverflow;
+  result.loss_scale = scalars.loss_scale;
+  result.stop = result.agreed && asks_to_stop(scalars.asked);
+  result.save = result.agreed && asks_to_save(scalars.asked);
+  result.ended_s = 1e-9 * static_cast<double>(scalars.wait_ended_ns);
+  result.exposed_comm_s = static_cast<double>(scalars.waited_s);
+  staging_.push_back(std::move(flight.record->scalars));
+  return result;
+}
+
+int StepEngine::in_flight() const noexcept { return static_cast<int>(flights_.size()); }
+
+void StepEngine::set_trace(Trace* trace) noexcept {
+  site_.trace = trace;
+  exchange_.set_trace(trace);
+}
+
+void StepEngine::acknowledge() {
+  agreement_.acknowledge();
+  synchroniser_->skipped();
+}
+
+void StepEngine::settle() {
+  if (!synchroniser_->apart() || !own_model_.entries.empty()) return;
+  StateWriter own(own_model_);
+  save_replica(own);
+  exchange_.stream().synchronize();
+  const std::int64_t of_steps = sent_bytes();
+  synchroniser_->settle();
+  site_.compute.synchronize();
+  counted_bytes_ += sent_bytes() - of_steps;
+}
+
+void StepEngine::part() {
+  if (own_model_.entries.empty()) return;
+  load_replica(StateReader(own_model_));
+  own_model_.entries.clear();
+}
+
+std::int64_t StepEngine::drain() {
+  if (enqueued_ == 0) return 0;
+  exchange_.stream().synchronize();
+  const std::int64_t sent = sent_bytes();
+  return sent - std::exchange(counted_bytes_, sent);
+}
+
+void StepEngine::save(StateWriter& writer) const {
+  save_replica(writer);
+  StateWriter model = writer.scope("model");
+  site_.replica.store().save_frozen(model);
+}
+
+void StepEngine::load(const StateReader& reader) {
+  site_.compute.synchronize();
+  site_.replica.store().load_frozen(reader.scope("model"));
+  load_replica(reader);
+}
+
+void StepEngine::save_replica(StateWriter& writer) const {
+  model_.save(writer);
+  agreement_.save(writer);
+  StateWriter rule = writer.scope("sync");
+  synchroniser_->save(rule);
+}
+
+void StepEngine::load_replica(const StateReader& reader) {
+  site_.compute.synchronize();  // what the constructor enqueued would overwrite what is loaded
+  agreement_.load(reader);
+  model_.load(reader);
+  synchroniser_->load(reader.scope("sync"));
+  site_.compute.synchronize();
+}
+
+bool StepEngine::load_own(const StateReader& reader) {
+  const StateReader replica = reader.scope(kReplicaScope);
+  if (keeps_one_model() || !replica.any()) return false;
+  load_replica(replica);
+  synchroniser_->skipped();
+  return true;
+}
+
+void StepEngine::save_own(StateWriter& writer) const {
+  StateWriter compression_state = writer.scope("compression");
+  compression().save(compression_state);
+  model_.save_own(writer);
+  writer.scope(kReplicaScope).all_of(own_model_);
+}
+
+std::string overflow_text(const StepResult& result) {
+  return "step " + std::to_string(result.step) + " overflowed f16 and was skipped: the loss scale is now " +
+         std::to_string(static_cast<std::int64_t>(result.loss_scale));
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,83 @@
+#include "trainer/run/time_limit.h"
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+
+#include "core/system/slurm_queue.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+using Clock = TimeLimit::Clock;
+
+/// Two steps are on their way when the time comes, and one has just begun.
+constexpr double kSteps = 3;
+/// The last save waits for one that is being written.
+constexpr double kSaves = 2;
+/// For closing the logs, for ending MPI, and for batch systems that count from before the program started.
+constexpr double kReserve_s = 10;
+/// What an estimate rests on: so many steps, and so large a part of the time that was left.
+constexpr std::int64_t kTellingSteps = 10;
+constexpr double kTellingShare = 0.02;
+
+Clock::duration seconds(double count) {
+  return std::chrono::duration_cast<Clock::duration>(std::chrono::duration<double>(count));
+}
+
+/// Wall-clock seconds since 1970 on the clock that nobody sets.
+Clock::time_point at_wall_clock(std::int64_t second) {
+  const auto left = std::chrono::system_clock::from_time_t(second) - std::chrono::system_clock::now();
+  return Clock::now() + std::chrono::duration_cast<Clock::duration>(left);
+}
+
+}  // namespace
+
+double TimeLimit::left_s() const {
+  if (end_ == Clock::time_point::max()) return std::numeric_limits<double>::infinity();
+  return std::chrono::duration<double>(end_ - Clock::now()).count();
+}
+
+void TimeLimit::plan_for(const Pace& pace) noexcept {
+  needed_s_ = kSteps * pace.step_s + kSaves * pace.save_s + kReserve_s;
+}
+
+std::string TimeLimit::reached() const {
+  const double left = left_s();
+  if (left > needed_s_) return {};
+  return "the time limit, which ends the job in " + duration_text(std::max(0.0, left));
+}
+
+std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
+  if (told_ || std::isinf(left_s())) return {};
+  if (counted_from_ < 0) {
+    counted_from_ = at.done;
+    began_ = Clock::now();
+  }
+  const std::int64_t counted = at.done - counted_from_;
+  const double elapsed = std::chrono::duration<double>(Clock::now() - began_).count();
+  if (counted < kTellingSteps || elapsed < kTellingShare * left_s()) return {};
+  const double wanted = seconds_left(elapsed, counted_from_, at.done, steps), usable = left_s() - needed_s_;
+  if (wanted <= usable) return {};
+  told_ = true;
+  const auto reachable = static_cast<std::int64_t>(usable / elapsed * static_cast<double>(counted));
+  return "the job ends before the run: " + duration_text(wanted) + " of training are left and " +
+         duration_text(left_s()) + " of the job; it will stop in time, after about step " +
+         std::to_string(at.done + std::max<std::int64_t>(0, reachable)) + " of " + std::to_string(steps) +
+         ", for --resume to go on";
+}
+
+Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job) {
+  auto end = Clock::time_point::max();
+  const std::string limit = run.text("time_limit");
+  if (!limit.empty()) end = Clock::now() + seconds(duration_s(limit, run.where("time_limit")));
+  if (!job) return end;
+  std::optional<std::int64_t> told = job->end;
+  if (!told || at_wall_clock(*told) <= Clock::now()) {  // a limit may have been raised since the job began
+    if (const auto record = ask_slurm(job->id)) told = record->end;
+  }
+  return told ? std::min(end, at_wall_clock(*told)) : end;
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,299 @@
+#include "trainer/run/training.h"
+
+#include <optional>
+#include <utility>
+
+#include "data/loader/store_images.h"
+#include "trainer/builtin/data_weights.h"
+#include "trainer/builtin/saved_schema.h"
+#include "trainer/builtin/stage_in.h"
+#include "trainer/builtin/weights.h"
+#include "trainer/optim/parameter_rates.h"
+#include "trainer/report/progress.h"
+#include "trainer/run/diagnose.h"
+#include "trainer/run/resume.h"
+#include "trainer/run/run_facts.h"
+#include "trainer/run/state_kinds.h"
+#include "trainer/run/training_loop.h"
+#include "trainer/setup/compression.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+#include "trainer/setup/run_plan.h"
+#include "trainer/setup/synchronisation.h"
+#include "trainer/setup/tune.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+class Training final : public PreparedRun {
+ public:
+  Training(const Config& config, comm::World& world, Device device, const std::string& resumed)
+      : config_(config),
+        world_(world),
+        control_(host_collectives(config, world)),
+        saved_(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control_)),
+        run_plan_(require_plan(config, {world.size(), device.kind, on_one_node(world), saved_.point})),
+        stage_in_(config, world),
+        train_set_(open_dataset(stage_in_.config())),
+        eval_set_(open_evaluation_set(stage_in_.config(), *train_set_)),
+        plan_(plan_of(config, *train_set_, world.rank(), world.size(), run_plan_.batch)),
+        device_(device),
+        label_counts_(counts_labels() ? host_collectives(config, world) : nullptr),
+        loader_(open_training_loader(
+            config, *train_set_, plan_, device_,
+            label_counts_ ? LabelCounts::lookahead(plan_.shard.count, run_plan_.sync.traits) : 0)),
+        saving_(host_collectives(config, world)),
+        replica_(loader_->spec(), options_with_sum()),
+        compute_(compute_stream(config, replica_.device())),
+        rate_(make_rate(config, plan_.global, plan_.steps)) {
+    const ParameterStore& store = replica_.store();
+    require_none(model_conflicts(config, run_plan_, store.all_parameters(), world.size()));
+    stage_in_.release();
+    require_same_storage(replica_.store().layout(), control_);
+    start_from_data(replica_, *train_set_, config.section("data"), control_);
+    if (resumed.empty()) load_weights();
+    optimizer_ = make_optimizer(config, store.all_parameters(), store.layout(), replica_.device());
+    if (!chooses_schedule(config)) join(run_plan_.all_reduce);
+  }
+
+  [[nodiscard]] const BatchPlan& plan() const noexcept override { return plan_; }
+  Outcome run(RunLog& log, const TrainingOptions& options) override;
+
+ private:
+  /// Collective. Whether the microbatches of a step may differ in how many labels count.
+  bool counts_labels() {
+    return plan_.shard.per_step > 1 && control_.maximum(may_mask(config_, *train_set_) ? 1 : 0) > 0;
+  }
+  [[nodiscard]] StateKinds kinds() const {
+    return state_kinds(config_, run_plan_.sync, replica_.store().frozen_layout());
+  }
+  [[nodiscard]] StateMap constants() const;
+  ReplicaOptions options_with_sum() {
+    ReplicaOptions options = replica_options(config_, device_, plan_.microbatch, true);
+    options.backend_options.ranks = world_.size();
+    options.backend_options.sum = [this](FlatSpan data, Stream& stream) {
+      batch_norm_sum_->sum(data, stream);
+    };
+    return options;
+  }
+  void tell(const std::string& note) {
+    if (!note.empty()) log_->note(note);
+  }
+  void load_weights();
+  void require_same_data();
+  [[nodiscard]] Progress resume();
+  void join(std::shared_ptr<const comm::Schedule> schedule);
+  void choose_then_join(const StateReader& saved, StepOptions& options);
+  void make_engine(const StateReader& saved, std::int64_t step);
+  void introduce(const Progress& from);
+
+  const Config& config_;
+  comm::World& world_;
+  RunLog* log_ = nullptr;
+  TrainingOptions options_;
+  comm::Control control_;
+  SavedRun saved_;
+  RunPlan run_plan_;
+  StageIn stage_in_;
+  std::unique_ptr<data::Dataset> train_set_, eval_set_;
+  BatchPlan plan_;
+  Device device_;
+  std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
+  std::unique_ptr<data::Loader> loader_;
+  comm::Control saving_;
+  std::unique_ptr<comm::Collectives> collectives_;     ///< of gradients
+  std::unique_ptr<comm::Collectives> batch_norm_sum_;  ///< a duplicate
+  Replica replica_;
+  std::unique_ptr<Stream> compute_;
+  RateSchedule rate_;
+  std::unique_ptr<Optimizer> optimizer_;
+  std::unique_ptr<StepEngine> engine_;
+  comm::CompressorChoice choice_;  ///< the compressor in use
+  std::string schedule_choice_;    ///< of `allreduce.name: auto`
+  int saved_ranks_ = 0;            ///< that wrote the checkpoint; 0: there is none
+  /// What was made of init.weights; none while that waits for the search for a checkpoint.
+  std::optional<std::vector<std::string>> weight_notes_;
+};
+
+/// Connects the ranks. The gradients move to the memory that the collectives lend, where they do.
+void Training::join(std::shared_ptr<const comm::Schedule> schedule) {
+  collectives_ = connect(config_, world_, device_, std::move(schedule));
+  batch_norm_sum_ = collectives_->duplicate();
+  ParameterStore& store = replica_.store();
+  if (Memory lent = collectives_->shared_memory(store.gradients().bytes()); lent.data() != nullptr)
+    store.move_gradients(std::move(lent));
+}
+
+/// Backward is timed before ranks are connected: only norms that sum over them need a connection for it.
+void Training::choose_then_join(const StateReader& saved, StepOptions& options) {
+  if (synchronises_norms(config_))
+    batch_norm_sum_ = connect(config_, world_, device_, comm::schedules().create("recursive_doubling", {}));
+  const bool records = options.record != StepOptions::Record::never && can_record(device_);
+  const auto ranks_per_node = static_cast<int>(control_.maximum(world_.local_size()));
+  const TuneRun run{config_,  world_,   control_,  *log_,   options_.run_directory, options_.resume,
+                    replica_, *loader_, *compute_, records, ranks_per_node,         saved_ranks_};
+  const comm::Choice choice = choose_schedule(run, saved, options.exchange.first_bucket_bytes);
+  options.exchange.bucket_bytes = choice.bucket_bytes;
+  schedule_choice_ = choice_text(choice, run);
+  join(comm::schedule_called(choice.schedule));
+}
+
+/// What was chosen by measurement stays chosen in a resumed run.
+void Training::make_engine(const StateReader& saved, std::int64_t step) {
+  StepOptions options = step_options(config_, plan_, device_, saved_.point.has_value());
+  options.mask.host = label_counts_.get();
+  options.ema.first_step = step;
+  if (chooses_schedule(config_)) choose_then_join(saved, options);
+  fit_buckets(options, replica_.store().layout());
+  choice_ = choose_compressor(saved, options.exchange, replica_.store().layout(), *collectives_, control_);
+  tell(choice_.why);
+  adopt(choice_.compressor, saved, options.exchange.compression);
+  const std::int64_t updates = step - ModelUpdate::idle_steps(saved);
+  if (const int fresh = step > 0 ? optimizer_->restore_step_counts(saved.scope("optimizer"), updates) : 0;
+      fresh > 0) {
+    log_->note("the optimizer state of " + std::to_string(fresh) + " parameter tensor(s) starts at zero");
+    options.exchange.compression.exact_from = step;
+  }
+  engine_ = std::make_unique<StepEngine>(replica_, *optimizer_, *collectives_, options, *compute_);
+  for (const std::string& note :
+       compression_notes(config_, engine_->compression(), replica_.store().layout()))
+    log_->note(note);
+  const std::string undelayed = warmup_text(options.sync, plan_.steps);
+  tell(undelayed.empty() ? engine_->sync_text() : undelayed);
+  if (world_.size() > 1) tell(period_text(options.sync, plan_.steps));
+  if (world_.size() == 1 && engine_->compression().any())
+    log_->note(
+        "compression: one rank sends nothing, but trains on what compressors leave, as many ranks do; "
+        "compress.name=none is the exact baseline");
+  tell(rates_text(*optimizer_, replica_.store().all_parameters()));
+  if (options.shard) log_->note(sharding_text(*optimizer_, replica_.store().layout(), world_.size()));
+}
+
+void Training::load_weights() {
+  weight_notes_ = load_initial_weights(config_, replica_.model(), replica_.store());
+  const std::string weights = config_.section("init").text("weights");
+  if (weights.empty()) return;
+  const Options settings = config_.section("data");
+  const std::string difference = other_meaning(weights, *train_set_, settings);
+  if (!difference.empty()) weight_notes_->push_back(difference + "; the weights learned the latter");
+  weight_notes_->push_back(other_normalisation(weights, *train_set_, settings));
+}
+
+/// Collective. The weights of a run would answer with its old classes, and be fed what they never learned.
+/// Other numbers that normalise inputs are told.
+void Training::require_same_data() {
+  const std::string& run = options_.run_directory;
+  const auto ask = [&](auto compare) {
+    return control_.broadcast(world_.rank() == 0 ? compare(run, *train_set_, config_.section("data"))
+                                                 : std::string());
+  };
+  const std::string difference = ask(other_meaning);
+  if (!difference.empty()) {
+    throw Error(
+        Fault::data, difference,
+        "make the data set as it was, or start another run from these weights: --set init.weights=" + run);
+  }
+  tell(ask(other_normalisation));
+}
+
+/// Where the run goes on.
+Progress Training::resume() {
+  if (saved_.failure) std::rethrow_exception(saved_.failure);
+  std::optional<Checkpoint> found = std::exchange(saved_.checkpoint, std::nullopt);
+  for (const std::string& note : saved_.notes) tell(note);
+  if (options_.resume && !found) tell("no checkpoint to resume from: starting at step 0");
+  for (const std::string& note : run_plan_.notes) tell(note);
+  if (found) {
+    require_same_data();
+    tell(samples_text(*found, loader_->spec().samples));
+    for (const std::string& note : drop_other_kinds(*found, kinds())) tell(note);
+    if (!replica_.store().frozen_layout().slots().empty())
+      tell(migrate_frozen_rule(*found, run_plan_.sync.traits, control_));
+    saved_ranks_ = found->ranks;
+  }
+  if (!found && !weight_notes_) load_weights();
+  const StateMap nothing;
+  const StateReader shared(found ? found->shared : nothing);
+  make_engine(shared, found ? found->step : 0);
+  Progress at;
+  at.global_batch = plan_.global;
+  at.judged_by = judge_text(config_, loader_->spec());
+  if (found) engine_->load(shared);
+  check_replicas_agree(replica_.store(), found ? found->step : 0, control_);
+  if (!found) {
+    for (const std::string& note : *weight_notes_) tell(note);
+    return at;
+  }
+  tell(load_residuals(*found, engine_->compression(), control_));
+  tell(load_replicas(*found, *engine_, world_.size()));
+  at.load(shared.scope("progress"), found->step);
+  tell(longer_text(config_, options_.run_directory, plan_, at.done));
+  return at;
+}
+
+/// Tells the log what the run is.
+void Training::introduce(const Progress& from) {
+  RunFacts facts = facts_of(config_, world_, plan_, loader_->spec(), device_);
+  facts.parameters = replica_.store().all_parameters().canonical_count();
+  facts.first_step = from.first;
+  facts.more_samples = from.more_samples;
+  facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());
+  facts.compressor = compression_text(config_, choice_.compressor);
+  log_->start(facts);
+  if (world_.rank() == 0) keep_known_samples(options_.run_directory, *train_set_, config_.section("data"));
+  tell(stage_in_.text());
+  tell(rate_.note());
+  tell(engine_->ema().warning(plan_.steps));
+  for (const std::string& note : data_notes(*train_set_, *eval_set_, loader_->spec())) log_->note(note);
+  if (!engine_->why_not_recorded().empty())
+    log_->note("steps are enqueued one by one, not as a CUDA graph: " + engine_->why_not_recorded());
+}
+
+StateMap Training::constants() const {
+  StateMap state;
+  StateWriter shared(state);
+  save_kinds(shared, kinds());
+  save_batching(shared, config_, plan_, loader_->spec().samples);
+  save_start(shared, choice_.compressor, engine_->compression());
+  save_choice(shared, schedule_choice_);
+  return state;
+}
+
+Outcome Training::run(RunLog& log, const TrainingOptions& options) {
+  log_ = &log;
+  options_ = options;
+  const Progress from = resume();
+  loader_->seek(from.next);
+  introduce(from);
+  const StateMap stated = constants();
+  return TrainingLoop({.config = config_,
+                       .options = options_,
+                       .log = log,
+                       .plan = plan_,
+                       .loader = *loader_,
+                       .eval_set = *eval_set_,
+                       .eval_images = data::store_images(*eval_set_, config_.section("data"), false, device_),
+                       .control = control_,
+                       .saving = saving_,
+                       .replica = replica_,
+                       .engine = *engine_,
+                       .compute = *compute_,
+                       .rate = rate_,
+                       .constants = stated},
+                      from)
+      .run();
+}
+
+}  // namespace
+
+std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world,
+                                         const std::string& resumed) {
+  return std::make_unique<Training>(config, world, device_of(config, world), resumed);
+}
+
+Outcome train(const Config& config, comm::World& world, RunLog& log, const TrainingOptions& options) {
+  return prepare_run(config, world, options.resume ? options.run_directory : "")->run(log, options);
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,321 @@
+#include "trainer/run/training_loop.h"
+
+#include <algorithm>
+
+#include "core/system/host_clock.h"
+#include "core/system/log.h"
+#include "trainer/metric/evaluate.h"
+#include "trainer/run/diagnose.h"
+#include "trainer/run/refit_statistics.h"
+#include "trainer/run/signals.h"
+#include "trainer/setup/parts.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// How many steps may be on their way: one runs while the host prepares the next.
+constexpr int kInFlight = 2;
+
+/// What a slow step still counts for after the next one.
+constexpr double kFading = 0.9;
+
+/// What fails between ranks or on a device may have left anything in the weights, and a disk that took no
+/// checkpoint takes none.
+bool leaves_weights_whole(Fault fault, Device device) {
+  if (fault == Fault::internal) return device == Device{};
+  return fault == Fault::data || fault == Fault::config || fault == Fault::diverged;
+}
+
+}  // namespace
+
+TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
+    : run_(run),
+      at_(from),
+      saver_({run.config, run.options.run_directory, run.log, run.saving, run.compute, run.engine, at_,
+              run.constants}),
+      trace_(run.config.section("run"), run.plan.steps),
+      exchanges_(run.engine.meets_every()),
+      straggler_(run.config.section("debug"), run.control.rank(), run.control.size()),
+      unsent_(run.config.section("debug")),
+      ending_(run.config, from, run.options.began),
+      energy_(run.replica.device(), run.control),
+      limit_(std::make_shared<TimeLimit>(run.options.job_end)) {
+  if (run.config.section("run").boolean("noise_scale")) noise_.emplace(run.plan.microbatch, run.plan.global);
+  refitted_ = from.done;  // what is evaluated at this step must be what its checkpoint holds
+  plan_end();
+  if (run.options.save_urgently && run.options.asked_to_stop && run.control.rank() == 0)
+    urgent_saver_.emplace(saver_, run.options.asked_to_stop);
+}
+
+Outcome TrainingLoop::run() {
+  try {
+    const Outcome outcome = work();
+    tell_standing();
+    return outcome;
+  } catch (const Error& error) {
+    rescue(error.fault());
+    const std::string hint = error.hint() + (error.hint().empty() ? "" : "; ");
+    throw Error(error.fault(), error.what(), hint + saver_.kept_text());
+  } catch (const std::exception&) {
+    rescue(Fault::internal);
+    log::warn("{}", saver_.kept_text());
+    throw;
+  }
+}
+
+std::string TrainingLoop::stop_reason() const {
+  const std::string asked = run_.options.asked_to_stop ? run_.options.asked_to_stop() : "";
+  return asked.empty() ? limit_->reached() : asked;
+}
+
+/// All ranks come here after the same step.
+void TrainingLoop::stop() {
+  stop_ = true;
+  why_stopped_ = agreed_reason(stop_reason(), run_.control);
+  run_.log.note("asked to stop" + (why_stopped_.empty() ? "" : " by " + why_stopped_) +
+                ": finishing the step and saving");
+}
+
+/// What a save takes that was not measured yet: an optimizer keeps up to two moments a parameter, and shared
+/// disks take 100 MB/s.
+void TrainingLoop::plan_end() {
+  constexpr double kBytes = 12, kBytesPerSecond = 100e6;
+  const auto parameters = static_cast<double>(run_.replica.store().all_parameters().canonical_count());
+  const double save_s = saver_.save_s() > 0 ? saver_.save_s() : parameters * kBytes / kBytesPerSecond;
+  const auto until_heeded = static_cast<double>(run_.engine.agrees_every() + run_.engine.delay());
+  limit_->plan_for({.step_s = until_heeded * step_s_, .save_s = save_s});
+}
+
+void TrainingLoop::tell(const std::string& note) {
+  if (!note.empty()) run_.log.note(note);
+}
+
+Outcome TrainingLoop::work() {
+  heed_stop();  // starting takes time: whoever was asked by then begins no step
+  if (!stop_ && at_.judged != at_.done) look_around();  // it ended before it came to that
+  while (at_.done < run_.plan.steps && !stop_ && ending_.reason(at_).empty()) {
+    clock_.go_on(now_s());
+    const std::int64_t boundary = next_boundary();
+    if (urgent_saver_) urgent_saver_->begin(at_);
+    advance(boundary);
+    if (urgent_saver_) urgent_saver_->end();
+    unsent_.end(run_.engine);
+    if (stop_) break;
+    if (guard_due_) {
+      save_guard();
+      tell(latecomers_.compare(run_.control));
+    }
+    if (at_.done == boundary) look_around();
+  }
+  settle();
+  if (const std::string reason = ending_.reason(at_); !reason.empty())
+    tell("training ends after " + std::to_string(at_.done) + " steps: " + reason);
+  if (!stop_ && (at_.judged != at_.done || evaluation_.values.empty())) evaluate_now();
+  saver_.save(Occasion::last);
+  if (stop_) run_.log.note(saver_.kept_text());
+  return close(stop_ ? "stopped" : "done");
+}
+
+/// Between steps, where ranks may wait for each other.
+void TrainingLoop::heed_stop() {
+  if (run_.control.maximum(stop_reason().empty() ? 0 : 1) > 0) stop();
+}
+
+/// Makes all replicas one model. Where they train by themselves, one may have stood still since ranks agreed
+/// last, which all learn first.
+void TrainingLoop::settle() {
+  at_.wire_bytes += run_.engine.drain();
+  if (run_.engine.apart()) {
+    if (run_.control.maximum(bad_step_ ? 1 : 0) > 0) handle_nonfinite(at_.done - 1);
+    run_.engine.settle();
+  }
+  refit_average();
+}
+
+/// For every step that is evaluated, before its checkpoint is written; for other checkpoints where it costs
+/// little.
+void TrainingLoop::refit_average() {
+  constexpr std::int64_t kRarely = 100;  // steps; a refit costs at most about seven
+  const MovingAverage& ema = run_.engine.ema();
+  if (ema.state().count == 0 || (refitted_ == at_.done && run_.engine.keeps_one_model())) return;
+  const bool evaluated =
+      at_.done >= run_.plan.steps || at_.due(run_.config.section("eval").integer("every_steps"));
+  if (!evaluated && (stop_ || at_.done - refitted_ < kRarely)) return;
+  saver_.finish_writing();
+  refit_statistics(ema, run_.replica, run_.loader, run_.plan, at_.done, run_.control, run_.compute);
+  refitted_ = at_.done;
+}
+
+void TrainingLoop::save_guard() {
+  settle();
+  saver_.save(Occasion::guard);
+  run_.engine.part();
+  guard_due_ = false;
+  guarded_ = at_.done;
+}
+
+/// Does what is due at this step.
+void TrainingLoop::look_around() {
+  if (at_.done == 0) return;
+  settle();
+  check_replicas_agree(run_.replica.store(), at_.done, run_.control);
+  tell(latecomers_.compare(run_.control));
+  if (at_.due(run_.config.section("checkpoint").integer("every_steps"))) saver_.save(Occasion::asked);
+  if (at_.done < run_.plan.steps && at_.due(run_.config.section("eval").integer("every_steps")))
+    evaluate_now();
+  run_.engine.part();
+}
+
+std::int64_t TrainingLoop::next_boundary() const {
+  std::int64_t boundary = run_.plan.steps;
+  for (const char* section : {"eval", "checkpoint"}) {
+    const std::int64_t every = run_.config.section(section).integer("every_steps");
+    if (every > 0) boundary = std::min(boundary, at_.next_multiple(every));
+  }
+  return boundary;
+}
+
+/// Runs steps up to `boundary`, or until some rank was asked to stop or a guard is due.
+void TrainingLoop::advance(std::int64_t boundary) {
+  // Outlives the loop, as steps do that an error leaves on their way.
+  const auto asked = [options = &run_.options, limit = limit_] {
+    return (options->asked_to_stop && !options->asked_to_stop().empty()) || !limit->reached().empty();
+  };
+  while (at_.done < boundary) {
+    while (at_.next < boundary && !stop_ && !guard_due_ && run_.engine.in_flight() < kInFlight) {
+      trace_.before(at_.next, run_.engine, run_.compute, run_.control);
+      straggler_.delay(at_.next, run_.compute);
+      unsent_.before(at_.next, run_.engine, run_.compute);
+      run_.engine.enqueue(at_.next, run_.rate.at(at_.next), run_.loader,
+                          {.save = saver_.due(), .stop = asked});
+      ++at_.next;
+    }
+    if (run_.engine.in_flight() == 0) return;
+    finish_step();
+  }
+}
+
+void TrainingLoop::finish_step() {
+  const StepResult result = run_.engine.collect();
+  at_.wire_bytes += result.wire_bytes;
+  guard_due_ = guard_due_ || (result.save && result.reported >= guarded_);
+  if (result.stop && !stop_) stop();
+  if (result.skipped && !bad_step_) bad_step_ = result.reported;
+  if (result.skipped && result.agreed) return handle_nonfinite(result.step);
+  if (result.overflowed) run_.log.note(overflow_text(result));
+  at_.done = result.step + 1;
+  if (urgent_saver_) urgent_saver_->finished(at_);
+  saver_.look();
+  energy_.look();
+  tell(trace_.after(at_.done, run_.engine, run_.options.run_directory, run_.control.rank()));
+  last_loss_ = result.loss;
+  const double waited = run_.loader.waited_s();
+  const double seconds = clock_.took(result.ended_s, now_s());
+  straggler_.took(result.step, seconds, result.exposed_comm_s);
+  latecomers_.note({static_cast<float>(seconds), static_cast<float>(result.exposed_comm_s)});
+  tell(exchanges_.note({result.agreed, seconds, result.exposed_comm_s}, run_.control));
+  run_.log.step({result, seconds, waited - data_waited_, limit_->left_s()});
+  data_waited_ = waited;
+  ending_.step(at_, waited, saver_.blocked_s());
+  if (noise_ && !result.overflowed && result.sent) {
+    noise_->note(result.own_square, static_cast<double>(result.gradient_norm));
+    measure_noise(false);
+  }
+  step_s_ = std::max(seconds, kFading * step_s_);
+  plan_end();
+  if (!stop_) tell(limit_->shortfall(at_, run_.plan.steps));
+}
+
+/// After an error of this rank alone: steps that the others run too come to their end, and the model after
+/// the last good one is saved.
+void TrainingLoop::rescue(Fault fault) noexcept {
+  try {
+    if (urgent_saver_) urgent_saver_->end();
+    saver_.finish_writing();
+    while (leaves_weights_whole(fault, run_.replica.device()) && run_.engine.in_flight() > 0) {
+      const StepResult result = run_.engine.collect();
+      at_.wire_bytes += result.wire_bytes;
+      if (!result.skipped) at_.done = result.step + 1;
+    }
+  } catch (const std::exception&) {  // the step that failed and those behind it changed nothing
+  }
+  if (leaves_weights_whole(fault, run_.replica.device())) saver_.save_alone();
+  tell_standing();
+}
+
+void TrainingLoop::tell_standing() const {
+  if (run_.options.standing != nullptr)
+    *run_.options.standing = {at_.done, checkpoint_name(at_.saved), saver_.save_s()};
+}
+
+/// All ranks come here after `step`. The parameters of a rank that met the number stand as they were before
+/// its bad step, because it skipped every step after that too.
+void TrainingLoop::handle_nonfinite(std::int64_t step) {
+  while (run_.engine.in_flight() > 0) at_.wire_bytes += run_.engine.collect().wire_bytes;
+  const std::int64_t mine = bad_step_.value_or(step);
+  const auto first = static_cast<std::int64_t>(-run_.control.maximum(-static_cast<double>(mine)));
+  const std::string culprit = diagnose_nonfinite(run_.replica, run_.loader, run_.plan,
+                                                 std::max(std::int64_t{0}, mine - run_.engine.delay()), mine,
+                                                 run_.control, run_.compute);
+  const bool stop = run_.config.section("train").text("on_nonfinite") == "stop";
+  ++at_.skips;
+  if (stop || at_.skips > run_.config.section("train").integer("max_skips"))
+    throw diverged(first, culprit, !stop);
+  run_.log.note("skipped step " + std::to_string(first) + ": " + culprit);
+  run_.engine.acknowledge();
+  bad_step_.reset();
+  at_.done = at_.next = step + 1;
+  run_.loader.seek(at_.next);
+  clock_.go_on(now_s());
+}
+
+void TrainingLoop::measure_noise(bool last) {
+  if (const auto scale = noise_->estimate(run_.control, last)) run_.log.noise(at_.done, *scale);
+}
+
+void TrainingLoop::evaluate_now() {
+  saver_.save(Occasion::guard);
+  saver_.finish_writing();
+  EvaluationOptions options = evaluation_options(run_.config, run_.plan.microbatch);
+  options.images = run_.eval_images;
+  options.give_up = [this] { return !stop_reason().empty(); };
+  const MovingAverage& ema = run_.engine.ema();
+  options.state = ema.state();
+  const FlatSpan values = ema.values().count > 0 ? ema.values() : run_.replica.store().values();
+  const Evaluation found = evaluate(run_.replica, values, run_.eval_set, run_.config.section("data"), options,
+                                    run_.control, run_.compute);
+  run_.replica.refresh_working(run_.replica.store().values(), run_.compute);
+  if (found.values.empty()) return heed_stop();  // a resumed run evaluates
+  evaluation_ = found;
+  const bool best = at_.note_evaluation(evaluation_.values.front().second, evaluation_.larger_is_better);
+  ending_.judge(at_, found, run_.loader.waited_s(), saver_.blocked_s());
+  run_.log.evaluation(at_.done, evaluation_, best);
+  saver_.add_evaluation();
+  if (best && run_.config.section("checkpoint").boolean("best")) saver_.save(Occasion::asked);
+}
+
+Outcome TrainingLoop::close(const std::string& status) {
+  tell(trace_.close(run_.engine, run_.options.run_directory, run_.control.rank()));
+  if (noise_) measure_noise(true);
+  Outcome outcome;
+  outcome.exit_code = status == "done" ? 0 : kStoppedExitCode;
+  tell(latecomers_.compare(run_.control));
+  outcome.end = {status,
+                 at_.done,
+                 run_.replica.store().parameter_hash(),
+                 run_.replica.store().state_hash(),
+                 checkpoint_name(at_.saved),
+                 at_.wire_bytes,
+                 latecomers_.so_far(),
+                 ending_.target(at_),
+                 energy_.joules(run_.control)};
+  outcome.reason = why_stopped_;
+  outcome.last_loss = last_loss_;
+  outcome.evaluation = evaluation_;
+  run_.log.finish(outcome.end);
+  run_.control.barrier();
+  return outcome;
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,21 @@
+#include "trainer/step/cuda_graphs.h"
+
+namespace lockstep::trainer {
+
+bool Recordings::run(std::int64_t key, const std::function<void()>& work) {
+  Recorded& recorded = recorded_[key];
+  const bool known = recorded.work != nullptr;
+  if (known) {
+    sent_bytes_ += recorded.bytes;
+  } else {
+    const std::int64_t before = site_.collectives.traffic().bytes;
+    recorded.work = record_work(site_.compute, work);
+    recorded.bytes = site_.collectives.traffic().bytes - before;  // counted once, while it was recorded
+  }
+  const Event begin = site_.compute.record();
+  recorded.work->run(site_.compute);
+  site_.collectives.replayed(recorded.bytes, begin, site_.compute.record(), site_.compute);
+  return known;
+}
+
+}  // namespace lockstep::trainer
