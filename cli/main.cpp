@@ -78,7 +78,7 @@ constexpr std::chrono::milliseconds kLetLauncherSee{4000};
     where = " [rank " + std::to_string(world->rank()) + " on " + world->host() + "]";
   }
   std::fprintf(stderr, "\nlockstep: %s error%s: %s\n", kind, where.c_str(), readable(what).c_str());
-  if (!hint.empty()) std::fprintf(stderr, "  cure: %s\n", hint.c_str());
+  if (!hint.empty()) std::fprintf(stderr, "  hint: %s\n", hint.c_str());
   if (world != nullptr) comm::abort_job(exit_code);
   std::exit(exit_code);
 }
@@ -150,7 +150,7 @@ int dispatch(int argc, char** argv) {
   const std::string meant = nearest(name, names);
   std::fprintf(stderr, "lockstep: there is no command '%s'%s\n", name.c_str(),
                meant.empty() ? "" : (": did you mean '" + meant + "'?").c_str());
-  std::fprintf(stderr, "  cure: `lockstep --help` lists the commands\n");
+  std::fprintf(stderr, "  hint: `lockstep --help` lists the commands\n");
   return static_cast<int>(Fault::config);
 }
 

@@ -73,7 +73,7 @@ Error error_of(int code, int ranks, const std::string& log) {
   std::string what, cure, last;
   for (std::string line; std::getline(file, line);) {
     if (what.empty() && line.starts_with("lockstep: ")) what = line.substr(std::strlen("lockstep: "));
-    if (cure.empty() && line.starts_with("  cure: ")) cure = line.substr(std::strlen("  cure: "));
+    if (cure.empty() && line.starts_with("  hint: ")) cure = line.substr(std::strlen("  hint: "));
     if (line.find_first_not_of(" -\t") != std::string::npos) last = line;
   }
   return {fault_of(code),

@@ -126,7 +126,7 @@ TEST(Report, tells_the_exit_code_and_the_nodes_to_leave_out) {
   bad.push_back({"speed", {.state = State::bad, .value = "n4 is hot", .avoid = {"n4"}}});
   EXPECT_EQ(exclude_option(avoided(bad)), "--exclude=n4,n2");
   EXPECT_EQ(avoided(bad).front().reason, "links: n4 is slow");
-  EXPECT_EQ(text_of(bad[2]), "bad   links       n4 is slow\n                  cure: leave it out\n");
+  EXPECT_EQ(text_of(bad[2]), "bad   links       n4 is slow\n                  hint: leave it out\n");
   const auto json = nlohmann::json::parse(json_of(bad, 2));
   EXPECT_EQ(json["exit_code"], 77);
   EXPECT_EQ(json["exclude"], (nlohmann::json{"n4", "n2"}));
