@@ -60,11 +60,11 @@ TEST(BatchPlan, epochs_round_to_the_nearest_step) {
 }
 
 TEST(BatchPlan, epochs_of_no_step_or_of_too_many_are_refused) {
-  for (const auto& [epochs, says] :
-       std::vector<std::pair<std::string, std::string>>{{"0.04", "at 10 steps an epoch that is not one step"},
-                                                        {"1e-300", "not one step"},
-                                                        {"1e16", "more steps"},
-                                                        {"1e300", "more steps"}}) {
+  for (const auto& [epochs, says] : std::vector<std::pair<std::string, std::string>>{
+           {"0.04", "at 10 steps per epoch that is less than one step"},
+           {"1e-300", "less than one step"},
+           {"1e16", "too many steps"},
+           {"1e300", "too many steps"}}) {
     const std::string got = refusal({"batch.global=100", "train.epochs=" + epochs}, 1000, 1);
     EXPECT_NE(got.find(says), std::string::npos) << got;
     EXPECT_NE(got.find("train.epochs (--set)"), std::string::npos) << got;

@@ -56,22 +56,22 @@ std::string told(const Overrides& overrides) {
 TEST(CompressedTraining, tells_how_many_steps_are_exact_and_what_fits_badly) {
   const auto has = [](const std::string& text, const char* words) { return text.find(words) != text.npos; };
   const std::string plain = told(overrides_for("ef_sign", {"train.steps=10"}));
-  EXPECT_TRUE(has(plain, "the first 2 steps are summed exactly")) << plain;
-  EXPECT_FALSE(has(plain, "badly")) << plain;
-  EXPECT_TRUE(has(plain, "one rank sends nothing")) << plain;
-  EXPECT_FALSE(has(told({}), "one rank sends nothing"));
+  EXPECT_TRUE(has(plain, "the first 2 steps are uncompressed")) << plain;
+  EXPECT_FALSE(has(plain, "poorly")) << plain;
+  EXPECT_TRUE(has(plain, "a single rank sends nothing")) << plain;
+  EXPECT_FALSE(has(told({}), "a single rank sends nothing"));
   const std::string adam = told(overrides_for("ef_sign", {"optimizer.name=adamw"}));
-  EXPECT_TRUE(has(adam, "ever more rarely")) << adam;
-  EXPECT_FALSE(has(adam, "badly")) << adam;
+  EXPECT_TRUE(has(adam, "at growing intervals")) << adam;
+  EXPECT_FALSE(has(adam, "poorly")) << adam;
   const std::string lamb = told(overrides_for("ef_sign", {"optimizer.name=lamb"}));
-  EXPECT_TRUE(has(lamb, "ef_sign fits lamb badly")) << lamb;
+  EXPECT_TRUE(has(lamb, "ef_sign works poorly with lamb")) << lamb;
   const std::string random = told(overrides_for("random_k", {"optimizer.name=adamw"}));
-  EXPECT_FALSE(has(random, "badly")) << random;
+  EXPECT_FALSE(has(random, "poorly")) << random;
   const std::string fed =
       told(overrides_for("random_k", {"optimizer.name=adamw", "compress.random_k.adam_feedback=true"}));
-  EXPECT_TRUE(has(fed, "random_k fits adamw badly")) << fed;
+  EXPECT_TRUE(has(fed, "random_k works poorly with adamw")) << fed;
   const std::string dense = told(overrides_for("int8", {"optimizer.name=adamw"}));
-  EXPECT_FALSE(has(dense, "exactly") || has(dense, "badly")) << dense;
+  EXPECT_FALSE(has(dense, "steps are uncompressed") || has(dense, "poorly")) << dense;
 }
 
 // ---- votes on momentum

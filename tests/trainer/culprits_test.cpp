@@ -66,8 +66,8 @@ TEST(Culprit, is_the_rank_that_had_the_sample_at_any_number_of_ranks) {
       const int first = sample / 2 * 2;
       const std::string pair = "samples " + std::to_string(first) + ", " + std::to_string(first + 1);
       EXPECT_NE(what.find(pair), std::string::npos) << what;
-      EXPECT_NE(what.find("step 0 is not finite"), std::string::npos) << what;
-      EXPECT_NE(what.find("in slot 'stage1."), std::string::npos) << what;
+      EXPECT_NE(what.find("step 0 produced NaN or Inf"), std::string::npos) << what;
+      EXPECT_NE(what.find("in parameter 'stage1."), std::string::npos) << what;
     }
   }
 }
@@ -76,7 +76,7 @@ TEST(Culprit, of_a_later_step_is_named_with_that_step) {
   for (const int ranks : {2, 3, 4}) {
     const int sample = 3 * 16 + 9;  // the fourth step, its fifth microbatch
     const std::string what = told({sample}, ranks);
-    EXPECT_NE(what.find("step 3 is not finite"), std::string::npos) << what;
+    EXPECT_NE(what.find("step 3 produced NaN or Inf"), std::string::npos) << what;
     EXPECT_EQ(blamed(what, ranks), std::vector<int>{owner(sample, ranks)}) << what;
     EXPECT_NE(what.find("samples 56, 57"), std::string::npos) << what;
   }
@@ -125,8 +125,8 @@ TEST(Replicas, that_differ_in_one_bit_are_named_with_step_and_hash) {
   for (const int ranks : {2, 3, 5}) {
     std::uint64_t hash = 0;
     const std::string what = compared(ranks, {ranks - 1}, &hash);
-    EXPECT_NE(what.find("rank " + std::to_string(ranks - 1) + " holds other parameters (" + hash_text(hash) +
-                        ") than rank 0"),
+    EXPECT_NE(what.find("rank " + std::to_string(ranks - 1) + " has different parameters (" +
+                        hash_text(hash) + ") than rank 0"),
               std::string::npos)
         << what;
     EXPECT_NE(what.find("at step 41"), std::string::npos) << what;
@@ -175,8 +175,9 @@ TEST(Replicas, that_store_a_slot_in_other_orders_are_refused) {
   for (const std::vector<int>& same : {std::vector<int>{}, {0, 1, 2}})
     EXPECT_EQ(compared_orders(3, same), "agreed");
   EXPECT_EQ(compared_orders(1, {}), "agreed");
-  EXPECT_NE(compared_orders(4, {2, 3}).find("rank 2 stores weights in another order (bias reversed) than "
-                                            "rank 0 (bias dense)"),
+  EXPECT_NE(compared_orders(4, {2, 3}).find(
+                "rank 2 stores weights in a different memory layout (bias reversed) than "
+                "rank 0 (bias dense)"),
             std::string::npos)
       << compared_orders(4, {2, 3});
 }

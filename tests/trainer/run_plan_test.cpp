@@ -17,7 +17,7 @@ TEST_F(Planned, all_conflicts_are_listed_without_reading_data) {
   EXPECT_EQ(plan_run(wrong, {}).conflicts.size(), 3U);  // those that hold on any ranks and devices
   expect_error(Fault::config,
                {"6 conflicts", "sync.hybrid.groups", "compressors", "optimizer.shard", "train.patience",
-                "does not divide", "needs a GPU"},
+                "is not divisible by 3 ranks", "needs a GPU"},
                [&] {
                  require_plan(wrong, {3, DeviceKind::cpu});
                });
@@ -44,8 +44,8 @@ TEST_F(Planned, the_dry_run_rejects_what_training_rejects) {
 
 TEST_F(Planned, reproducible_mode_notes_what_depends_on_the_ranks) {
   run("r", 1, {"train.reproducible=true", "model.layers.synchronised_norm=true", "data.sharding=files"});
-  EXPECT_TRUE(noted("synchronised_norm results repeat only on the same number of ranks"));
-  EXPECT_TRUE(noted("data.sharding=files results repeat only"));
+  EXPECT_TRUE(noted("synchronised_norm results are reproducible only on the same number of ranks"));
+  EXPECT_TRUE(noted("data.sharding=files results are reproducible only"));
 }
 
 TEST_F(Planned, what_a_cuda_graph_can_capture_is_known_without_a_gpu) {

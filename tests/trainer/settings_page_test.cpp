@@ -15,28 +15,26 @@ namespace {
 
 constexpr auto kPage = LOCKSTEP_SOURCE "/docs/settings.md";
 constexpr auto kOpening =
-    "# Settings\n\n"
-    "Every key that a recipe (a YAML file) or `--set` may hold; made from the tables of the program, and a "
-    "test "
-    "holds this page to them.\nA part is chosen by `kind.name`, or `kind: name` for short, and set by "
-    "`kind.<name>.*`. Values in brackets are ranges; a value without a default must be given.\n";
+    "# Settings\n\nEvery setting that a config (a YAML file) or `--set` accepts. This page is generated from "
+    "the program's schema.\nSelect a component with `kind.name`, or `kind: name` for short, and configure it "
+    "with `kind.<name>.*`. Brackets give the allowed range. A setting without a default is required.\n";
 
 std::string type_text(SettingType type) {
   switch (type) {
     case SettingType::boolean:
       return "true or false";
     case SettingType::integer:
-      return "whole number";
+      return "integer";
     case SettingType::real:
       return "number";
     case SettingType::text:
-      return "text";
+      return "string";
     case SettingType::integers:
-      return "whole numbers";
+      return "list of integers";
     case SettingType::reals:
-      return "numbers";
+      return "list of numbers";
     case SettingType::texts:
-      return "texts";
+      return "list of strings";
   }
   return {};
 }
@@ -59,7 +57,7 @@ std::string default_text(const Setting& setting) {
 
 std::string table(const std::string& path, std::span<const Setting> settings) {
   if (settings.empty()) return "";
-  std::string text = "\n| key | values | default | at resume | meaning |\n|---|---|---|---|---|\n";
+  std::string text = "\n| key | values | default | at resume | description |\n|---|---|---|---|---|\n";
   for (const Setting& setting : settings)
     text += fmt::format("| `{}.{}` | {} | {} | {} | {} |\n", path, setting.key, values_text(setting),
                         default_text(setting), resume_policy(path + "." + std::string(setting.key)).name,
@@ -69,14 +67,14 @@ std::string table(const std::string& path, std::span<const Setting> settings) {
 
 std::string page(const Schema& schema) {
   std::string text = kOpening;
-  text += "\n| at resume | what a changed value does in a resumed run |\n|---|---|\n";
+  text += "\n| at resume | effect of changing the setting when resuming |\n|---|---|\n";
   for (const ResumePolicy& policy : resume_policies())
     text += fmt::format("| {} | {} |\n", policy.name, policy.effect);
   for (const SectionSchema& section : schema.sections)
     text += fmt::format("\n## {}\n", section.path) + table(section.path, section.settings);
   for (const KindSchema& kind : schema.kinds) {
     text += fmt::format("\n## {}{}\n\n", kind.kind,
-                        kind.fallback.empty() ? " (must be given)" : " (default " + kind.fallback + ")");
+                        kind.fallback.empty() ? " (required)" : " (default " + kind.fallback + ")");
     text += fmt::format("At resume, `{}.name`: {}.\n\n", kind.kind, resume_policy(kind.kind + ".name").name);
     for (const RowSchema& row : kind.rows) text += fmt::format("- `{}`: {}\n", row.name, row.summary);
     for (const RowSchema& row : kind.rows)

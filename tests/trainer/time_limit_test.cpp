@@ -33,8 +33,7 @@ TEST(TimeLimit, leaves_time_for_steps_and_saves) {
   limit.plan_for({.step_s = 5, .save_s = 30});  // 3 steps, 2 saves and 10 s: 85 s
   EXPECT_EQ(limit.reached(), "");
   limit.plan_for({.step_s = 5, .save_s = 40});
-  EXPECT_NE(limit.reached().find("time limit, which ends the job in 1m"), std::string::npos)
-      << limit.reached();
+  EXPECT_NE(limit.reached().find("time limit, which expires in 1m"), std::string::npos) << limit.reached();
   TimeLimit none(Clock::time_point::max());
   none.plan_for({.step_s = 1e9, .save_s = 1e9});
   EXPECT_EQ(none.reached(), "");
@@ -56,7 +55,7 @@ std::string told_after_20_steps(TimeLimit& limit, std::int64_t steps) {
 TEST(TimeLimit, tells_once_that_the_job_is_shorter_than_the_run) {
   TimeLimit limit(Clock::now() + std::chrono::seconds(2));
   const std::string told = told_after_20_steps(limit, 1'000'000);
-  EXPECT_NE(told.find("the job ends before the run"), std::string::npos) << told;
+  EXPECT_NE(told.find("will not finish within the time limit"), std::string::npos) << told;
   EXPECT_NE(told.find(" of 1000000"), std::string::npos) << told;
   TimeLimit ample(Clock::now() + std::chrono::seconds(2));
   EXPECT_EQ(told_after_20_steps(ample, 22), "");

@@ -160,7 +160,7 @@ TEST(NonFinite, stop_names_rank_and_sample) {
     const std::string what = error.what();
     EXPECT_NE(what.find("rank "), std::string::npos) << what;
     EXPECT_NE(what.find("13"), std::string::npos) << what;
-    EXPECT_NE(what.find("slot"), std::string::npos) << what;
+    EXPECT_NE(what.find("in parameter"), std::string::npos) << what;
   }
 }
 

@@ -11,7 +11,7 @@ namespace {
 class Accuracy final : public Metric {
  public:
   [[nodiscard]] std::string_view lacks(const Judged& samples) const noexcept override {
-    return samples.classes > 0 && !samples.tokens && samples.target.rank() == 0 ? "" : "one label a sample";
+    return samples.classes > 0 && !samples.tokens && samples.target.rank() == 0 ? "" : "one label per sample";
   }
   void add(const Evaluated& batch) override {
     losses_.add(batch);
@@ -61,7 +61,7 @@ class Accuracy final : public Metric {
 
 const Registry<Metric>::Row kAccuracy{
     "accuracy",
-    "top-1 and top-5 accuracy of one label per sample",
+    "top-1 and top-5 classification accuracy (one label per sample)",
     {},
     [](const Options&) -> std::unique_ptr<Metric> { return std::make_unique<Accuracy>(); }};
 

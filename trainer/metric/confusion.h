@@ -1,5 +1,4 @@
-// Which classes a model takes for which: the confusion matrix of labels and likeliest classes, by sample or,
-// for masks, by pixel.
+// The confusion matrix of labels and predicted classes, counted per sample or, for segmentation, per pixel.
 #pragma once
 
 #include <cstdint>
@@ -11,22 +10,22 @@ namespace lockstep::trainer {
 
 class Confusion {
  public:
-  /// More classes than these make a matrix that nobody reads and every rank would send.
+  /// A larger matrix would be unreadable and expensive to all-reduce.
   static constexpr std::int64_t kMostClasses = 1000;
 
-  /// Counts nothing for fields, for tokens and where there are too many classes.
+  /// Counts nothing for regression, for tokens, or with more than kMostClasses classes.
   explicit Confusion(const Judged& samples);
 
   /// Adds one microbatch. A tie counts for the class with the lower index.
   void add(const Evaluated& batch);
-  /// [label, said], to be added over ranks; empty where nothing is counted.
+  /// Indexed [label, prediction]; the caller sums it over ranks. Empty if nothing is counted.
   [[nodiscard]] std::vector<double>& counts() noexcept { return counts_; }
 
  private:
   std::size_t classes_ = 0;
   std::vector<double> counts_;
-  std::vector<float> best_;        ///< of one sample, by point: the largest score so far
-  std::vector<std::size_t> said_;  ///< and its class
+  std::vector<float> best_;        ///< largest logit so far, per pixel of one sample
+  std::vector<std::size_t> said_;  ///< the class of that logit
 };
 
 }  // namespace lockstep::trainer

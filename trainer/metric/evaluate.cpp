@@ -54,7 +54,7 @@ class Details {
     try {
       if (examples_) evaluation.examples = examples_->examples();
     } catch (const std::exception& error) {  // other ranks go on
-      log::warn("no samples are kept for reports: {}", error.what());
+      log::warn("cannot save example predictions for the report: {}", error.what());
     }
   }
 

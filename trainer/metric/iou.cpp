@@ -12,7 +12,7 @@ namespace {
 class Iou final : public Metric {
  public:
   [[nodiscard]] std::string_view lacks(const Judged& samples) const noexcept override {
-    return samples.classes > 0 && !samples.tokens ? "" : "a label a pixel";
+    return samples.classes > 0 && !samples.tokens ? "" : "one label per pixel";
   }
   void add(const Evaluated& batch) override {
     losses_.add(batch);
@@ -83,7 +83,7 @@ class Iou final : public Metric {
 
 const Registry<Metric>::Row kIou{
     "iou",
-    "mean intersection over union of a label per pixel",
+    "mean intersection over union (mIoU) for segmentation (one label per pixel)",
     {},
     [](const Options&) -> std::unique_ptr<Metric> { return std::make_unique<Iou>(); }};
 

@@ -30,7 +30,7 @@ class Perplexity final : public Metric {
 
 const Registry<Metric>::Row kPerplexity{
     "perplexity",
-    "mean loss per token and its exponential",
+    "mean loss per token and its exponential, the perplexity of a language model",
     {},
     [](const Options&) -> std::unique_ptr<Metric> { return std::make_unique<Perplexity>(); }};
 

@@ -20,7 +20,8 @@ void LossSums::add(const Evaluated& batch) {
 }
 
 const Registry<Metric>& metrics() {
-  static const Registry<Metric>::Row kAuto{"auto", "chosen by what the data set offers", {}, nullptr};
+  static const Registry<Metric>::Row kAuto{
+      "auto", "select the metric from the dataset's targets", {}, nullptr};
   static const Registry<Metric>::Row kRows[] = {kAuto, kAccuracy, kPerplexity, kRmse, kIou};
   static const Registry<Metric> kTable("metric", kRows);
   return kTable;
@@ -43,8 +44,8 @@ std::unique_ptr<Metric> make_metric(const std::string& name, const Options& sett
     return metric;
   }
   throw Error(Fault::config,
-              "metric '" + name + "' needs " + needed + ", the data set has " +
-                  (samples.classes == 0 ? "fields as targets"
+              "metric '" + name + "' needs " + needed + ", but the dataset has " +
+                  (samples.classes == 0 ? "regression targets"
                                         : "targets " + samples.target.text() + " of " +
                                               std::to_string(samples.classes) + " classes"),
               "set metric.name to " + automatic_metric(samples));

@@ -14,10 +14,11 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"by_area", SettingType::boolean, "false",
-     "weight each cell by the cosine of its latitude in the file; without latitudes, rows run from pole to "
-     "pole"},
+     "latitude-weighted RMSE: weight each grid cell by the cosine of its latitude; if the file has no "
+     "latitudes, rows are assumed to run from pole to pole"},
     {"unit", SettingType::real, "0",
-     "multiplies the error; 0: the deviation that targets were divided by, if all channels have the same",
+     "factor that converts the RMSE to physical units; 0: the standard deviation used to normalise the "
+     "targets, if it is the same for all channels",
      "[0,inf)"},
 };
 
@@ -73,7 +74,7 @@ class Rmse final : public Metric {
 }  // namespace
 
 const Registry<Metric>::Row kRmse{
-    "rmse", "root mean square error of fields", kSettings,
+    "rmse", "root mean square error (RMSE) for regression", kSettings,
     [](const Options& options) -> std::unique_ptr<Metric> { return std::make_unique<Rmse>(options); }};
 
 }  // namespace lockstep::trainer

@@ -13,16 +13,22 @@ namespace {
 
 constexpr std::array kGoals{
     Setting{"accuracy", SettingType::real, "0",
-            "training ends at the first evaluation with this share of right answers, such as 0.94; 0: none",
+            "early stopping: end training when the evaluation accuracy reaches this fraction, such as 0.94; "
+            "0: off",
             "[0,1]"},
-    Setting{"top5", SettingType::real, "0", "the same for the right answer among the first five", "[0,1]"},
-    Setting{"iou", SettingType::real, "0", "the same for the mean overlap of masks", "[0,1]"},
-    Setting{"pixel_accuracy", SettingType::real, "0", "the same for the share of right pixels", "[0,1]"},
-    Setting{"loss", SettingType::real, "0", "training ends at the first evaluation with a loss that small",
-            "[0,inf)"},
-    Setting{"perplexity", SettingType::real, "0", "the same for the perplexity", "[0,inf)"},
-    Setting{"rmse", SettingType::real, "0", "the same for the error of fields, in the metric's units",
-            "[0,inf)"},
+    Setting{"top5", SettingType::real, "0",
+            "end training when the top-5 accuracy reaches this fraction; 0: off", "[0,1]"},
+    Setting{"iou", SettingType::real, "0",
+            "end training when the mean intersection over union (mIoU) reaches this fraction; 0: off",
+            "[0,1]"},
+    Setting{"pixel_accuracy", SettingType::real, "0",
+            "end training when the pixel accuracy reaches this fraction; 0: off", "[0,1]"},
+    Setting{"loss", SettingType::real, "0",
+            "end training when the evaluation loss falls to this value; 0: off", "[0,inf)"},
+    Setting{"perplexity", SettingType::real, "0",
+            "end training when the perplexity falls to this value; 0: off", "[0,inf)"},
+    Setting{"rmse", SettingType::real, "0",
+            "end training when the RMSE, in the metric's units, falls to this value; 0: off", "[0,inf)"},
 };
 /// The first of them that fall to their number.
 constexpr std::string_view kFirstFalling = "loss";
@@ -58,8 +64,8 @@ void Target::expect_from(const Metric& metric) const {
     if (std::ranges::any_of(told, [&](const auto& each) { return each.first == goal.name; })) continue;
     std::string names;
     for (const auto& [name, value] : told) names += (names.empty() ? "" : ", ") + name;
-    throw Error(Fault::config, goal.where + " waits for a value that evaluations of this run do not have",
-                "they tell " + names);
+    throw Error(Fault::config, goal.where + " refers to a metric that this run does not compute",
+                "choose a target among the reported metrics: " + names);
   }
 }
 

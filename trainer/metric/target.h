@@ -1,5 +1,5 @@
-// What a training is to reach: section "train.until" names values of evaluations. One that grows with the
-// model (accuracy) must rise to its number, one that shrinks (loss) must fall to it; of several, all must.
+// The target metric values of section "train.until". A metric such as accuracy must rise to its threshold,
+// one such as loss must fall to it. If several are set, all must be reached.
 #pragma once
 
 #include <span>
@@ -18,11 +18,11 @@ namespace lockstep::trainer {
 class Target {
  public:
   explicit Target(const Options& until);
-  /// "accuracy 0.94, loss 0.3"; empty: there is none.
+  /// For example "accuracy 0.94, loss 0.3"; empty if no target is set.
   [[nodiscard]] const std::string& text() const noexcept { return text_; }
-  /// Whether an evaluation that found `values` reaches it; never where there is none.
+  /// Whether the evaluation results `values` reach the target; false if no target is set.
   [[nodiscard]] bool reached(const std::vector<std::pair<std::string, double>>& values) const;
-  /// Throws Fault::config when `metric` does not tell a value that is wanted.
+  /// Throws Fault::config if `metric` does not compute a value that the target refers to.
   void expect_from(const Metric& metric) const;
 
  private:
@@ -30,7 +30,7 @@ class Target {
     std::string name;
     double value;
     bool rises;
-    std::string where;  ///< who asks for it
+    std::string where;  ///< the setting's location, for error messages
   };
   std::vector<Goal> goals_;
   std::string text_;

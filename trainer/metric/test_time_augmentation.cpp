@@ -39,7 +39,7 @@ Views::Views(std::int64_t count, const data::LoaderSpec& spec, std::int64_t micr
     throw Error(Fault::config,
                 "eval.views " + std::to_string(count) + " needs images with one label each, not " +
                     spec.input.text() + " with targets " + spec.target.text(),
-                "leave eval.views at 1");
+                "set eval.views to 1");
   }
   planes_ = microbatch * spec.input[0];
   height_ = spec.input[1];

@@ -1,5 +1,5 @@
-// Test-time augmentation: a model looks at several views of each image, and the mean of its scores counts. As
-// in Jordan (2024): the image, its mirror image, and both shifted by a pixel each way along the diagonal.
+// Test-time augmentation: the logits of several views of each image are averaged. The views follow Jordan
+// (2024): the image, its horizontal flip, and both shifted by one pixel each way along the diagonal.
 #pragma once
 
 #include <cstdint>
@@ -12,18 +12,18 @@
 
 namespace lockstep::trainer {
 
-/// Views of microbatches of images.
+/// Generates the augmented views of a microbatch of images.
 class Views {
  public:
-  /// `count`: 1, 2 (mirrored) or 6 (also shifted). Throws Fault::config where several are wanted of samples
-  /// that are no images with one label each.
+  /// `count`: 1, 2 (flipped) or 6 (also shifted). Throws Fault::config if `count` > 1 and the samples are not
+  /// images with one label each.
   Views(std::int64_t count, const data::LoaderSpec& spec, std::int64_t microbatch);
   [[nodiscard]] std::int64_t count() const noexcept { return count_; }
-  /// What the scores of view `i` count for; together 1.
+  /// The weight of view `i` in the average; the weights sum to 1.
   [[nodiscard]] float weight(std::int64_t i) const noexcept;
-  /// View `i` of the fed `images`, valid until the next call; the first are the images themselves.
+  /// View `i` of the input `images`, valid until the next call. View 0 is the input itself.
   [[nodiscard]] const float* view(std::int64_t i, const float* images);
-  /// The same of stored images; `whole` shows them whole.
+  /// Like view(), for device-resident images; `whole` holds their unaugmented views.
   [[nodiscard]] const ImageView* stored_view(std::int64_t i, const ImageView* whole);
 
  private:
@@ -32,12 +32,12 @@ class Views {
   std::vector<ImageView> stored_;
 };
 
-/// The loss of scores that no graph has made.
+/// Computes the loss of logits that were produced outside the model's graph.
 class LossOfScores {
  public:
-  /// With the loss that ends `graph`.
+  /// Uses the loss at the end of `graph`.
   explicit LossOfScores(const models::Graph& graph);
-  /// As Executor::read_losses(). `rows` samples count.
+  /// Like Executor::read_losses(). Only the first `rows` samples are valid.
   void losses(const float* scores, const void* target, std::int64_t rows, float* losses);
 
  private:

@@ -1,4 +1,4 @@
-// evaluation.json in the run directory: what a report shows of the last evaluation (docs/run-files.md).
+// evaluation.json in the run directory: details of the last evaluation, for reports (docs/run-files.md).
 #pragma once
 
 #include <string>
@@ -7,8 +7,8 @@
 
 namespace lockstep::trainer {
 
-/// Replaces it. `weights` names what was evaluated, such as "step-500". Returns why the disk refuses it, or
-/// nothing.
+/// Replaces the file. `weights` names what was evaluated, such as "step-500". Returns the error message if
+/// writing fails; otherwise empty.
 [[nodiscard]] std::string write_evaluation(const std::string& directory, const std::string& weights,
                                            const Evaluation& evaluation);
 

@@ -28,9 +28,9 @@ std::int64_t suggested_period(const ExchangeCost& cost) {
 std::string exchange_text(const ExchangeCost& cost, std::int64_t period) {
   const double each = cost.step_s + cost.exchange_s / static_cast<double>(period);
   return fmt::format(
-      "an exchange takes {:.1f} ms and a step {:.1f} ms: with sync.period={} exchanges take {:.0f} % of the "
-      "time, and training is {:.1f} times as fast as with one in every step; suggested: sync.period={}, the "
-      "shortest with at most {:.0f} %",
+      "a synchronisation takes {:.1f} ms and a step {:.1f} ms: with sync.period={} synchronisation takes "
+      "{:.0f} % of the time, and training is {:.1f} times as fast as when synchronising in every step; "
+      "suggested: sync.period={}, the shortest period with at most {:.0f} % overhead",
       1e3 * cost.exchange_s, 1e3 * cost.step_s, period, 100 * (1 - cost.step_s / each),
       (cost.step_s + cost.exchange_s) / each, suggested_period(cost), 100 * kWorth);
 }

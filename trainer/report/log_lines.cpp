@@ -102,8 +102,8 @@ std::string target_text(const TargetEnd& target) {
   if (!target.reached) return target.text + " was not reached";
   const SpentTime& spent = target.spent;
   return fmt::format(
-      "{} reached in {:.1f} s: start {:.1f}, data {:.1f}, steps {:.1f}, evaluation {:.1f}, saving {:.1f}; "
-      "without the start, as MLPerf counts, {:.1f} s",
+      "{} reached in {:.1f} s: startup {:.1f}, data {:.1f}, steps {:.1f}, evaluation {:.1f}, saving {:.1f}; "
+      "MLPerf time to train (without startup) {:.1f} s",
       target.text, spent.total(), spent.start, spent.data, spent.steps, spent.evaluation, spent.saving,
       spent.total() - spent.start);
 }

@@ -1,4 +1,4 @@
-// The lines of metrics.jsonl (docs/run-files.md) as values: every log of a run tells the same numbers.
+// Builds the records of metrics.jsonl (docs/run-files.md), so that all log formats report the same values.
 #pragma once
 
 #include "core/json_text.h"
@@ -8,10 +8,10 @@ namespace lockstep::trainer {
 
 using LogLine = nlohmann::ordered_json;
 
-/// JSON has no NaN: a number that is not finite becomes text.
+/// JSON has no NaN or Inf, so these become strings.
 [[nodiscard]] LogLine json_number(double value);
 
-/// Whether a log with a line every `log_every` steps has one for this step: also for the first and the last.
+/// Whether `step` is logged: every `log_every` steps, plus the first and the last.
 [[nodiscard]] bool has_line(std::int64_t step, std::int64_t log_every, const RunFacts& facts);
 
 [[nodiscard]] LogLine step_line(const StepRecord& record, const RunFacts& facts);

@@ -102,7 +102,7 @@ class MlperfLog final : public RunLog {
                        {"key", key},      {"value", value},   {"metadata", metadata}};
     const std::string refusal = file_.put(std::string(kMllog) + line.dump());
     if (!refusal.empty() && !std::exchange(waits_, true))
-      log::warn("cannot write {}: {}; its lines wait", path_, refusal);
+      log::warn("cannot write {}: {}; buffering its lines until writing succeeds", path_, refusal);
   }
   void put_once(const char* type, const char* key, const LogLine& value, std::int64_t at_ms) {
     if (logged_keys_.insert(key).second) put(type, key, value, LogLine::object(), at_ms);
@@ -137,7 +137,7 @@ class MlperfLog final : public RunLog {
 }  // namespace
 
 const SinkRegistry::Row kMlperf{"mlperf",
-                                "the :::MLLOG lines of MLPerf in mlperf.log",
+                                "MLPerf :::MLLOG lines in mlperf.log",
                                 {},
                                 [](const Options&, const SinkPlace& place) -> std::unique_ptr<RunLog> {
                                   return std::make_unique<MlperfLog>(place);

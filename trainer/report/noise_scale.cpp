@@ -24,11 +24,13 @@ NoiseScale noise_scale(double small_square, double large_square, double small, d
 std::string noise_text(const NoiseScale& scale, std::int64_t batch) {
   const double samples = scale.samples(), now = static_cast<double>(batch);
   if (std::isinf(samples))
-    return fmt::format("gradient noise scale: far above the batch of {}, which could be larger", batch);
+    return fmt::format(
+        "gradient noise scale: far above the batch size of {}, so a larger batch would still be efficient",
+        batch);
   const double unit = std::max(1.0, std::pow(10, std::floor(std::log10(std::max(samples, 1.0))) - 1));
   return fmt::format(
-      "gradient noise scale {} samples: a batch of about that size balances steps and samples; that of {} "
-      "takes {:.1f} times the fewest steps and {:.1f} times the fewest samples",
+      "gradient noise scale {} samples (about the critical batch size): a batch size of {} needs {:.1f} "
+      "times the minimum number of steps and {:.1f} times the minimum number of samples",
       std::round(samples / unit) * unit, batch, 1 + samples / now,
       samples > 0 ? 1 + now / samples : std::numeric_limits<double>::infinity());
 }

@@ -1,7 +1,7 @@
-// The gradient noise scale: how noisy the gradient of a sample is, measured by the true gradient, in samples.
-// Batches far below it waste steps, batches far above it waste samples. From McCandlish et al., "An Empirical
-// Model of Large-Batch Training" (2018), appendix A.1: a gradient of b samples has the expected square
-// |G|^2 + variance / b, so the squares at two batch sizes tell both.
+// The gradient noise scale: the per-sample gradient variance relative to the squared norm of the true
+// gradient, in samples. Much smaller batches waste steps; much larger ones waste samples. From McCandlish et
+// al., "An Empirical Model of Large-Batch Training" (2018), appendix A.1: a gradient of b samples has the
+// expected squared norm |G|^2 + variance / b, so two batch sizes determine both terms.
 #pragma once
 
 #include <cstdint>
@@ -15,14 +15,14 @@ namespace lockstep::trainer {
 struct NoiseScale {
   double gradient_square = 0;  ///< |G|^2
   double variance = 0;         ///< of the gradient of one sample, summed over parameters
-  /// In samples; infinite where the noise hides the gradient.
+  /// The noise scale in samples; infinite if the gradient is indistinguishable from noise.
   [[nodiscard]] double samples() const;
 };
 
-/// From the mean squares of gradients of `small` and of `large` samples: unbiased in both of its parts.
+/// Unbiased estimates of both terms from the mean squared gradient norms at batch sizes `small` and `large`.
 [[nodiscard]] NoiseScale noise_scale(double small_square, double large_square, double small, double large);
 
-/// "gradient noise scale 890 samples: ...", with what it says of a batch size.
+/// "gradient noise scale 890 samples ...", followed by the efficiency of batch size `batch`.
 [[nodiscard]] std::string noise_text(const NoiseScale& scale, std::int64_t batch);
 
 /// Averages over steps and ranks.
@@ -31,14 +31,15 @@ class NoiseMeter {
   /// Steps between two estimates.
   static constexpr std::int64_t kWindow = 100;
 
-  /// Samples whose gradients are compared: of a microbatch and of a step of all ranks.
+  /// Takes the two batch sizes whose gradients are compared.
   NoiseMeter(std::int64_t microbatch, std::int64_t global_batch)
       : small_(static_cast<double>(microbatch)), large_(static_cast<double>(global_batch)) {}
 
-  /// This rank has done a step; all ranks note the same ones. `own_square` is that of its first microbatch.
+  /// Records a step; all ranks must record the same steps. `own_square` is the squared gradient norm of this
+  /// rank's first microbatch.
   void note(double own_square, double mean_norm);
-  /// Collective where it returns something, the same on all ranks: after every kWindow steps, or at the
-  /// `last` after any number where there was nothing before. What was measured before counts half each time.
+  /// Returns an estimate every kWindow steps, or when `last` is set and there has been none yet. Such calls
+  /// are collective and return the same value on all ranks. Each estimate halves the weight of earlier steps.
   [[nodiscard]] std::optional<NoiseScale> estimate(comm::Control& control, bool last = false);
 
  private:

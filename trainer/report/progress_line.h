@@ -1,4 +1,4 @@
-// The line that a terminal shows while a run goes on: as much as its width holds, the most wanted first.
+// The live progress line: shows as many fields as fit the terminal, selected by priority.
 #pragma once
 
 #include <cstddef>
@@ -8,22 +8,22 @@
 
 namespace lockstep::trainer {
 
-/// A curve of at most `columns` characters from the lowest value (one eighth of a line) to the highest (a
-/// whole one); neighbours are averaged where there are more values. Values that are not finite are left out.
+/// A sparkline of at most `columns` characters, scaled from the lowest value (1/8 block) to the highest (full
+/// block). Adjacent values are averaged if there are too many. NaN and Inf are skipped.
 [[nodiscard]] std::string small_curve(std::span<const float> values, std::size_t columns);
 
-/// Something to show, and how much it is wanted: 0 is the most.
+/// A field of the line; `rank` is its priority, with 0 the highest.
 struct LinePart {
   std::string text;
   int rank = 0;
 };
-/// The parts that `columns` hold, in their order, two spaces between them. The first of rank 0 is cut where
-/// even that is too long.
+/// Joins the fields that fit in `columns`, in order, with two spaces. The first field of priority 0 is
+/// truncated if it is too long by itself.
 [[nodiscard]] std::string fitted_line(const std::vector<LinePart>& parts, std::size_t columns);
 
-/// Columns of the terminal that standard output is; 80 where it does not say.
+/// Width of the terminal on standard output; 80 if unknown.
 [[nodiscard]] std::size_t terminal_columns();
-/// Whether it is likely to show more than ASCII.
+/// Whether the terminal is likely to support Unicode block characters.
 [[nodiscard]] bool terminal_knows_blocks();
 
 }  // namespace lockstep::trainer

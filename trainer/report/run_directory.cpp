@@ -19,7 +19,7 @@ namespace {
 namespace fs = std::filesystem;
 
 Error cannot_make(const fs::path& directory, const std::error_code& error) {
-  return {Fault::config, "cannot make the run directory '" + directory.string() + "': " + error.message(),
+  return {Fault::config, "cannot create the run directory '" + directory.string() + "': " + error.message(),
           "choose another with --run-dir"};
 }
 
@@ -80,7 +80,7 @@ std::string make_run_directory(const std::string& wanted, const std::string& nam
                                const std::string& resolved_config, RunClaim* claim) {
   const fs::path directory = wanted.empty() ? fresh_directory(name) : fs::path(wanted);
   if (!resume && holds_run(directory)) {
-    throw Error(Fault::config, "the run directory '" + directory.string() + "' holds another run",
+    throw Error(Fault::config, "the run directory '" + directory.string() + "' already contains a run",
                 "continue it with --resume, or choose another with --run-dir");
   }
   make_writable(directory);

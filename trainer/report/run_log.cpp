@@ -51,11 +51,11 @@ class TerminalLog final : public RunLog {
     print("model    " + facts.model + ", " + std::to_string(facts.parameters) + " parameters, on " +
           facts.device);
     print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) + " steps an epoch");
-    print("ranks    " + std::to_string(facts.ranks) + " over " + facts.world + ", all-reduce " +
+    print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world + ", all-reduce " +
           facts.schedule + ", compression " + facts.compressor + ", " + std::to_string(facts.buckets) +
-          " bucket(s)");
+          " gradient bucket(s)");
     print("batch    " + std::to_string(facts.global_batch) +
-          " a step = " + std::to_string(facts.microbatches_per_step) + " microbatches of " +
+          " samples per step = " + std::to_string(facts.microbatches_per_step) + " microbatch(es) of " +
           std::to_string(facts.microbatch));
     print("steps    " + std::to_string(facts.first_step) + " to " + std::to_string(facts.steps) +
           "; run directory " + directory_);
@@ -107,9 +107,10 @@ class TerminalLog final : public RunLog {
           (figures_.timed() ? speed_text(per_second) : ""));
     if (end.target) print("target   " + target_text(*end.target));
     if (end.energy_j >= 0) print(energy_text(end.energy_j, here_s));
-    for (const Latecomer& late : end.late.worst(1)) print("late     " + late_text(late, "", end.late));
+    for (const Latecomer& late : end.late.worst(1)) print("slowest  " + late_text(late, "", end.late));
     if (noise_) note(noise_text(*noise_, facts_.global_batch));
-    print("hash     parameters " + hash_text(end.parameter_hash) + ", state " + hash_text(end.state_hash));
+    print("hash     parameters " + hash_text(end.parameter_hash) +
+          (end.state_hash == 0 ? "" : ", state " + hash_text(end.state_hash)));
     print("results  " + directory_ + "/summary.json, metrics.jsonl, " +
           (end.checkpoint.empty() ? "no checkpoint" : end.checkpoint));
   }
@@ -131,7 +132,7 @@ class TerminalLog final : public RunLog {
     const std::string refusal = metrics_.put(line.dump());
     if (!refusal.empty() && !waits_)
       print("note     cannot write " + directory_ + "/metrics.jsonl: " + refusal +
-            "; the run goes on, its lines wait");
+            "; training continues and its lines are buffered");
     waits_ = !refusal.empty();
   }
   /// Samples a second.
@@ -139,9 +140,10 @@ class TerminalLog final : public RunLog {
     return step_ms > 0 ? 1e3 * static_cast<double>(facts_.global_batch) / step_ms : 0;
   }
   [[nodiscard]] std::string speed_text(double per_second) const {
-    return fmt::format(": {:.1f} ms a step (p95 {:.1f}), {:.0f} {}/s, {:.1f} ms waiting for peers",
-                       figures_.median_ms(), figures_.p95_ms(), per_second * facts_.units_per_sample,
-                       facts_.unit, figures_.exposed_ms());
+    const std::string wait =
+        facts_.ranks > 1 ? fmt::format(", communication wait {:.1f} ms per step", figures_.exposed_ms()) : "";
+    return fmt::format(": {:.1f} ms per step (p95 {:.1f}), {:.0f} {}/s{}", figures_.median_ms(),
+                       figures_.p95_ms(), per_second * facts_.units_per_sample, facts_.unit, wait);
   }
   /// Null where no step was timed.
   [[nodiscard]] Json timed(double figure) const { return figures_.timed() ? Json(figure) : Json(); }
@@ -228,14 +230,14 @@ class TerminalLog final : public RunLog {
         {fmt::format("step {:6d}/{}", done, facts_.steps), 0},
         {live_ && blocks_ ? small_curve(losses_, std::min<std::size_t>(24, columns / 4)) : "", 3},
         {fmt::format("loss {:.4f}", result.loss), 1},
-        {fmt::format("rate {:.2e}", result.rate), 6},
+        {fmt::format("lr {:.2e}", result.rate), 6},
         {fmt::format("{:.1f} ms", 1e3 * record.seconds), 5},
         {fmt::format("{:.0f} {}/s",
                      static_cast<double>(facts_.global_batch) * facts_.units_per_sample / record.seconds,
                      facts_.unit),
          4},
-        {"left " + duration_text(left) +
-             (std::isinf(record.job_left_s) ? "" : ", the job ends in " + duration_text(record.job_left_s)),
+        {"ETA " + duration_text(left) +
+             (std::isinf(record.job_left_s) ? "" : ", time limit in " + duration_text(record.job_left_s)),
          2}};
     if (!live_) return print(fitted_line(parts, columns));
     std::printf("\r\033[K%s", fitted_line(parts, columns - 1).c_str());

@@ -45,7 +45,7 @@ const SinkRegistry& sinks() {
 
 const Setting& sinks_setting() {
   static const auto kWords = [] {
-    std::pair<std::string, std::string> words{"", "write the log in these forms too"};
+    std::pair<std::string, std::string> words{"", "additional log formats (loggers)"};
     for (const auto& row : sinks().rows()) {
       words.second +=
           (words.first.empty() ? ": " : "; ") + std::string(row.name) + ", " + std::string(row.summary);

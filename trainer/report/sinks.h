@@ -1,5 +1,5 @@
-// Logs of a run in the forms of other programs, each one file and one row here. They hear what the run's own
-// log hears (run_log.h), and none of them can end a run: what cannot be written is said once and left out.
+// Log sinks for other tools' formats, each with one source file and one registry entry. They receive the same
+// events as the main log (run_log.h). A write error never fails the run; it is reported once.
 #pragma once
 
 #include <chrono>
@@ -14,9 +14,9 @@
 namespace lockstep::trainer {
 
 struct SinkPlace {
-  std::string directory;  ///< of the run
+  std::string directory;  ///< the run directory
   std::int64_t log_every = 1;
-  /// When this process first accessed the data set, which is before its logs are opened.
+  /// When this process first accessed the dataset, which is before its logs are opened.
   std::chrono::system_clock::time_point data_opened = std::chrono::system_clock::now();
 };
 
@@ -24,10 +24,10 @@ using SinkRegistry = Registry<RunLog, const SinkPlace&>;
 [[nodiscard]] const SinkRegistry& sinks();
 extern const SinkRegistry::Row kTensorboard, kMlperf;
 
-/// `sinks` of section "run", which names rows of the table.
+/// The setting run.sinks, whose values are registry entries.
 [[nodiscard]] const Setting& sinks_setting();
 
-/// One log that passes everything on to `first` and to the sinks called `names`.
+/// A log that forwards every event to `first` and to the sinks listed in `names`.
 [[nodiscard]] std::unique_ptr<RunLog> with_sinks(std::unique_ptr<RunLog> first,
                                                  const std::vector<std::string>& names,
                                                  const SinkPlace& place);

@@ -1,6 +1,5 @@
-// What the steps of a run were usually like. The first step of a process allocates and warms caches, so it is
-// left out. A usual step is the median one; where ranks meet in some steps alone, which are not like the
-// others, it is the mean.
+// Step time and traffic statistics. The first step of a process is warmup and is excluded. The typical value
+// is the median, or the mean if ranks synchronise only in some steps, since those differ from the rest.
 #pragma once
 
 #include <cstddef>
@@ -12,19 +11,19 @@ namespace lockstep::trainer {
 
 class StepFigures {
  public:
-  /// Steps that sent nothing for the sake of a measurement are left out. `first`: of this process.
+  /// Ignores steps whose all-reduce was disabled for a measurement. `first`: the first step of this process.
   void note(const StepResult& result, double seconds, bool first);
 
-  /// False where the process made no step but its first: the times below are 0 then.
+  /// False if the process ran no step after its first; the times below are then 0.
   [[nodiscard]] bool timed() const { return !milliseconds_.empty(); }
   [[nodiscard]] double median_ms() const;
   [[nodiscard]] double p95_ms() const;
   [[nodiscard]] double mean_ms() const;
   [[nodiscard]] double usual_ms() const { return usual_of(milliseconds_); }
-  /// Waiting for other ranks.
+  /// Typical time spent waiting for other ranks.
   [[nodiscard]] double exposed_ms() const { return usual_of(exposed_); }
-  /// What this rank sends. Comparing with the true sum sends more than training, so a median leaves out steps
-  /// that did; a mean takes them, for they may be all in which ranks meet.
+  /// Typical bytes sent per step by this rank. Steps that sample the compression error send extra bytes, so
+  /// the median excludes them. The mean includes them, because they may be the only steps that synchronise.
   [[nodiscard]] double wire_bytes() const;
 
  private:
@@ -32,7 +31,7 @@ class StepFigures {
   [[nodiscard]] double usual_of(const std::vector<double>& steps) const;
 
   std::vector<double> milliseconds_, exposed_, wire_bytes_, unsampled_wire_bytes_;
-  std::size_t meetings_ = 0;  ///< steps in which ranks agreed
+  std::size_t meetings_ = 0;  ///< steps in which ranks synchronised
 };
 
 }  // namespace lockstep::trainer

@@ -86,7 +86,8 @@ Lateness lateness_of(const std::vector<std::vector<StepWait>>& waits) {
 
 std::string late_text(const Latecomer& late, const std::string& host, const Lateness& in) {
   return fmt::format(
-      "rank {}{} came last in {:.0f} % of {} steps: the others waited {:.1f} ms a step for it ({:.0f} %)",
+      "rank {}{} was the straggler in {:.0f} % of {} steps: the other ranks waited {:.1f} ms per step for it "
+      "({:.0f} % of the step time)",
       late.rank, host.empty() ? "" : " on " + host, 100 * in.share(late), in.steps, in.cost_ms(late),
       in.seconds > 0 ? 100 * late.cost_s / in.seconds : 0);
 }

@@ -1,6 +1,6 @@
-// Who comes last to the exchange of gradients, and what that costs the others. The rank that comes last waits
-// least: what the others wait longer than it, they wait for it. Each rank notes its own waits, and ranks
-// compare them only where they meet anyway.
+// Straggler detection. The last rank to reach the gradient all-reduce waits least, and the extra wait of the
+// other ranks is attributed to it. Each rank records its own wait times; they are compared only at existing
+// synchronisation points.
 #pragma once
 
 #include <cstddef>
@@ -15,47 +15,47 @@ namespace lockstep::trainer {
 /// One step of one rank.
 struct StepWait {
   float seconds = 0;
-  float waited_s = 0;  ///< for the others' gradients
+  float waited_s = 0;  ///< wait for the other ranks' gradients
 };
 
-/// What the others waited for one rank.
+/// The delay that one rank caused.
 struct Latecomer {
   int rank = 0;
-  std::int64_t steps = 0;  ///< in which it came last, and cost the others a hundredth of the step
-  double cost_s = 0;       ///< that another rank waited for it, on average, in all steps together
+  std::int64_t steps = 0;  ///< steps in which it was last and cost the others 1 % of the step
+  double cost_s = 0;       ///< total wait for it, averaged over the other ranks
 };
 
-/// Some steps, and who was late in them.
+/// Straggler statistics over a range of steps.
 struct Lateness {
   std::int64_t steps = 0;
-  double seconds = 0;            ///< that the steps took
+  double seconds = 0;            ///< total duration of the steps
   std::vector<Latecomer> ranks;  ///< by rank
   Lateness& operator+=(const Lateness& more);
-  /// Who cost the others most comes first; only who cost something, and at most so many.
+  /// Up to `count` ranks that caused a delay, sorted by decreasing delay.
   [[nodiscard]] std::vector<Latecomer> worst(std::size_t count) const;
-  /// Of the steps: in which it came last.
+  /// The fraction of steps in which this rank was last.
   [[nodiscard]] double share(const Latecomer& late) const noexcept;
-  /// What the others waited for it, in each step on average.
+  /// The other ranks' mean wait for this rank, per step.
   [[nodiscard]] double cost_ms(const Latecomer& late) const noexcept;
 };
 
-/// `waits`: by rank, then by step; as many steps for each.
+/// `waits` is indexed [rank][step]; all ranks have the same number of steps.
 [[nodiscard]] Lateness lateness_of(const std::vector<std::vector<StepWait>>& waits);
 
-/// "rank 2 on n2 came last in 80 % of 400 steps: the others waited 12.1 ms a step for it (9 %)".
+/// "rank 2 on n2 was the straggler in 80 % of 400 steps: the other ranks waited 12.1 ms per step ...".
 [[nodiscard]] std::string late_text(const Latecomer& late, const std::string& host, const Lateness& in);
 
 class Latecomers {
  public:
-  /// The share of a step from which on a rank that is mostly the last is worth a note.
+  /// A persistent straggler is reported once it costs this fraction of the step time.
   static constexpr double kNotable = 0.05;
 
-  /// This rank has done a step.
+  /// Records a step of this rank.
   void note(const StepWait& wait);
-  /// Collective; where ranks wait for each other anyway. A sentence when one rank has been late persistently
-  /// since it was called last, and that was not said before; else empty. The same on all ranks.
+  /// Collective; call at an existing synchronisation point. Returns a note if a rank not yet reported has
+  /// been a persistent straggler since the last call; otherwise empty. The result is the same on all ranks.
   [[nodiscard]] std::string compare(comm::Control& control);
-  /// Of all steps that were compared.
+  /// Totals over all steps compared so far.
   [[nodiscard]] const Lateness& so_far() const noexcept { return so_far_; }
 
  private:

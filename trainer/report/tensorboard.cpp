@@ -106,7 +106,7 @@ class TensorboardLog final : public RunLog {
   /// Readers find nothing behind half a record, so the first refusal ends the file.
   void put(const std::string& message) {
     if (!file_.is_open() || (file_ << tensorboard_record(message)).flush()) return;
-    log::warn("cannot write {}: TensorBoard will not see what comes", path_);
+    log::warn("cannot write {}: TensorBoard logging is disabled from here on", path_);
     file_.close();
   }
 
@@ -158,7 +158,7 @@ std::string scalars_event(double wall_time, std::int64_t step,
 }
 
 const SinkRegistry::Row kTensorboard{"tensorboard",
-                                     "event files in the run directory",
+                                     "TensorBoard event files in the run directory",
                                      {},
                                      [](const Options&, const SinkPlace& place) -> std::unique_ptr<RunLog> {
                                        return std::make_unique<TensorboardLog>(place);

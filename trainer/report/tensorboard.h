@@ -13,12 +13,12 @@ namespace lockstep::trainer {
 /// CRC-32C (Castagnoli), which iSCSI and TFRecord use.
 [[nodiscard]] std::uint32_t crc32c(std::string_view bytes);
 
-/// A message as it lies in the file.
+/// Frames a message as a record of the event file.
 [[nodiscard]] std::string tensorboard_record(std::string_view message);
 
 /// The first message of a file.
 [[nodiscard]] std::string version_event(double wall_time);
-/// What earlier files tell of `step` and later steps is to be forgotten: a resumed run repeats them.
+/// Makes TensorBoard discard earlier files' events from `step` on, which a resumed run repeats.
 [[nodiscard]] std::string restart_event(double wall_time, std::int64_t step);
 [[nodiscard]] std::string scalars_event(double wall_time, std::int64_t step,
                                         const std::vector<std::pair<std::string, float>>& scalars);

@@ -127,8 +127,8 @@ void Saver::await_writing() {
     close(written.step, written.seconds.get());
   } catch (const Error& error) {
     if (error.fault() != Fault::checkpoint) throw;
-    run_.log.note("no checkpoint of step " + std::to_string(written.step) +
-                  ", the run goes on: " + error.what() + "; " + kept_text());
+    run_.log.note("cannot save the checkpoint of step " + std::to_string(written.step) +
+                  ", training continues: " + error.what() + "; " + kept_text());
   }
   const std::lock_guard guard(lock_);
   writing_.reset();
@@ -183,7 +183,7 @@ void Saver::save_alone() noexcept {
     write_alone(run_.at, gather(run_.at, true, true));
     run_.at.saved = run_.at.done;
   } catch (const std::exception& error) {
-    log::warn("no checkpoint of step {}: {}", run_.at.done, error.what());
+    log::warn("cannot save the checkpoint of step {}: {}", run_.at.done, error.what());
   }
 }
 
@@ -216,19 +216,21 @@ std::string Saver::save_meanwhile(Progress at) noexcept {
       at.saved = at.done;
     }
   } catch (const std::exception& error) {
-    log::warn("no checkpoint of step {}: {}", at.done, error.what());
+    log::warn("cannot save the checkpoint of step {}: {}", at.done, error.what());
   }
   return kept_text(at);
 }
 
 std::string Saver::kept_text(const Progress& at) const {
-  if (at.done == 0) return "no step was finished: --resume begins the run";
+  if (at.done == 0) return "no step was completed: --resume starts from the beginning";
   if (at.saved < 0) return "no checkpoint was written yet";
   const std::string place = run_.directory + "/" + checkpoint_name(at.saved);
-  const std::string how = ": go on from it with --resume";
+  const std::string how = ": continue from it with --resume";
   if (at.saved == at.done) {
-    return place + " keeps " +
-           (at.done == 1 ? "the only step" : "all " + std::to_string(at.done) + " steps") + how;
+    return place + " contains " +
+           (at.done == 1 ? "the only completed step"
+                         : "all " + std::to_string(at.done) + " completed steps") +
+           how;
   }
   return "the newest checkpoint is " + place + ", " + std::to_string(at.done - at.saved) +
          " step(s) behind and " + age_text(place) + how;

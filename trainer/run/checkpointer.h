@@ -1,9 +1,9 @@
-// What a run keeps of itself: when a checkpoint is due, what goes into it, and what is said of it.
-// Checkpoints that settings ask for are written at their steps. Guards bridge the time between: one before
-// every evaluation, and one when rank 0's clock says so.
+// Checkpointing: when a checkpoint is due, what it contains, and how it is reported. Scheduled checkpoints
+// are written at the configured steps. Periodic checkpoints (`guard`) cover the time between them: one before
+// every evaluation, and one whenever rank 0's timer expires.
 //
-// Training does not wait for the disk: a thread writes a copy of the state. On the host that thread makes the
-// copy too, while the next step runs up to its update.
+// Saving is asynchronous: a background thread writes a copy of the state. On the CPU that thread also makes
+// the copy, while the next step runs up to its optimizer update.
 #pragma once
 
 #include <chrono>
@@ -22,61 +22,61 @@ namespace lockstep::trainer {
 
 /// Why a checkpoint is written.
 enum class Occasion : std::uint8_t {
-  guard,  ///< nobody asked for it
-  asked,  ///< a setting did
-  last,   ///< the run ends: if it cannot be written, that is the run's error
+  guard,  ///< periodic or before an evaluation
+  asked,  ///< scheduled by a setting
+  last,   ///< final: a write error fails the run
 };
 
 class Saver {
  public:
-  /// What it looks at, lent by the run.
+  /// Non-owning references to the run's components.
   struct Subject {
     const Config& config;
     const std::string& directory;
     RunLog& log;
-    comm::Control& control;  ///< nobody else's
+    comm::Control& control;  ///< for exclusive use
     Stream& compute;
     StepEngine& engine;
     Progress& at;
-    const StateMap& constants;  ///< what every checkpoint of this run states
+    const StateMap& constants;  ///< stored in every checkpoint of this run
   };
   explicit Saver(const Subject& run);
 
-  /// True on rank 0 when `checkpoint.every_minutes` have passed since the newest checkpoint. Saving takes a
-  /// twentieth of the time at most: where it takes longer, the interval is stretched.
+  /// True on rank 0 once `checkpoint.every_minutes` have passed since the newest checkpoint. The interval is
+  /// extended if necessary so that saving takes at most 5 % of the time.
   [[nodiscard]] bool due() const;
-  /// Collective; nothing is in flight. Begins to save the model after the step that is done, once, when what
-  /// it began before is written. The last one blocks and throws when it cannot be written; of the others
-  /// finish_writing() says so, and the run goes on.
+  /// Collective; no step may be in flight. Waits for the previous write, then starts saving the last
+  /// completed step unless it is already saved. The final save blocks and throws on failure; other failures
+  /// are logged by finish_writing(), and training continues.
   void save(Occasion occasion);
-  /// Blocks until what save() began is on the disk or has failed.
+  /// Blocks until the write started by save() has completed or failed.
   void finish_writing();
-  /// The same if that is so by now.
+  /// Non-blocking finish_writing(): does nothing while the write is in progress.
   void look();
-  /// After finish_writing(). Adds to the checkpoint of this step, if there is one, what an evaluation found.
+  /// Call after finish_writing(). Adds the evaluation result to this step's checkpoint, if there is one.
   void add_evaluation();
-  /// By this rank alone, after an error that left the weights whole. Does nothing where ranks know different
-  /// things (compression, a sharded optimizer), or when the disk does not take it.
+  /// Saves from this rank alone after an error that left the weights intact. Does nothing if there is
+  /// per-rank state (compression, a sharded optimizer) or if the write fails.
   void save_alone() noexcept;
-  /// On rank 0, by another thread while steps run: saves the model as it was after the last update. Returns
-  /// what is kept then. `at`: the progress of the run when they began to run.
+  /// Called on rank 0 from another thread while steps run. Saves the model as of the last update and returns
+  /// the resulting kept_text(). `at`: the run's progress when those steps started.
   [[nodiscard]] std::string save_meanwhile(Progress at) noexcept;
-  /// What is kept, where, and how old it is, for a message.
+  /// Describes the newest checkpoint (path, steps and age) for a message.
   [[nodiscard]] std::string kept_text() const { return kept_text(run_.at); }
-  /// Seconds that the longest save took; 0: none was written yet.
+  /// Duration of the longest save in seconds; 0 before the first.
   [[nodiscard]] double save_s() const noexcept { return save_s_; }
-  /// Seconds that save() and finish_writing() have taken of the caller.
+  /// Total seconds for which save() and finish_writing() blocked the caller.
   [[nodiscard]] double blocked_s() const noexcept { return blocked_s_; }
 
  private:
   using Clock = std::chrono::steady_clock;
   [[nodiscard]] std::string kept_text(const Progress& at) const;
-  /// What a thread writes.
+  /// A background write in progress.
   struct Writing {
     std::int64_t step = 0;
     std::shared_future<double> seconds;
   };
-  /// `alone`: all that a checkpoint holds; else this rank's part of it. `spare`: see StateMap.
+  /// Gathers the complete checkpoint if `alone`, otherwise this rank's shard. `spare`: see StateMap.
   [[nodiscard]] Checkpoint gather(const Progress& at, bool guard, bool alone,
                                   StateMap::Entries spare = {}) const;
   [[nodiscard]] KeepRule rule(const Progress& at) const;
@@ -93,10 +93,10 @@ class Saver {
   bool background_;
   double save_s_ = 0;
   double blocked_s_ = 0;
-  mutable std::mutex lock_;  ///< of what save_meanwhile() looks at
+  mutable std::mutex lock_;  ///< protects the state that save_concurrently() reads
   std::optional<Writing> writing_;
   std::int64_t newest_ = -1;
-  StateMap::Entries spare_;  ///< of the last checkpoint; the writing thread's while there is one
+  StateMap::Entries spare_;  ///< reused buffers; owned by the writer thread while it runs
   Clock::time_point last_ = Clock::now();
 };
 

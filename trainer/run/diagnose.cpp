@@ -54,8 +54,8 @@ std::string examine(Replica& replica, const data::Microbatch& batch, FlatSpan st
   copy_to_host(loss_sum.span, &loss);
   const std::string slot = first_bad_slot(replica.store());
   if (std::isfinite(loss) && slot.empty()) return {};
-  return std::string(std::isfinite(loss) ? "the loss is finite" : "the loss is not finite") +
-         (slot.empty() ? "" : ", first bad gradient in slot '" + slot + "'") + ", samples " +
+  return std::string(std::isfinite(loss) ? "the loss is finite" : "the loss is NaN or Inf") +
+         (slot.empty() ? "" : ", first non-finite gradient in parameter '" + slot + "'") + ", samples " +
          sample_list(batch);
 }
 
@@ -76,16 +76,17 @@ std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, const Bat
     if (!findings[rank].empty())
       all += (all.empty() ? "" : "; ") + ("rank " + std::to_string(rank)) + ": " + findings[rank];
   }
-  return all.empty() ? "every rank's own gradients are finite: their sum overflowed" : all;
+  return all.empty()
+             ? "the local gradients of all ranks are finite, but their sum overflowed in the all-reduce"
+             : all;
 }
 
 Error diverged(std::int64_t step, const std::string& culprit, bool skips) {
-  return {Fault::diverged, "step " + std::to_string(step) + " is not finite: " + culprit,
+  return {Fault::diverged, "step " + std::to_string(step) + " produced NaN or Inf: " + culprit,
           skips ? "more than train.max_skips steps were skipped: lower the learning rate or clip gradients"
                 : "lower the learning rate, clip gradients (train.clip_norm), or set "
-                  "train.on_nonfinite=skip; `lockstep data "
-                  "info` counts numbers in the data that are none, data.missing=mask feeds the mean in their "
-                  "place"};
+                  "train.on_nonfinite=skip; check the data for NaN with `lockstep data info`, and set "
+                  "data.missing=mask to replace missing values with the mean"};
 }
 
 void require_same_settings(const Config& config, comm::Control& control) {
@@ -98,7 +99,7 @@ void require_same_settings(const Config& config, comm::Control& control) {
     constexpr std::string_view kNow = ", now ";
     change.replace(change.rfind(kNow), kNow.size(), " on rank 0, ");
     throw Error(Fault::config, "ranks have different settings: " + change + " here",
-                "start all ranks with the same recipe and the same --set");
+                "start all ranks with the same config and the same --set options");
   }
 }
 
@@ -114,11 +115,12 @@ void require_same_storage(const SlotLayout& layout, comm::Control& control) {
   std::string here, there;
   while (here == there && std::getline(first, here) && std::getline(second, there)) {
   }
-  throw Error(Fault::device,
-              "rank " + std::to_string(rank) + " stores weights in another order (" + there +
-                  ") than rank 0 (" + here + "): their processors differ",
-              "train on nodes of one kind (sbatch --constraint), or let all ranks compute as the oldest "
-              "processor does: export ONEDNN_MAX_CPU_ISA=AVX2 (with mpirun: -x ONEDNN_MAX_CPU_ISA=AVX2)");
+  throw Error(
+      Fault::device,
+      "rank " + std::to_string(rank) + " stores weights in a different memory layout (" + there +
+          ") than rank 0 (" + here + "): their processors differ",
+      "train on nodes of one CPU type (sbatch --constraint), or limit all ranks to the instruction set of "
+      "the oldest CPU: export ONEDNN_MAX_CPU_ISA=AVX2 (with mpirun: -x ONEDNN_MAX_CPU_ISA=AVX2)");
 }
 
 void check_replicas_agree(const ParameterStore& store, std::int64_t step, comm::Control& control) {
@@ -128,7 +130,7 @@ void check_replicas_agree(const ParameterStore& store, std::int64_t step, comm::
   for (std::size_t rank = 0; rank < hashes.size(); ++rank) {
     if (hashes[rank] == hashes[0]) continue;
     throw Error(Fault::communication,
-                "rank " + std::to_string(rank) + " holds other parameters (" +
+                "rank " + std::to_string(rank) + " has different parameters (" +
                     hash_text(static_cast<std::uint64_t>(hashes[rank])) + ") than rank 0 (" +
                     hash_text(static_cast<std::uint64_t>(hashes[0])) + ") at step " + std::to_string(step),
                 "all ranks must run the same program on the same kind of processor and read the same files");

@@ -48,9 +48,9 @@ bool Ending::reached(const Progress& at) const {
 }
 
 std::string Ending::reason(const Progress& at) const {
-  if (reached(at)) return "it has reached " + at.reached + " (train.until)";
+  if (reached(at)) return "reached the target " + at.reached + " (train.until)";
   if (!at.out_of_patience(patience_)) return "";
-  return fmt::format("since step {} no evaluation was better (train.patience)", at.best_step.value_or(0));
+  return fmt::format("no improvement since step {} (train.patience)", at.best_step.value_or(0));
 }
 
 std::optional<TargetEnd> Ending::target(const Progress& at) const {

@@ -1,5 +1,5 @@
-// Why a training ends before its last step: an evaluation reached its target, or evaluations get no better.
-// And where its time went, as far as a target asks for it.
+// Early stopping: training ends when an evaluation reaches the target or evaluations stop improving. Also
+// tracks the breakdown of the time to reach the target.
 #pragma once
 
 #include <chrono>
@@ -15,17 +15,17 @@ namespace lockstep::trainer {
 class Ending {
  public:
   using Clock = std::chrono::steady_clock;
-  /// This process began at `began`, to go on from `at`.
+  /// `began`: the start time of this process; `at`: the progress it resumes from.
   Ending(const Config& config, const Progress& at, Clock::time_point began);
 
-  /// A step is done. `data_s` and `saving_s`: what this process has waited for both until now.
+  /// Call after each step. `data_s`, `saving_s`: this process's total waits for data and for checkpoints.
   void step(Progress& at, double data_s, double saving_s) const;
-  /// The same after an evaluation, which `at` has taken note of.
+  /// Like step(), after an evaluation that is already recorded in `at`.
   void judge(Progress& at, const Evaluation& found, double data_s, double saving_s);
 
-  /// Why no step follows the newest evaluation; empty: training goes on. The same on every rank.
+  /// The reason to stop after the latest evaluation; empty to continue. The same on every rank.
   [[nodiscard]] std::string reason(const Progress& at) const;
-  /// What became of the target; none where there is none.
+  /// Whether and when the target was reached; none if no target is set.
   [[nodiscard]] std::optional<TargetEnd> target(const Progress& at) const;
 
  private:
@@ -35,7 +35,7 @@ class Ending {
   Target target_;
   std::int64_t patience_;
   Clock::time_point began_;
-  SpentTime before_;  ///< by other processes; with the start of this one
+  SpentTime before_;  ///< time of earlier processes, plus this one's startup
   double evaluation_s_ = 0;
 };
 

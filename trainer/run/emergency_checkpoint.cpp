@@ -47,7 +47,7 @@ void UrgentSaver::watch() {
   at_.done = done_;
   at_.wire_bytes = wire_bytes_;
   const std::string kept = saver_.save_meanwhile(at_);
-  log::warn("asked to stop by {} while a step is under way; {}", reason_(), kept);
+  log::warn("asked to stop by {} during a step; {}", reason_(), kept);
 }
 
 }  // namespace lockstep::trainer

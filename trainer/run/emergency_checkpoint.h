@@ -1,6 +1,6 @@
-// A launcher that ends a job kills its ranks a second after it asked them to stop, and a step may take
-// longer. So a thread of rank 0 looks out for the request: when the loop has not come to it soon, it saves
-// the model as the last finished step left it, while the step at work goes on.
+// A launcher may kill ranks one second after signalling them, and a step can take longer than that. A thread
+// on rank 0 therefore watches for stop requests. If the training loop does not respond promptly, the thread
+// saves the model as of the last completed step while the current step continues.
 #pragma once
 
 #include <atomic>
@@ -18,20 +18,20 @@ namespace lockstep::trainer {
 
 class UrgentSaver {
  public:
-  /// `reason`: why the run shall stop, or empty; called by the thread.
+  /// `reason` is polled by the thread and returns the reason to stop, or an empty string.
   UrgentSaver(Saver& saver, std::function<std::string()> reason);
   ~UrgentSaver() { call_off(); }
   UrgentSaver(const UrgentSaver&) = delete;
   UrgentSaver& operator=(const UrgentSaver&) = delete;
 
-  /// Steps run from here on.
+  /// Call before a sequence of steps starts.
   void begin(const Progress& at);
-  /// One more is finished.
+  /// Call after each completed step.
   void finished(const Progress& at) noexcept {
     done_ = at.done;
     wire_bytes_ = at.wire_bytes;
   }
-  /// Steps have ended, or were given up. Waits for a save that has begun.
+  /// Call when the steps have completed or were aborted. Waits for a save in progress.
   void end();
 
  private:

@@ -1,4 +1,4 @@
-// What a run takes of the devices that compute, where these count it.
+// Measures a run's energy consumption on devices that have an energy counter.
 #pragma once
 
 #include <chrono>
@@ -10,11 +10,11 @@ namespace lockstep::trainer {
 
 class EnergyUse {
  public:
-  /// Collective: of ranks that share a device one counts.
+  /// Collective. A device shared by several ranks is counted once.
   EnergyUse(Device device, comm::Control& control);
-  /// Between steps, at least once a minute: counters begin again.
+  /// Call between steps, at least once per minute, because the counters wrap around.
   void look();
-  /// Collective. Joules of all devices since it was made; negative where one does not tell.
+  /// Collective. Joules used by all devices since construction; negative if any device has no counter.
   [[nodiscard]] double joules(comm::Control& control) const;
 
  private:

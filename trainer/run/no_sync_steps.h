@@ -1,8 +1,8 @@
-// Measures what sending gradients costs a step (debug.unsent_from): steps with and without it take turns in
-// one run, and all else they do alike. The difference is the exposed communication, with the memory and the
-// cores that it takes from computing, which no clock around a wait sees.
+// Measures communication overhead (debug.unsent_from) by alternating otherwise identical steps with and
+// without gradient all-reduce. The difference is the exposed communication time, including contention for
+// memory bandwidth and cores, which timing the wait alone would miss.
 //
-// Ranks train by themselves in the steps without, so the weights of before come back at the end.
+// Replicas diverge without the all-reduce, so the earlier weights are restored at the end.
 #pragma once
 
 #include <cstdint>
@@ -12,7 +12,7 @@
 
 namespace lockstep::trainer {
 
-/// Steps of a turn. The first of them still feels the turn before.
+/// Steps per block. The first step of a block is still affected by the previous block.
 inline constexpr std::int64_t kUnsentTurn = 6;
 
 class UnsentSteps {
@@ -22,12 +22,12 @@ class UnsentSteps {
 
   /// Collective. Before `step` is enqueued.
   void before(std::int64_t step, StepEngine& engine, Stream& compute);
-  /// Collective, while nothing is in flight. Brings back the weights of before, if any step came without.
+  /// Collective; no step may be in flight. Restores the saved weights if any step skipped its all-reduce.
   void end(StepEngine& engine);
 
  private:
   std::int64_t from_;
-  StateMap model_;  ///< empty: all steps so far were sent
+  StateMap model_;  ///< empty until a step skips its all-reduce
 };
 
 }  // namespace lockstep::trainer

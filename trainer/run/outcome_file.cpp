@@ -80,7 +80,7 @@ void write_failure(const std::string& directory, const Standing& at) noexcept {
     if (!now.is_object() || now.value("status", "") != "running") return;
     write(directory, outcome_json(directory, "failed", code, reason, at));
   } catch (const std::exception& error) {
-    log::warn("cannot tell how the run ended: {}", error.what());
+    log::warn("cannot record the outcome of the run: {}", error.what());
   }
 }
 

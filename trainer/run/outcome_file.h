@@ -1,5 +1,5 @@
-// outcome.json in the run directory: how a run ended. Launchers report the codes of ranks that they killed;
-// this file tells what happened. It says "running" from the start, so a run that was killed is known by that.
+// outcome.json in the run directory records how a run ended, since launchers often report the exit codes of
+// ranks they killed. The status is "running" from the start, so a killed run keeps that status.
 #pragma once
 
 #include <optional>
@@ -9,13 +9,12 @@
 
 namespace lockstep::trainer {
 
-/// The claim on `directory` is this job's: its run begins, from the checkpoint that is there.
+/// Marks the run as running from the existing checkpoint. This job must hold the lock on `directory`.
 void open_outcome(const std::string& directory);
-/// For rank 0, after the run came to an end.
+/// Called on rank 0 after the run has ended.
 void write_outcome(const std::string& directory, const Outcome& outcome, const Standing& at);
-/// For every rank that an error reaches, while it is handled (in a catch clause). The first counts: what
-/// follows on other ranks follows from it. `at` is empty where no step was begun, `directory`
-/// where none was claimed.
+/// Called from a catch clause on every rank that sees an error. Only the first failure is recorded, as later
+/// ones are its consequences. `at` is empty if no step was started; `directory` is empty if none was locked.
 void write_failure(const std::string& directory, const Standing& at) noexcept;
 
 }  // namespace lockstep::trainer

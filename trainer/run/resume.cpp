@@ -54,7 +54,7 @@ std::optional<Config> stored_config(const std::string& run_directory, comm::Cont
 void note_changes(const Config& config, const Config& before, std::vector<std::string>& notes) {
   const std::size_t list = notes.size();
   notes.emplace_back(
-      "the configuration differs from the one that wrote the checkpoint: the run goes on under the new one");
+      "the configuration differs from the one that wrote the checkpoint; resuming with the new settings");
   const char* separator = ": ";
   for (const std::string& change : config.changes_since(before)) {
     notes[list] += std::exchange(separator, "; ") + change;
@@ -110,8 +110,9 @@ std::string unseen_text(const Config& config, const std::string& run_directory, 
   if (config.section("train").real("epochs") <= 0 || seen < 0 || seen >= wanted) return "";
   const std::int64_t left = (wanted - seen + plan.global - 1) / plan.global;
   return fmt::format(
-      "the run saw {} of {} samples: its steps had fewer than {}, and epochs count as if they always had as "
-      "many; for the rest go on with --set train.epochs=0 --set train.steps={}",
+      "the run trained on {} of {} samples: earlier steps used a global batch below {}, but epochs are "
+      "counted at the current size; to train on the rest, resume with --set train.epochs=0 --set "
+      "train.steps={}",
       seen, wanted, plan.global, done_after(run_directory) + left);
 }
 
@@ -131,10 +132,9 @@ std::string longer_text(const Config& config, const std::string& run_directory, 
   const double next = make_rate(config, plan.global, plan.steps).at(done);
   const std::optional<double> last = last_rate(run_directory, plan.global, done);
   return fmt::format(
-      "the run was done after {} steps and goes on to {}: its learning rate follows the schedule of the "
-      "longer "
+      "extending the finished run from {} to {} steps: the learning rate follows the schedule of the longer "
       "run, {:.3g} in the next step{}",
-      done, plan.steps, next, last ? fmt::format(", after {:.3g} in the last one", *last) : "");
+      done, plan.steps, next, last ? fmt::format(" (previously {:.3g})", *last) : "");
 }
 
 SavedRun find_saved_run(const Config& config, const std::string& run_directory, comm::Control& control) {
@@ -183,10 +183,9 @@ std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& comp
     compression.carry(saved);
   }
   if (other_units)
-    return "residuals of compression start at zero: those of the checkpoint are in the units of another "
-           "compressor";
-  if (!any) return "the checkpoint holds no residuals of compression: they start at zero";
-  return "residuals of compression were carried over from " + std::to_string(checkpoint.ranks) +
+    return "compression residuals start at zero: the saved ones are in the units of a different compressor";
+  if (!any) return "the checkpoint has no compression residuals: they start at zero";
+  return "compression residuals were carried over from " + std::to_string(checkpoint.ranks) +
          " rank(s): every rank starts from their mean";
 }
 
@@ -194,7 +193,7 @@ std::string load_replicas(const Checkpoint& checkpoint, StepEngine& engine, int 
   const bool own = engine.load_own(StateReader(checkpoint.mine));
   const bool as_many = checkpoint.ranks == ranks;
   if (own || as_many || engine.ranks_alike()) return "";
-  return "every rank starts from the model that all replicas had settled on";
+  return "every rank resumes from the checkpoint's synchronised model, because the number of ranks changed";
 }
 
 }  // namespace lockstep::trainer

@@ -1,5 +1,5 @@
-// What a resumed run takes from a checkpoint. What ranks saved each for themselves comes back at any number
-// of ranks: residuals of compression as their mean, parts of a sharded optimizer as whole slots.
+// Restores a run from a checkpoint. Per-rank state can be loaded on any number of ranks: compression
+// residuals are averaged, and optimizer shards are merged into full parameter tensors.
 #pragma once
 
 #include <exception>
@@ -18,13 +18,12 @@ namespace lockstep::trainer {
 
 class StepEngine;
 
-/// What a run directory offers to resume from.
+/// The resumable state found in a run directory.
 struct SavedRun {
-  std::optional<Checkpoint>
-      checkpoint;                    ///< the newest intact one, with the parts of a sharded optimizer joined
-  std::optional<ResumePoint> point;  ///< of that checkpoint
-  std::vector<std::string> notes;    ///< for the log
-  std::exception_ptr failure;  ///< there are checkpoints, but none is intact: a run that is done needs none
+  std::optional<Checkpoint> checkpoint;  ///< the newest intact one, with optimizer shards merged
+  std::optional<ResumePoint> point;      ///< of that checkpoint
+  std::vector<std::string> notes;        ///< for the log
+  std::exception_ptr failure;            ///< set if all checkpoints are corrupt; harmless for a finished run
 };
 
 /// Collective, blocking.
@@ -35,32 +34,31 @@ struct SavedRun {
 [[nodiscard]] std::optional<ResumePoint> resume_point_in(const Config& config,
                                                          const std::string& run_directory);
 
-/// For checkpoints: how batches were made, and from how many training samples.
+/// Stores the batch configuration and the number of training samples in a checkpoint.
 void save_batching(StateWriter& shared, const Config& config, const BatchPlan& plan, std::int64_t samples);
 
 /// A note if the training set had another size when the checkpoint was written; otherwise empty.
 [[nodiscard]] std::string samples_text(const Checkpoint& checkpoint, std::int64_t samples);
 
-/// For a run that was done: how many samples of the epochs that the config asks for it did not see, because
-/// its steps had fewer, and the settings that go on to them; empty: it saw all, or nobody knows.
+/// For a finished run whose earlier steps used a smaller batch: a note on the samples missing from the
+/// configured epochs and the settings to train on them. Empty if none are missing or the count is unknown.
 [[nodiscard]] std::string unseen_text(const Config& config, const std::string& run_directory,
                                       const BatchPlan& plan);
 
-/// Metric and split that evaluations of such samples are judged by: "accuracy of test".
+/// Identifies the evaluation metric and split: "accuracy of test". Stored in checkpoints and compared.
 [[nodiscard]] std::string judge_text(const Config& config, const data::LoaderSpec& samples);
 
-/// What changes for a run that was done after `done` steps and goes on to more; empty for others.
+/// A note on the learning rate if a run that finished after `done` steps is extended; otherwise empty.
 [[nodiscard]] std::string longer_text(const Config& config, const std::string& run_directory,
                                       const BatchPlan& plan, std::int64_t done);
 
-/// Collective, blocking. On as many ranks and with the same groups every rank goes on with its own residuals,
-/// bit for bit; otherwise every rank takes the mean of all ranks' residuals, and the sentence returned says
-/// so.
+/// Collective, blocking. With unchanged rank count and groups, each rank restores its own residuals exactly.
+/// Otherwise each rank loads the mean of all residuals, and a note is returned.
 [[nodiscard]] std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& compression,
                                          comm::Control& control);
 
-/// After load(), where replicas train by themselves: on as many ranks every one goes on with its own, bit for
-/// bit; otherwise all start from the settled model, and the sentence returned says so.
+/// Call after load(), for rules with local steps. With an unchanged rank count, each rank restores its own
+/// replica exactly. Otherwise all start from the synchronised model, and a note is returned.
 [[nodiscard]] std::string load_replicas(const Checkpoint& checkpoint, StepEngine& engine, int ranks);
 
 }  // namespace lockstep::trainer

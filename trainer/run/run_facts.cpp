@@ -15,7 +15,7 @@ std::string messages_text(const Config& config, const comm::World& world, Device
   if (device.kind != DeviceKind::cuda) return {};
   const std::string by =
       comm::gpu_messages_text(config.part_name("transport"), config.part("transport"), world);
-  return by.empty() ? by : ", GPU messages by " + by;
+  return by.empty() ? by : ", GPU communication by " + by;
 }
 
 }  // namespace

@@ -84,7 +84,7 @@ std::vector<std::string> drop_other_kinds(Checkpoint& checkpoint, const StateKin
     erase_scope(checkpoint.mine, kReplicaScope + ("/" + scope));
     if (held)
       notes.push_back(
-          fmt::format("the {} state is reset: the checkpoint holds that of '{}', and this run needs '{}'",
+          fmt::format("the {} state is reset: the checkpoint has state for '{}', but this run needs '{}'",
                       scope, excerpt(saved.text("kind")), excerpt(kind)));
   }
   return notes;
@@ -102,8 +102,8 @@ std::string migrate_frozen_rule(Checkpoint& checkpoint, const SyncTraits& rule, 
   if (rule.fragments == 1) return "";
   checkpoint.shared.entries.erase("sync/arriving");
   checkpoint.mine.entries.erase(own + "arriving");
-  return "the fragments of this older checkpoint included frozen parameters and are formed again; one in "
-         "flight is sent again in its next turn";
+  return "the fragments of this older checkpoint included frozen parameters and are rebuilt; a fragment that "
+         "was in flight is resent in its next turn";
 }
 
 }  // namespace lockstep::trainer

@@ -21,23 +21,22 @@ struct StateKind {
 };
 using StateKinds = std::vector<StateKind>;
 
-/// What a run with this config, rule and frozen parameters writes.
+/// The kinds written by a run with this config, synchronisation rule and frozen parameters.
 [[nodiscard]] StateKinds state_kinds(const Config& config, const SyncOptions& sync, const SlotLayout& frozen);
 void save_kinds(StateWriter& shared, const StateKinds& kinds);
-/// Empty if the checkpoint does not state it.
+/// Empty if the checkpoint does not record it.
 [[nodiscard]] std::string saved_kind(const StateReader& shared, const std::string& scope);
 
-/// Gives a checkpoint that has no kinds those that follow from its other entries, or from the config that
-/// wrote it.
+/// Infers the kinds of a checkpoint that lacks them from its other entries or from the config that wrote it.
 void add_missing_kinds(StateMap& shared, const std::optional<Config>& written_by);
 
-/// Removes the scopes of other kinds than `expected` and returns a note for each. Throws Fault::checkpoint
-/// for a version that is newer than this program.
+/// Removes scopes whose kind differs from `expected` and returns a note for each. Throws Fault::checkpoint
+/// for a version newer than this program supports.
 [[nodiscard]] std::vector<std::string> drop_other_kinds(Checkpoint& checkpoint, const StateKinds& expected);
 
-/// Collective, for a model with frozen parameters. In version 1 of a rule's state these took part in dealing
-/// parameters to owners and to fragments. Gives each rank what the others owned, and drops a fragment in
-/// flight; returns a note if so.
+/// Collective, for a model with frozen parameters. Version 1 of a rule's state included these when assigning
+/// parameters to owners and fragments. Gives each rank the state that the others owned, and drops any
+/// fragment in flight; returns a note in that case.
 [[nodiscard]] std::string migrate_frozen_rule(Checkpoint& checkpoint, const SyncTraits& rule,
                                               comm::Control& control);
 

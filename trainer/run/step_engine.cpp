@@ -74,11 +74,11 @@ StepEngine::~StepEngine() {
 void StepEngine::decide_recording() {
   if (options_.record == StepOptions::Record::never) return;
   if (!can_record(site_.replica.device())) {
-    why_not_recorded_ = "the device cannot record";
+    why_not_recorded_ = "the device does not support graph capture";
   } else if (!site_.collectives.capturable()) {
-    why_not_recorded_ = "messages go through the host";
+    why_not_recorded_ = "communication is staged through host memory";
   } else if (!options_.sync.traits.capturable || (options_.sync.traits.bulk() && !compression().plain())) {
-    why_not_recorded_ = "compression or synchronisation takes the numbers of a step from the host";
+    why_not_recorded_ = "compression or synchronisation needs values from the host in each step";
   }
   if (options_.record == StepOptions::Record::always && !why_not_recorded_.empty()) {
     throw Error(Fault::config, "device.cuda.graph is on, but " + why_not_recorded_,

@@ -1,11 +1,10 @@
-// One optimizer step of a replica: its microbatches forward and backward, what ranks send each other, the
-// update. Everything is enqueued; results are read a step later, so the host never waits inside a step. Its
-// parts: microbatches.h, agreement.h, model_update.h, recordings.h, and the rule of synchronisation
-// (trainer/step/synchroniser.h).
+// One optimizer step of a replica: forward and backward passes, communication, and the update. All work is
+// enqueued and results are read one step later, so the host never waits inside a step. The components are in
+// trainer/step/: microbatches.h, step_reduction.h, model_update.h, cuda_graphs.h and synchroniser.h.
 //
-// A step whose summed gradient is not finite updates nothing and leaves `skip` set, also for the steps
-// already enqueued behind it, until acknowledge(): the parameters stay as they were when it happened, and all
-// ranks see it in the same step, because the sums are equal.
+// If the all-reduced gradient has NaN or Inf, the step updates nothing and sets `skip`, which also applies to
+// later enqueued steps until acknowledge(). Parameters keep their last valid values. All ranks detect this in
+// the same step, because their all-reduce results are identical.
 #pragma once
 
 #include <chrono>
@@ -25,7 +24,7 @@
 
 namespace lockstep::trainer {
 
-/// In a rank's own part of a checkpoint: its replica, where that is not the settled one.
+/// Scope in a rank's checkpoint shard for its local replica, if that differs from the synchronised model.
 inline constexpr auto kReplicaScope = "replica";
 
 class StepEngine {
@@ -33,21 +32,19 @@ class StepEngine {
   /// Collective. The referenced objects must outlive the engine.
   StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives& collectives,
              const StepOptions& options, Stream& compute);
-  /// Blocks until the compute stream has passed: steps that nobody collected use the engine and the
-  /// optimizer.
+  /// Blocks until the compute stream is idle, because uncollected steps use the engine and the optimizer.
   ~StepEngine();
 
-  /// Enqueues step number `step` at `rate`, taking its microbatches from the loader. Blocks only for data and
-  /// for buffers in use.
+  /// Enqueues step number `step` with learning rate `rate`, taking its microbatches from the loader. Blocks
+  /// only for data and for buffers in use.
   void enqueue(std::int64_t step, float rate, data::Loader& loader, const StepAsks& asks = {});
-  /// Waits for the oldest unfinished step and returns what it did. Rethrows what failed.
+  /// Waits for the oldest step in flight and returns its result. Rethrows its error, if any.
   [[nodiscard]] StepResult collect();
   /// Steps enqueued and not yet collected.
   [[nodiscard]] int in_flight() const noexcept;
-  /// Records in `trace` from the next step on what is done when; null: nowhere. Such steps do not run from
-  /// recordings.
+  /// Records a timeline in `trace` from the next step on; null disables it. Traced steps use no CUDA graph.
   void set_trace(Trace* trace) noexcept;
-  /// False: the steps to come send no gradients (comm::BucketExchange::set_sending()). Collective.
+  /// Collective. If false, later steps send no gradients (comm::BucketExchange::set_sending()).
   void set_sending(bool sends) noexcept { exchange_.set_sending(sends); }
   /// See ModelUpdate::between(), hold() and release().
   bool between_updates(std::chrono::milliseconds patience,
@@ -59,23 +56,24 @@ class StepEngine {
   /// Clears `skip` after all steps were collected.
   void acknowledge();
 
-  /// Ranks agree in every so many steps; the others send nothing.
+  /// Steps between reductions of the loss and flags; the steps in between send nothing.
   [[nodiscard]] std::int64_t agrees_every() const noexcept { return synchroniser_->agrees_every(); }
-  /// Steps between exchanges of parameters that ranks wait for; 0: there are none.
+  /// Steps between blocking parameter exchanges; 0 if there are none.
   [[nodiscard]] std::int64_t meets_every() const noexcept {
     return synchroniser_->meets() ? synchroniser_->agrees_every() : 0;
   }
-  /// What the rule of synchronisation sends, and how often; empty: nothing worth telling.
+  /// A log note on what the synchronisation rule sends and how often; may be empty.
   [[nodiscard]] std::string sync_text() const { return synchroniser_->text(); }
   /// Whether replicas may differ after the steps enqueued so far; the same on every rank.
   [[nodiscard]] bool apart() const noexcept { return synchroniser_->apart(); }
-  /// Collective, blocking, while nothing is in flight. Makes all replicas one model until part(): what is
-  /// evaluated, hashed and saved for all ranks is that one, and each rank's own goes into save_own().
+  /// Collective, blocking; no step may be in flight. Merges all replicas into one model until
+  /// restore_local(). That model is evaluated, hashed and saved; each rank's local replica goes into
+  /// save_own().
   void settle();
-  /// Every replica goes on with what it had before settle().
+  /// Restores each replica to its state before average_replicas().
   void part();
 
-  /// What evaluation and export use in place of the model, unless it is empty.
+  /// The EMA weights. Unless empty, evaluation and export use them instead of the model.
   [[nodiscard]] const MovingAverage& ema() const noexcept { return model_.ema(); }
   /// Blocking, while no step is in flight. Waits for exchanges that outlast their steps, and returns the
   /// bytes that no step has reported yet.
@@ -83,41 +81,40 @@ class StepEngine {
 
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
-  /// What differs per rank: what compression remembers, a sharded optimizer's part, and what a settled
-  /// replica was before.
+  /// Saves per-rank state: compression state, the optimizer shard, and the local replica before averaging.
   void save_own(StateWriter& writer) const;
-  /// After load(): this rank's replica, if it had one of its own.
+  /// Call after load(). Restores this rank's local replica, if one was saved.
   bool load_own(const StateReader& reader);
   /// Whether all replicas hold the same parameters after each step.
   [[nodiscard]] bool keeps_one_model() const noexcept { return !options_.sync.traits.local(); }
-  /// True when there is never anything of the kind: each rank knows all that a checkpoint holds.
+  /// True if there is no per-rank state, so that each rank holds a complete checkpoint's contents.
   [[nodiscard]] bool ranks_alike() const noexcept {
     return !model_.sharded() && !compression().any() && keeps_one_model();
   }
-  /// Steps between a gradient and its update, at most.
+  /// Maximum number of steps between a gradient and its update.
   [[nodiscard]] std::int64_t delay() const noexcept { return synchroniser_->delay(); }
-  /// Whether this rank can save all by itself, also while it waits for others.
+  /// Whether this rank can write a complete checkpoint alone, even while it waits for other ranks.
   [[nodiscard]] bool saves_alone() const noexcept { return ranks_alike() && delay() == 0; }
   [[nodiscard]] comm::Compression& compression() noexcept { return exchange_.compression(); }
   [[nodiscard]] const comm::Compression& compression() const noexcept { return exchange_.compression(); }
   [[nodiscard]] std::span<const comm::Bucket> buckets() const noexcept { return exchange_.buckets(); }
-  /// Why steps are not recorded although options asked for it where possible; else empty.
+  /// The reason why Record::where_possible did not result in a CUDA graph; otherwise empty.
   [[nodiscard]] const std::string& why_not_recorded() const noexcept { return why_not_recorded_; }
 
  private:
   struct Record;
   struct Flight;
   void decide_recording();
-  /// All that steps change.
+  /// Saves all state that steps modify.
   void save_replica(StateWriter& writer) const;
   void load_replica(const StateReader& reader);
   /// Enqueues the start of a step.
   std::shared_ptr<Record> open_record(const StepOpening& opening, const StepAsks& asks);
-  /// Enqueues reading back what the step did.
+  /// Enqueues reading back the step's results.
   void close_record(const std::shared_ptr<Record>& record);
-  /// Enqueues microbatch j, or runs its recording.
+  /// Enqueues microbatch j, or replays its CUDA graph.
   void microbatch(std::int64_t j, const StepOpening& opening);
-  /// By this rank since the engine was made.
+  /// Bytes sent by this rank since construction.
   [[nodiscard]] std::int64_t sent_bytes() const;
 
   StepSite site_;
@@ -126,16 +123,16 @@ class StepEngine {
   Agreement agreement_;
   ModelUpdate model_;
   std::unique_ptr<Synchroniser> synchroniser_;
-  std::unique_ptr<LabelCounts> labels_;  ///< null: all labels count
+  std::unique_ptr<LabelCounts> labels_;  ///< null if no labels are masked
   std::unique_ptr<OwnNorm> own_norm_;
   Microbatches microbatches_;
   Recordings recordings_;
   bool records_ = false;
   std::string why_not_recorded_;
-  StateMap own_model_;              ///< between settle() and part(), if it was another: what part() restores
+  StateMap own_model_;              ///< the local replica, for restore_local(); may be empty
   std::int64_t enqueued_ = 0;       ///< steps
-  std::int64_t counted_bytes_ = 0;  ///< of sent_bytes(), in steps that ended; while they run, their stream's
-  std::vector<Memory> staging_;     ///< host copies of the scalars that no step on its way uses
+  std::int64_t counted_bytes_ = 0;  ///< sent_bytes() of completed steps; owned by the stream during steps
+  std::vector<Memory> staging_;     ///< free host buffers for the step scalars
   std::deque<Flight> flights_;
 };
 

@@ -1,5 +1,5 @@
-// Artificial times, for experiments with rules of synchronisation: before a step a slow rank sleeps for a
-// multiple of what its last steps took by themselves, and all may sleep as if another device computed.
+// Simulated delays for experiments with synchronisation rules. Before a step, the straggler sleeps for a
+// multiple of its measured compute time. All ranks can also sleep to simulate computation on a device.
 #pragma once
 
 #include <cstdint>
@@ -17,21 +17,21 @@ class Straggler {
 
   /// Enqueues the sleep before step number `step`.
   void delay(std::int64_t step, Stream& compute);
-  /// Step number `step` took `seconds`, and `waited_s` of them for other ranks.
+  /// Records that `step` took `seconds`, including `waited_s` spent waiting for other ranks.
   void took(std::int64_t step, double seconds, double waited_s);
-  /// What the next slow step sleeps longer, before it is drawn.
+  /// The extra sleep of the next slow step, before jitter.
   [[nodiscard]] double sleep_s() const noexcept { return (factor_ - 1) * (own_s_ + device_s_); }
 
  private:
   [[nodiscard]] bool slow_in(std::int64_t step) const;
 
   int rank_;
-  int by_turns_;   ///< of so many ranks another is slow in every step; 0: always the same one
+  int by_turns_;   ///< number of ranks to draw each step's straggler from; 0: fixed rank
   double factor_;  ///< 1: this rank is never slow
   double jitter_;
-  double device_s_;                       ///< what every step sleeps
-  double own_s_ = 0;                      ///< what the fastest step took without sleep and waits
-  std::map<std::int64_t, double> slept_;  ///< seconds, of the steps on their way
+  double device_s_;                       ///< sleep in every step
+  double own_s_ = 0;                      ///< fastest step time, excluding sleep and waits
+  std::map<std::int64_t, double> slept_;  ///< seconds slept by each step in flight
 };
 
 }  // namespace lockstep::trainer

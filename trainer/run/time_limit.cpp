@@ -46,7 +46,7 @@ void TimeLimit::plan_for(const Pace& pace) noexcept {
 std::string TimeLimit::reached() const {
   const double left = left_s();
   if (left > needed_s_) return {};
-  return "the time limit, which ends the job in " + duration_text(std::max(0.0, left));
+  return "the time limit, which expires in " + duration_text(std::max(0.0, left));
 }
 
 std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
@@ -62,10 +62,10 @@ std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
   if (wanted <= usable) return {};
   told_ = true;
   const auto reachable = static_cast<std::int64_t>(usable / elapsed * static_cast<double>(counted));
-  return "the job ends before the run: " + duration_text(wanted) + " of training are left and " +
-         duration_text(left_s()) + " of the job; it will stop in time, after about step " +
+  return "training will not finish within the time limit: ETA " + duration_text(wanted) + ", time limit in " +
+         duration_text(left_s()) + "; the run will save a checkpoint and stop after about step " +
          std::to_string(at.done + std::max<std::int64_t>(0, reachable)) + " of " + std::to_string(steps) +
-         ", for --resume to go on";
+         "; continue it with --resume";
 }
 
 Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job) {

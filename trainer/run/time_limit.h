@@ -1,5 +1,5 @@
-// The time that a batch system gives a job: when it is up, and when a run must stop so that its last
-// checkpoint is on the disk before that. Rank 0 knows the end; the others stop with it.
+// The job's time limit, and when a run must stop to write its final checkpoint in time. Only rank 0 knows the
+// limit; the other ranks stop with it.
 #pragma once
 
 #include <atomic>
@@ -14,7 +14,7 @@
 
 namespace lockstep::trainer {
 
-/// How fast a run is, on its slowest rank: ranks wait for each other in steps and saves.
+/// Step and save times of the slowest rank, which all other ranks wait for.
 struct Pace {
   double step_s = 0;
   double save_s = 0;
@@ -28,24 +28,24 @@ class TimeLimit {
 
   /// Seconds until the job ends; infinite without a limit.
   [[nodiscard]] double left_s() const;
-  /// What stopping takes: the steps on their way, a save that is being written, and the last one.
+  /// Reserves time for stopping: the steps in flight, a save in progress, and the final save.
   void plan_for(const Pace& pace) noexcept;
-  /// Any thread: why to stop now, or empty while there is time.
+  /// Thread-safe. The reason to stop now, or empty while enough time remains.
   [[nodiscard]] std::string reached() const;
-  /// Once, after the steps that tell: a sentence for a run that needs more time than there is; else empty.
+  /// Returns a note, once, when enough steps are timed to predict that the run will not finish in time.
   [[nodiscard]] std::string shortfall(const Progress& at, std::int64_t steps);
 
  private:
   Clock::time_point end_;
   Clock::time_point began_ = {};    ///< when `counted_from_` was done
-  std::int64_t counted_from_ = -1;  ///< the first step of a process says nothing about speed
+  std::int64_t counted_from_ = -1;  ///< the first step of a process is warmup and is not timed
   std::atomic<double> needed_s_{0};
   bool told_ = false;
 };
 
-/// When this job ends, for rank 0 and before MPI starts: the earlier of what `run.time_limit` allows from
-/// here on and what Slurm says (its environment, else its controller, which is asked for a few seconds at
-/// most). Clock::time_point::max() where nobody says. Throws Fault::config for a setting that is no duration.
+/// The job's end time; call on rank 0 before MPI starts. It is the earlier of now + `run.time_limit` and
+/// Slurm's limit (from the environment, or from the controller with a timeout of a few seconds). Returns
+/// Clock::time_point::max() if there is no limit. Throws Fault::config for an invalid duration.
 [[nodiscard]] TimeLimit::Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job);
 
 }  // namespace lockstep::trainer

@@ -82,7 +82,7 @@ std::string TraceWindow::close(StepEngine& engine, const std::string& directory,
   const std::filesystem::path file =
       std::filesystem::path(directory) / "trace" / ("rank-" + std::to_string(rank) + ".json");
   if (!write(file, text)) return "the trace could not be written to '" + file.string() + "'";
-  return "traced: open " + file.string() + " in https://ui.perfetto.dev or chrome://tracing";
+  return "trace written: open " + file.string() + " in https://ui.perfetto.dev or chrome://tracing";
 }
 
 }  // namespace lockstep::trainer

@@ -164,8 +164,8 @@ void Training::make_engine(const StateReader& saved, std::int64_t step) {
   if (world_.size() > 1) tell(period_text(options.sync, plan_.steps));
   if (world_.size() == 1 && engine_->compression().any())
     log_->note(
-        "compression: one rank sends nothing, but trains on what compressors leave, as many ranks do; "
-        "compress.name=none is the exact baseline");
+        "compression: a single rank sends nothing, but gradients are still compressed as in a multi-rank "
+        "run; set compress.name=none for the uncompressed baseline");
   tell(rates_text(*optimizer_, replica_.store().all_parameters()));
   if (options.shard) log_->note(sharding_text(*optimizer_, replica_.store().layout(), world_.size()));
 }
@@ -176,7 +176,7 @@ void Training::load_weights() {
   if (weights.empty()) return;
   const Options settings = config_.section("data");
   const std::string difference = other_meaning(weights, *train_set_, settings);
-  if (!difference.empty()) weight_notes_->push_back(difference + "; the weights learned the latter");
+  if (!difference.empty()) weight_notes_->push_back(difference + "; the weights were trained on the latter");
   weight_notes_->push_back(other_normalisation(weights, *train_set_, settings));
 }
 
@@ -192,7 +192,7 @@ void Training::require_same_data() {
   if (!difference.empty()) {
     throw Error(
         Fault::data, difference,
-        "make the data set as it was, or start another run from these weights: --set init.weights=" + run);
+        "restore the original dataset, or start a new run from these weights: --set init.weights=" + run);
   }
   tell(ask(other_normalisation));
 }
@@ -247,7 +247,7 @@ void Training::introduce(const Progress& from) {
   tell(engine_->ema().warning(plan_.steps));
   for (const std::string& note : data_notes(*train_set_, *eval_set_, loader_->spec())) log_->note(note);
   if (!engine_->why_not_recorded().empty())
-    log_->note("steps are enqueued one by one, not as a CUDA graph: " + engine_->why_not_recorded());
+    log_->note("running in eager mode, without a CUDA graph: " + engine_->why_not_recorded());
 }
 
 StateMap Training::constants() const {

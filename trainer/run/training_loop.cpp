@@ -74,7 +74,7 @@ void TrainingLoop::stop() {
   stop_ = true;
   why_stopped_ = agreed_reason(stop_reason(), run_.control);
   run_.log.note("asked to stop" + (why_stopped_.empty() ? "" : " by " + why_stopped_) +
-                ": finishing the step and saving");
+                ": finishing the step and saving a checkpoint");
 }
 
 /// What a save takes that was not measured yet: an optimizer keeps up to two moments a parameter, and shared
@@ -110,7 +110,7 @@ Outcome TrainingLoop::work() {
   }
   settle();
   if (const std::string reason = ending_.reason(at_); !reason.empty())
-    tell("training ends after " + std::to_string(at_.done) + " steps: " + reason);
+    tell("early stopping after " + std::to_string(at_.done) + " steps: " + reason);
   if (!stop_ && (at_.judged != at_.done || evaluation_.values.empty())) evaluate_now();
   saver_.save(Occasion::last);
   if (stop_) run_.log.note(saver_.kept_text());

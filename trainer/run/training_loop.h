@@ -1,5 +1,4 @@
-// The loop of a training run: steps, what is due between them (evaluation, checkpoints), and its end, be it
-// the last step, a request to stop, or an error.
+// The training loop: runs steps, evaluations and checkpoints until the last step, a stop request or an error.
 #pragma once
 
 #include <cstdint>
@@ -33,7 +32,7 @@ namespace lockstep::trainer {
 
 class TrainingLoop {
  public:
-  /// The parts of a run, lent; the loader stands at the first step.
+  /// Non-owning references to the run's components. The loader is positioned at the first step.
   struct Parts {
     const Config& config;
     const TrainingOptions& options;
@@ -41,19 +40,19 @@ class TrainingLoop {
     const BatchPlan& plan;
     data::Loader& loader;
     const data::Dataset& eval_set;
-    std::shared_ptr<const StoredImages> eval_images;  ///< its, where the device keeps them
+    std::shared_ptr<const StoredImages> eval_images;  ///< eval_set's images, if device-resident
     comm::Control& control;
     comm::Control& saving;  ///< for threads that write checkpoints
     Replica& replica;
     StepEngine& engine;
     Stream& compute;
     const RateSchedule& rate;
-    const StateMap& constants;  ///< what every checkpoint of this run states
+    const StateMap& constants;  ///< stored in every checkpoint of this run
   };
   TrainingLoop(const Parts& run, const Progress& from);
 
-  /// Collective, once. Trains to the end. After an error that left the weights whole they are saved; the
-  /// error goes on, and its hint says what is kept.
+  /// Collective; call once. Trains to the end. If an error leaves the weights intact, saves them. The error
+  /// is rethrown with a hint that describes the newest checkpoint.
   [[nodiscard]] Outcome run();
 
  private:
@@ -91,13 +90,13 @@ class TrainingLoop {
   Evaluation evaluation_;
   Ending ending_;
   EnergyUse energy_;
-  std::shared_ptr<TimeLimit> limit_;  ///< steps ask it that an error leaves on their way
-  double step_s_ = 0;                 ///< of the slowest step lately
+  std::shared_ptr<TimeLimit> limit_;  ///< shared with steps still in flight after an error
+  double step_s_ = 0;                 ///< duration of the slowest recent step
   bool stop_ = false;                 ///< all ranks know that some rank was asked to stop
   std::string why_stopped_;
-  std::optional<std::int64_t> bad_step_;  ///< since which this rank stands still: a number was not finite
+  std::optional<std::int64_t> bad_step_;  ///< first step that this rank skipped for NaN or Inf
   bool guard_due_ = false;                ///< all ranks know that rank 0 wants a checkpoint
-  std::int64_t guarded_ = 0;              ///< the step of the last one: whoever wanted it before has it
+  std::int64_t guarded_ = 0;              ///< step of the last periodic save; covers earlier requests
   std::int64_t refitted_ = 0;             ///< the step at which the statistics of the EMA were last measured
   float last_loss_ = 0;
   double data_waited_ = 0;

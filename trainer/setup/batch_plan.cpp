@@ -21,7 +21,7 @@ std::int64_t global_batch(const Options& batch, int ranks) {
   const std::int64_t per_rank = batch.integer("per_rank");
   if (global == 0 && per_rank == 0) {
     throw Error(Fault::config, "neither batch.global nor batch.per_rank is set",
-                "set batch.global to the samples per step");
+                "set batch.global to the number of samples per step over all ranks");
   }
   if (global != 0 && per_rank != 0 && global != per_rank * ranks) {
     throw Error(Fault::config,
@@ -42,16 +42,16 @@ std::int64_t microbatch_size(const Options& batch, const Options& train, std::in
   }
   if (given == 0 && global % ranks != 0) {
     throw Error(Fault::config,
-                "a global batch of " + number(global) + " does not divide by " + number(ranks) + " ranks",
+                "a global batch of " + number(global) + " is not divisible by " + number(ranks) + " ranks",
                 "choose a multiple of " + number(ranks) +
-                    ", or set batch.microbatch so that ranks may take unequal numbers of them");
+                    ", or set batch.microbatch so that ranks can take different numbers of microbatches");
   }
   const std::int64_t size = given != 0 ? given : global / ranks;
   if (size > 0 && global % size == 0) return size;
   throw Error(
       Fault::config,
-      "a global batch of " + number(global) + " is not a whole number of microbatches of " + number(size),
-      "change batch.microbatch or batch.global so that one divides the other");
+      "a global batch of " + number(global) + " is not divisible into microbatches of " + number(size),
+      "make batch.global a multiple of batch.microbatch");
 }
 
 void check_work_for_all(const BatchSize& size, int ranks) {
@@ -60,7 +60,7 @@ void check_work_for_all(const BatchSize& size, int ranks) {
     throw Error(
         Fault::config,
         number(ranks) + " ranks share " + number(microbatches) +
-            " microbatches a step: some would have no work",
+            " microbatches per step: some would have no work",
         "run at most " + number(microbatches) + " ranks, or lower batch.microbatch, or raise batch.global");
   }
 }
@@ -83,9 +83,9 @@ std::int64_t steps_of_training(const Options& train, std::int64_t steps_per_epoc
   const double wanted = std::round(epochs * static_cast<double>(steps_per_epoch));
   if (wanted >= 1 && wanted <= kMostSteps) return static_cast<std::int64_t>(wanted);
   throw Error(Fault::config,
-              fmt::format("{} is {}: at {} steps an epoch that is {}", train.where("epochs"), epochs,
-                          steps_per_epoch, wanted < 1 ? "not one step" : "more steps than can be counted"),
-              "set train.epochs or train.steps to how long you mean to train");
+              fmt::format("{} is {}: at {} steps per epoch that is {}", train.where("epochs"), epochs,
+                          steps_per_epoch, wanted < 1 ? "less than one step" : "too many steps"),
+              "set train.epochs or train.steps to the intended training length");
 }
 
 }  // namespace

@@ -46,8 +46,8 @@ std::vector<std::string> idle_rules(const Config& config, const SlotLayout& layo
   std::vector<std::string> notes;
   for (const std::string& pattern :
        comm::SlotRules(exchange_options(config).compression).idle(layout.slots()))
-    notes.push_back("compression: no slot that can be compressed matches '" + pattern +
-                    "' of compress.rules; checkpoints and exported weights hold the names of slots");
+    notes.push_back("compression: no compressible parameter matches '" + pattern +
+                    "' in compress.rules; parameter names are listed in checkpoints and exported weights");
   return notes;
 }
 
@@ -56,15 +56,16 @@ std::vector<Error> delta_conflicts(const Config& config, const std::set<std::str
   std::vector<Error> conflicts;
   const std::string rule = config.part_name("sync"), optimizer = config.part_name("optimizer");
   if (momentum_of(optimizer, config.part("optimizer")).kind == comm::MomentumKind::frozen)
-    conflicts.emplace_back(Fault::config,
-                           "optimizer '" + optimizer + "' needs a sum in every step, unlike '" + rule + "'",
-                           "set optimizer.name to adamw, or sync.name to bulk");
-  for (const std::string& name : compressors) {
-    if (comm::fits(name, {})) continue;
     conflicts.emplace_back(
         Fault::config,
-        "compressor '" + name + "' makes an optimizer's momentum, which '" + rule + "' does not send",
-        "set compress.name to " + compressor_for({}) + ", or sync.name to bulk");
+        "optimizer '" + optimizer + "' needs an all-reduce in every step, unlike sync.name '" + rule + "'",
+        "set optimizer.name to adamw, or sync.name to bulk");
+  for (const std::string& name : compressors) {
+    if (comm::fits(name, {})) continue;
+    conflicts.emplace_back(Fault::config,
+                           "compressor '" + name + "' works on the optimizer's momentum, which sync.name '" +
+                               rule + "' does not send",
+                           "set compress.name to " + compressor_for({}) + ", or sync.name to bulk");
   }
   return conflicts;
 }
@@ -90,7 +91,7 @@ comm::CompressorChoice choose_compressor(const StateReader& saved, const comm::E
   if (name != "auto") return {name, ""};
   if (saved.has(kCompressor)) {
     const std::string chosen = saved.text(kCompressor);
-    return {chosen, "compression: " + chosen + ", as the run chose when it started"};
+    return {chosen, "compression: " + chosen + ", as selected when the run first started"};
   }
   // Those that need neither error feedback nor other rates to train alike.
   comm::CompressorChoice choice =
@@ -115,7 +116,8 @@ void save_start(StateWriter& shared, const std::string& compressor, const comm::
 std::string compression_text(const Config& config, const std::string& compressor) {
   const std::size_t rules = config.section("compress").texts("rules").size();
   if (rules == 0) return compressor;
-  return compressor + " but for " + std::to_string(rules) + (rules == 1 ? " rule" : " rules");
+  return compressor + " with " + std::to_string(rules) +
+         (rules == 1 ? " override in compress.rules" : " overrides in compress.rules");
 }
 
 std::vector<std::string> compression_notes(const Config& config, const comm::Compression& compression,
@@ -124,17 +126,19 @@ std::vector<std::string> compression_notes(const Config& config, const comm::Com
   if (compression.exact_from() > 0)
     notes.push_back("compression: steps " + std::to_string(compression.exact_from()) + " to " +
                     std::to_string(compression.exact_steps()) +
-                    " are uncompressed, so that new optimizer state gets its second moment");
+                    " are uncompressed, to initialise the second moment of the new optimizer state");
   else if (const std::int64_t steps = compression.exact_steps(); steps > 0)
-    notes.push_back(
-        "compression: the first " + std::to_string(steps) + " steps are summed exactly" +
-        (compression.momentum() == comm::MomentumKind::refreshed ? ", later ones ever more rarely" : ""));
+    notes.push_back("compression: the first " + std::to_string(steps) + " steps are uncompressed" +
+                    (compression.momentum() == comm::MomentumKind::refreshed
+                         ? ", as are later steps at growing intervals"
+                         : ""));
   if (!exchange_options(config).compression.momentum.second_moment ||
       compression.momentum() != comm::MomentumKind::none)
     return notes;
   for (const std::string& name : compression.bursting())
-    notes.push_back("compression: " + name + " fits " + config.part_name("optimizer") +
-                    " badly: its bursts enter the second moment; docs/compression.md says what does better");
+    notes.push_back(
+        "compression: " + name + " works poorly with " + config.part_name("optimizer") +
+        ": its delayed, bursty updates distort the second moment; see docs/compression.md for alternatives");
   return notes;
 }
 
@@ -148,7 +152,7 @@ std::vector<Error> momentum_conflicts(const Config& config) {
   for (const std::string& name : names) {
     if (comm::fits(name, options.momentum)) continue;
     conflicts.emplace_back(Fault::config,
-                           "compressor '" + name + "' does not fit the momentum of optimizer '" +
+                           "compressor '" + name + "' is incompatible with the momentum of optimizer '" +
                                config.part_name("optimizer") + "'",
                            "set optimizer.name to " + optimizer_for(name) + ", or compress.name to " +
                                compressor_for(options.momentum));

@@ -1,4 +1,4 @@
-// A config with one key changed by the program: where data really lies.
+// Overrides one key of a config programmatically, for example with resolved data paths.
 #pragma once
 
 #include <string>
@@ -8,9 +8,9 @@
 
 namespace lockstep::trainer {
 
-/// Text as YAML that reads back as the same text.
+/// Quotes `text` as a YAML string.
 [[nodiscard]] std::string quoted(const std::string& text);
-/// The same config with `key` set to a list of texts.
+/// A copy of `config` with `key` set to a list of strings.
 [[nodiscard]] Config with_texts(const Config& config, const std::string& key,
                                 const std::vector<std::string>& texts);
 

@@ -44,7 +44,7 @@ double duration_s(const std::string& text, const std::string& key) {
     parts += number && unit.mark != '-' ? 1 : 0;
   }
   if (rest.empty() && sum > 0 && (!clock || parts == 3)) return sum;
-  throw Error(Fault::config, key + " is '" + excerpt(text) + "', which is no duration",
+  throw Error(Fault::config, key + " is '" + excerpt(text) + "', which is not a valid duration",
               "write 90m, 1h30m, 12:00:00 or 2-12:00:00 (days first)");
 }
 

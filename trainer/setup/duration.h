@@ -1,4 +1,4 @@
-// Durations as settings state them.
+// Parses durations in settings.
 #pragma once
 
 #include <string>

@@ -1,4 +1,4 @@
-// Settings by the names that other trainers give them, for answers to who writes those.
+// Other frameworks' names for settings, used to suggest the right key for an unknown one.
 #pragma once
 
 #include <string_view>
@@ -7,7 +7,7 @@
 
 namespace lockstep::trainer {
 
-/// Pairs: their name, ours.
+/// Pairs of (foreign name, Lockstep key).
 [[nodiscard]] std::vector<std::pair<std::string_view, std::string_view>> names_elsewhere();
 
 }  // namespace lockstep::trainer

@@ -50,7 +50,8 @@ Dtype gradient_dtype(const Config& config, Device device) {
   };
   if (device.kind != DeviceKind::cuda)
     refuse("needs a GPU",
-           "set device: cuda, or train.gradients to f32; compress.name bf16 sends halves anywhere");
+           "set device: cuda, or train.gradients to f32; compress.name=bf16 sends 16-bit gradients on any "
+           "device");
   if (compute_dtype(config, device) != Dtype::bf16)
     refuse("needs train.precision bf16 or fp8", "set train.precision to bf16, or train.gradients to f32");
   return dtype;

@@ -16,9 +16,9 @@ int pick_gpu(const Options& settings, int visible, int rank, int ranks, const st
   const auto wanted = static_cast<int>(settings.integer("index"));
   if (wanted >= visible) {
     throw Error(Fault::device,
-                "device.cuda.index is " + std::to_string(wanted) + ", but " + host + " shows " +
-                    std::to_string(visible) + " GPU(s), counted from 0",
-                "set it to less, or to -1 to take the GPU of the rank's place on its node");
+                "device.cuda.index is " + std::to_string(wanted) + ", but " + host + " has " +
+                    std::to_string(visible) + " visible GPU(s), numbered from 0",
+                "use a lower index, or -1 to select the GPU by local rank");
   }
   if (wanted >= 0) return wanted;
   if (visible == 1) return 0;  // a launcher may show every rank its own
@@ -26,9 +26,9 @@ int pick_gpu(const Options& settings, int visible, int rank, int ranks, const st
   if (settings.boolean("share")) return rank % visible;
   throw Error(
       Fault::device,
-      host + " runs " + std::to_string(ranks) + " ranks but shows " + std::to_string(visible) +
-          " GPU(s): one rank takes one GPU",
-      "start " + std::to_string(visible) + " ranks on this node, or let CUDA_VISIBLE_DEVICES show more GPUs");
+      host + " runs " + std::to_string(ranks) + " ranks but has " + std::to_string(visible) +
+          " visible GPU(s): each rank needs its own GPU",
+      "start " + std::to_string(visible) + " ranks on this node, or add GPUs to CUDA_VISIBLE_DEVICES");
 }
 
 /// The device of local rank `rank` of `ranks`.
@@ -37,7 +37,7 @@ Device place(const Config& config, int rank, int ranks, const std::string& host)
   std::string why;
   const int visible = visible_devices(DeviceKind::cuda, why);
   if (visible == 0) {
-    throw Error(Fault::device, "device cuda was asked for on " + host + ", but " + why,
+    throw Error(Fault::device, "device cuda was requested on " + host + ", but " + why,
                 is_built(DeviceKind::cuda) ? "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu"
                                            : "set device: cpu, or build with the preset 'cuda'");
   }
@@ -53,8 +53,8 @@ void refuse_sharing(const std::vector<Place>& places, bool allowed) {
   for (std::size_t a = 0; a < places.size(); ++a) {
     if ((places[a].identity == "cpu") != (places[0].identity == "cpu")) {
       throw Error(Fault::device,
-                  "rank 0 on " + places[0].host + " computes on " + places[0].identity + ", but rank " +
-                      std::to_string(a) + " on " + places[a].host + " on " + places[a].identity,
+                  "rank 0 on " + places[0].host + " uses " + places[0].identity + ", but rank " +
+                      std::to_string(a) + " on " + places[a].host + " uses " + places[a].identity,
                   "set device: cpu, or device: cuda on nodes that all have GPUs");
     }
     for (std::size_t b = 0; b < a && !allowed; ++b) {
@@ -63,9 +63,9 @@ void refuse_sharing(const std::vector<Place>& places, bool allowed) {
         continue;
       throw Error(Fault::device,
                   "ranks " + std::to_string(b) + " and " + std::to_string(a) + " share " +
-                      places[a].identity + " of " + places[a].host,
-                  "start fewer ranks on this node, or let CUDA_VISIBLE_DEVICES show every rank a GPU of its "
-                  "own; device.cuda.share: true allows it where NCCL is not used, for trying things out");
+                      places[a].identity + " on " + places[a].host,
+                  "start fewer ranks on this node, or give each rank its own GPU in CUDA_VISIBLE_DEVICES; "
+                  "for testing without NCCL, set device.cuda.share: true");
     }
   }
 }

@@ -12,7 +12,7 @@ namespace {
 constexpr ResumePolicy kResumePolicies[] = {
     {"ignored", "has no effect once the checkpoint holds a value",
      "init.weights init.mismatch init.prefix train.loss_scale"},
-    {"must fit", "rejected unless the saved parameters, classes and optimizer state still fit",
+    {"must fit", "rejected unless the saved parameters, classes and optimizer state are still compatible",
      "optimizer.name model.name model.*.* data.input data.target data.classes data.first_label data.layout "
      "data.shape "
      "data.size data.downsample data.upsample"},

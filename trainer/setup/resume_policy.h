@@ -1,4 +1,4 @@
-// What a change of each setting does when a run is resumed. docs/settings.md and the log print it from here.
+// The effect of changing each setting on resume. The source for docs/settings.md and for log notes.
 #pragma once
 
 #include <span>
@@ -12,7 +12,7 @@ struct ResumePolicy {
   std::string_view keys;  ///< patterns, separated by spaces
 };
 
-/// The first that matches a key holds. The last is that of settings which simply apply.
+/// The first matching policy applies. The last one covers settings that simply take effect.
 [[nodiscard]] std::span<const ResumePolicy> resume_policies();
 /// Throws Fault::internal for a key that no policy covers.
 [[nodiscard]] const ResumePolicy& resume_policy(std::string_view key);

@@ -113,23 +113,23 @@ void RunPlanner::plan_batch() {
   if (microbatches() == 0) {
     reject_if(synchronised && batch.integer("global") % ranks_ != 0,
               norm_key() + " needs the same number of samples on every rank",
-              "set batch.global to a multiple of the ranks, or set it to false");
+              "set batch.global to a multiple of the number of ranks, or turn synchronised batch norm off");
     return;
   }
   if (kept && kept->global != site_.resumed->size.global)
     plan_.notes.push_back(
         fmt::format("{} ranks cannot share the global batch of {} under these settings: resuming with the "
-                    "nearest one that they can",
+                    "nearest batch size that they can share",
                     ranks_, site_.resumed->size.global));
   if (site_.resumed) note_resumed_batch(site_.resumed->size);
-  reject_if(
-      synchronised && microbatches() % ranks_ != 0,
-      fmt::format("{} is on, but {} ranks cannot share {} microbatches per step equally", norm_key(), ranks_,
-                  microbatches()),
-      "choose batch.global and batch.microbatch so that all ranks take the same number, or set it to false");
+  reject_if(synchronised && microbatches() % ranks_ != 0,
+            fmt::format("{} is on, but {} ranks cannot share {} microbatches per step equally", norm_key(),
+                        ranks_, microbatches()),
+            "choose batch.global and batch.microbatch so that all ranks get the same number of microbatches, "
+            "or turn synchronised batch norm off");
   reject_if(half_gradients() && microbatches() > ranks_,
             "train.gradients bf16 does not support gradient accumulation over several microbatches",
-            "set batch.microbatch to the batch of one rank, or train.gradients to f32");
+            "set batch.microbatch to the per-rank batch size, or train.gradients to f32");
 }
 
 void RunPlanner::note_resumed_batch(const BatchSize& before) {
@@ -138,7 +138,8 @@ void RunPlanner::note_resumed_batch(const BatchSize& before) {
   const bool uneven = microbatches() % ranks_ != 0;
   if (before.global != now.global) {
     plan_.notes.push_back(
-        fmt::format("steps had {} samples and have {} from here on; epochs count as if they always had",
+        fmt::format("the global batch changes from {} to {} samples; epochs are counted as if all steps had "
+                    "used the new size",
                     before.global, now.global));
   } else if (uneven || before.microbatch != now.microbatch ||
              (per_rank > 0 && per_rank * ranks_ != now.global)) {
@@ -187,25 +188,25 @@ void RunPlanner::check_saved_optimizer() {
 
 void RunPlanner::check_reproducible() {
   if (!train_.boolean("reproducible")) return;
-  reject_if(
-      plan_.all_reduce && !plan_.all_reduce->layout_invariant(),
-      fmt::format("reproducible mode cannot use allreduce.name '{}': its bits depend on ranks or buckets",
-                  schedule_name(config_, device_, true)),
-      "use allreduce.name halving_doubling or recursive_doubling");
+  reject_if(plan_.all_reduce && !plan_.all_reduce->layout_invariant(),
+            fmt::format("reproducible mode cannot use allreduce.name '{}': its rounding depends on the "
+                        "number of ranks or the bucket size",
+                        schedule_name(config_, device_, true)),
+            "use allreduce.name halving_doubling or recursive_doubling");
   reject_if(compressed(),
             fmt::format("reproducible mode cannot use compress.name '{}': the compression error depends on "
                         "ranks and buckets",
                         exchange_.compression.name),
             kNoCompression);
   reject_if(half_gradients(),
-            "train.gradients bf16 cannot be reproducible: its rounding depends on the ranks",
+            "train.gradients bf16 cannot be reproducible: its rounding depends on the number of ranks",
             "set train.gradients to f32");
   reject_if(device_.kind == DeviceKind::cpu && device_settings(config_, device_).integer("threads") != 1,
             "reproducible mode needs one thread per rank: the number of threads changes the rounding",
             "set device." + config_.part_name("device") + ".threads to 1");
   const auto warn = [&](const std::string& setting) {
     plan_.notes.push_back("train.reproducible: with " + setting +
-                          " results repeat only on the same number of ranks");
+                          " results are reproducible only on the same number of ranks");
   };
   if (synchronises_norms(config_)) warn(norm_key());
   if (config_.section("data").text("sharding") == "files") warn("data.sharding=files");
@@ -231,8 +232,8 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
   const bool diverging = rule.local() && ranks > 1, decoupled = diverging || rule.lead > 0;
   exclude(compressed() && rule.delay > 0, "does not support gradient compression", kNoCompression);
   exclude(compressed() && rule.payload == SyncTraits::Payload::parameters,
-          "sends parameters, which gradient compressors would corrupt (diloco with rate 1 and momentum 0 is "
-          "local SGD with compression)",
+          "sends parameters, which gradient compressors would corrupt (diloco with outer learning rate 1 and "
+          "momentum 0 is local SGD with compression)",
           kNoCompression);
   exclude(rule.delay > 0 && train_.text("precision") == "f16",
           "applies gradients after the loss scale of f16 may have changed", "set train.precision to bf16");
@@ -243,7 +244,7 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
           "does not synchronise ranks in every step, which a sharded optimizer (optimizer.shard) needs",
           "set optimizer.shard to false");
   exclude(decoupled && synchronises_norms(config_),
-          "does not synchronise ranks in every step, which synchronised norms need",
+          "does not synchronise ranks in every step, which synchronised batch norm needs",
           "set " + norm_key() + " to false");
   exclude(rule.cpu_only && site_.device == DeviceKind::cuda,
           "runs on the CPU only, but the model is on a GPU", "set device to cpu");
@@ -273,7 +274,7 @@ void RunPlanner::check_device() {
   const auto uncapturable = [&](bool conflict, const std::string& why) {
     reject_if(conflict, "device.cuda.graph is on, but " + why, "set device.cuda.graph to auto");
   };
-  uncapturable(transport.traits.through_host && ranks_ > 1, "messages go through the host");
+  uncapturable(transport.traits.through_host && ranks_ > 1, "communication is staged through host memory");
   uncapturable(!plan_.sync.traits.capturable, "sync.name '" + plan_.sync.name + "' cannot be captured");
   attempt([&] {
     const comm::CompressionOptions& compression = exchange_.compression;
@@ -285,25 +286,25 @@ void RunPlanner::check_device() {
 
 void RunPlanner::check_measurements() {
   if (config_.section("eval").integer("every_steps") == 0) {
-    constexpr auto kHint = "set eval.every_steps, for example to the steps of an epoch";
+    constexpr auto kHint = "set eval.every_steps, for example to the number of steps per epoch";
     reject_if(train_.integer("patience") > 0,
-              "train.patience counts evaluations, but the only one comes at the end", kHint);
+              "train.patience needs periodic evaluation, but this run evaluates only at the end", kHint);
     reject_if(!Target(config_.section("train.until")).text().empty(),
-              "train.until waits for an evaluation, but the only one comes at the end", kHint);
+              "train.until needs periodic evaluation, but this run evaluates only at the end", kHint);
   }
   const bool bulk = plan_.sync.traits.bulk();
   reject_if(!bulk && config_.section("debug").integer("unsent_from") >= 0,
-            "debug.unsent_from measures the exchanges of sync.name 'bulk' only",
-            "remove it, or set sync.name to bulk");
+            "debug.unsent_from supports sync.name 'bulk' only", "remove it, or set sync.name to bulk");
   if (!config_.section("run").boolean("noise_scale")) return;
   reject_if(microbatches() == 1,
-            "run.noise_scale compares microbatches with the step, but a step has only one",
-            "set batch.microbatch to a fraction of the batch, or turn it off");
+            "run.noise_scale needs at least two microbatches per step, but a step has only one",
+            "set batch.microbatch to a fraction of the batch, or run.noise_scale to false");
   reject_if(!bulk, "run.noise_scale needs all ranks' gradients in each step",
-            "set sync.name to bulk, or turn it off");
+            "set sync.name to bulk, or run.noise_scale to false");
   attempt([&] {
     reject_if(!comm::SlotRules(exchange_.compression).names().empty(),
-              "run.noise_scale needs exact gradients", "set compress.name to none, or turn it off");
+              "run.noise_scale needs uncompressed gradients",
+              "set compress.name to none, or run.noise_scale to false");
   });
 }
 
@@ -326,7 +327,7 @@ std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, co
                std::ssize(comm::cut_buckets(parameters, exchange.bucket_bytes, exchange.first_bucket_bytes)));
   if (const std::int64_t fragments = plan.sync.traits.fragments; fragments > 1 && buckets < fragments) {
     conflicts.emplace_back(Fault::config,
-                           fmt::format("{}: {} buckets cannot make {} fragments",
+                           fmt::format("{}: {} buckets cannot be split into {} fragments",
                                        plan.sync.settings.where("fragments"), buckets, fragments),
                            "lower exchange.bucket_mib and exchange.first_bucket_mib, or use fewer fragments");
   }

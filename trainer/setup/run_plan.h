@@ -15,7 +15,7 @@
 
 namespace lockstep::trainer {
 
-/// Where a run is to train, as far as the caller knows. What depends on an unknown field is not checked.
+/// The run's environment, as far as the caller knows it. Checks that depend on an unknown field are skipped.
 struct RunSite {
   std::optional<int> ranks = {};  ///< none: several
   std::optional<DeviceKind> device = {};
@@ -28,7 +28,7 @@ struct RunPlan {
   SyncOptions sync;
   std::shared_ptr<const comm::Schedule> all_reduce;
   std::vector<std::string> notes;  ///< for the log
-  std::vector<Error> conflicts;    ///< the plan is usable only without any
+  std::vector<Error> conflicts;    ///< the plan is usable only if this is empty
 };
 
 /// Pure: reads no file, uses no device and does not communicate.

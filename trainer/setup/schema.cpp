@@ -25,141 +25,164 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kRun[] = {
-    {"seed", SettingType::integer, "1", "of everything random: initial weights, order, augmentation, dropout",
-     "[0,inf)"},
-    {"log_every", SettingType::integer, "10", "steps between logged steps", "[1,inf)"},
+    {"seed", SettingType::integer, "1",
+     "random seed for weight initialisation, shuffling, data augmentation and dropout", "[0,inf)"},
+    {"log_every", SettingType::integer, "10", "logging interval in steps", "[1,inf)"},
     {"trace_steps", SettingType::integer, "0",
-     "so many steps are traced: trace/rank-R.json in the run directory shows what each rank did when",
+     "number of steps to profile; each rank writes a timeline (Chrome trace) to trace/rank-R.json in the run "
+     "directory",
      "[0,inf)"},
-    {"trace_from", SettingType::integer, "10", "the first traced step; a shorter run traces its last ones",
+    {"trace_from", SettingType::integer, "10", "first step to profile; a shorter run profiles its last steps",
      "[0,inf)"},
     {"noise_scale", SettingType::boolean, "false",
-     "measure how noisy gradients are, which tells the batch size that pays"},
+     "measure the gradient noise scale, an estimate of the critical batch size"},
     {"deadline_s", SettingType::real, "300",
-     "seconds any wait for a peer may take before the job ends; over NCCL also a recorded microbatch with "
-     "its waits",
+     "communication timeout in seconds: the job fails if a rank waits longer for a peer; with NCCL it also "
+     "limits the CUDA graph of one microbatch, including its waits",
      "(0,inf)"},
     {"time_limit", SettingType::text, "",
-     "how long the program may run, such as 90m, 12:00:00 or 2-12:00:00 (days first): it stops and saves "
-     "before; empty: as Slurm says, else without a limit"},
+     "wall-clock time limit, such as 90m, 12:00:00 or 2-12:00:00 (days first); the run saves a checkpoint "
+     "and stops before it expires; empty: the Slurm job's limit, if any"},
 };
 constexpr Setting kBatch[] = {
-    {"global", SettingType::integer, "0", "samples per step over all ranks; 0: per_rank * ranks", "[0,inf)"},
-    {"per_rank", SettingType::integer, "0", "samples per step and rank; 0: global / ranks", "[0,inf)"},
+    {"global", SettingType::integer, "0",
+     "global batch size: samples per optimizer step over all ranks; 0: per_rank * ranks", "[0,inf)"},
+    {"per_rank", SettingType::integer, "0",
+     "per-rank (per-GPU) batch size: samples per optimizer step on one rank; 0: global / ranks", "[0,inf)"},
     {"microbatch", SettingType::integer, "0",
-     "samples of one forward and backward; 0: the whole batch of a rank", "[0,inf)"},
+     "microbatch size: samples per forward and backward pass; a value below the per-rank batch size enables "
+     "gradient accumulation; 0: the per-rank batch size",
+     "[0,inf)"},
 };
 constexpr Setting kTrain[] = {
-    {"steps", SettingType::integer, "0", "optimizer updates; 0: as epochs says", "[0,inf)"},
-    {"epochs", SettingType::real, "0", "passes over the training data; 0: as steps says", "[0,inf)"},
+    {"steps", SettingType::integer, "0",
+     "training length in optimizer steps (iterations); 0: use train.epochs", "[0,inf)"},
+    {"epochs", SettingType::real, "0", "training length in epochs; 0: use train.steps", "[0,inf)"},
     {"precision", SettingType::text, "f32",
-     "of activations and products; master weights are f32; tf32, f16 and fp8 on GPUs only; fp8: products of "
-     "linear layers whose sizes 16 divides; bf16 for all else, for scores of fewer than 2,048 classes, and "
-     "for those of models that start from other weights, such as the published GPT-2, which would lose by it",
+     "precision of activations and GEMMs; bf16, f16 and fp8 are mixed precision (AMP) with f32 master "
+     "weights; tf32, f16 and fp8 need a GPU. fp8 applies to linear layers with dimensions divisible by 16; "
+     "everything else uses bf16, including the output layer if it has fewer than 2,048 classes or the model "
+     "starts from pretrained weights (such as GPT-2, which would lose accuracy)",
      "f32|tf32|bf16|f16|fp8"},
     {"gradients", SettingType::text, "f32",
-     "what gradients are kept and sent in; bf16 on GPUs only, with precision bf16 or fp8 and one microbatch "
-     "a rank",
+     "dtype in which gradients are stored and all-reduced; bf16 needs a GPU, precision bf16 or fp8, and one "
+     "microbatch per rank (no gradient accumulation)",
      "f32|bf16"},
     {"loss_scale", SettingType::real, "65536",
-     "what f16 begins to scale the loss by; it is halved on overflow and doubled after 2000 good steps",
+     "initial scale of dynamic loss scaling in f16 (as in GradScaler); halved on overflow, doubled after "
+     "2000 steps without overflow",
      "[1,16777216]"},
     {"reproducible", SettingType::boolean, "false",
-     "the same bits at 1, 2, 4, 8 ranks and for any bucket size"},
-    {"clip_norm", SettingType::real, "0", "bound of the global gradient norm; 0: none", "[0,inf)"},
-    {"ema", SettingType::real, "0", "decay of the averaged weights that evaluation uses; 0: none", "[0,1)"},
+     "deterministic training: bitwise identical results on 1, 2, 4 or 8 ranks and for any bucket size"},
+    {"clip_norm", SettingType::real, "0", "gradient clipping: maximum global gradient norm; 0: off",
+     "[0,inf)"},
+    {"ema", SettingType::real, "0",
+     "decay of the exponential moving average (EMA) of the weights, which evaluation uses; 0: off", "[0,1)"},
     {"ema_warmup", SettingType::boolean, "false",
-     "limit the decay of train.ema to (1 + n) / (10 + n) after n steps, so that the initial weights fade "
-     "quickly"},
+     "EMA warmup: limit the decay of train.ema to (1 + n) / (10 + n) after n steps, so that the initial "
+     "weights fade quickly"},
     {"on_nonfinite", SettingType::text, "stop",
-     "when a gradient is not finite: stop all ranks, or skip the step", "stop|skip"},
+     "action when a gradient is NaN or Inf: stop all ranks, or skip the step", "stop|skip"},
     {"patience", SettingType::integer, "0",
-     "so many evaluations in a row that are no better than the best end the training; 0: none does",
+     "early stopping: end training after this many consecutive evaluations without improvement; 0: off",
      "[0,inf)"},
-    {"max_skips", SettingType::integer, "10", "skipped steps after which training counts as diverged",
-     "[0,inf)"},
+    {"max_skips", SettingType::integer, "10",
+     "maximum number of steps skipped for NaN or Inf gradients before the run fails as diverged", "[0,inf)"},
 };
 constexpr Setting kModel[] = {
     {"recompute", SettingType::text, "none",
-     "what backward computes a second time instead of keeping it: none, or all but the values between blocks "
-     "of layers, which are chosen for the least memory; the same bits for up to a third more work",
+     "activation checkpointing (gradient checkpointing); blocks: keep only the activations between blocks of "
+     "layers, chosen to minimise memory, and recompute the rest in the backward pass; bitwise identical "
+     "results for up to a third more compute",
      "none|blocks"},
 };
 constexpr Setting kOptimizer[] = {
     {"shard", SettingType::boolean, "false",
-     "spread the optimizer's state over ranks (ZeRO stage 1): less memory, the same bits, half as many bytes "
-     "sent again, for each rank hands its part of the new parameters to all"},
+     "shard the optimizer state across ranks (ZeRO stage 1): less memory and bitwise identical results, but "
+     "50 % more bytes sent to all-gather the updated parameters"},
     {"rates", SettingType::texts, "[]",
-     "\"pattern=factor\": slots that match (* and ? as in file names) learn at that multiple of the rate, 0 "
-     "freezes them; the first counts"},
+     "per-parameter learning rate multipliers (parameter groups) as \"pattern=factor\", with wildcards * and "
+     "?; use factor 0 to freeze parameters; the first match applies"},
     {"decays", SettingType::texts, "[]",
-     "\"pattern=factor\": slots that match decay by that multiple of weight_decay, also biases and norms, "
-     "which do not by themselves (lars and lamb then scale their steps as those of weights); the first "
-     "counts"},
+     "per-parameter weight decay multipliers as \"pattern=factor\"; also applies to matching biases and norm "
+     "parameters, which have no weight decay by default (lars and lamb then scale their updates like those "
+     "of weights); the first match applies"},
 };
 constexpr Setting kEval[] = {
-    {"every_steps", SettingType::integer, "0", "steps between evaluations; 0: at the end only", "[0,inf)"},
-    {"files", SettingType::texts, "[]", "HDF5 files or globs that evaluation reads; empty: data.files",
-     kPath},
+    {"every_steps", SettingType::integer, "0",
+     "evaluation (validation) interval in steps; 0: evaluate only at the end", "[0,inf)"},
+    {"files", SettingType::texts, "[]",
+     "HDF5 files or glob patterns of the evaluation dataset; empty: data.files", kPath},
     {"split", SettingType::text, "test",
-     "split that evaluation reads; not given and missing: validation, or the only other split"},
+     "dataset split to evaluate on; if this is not set and there is no test split: validation, or the only "
+     "other split"},
     {"microbatches", SettingType::integer, "0",
-     "how many microbatches to evaluate, as large as on one rank; 0: the whole split", "[0,inf)"},
+     "maximum number of microbatches to evaluate, each of the size that a single-rank run would use; 0: the "
+     "whole split",
+     "[0,inf)"},
     {"views", SettingType::integer, "1",
-     "the mean of the model's scores for so many views of an image counts: 2, also mirrored; 6, both also "
-     "shifted by a pixel",
+     "test-time augmentation (TTA): number of views per image whose logits are averaged; 2 adds the "
+     "horizontal flip, 6 also shifts both by one pixel",
      "1|2|6"},
 };
 constexpr Setting kCheckpoint[] = {
     {"every_steps", SettingType::integer, "0",
-     "steps between checkpoints; 0: as every_minutes says, before evaluations, at the end and on a signal",
+     "checkpoint interval in steps; 0: save only at checkpoint.every_minutes, before evaluations, at the end "
+     "and on a signal",
      "[0,inf)"},
     {"every_minutes", SettingType::real, "10",
-     "at most so long after the newest checkpoint another one is written, which the next replaces; where "
-     "saving takes more than a twentieth of that time the interval grows; 0: never",
+     "periodic checkpoint interval in minutes since the last checkpoint; a periodic checkpoint is replaced "
+     "by the next checkpoint; the interval grows if saving would take more than 5 % of it; 0: off",
      "[0,inf)"},
     {"background", SettingType::boolean, "true",
-     "write checkpoints while training goes on; false: steps wait for the disk"},
-    {"keep", SettingType::integer, "2", "newest checkpoints kept (the best one is kept besides)", "[1,inf)"},
-    {"best", SettingType::boolean, "true", "keep the weights of the best evaluation"},
+     "asynchronous checkpointing: write checkpoints while training continues; false: training waits for the "
+     "write"},
+    {"keep", SettingType::integer, "2",
+     "number of most recent checkpoints to keep, in addition to the best one", "[1,inf)"},
+    {"best", SettingType::boolean, "true", "keep the checkpoint with the best evaluation result"},
 };
 constexpr Setting kInit[] = {
     {"weights", SettingType::text, "",
-     "file to start from: checkpoint, safetensors or PyTorch file (also an index of shards, or the folder) "
-     "or HDF5 state dict",
+     "pretrained weights to start from (fine-tuning, transfer learning): a checkpoint, a safetensors or "
+     "PyTorch file (or a shard index or model directory), or an HDF5 state dict",
      kPath},
     {"mismatch", SettingType::text, "new_head",
-     "when slots do not fit the file: draw those of the first and the last layer anew, or any while half of "
-     "all fit, or refuse; evaluation always refuses",
+     "action when parameters do not match the weight file; new_head: re-initialise them in the first and "
+     "last layer only; new_slots: re-initialise any, if at least half of all parameter tensors match; "
+     "refuse: fail, as evaluation always does",
      "new_head|new_slots|refuse"},
     {"prefix", SettingType::text, "",
-     "what names in the file begin with, such as \"ema.\"; empty: found by comparing them with the model's"},
+     "prefix to strip from the parameter names in the weight file, such as \"ema.\"; empty: detected from "
+     "the model's parameter names"},
     {"normalisation", SettingType::text, "auto",
-     "where data.mean and data.deviation come from if neither is set: the weights or the data set; auto: the "
-     "weights, for 8-bit images and weights of timm or transformers or fine-tuned from those",
+     "source of the input mean and standard deviation if neither data.mean nor data.deviation is set: the "
+     "pretrained weights or the dataset; auto: the weights, if inputs are 8-bit images and the weights come "
+     "from timm or transformers or were fine-tuned from those",
      "auto|weights|data"},
 };
 constexpr Setting kSync[] = {
     {"period", SettingType::integer, "0",
-     "steps between exchanges of rules whose replicas update themselves; 0: what the rule suggests",
+     "synchronisation interval in steps for rules that take local steps, such as local SGD and DiLoCo; 0: "
+     "the rule's default",
      "[0,inf)"},
 };
 /// For experiments.
 constexpr Setting kDebug[] = {
     {"straggler_rank", SettingType::integer, "-1",
-     "a rank that is made slow; -1: none; -2: another in every step, drawn at random", "[-2,inf)"},
+     "rank to slow down as a simulated straggler; -1: none; -2: a random rank in each step", "[-2,inf)"},
     {"step_ms", SettingType::real, "0",
-     "what every rank sleeps in each step, as if another device computed: many ranks on few cores then keep "
-     "the times of as many machines",
+     "simulated compute time in milliseconds, which every rank sleeps per step; lets many ranks on a few "
+     "cores reproduce the timing of separate machines",
      "[0,inf)"},
-    {"straggler_factor", SettingType::real, "2", "how many times as long its steps take", "[1,inf)"},
+    {"straggler_factor", SettingType::real, "2", "slowdown factor of the simulated straggler's steps",
+     "[1,inf)"},
     {"straggler_jitter", SettingType::real, "0",
-     "how much that varies at random from step to step: what is added is multiplied by 1 - jitter to 1 + "
-     "jitter",
+     "random variation of the straggler's delay: in each step it is multiplied by a factor between 1 - "
+     "jitter and 1 + jitter",
      "[0,1]"},
     {"unsent_from", SettingType::integer, "-1",
-     "the first step of a measurement of what sending gradients costs: every other six steps send none, and "
-     "the weights of before come back at the end; -1: none",
+     "first step of a measurement of communication overhead: blocks of six steps alternate with and without "
+     "gradient all-reduce, and the earlier weights are restored at the end; -1: off",
      "[-1,inf)"},
 };
 constexpr Setting kThreads = {"threads", SettingType::integer, "1",
@@ -169,56 +192,59 @@ constexpr Setting kReferenceSettings[] = {kThreads};
 constexpr Setting kCpuSettings[] = {
     kThreads,
     {"winograd", SettingType::boolean, "true",
-     "3 x 3 convolutions in f32 by Winograd's method: about half the time, and rounding errors near 1e-6"},
+     "use Winograd's algorithm for 3 x 3 convolutions in f32: about twice as fast, with rounding errors near "
+     "1e-6"},
 };
 constexpr Setting kCudaSettings[] = {
-    {"index", SettingType::integer, "-1",
-     "GPU among the visible ones; -1: that of the rank's place on its node", "[-1,inf)"},
+    {"index", SettingType::integer, "-1", "index of the GPU among the visible devices; -1: the local rank",
+     "[-1,inf)"},
     {"share", SettingType::boolean, "false",
-     "let ranks of a node share a GPU: slow, for trying things out; NCCL refuses it"},
+     "allow several ranks on a node to share one GPU; slow, for testing only, and not supported by NCCL"},
     {"graph", SettingType::text, "auto",
-     "record a step as a CUDA graph: where all of its parts can be, always (or refuse), never",
+     "capture the training step as a CUDA graph; auto: if the whole step can be captured; on: fail if it "
+     "cannot; off: never",
      "auto|on|off"},
     {"tune", SettingType::boolean, "true",
-     "time the libraries' algorithms at the start and keep the fastest; not in reproducible mode"},
+     "autotuning (like cudnn.benchmark): time the GPU libraries' algorithms at startup and use the fastest; "
+     "disabled in reproducible mode"},
 };
 constexpr Setting kData[] = {
-    {"files", SettingType::texts, "[]", "HDF5 files or globs of the data set", kPath},
+    {"files", SettingType::texts, "[]", "HDF5 files or glob patterns of the dataset", kPath},
     {"generate", SettingType::text, "none",
-     "what `lockstep data generate` makes as data.files when that file is missing",
+     "synthetic dataset to generate (as by `lockstep data generate`) if data.files does not exist",
      "none|weather|noise_images|noise_tokens"},
-    {"split", SettingType::text, "train", "split that training reads"},
+    {"split", SettingType::text, "train", "dataset split to train on"},
     {"stage_in", SettingType::text, "",
-     "folder on each node's own disk, such as $TMPDIR, that training copies data.files to, reading them once "
-     "for all nodes; empty: read them where they are",
+     "node-local scratch directory, such as $TMPDIR, to which data.files is copied before training; the "
+     "source is read once for all nodes; empty: read the files in place",
      kPath},
 };
 /// For `lockstep slurm`; no part of what a run computes.
 constexpr Setting kSlurm[] = {
-    {"nodes", SettingType::integer, "1", "nodes of the job", "[1,inf)"},
+    {"nodes", SettingType::integer, "1", "number of nodes (sbatch --nodes)", "[1,inf)"},
     {"ranks_per_node", SettingType::integer, "0",
-     "ranks per node; 0: one per requested GPU, or 1 without GPUs", "[0,inf)"},
-    {"cpus_per_rank", SettingType::integer, "1", "cores of a rank; device cpu computes on all of them",
-     "[1,inf)"},
-    {"gpus_per_node", SettingType::integer, "0", "GPUs of each node; 0: none are asked for", "[0,inf)"},
+     "ranks per node (sbatch --ntasks-per-node); 0: one per requested GPU, or 1 without GPUs", "[0,inf)"},
+    {"cpus_per_rank", SettingType::integer, "1",
+     "CPU cores per rank (sbatch --cpus-per-task); device cpu uses all of them", "[1,inf)"},
+    {"gpus_per_node", SettingType::integer, "0", "GPUs to request per node; 0: none", "[0,inf)"},
     {"time", SettingType::text, "",
-     "time limit as sbatch takes it, such as 4:00:00 or 2-12; empty: the partition's"},
-    {"account", SettingType::text, "", "who pays; empty: Slurm's default"},
-    {"partition", SettingType::text, "", "empty: Slurm's default"},
+     "job time limit (sbatch --time), such as 4:00:00 or 2-12; empty: the partition's default"},
+    {"account", SettingType::text, "", "account to charge (sbatch --account); empty: Slurm's default"},
+    {"partition", SettingType::text, "", "partition (queue) to submit to; empty: Slurm's default"},
     {"array", SettingType::texts, "[]",
-     "a sweep as a job array: \"rate.peak=0.1,0.2\" trains once with each value; several keys: with each "
-     "combination"},
+     "hyperparameter sweep as a job array: \"rate.peak=0.1,0.2\" trains once per value; several keys give a "
+     "grid search over all combinations"},
     {"run_dir", SettingType::text, "",
      "run directory; an existing run resumes with its own settings, nodes and time limit; empty: "
-     "runs/<recipe>-<job number>",
+     "runs/<config name>-<job ID>",
      kPath},
     {"launcher", SettingType::text, "auto",
-     "what starts the ranks; auto: srun where it knows PMIx, else mpirun", "auto|srun|mpirun"},
+     "launcher that starts the ranks; auto: srun if it supports PMIx, otherwise mpirun", "auto|srun|mpirun"},
     {"lead_s", SettingType::integer, "0",
-     "seconds before the time limit at which the run is told to save and stop; 0: a minute and twice what "
-     "saving took before, 120 when that is not known, at most a quarter of the time limit",
+     "seconds before the time limit at which the run is signalled to save and stop; 0: 2 x the last measured "
+     "save time + 60 s (120 s if unknown), at most a quarter of the time limit",
      "[0,65535]"},
-    {"options", SettingType::texts, "[]", "further options for sbatch, such as \"--qos=high\""},
+    {"options", SettingType::texts, "[]", "additional sbatch options, such as \"--qos=high\""},
 };
 
 std::span<const Setting> run_settings() {
@@ -243,18 +269,19 @@ std::span<const Setting> data_settings() {
 KindSchema device_kind() {
   return {"device",
           "auto",
-          {{"auto", "a GPU when this build and machine have one, else the CPU", kCpuSettings},
+          {{"auto", "a GPU if the build supports CUDA and one is visible, otherwise the CPU", kCpuSettings},
            {"cpu", "oneDNN on the CPU", kCpuSettings},
            {"cuda", "an NVIDIA GPU", kCudaSettings},
-           {"reference", "plain loops on the CPU: slow, the judge of the others", kReferenceSettings}}};
+           {"reference", "slow reference implementation on the CPU, used to verify the other backends",
+            kReferenceSettings}}};
 }
 
 KindSchema allreduce_kind() {
   KindSchema kind = comm::schedules().schema(kDefaultSchedule);
   kind.rows.insert(kind.rows.begin(),
                    {kDefaultSchedule,
-                    "`library` on GPUs, `shared` where all ranks are CPUs of one node, else and with "
-                    "train.reproducible `halving_doubling`",
+                    "select the all-reduce algorithm automatically: `library` on GPUs, `shared` for CPU "
+                    "ranks on a single node, and `halving_doubling` otherwise or with train.reproducible",
                     {}});
   return kind;
 }

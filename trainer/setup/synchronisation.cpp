@@ -42,14 +42,15 @@ std::string warmup_text(const SyncOptions& sync, std::int64_t steps) {
   const std::int64_t warmup = sync.traits.warmup_steps;
   if (warmup < steps) return "";
   return sync.settings.where("warmup_steps") + " is " + std::to_string(warmup) + ", but training has only " +
-         std::to_string(steps) + " steps: all of them are those of sync.name 'bulk'";
+         std::to_string(steps) + " steps: the whole run is synchronous, as with sync.name 'bulk'";
 }
 
 std::string period_text(const SyncOptions& sync, std::int64_t steps) {
   const std::int64_t period = sync.interval();
   if (period <= steps) return "";
-  return "sync.period lets replicas meet every " + std::to_string(period) + " steps, but training has only " +
-         std::to_string(steps) + ": they exchange no parameters before its end";
+  return "sync.period synchronises replicas every " + std::to_string(period) +
+         " steps, but training has only " + std::to_string(steps) +
+         ": no parameters are exchanged until training ends";
 }
 
 }  // namespace lockstep::trainer

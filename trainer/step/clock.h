@@ -1,18 +1,18 @@
-// How long steps took. The host looks at a step when it has time, so two may come to it at once: what counts
-// is when they ended on the device. Its clock is another than the host's, and runs on while training pauses.
+// Measures step times by their end on the device, because the host may collect two steps at once. The device
+// clock is offset from the host clock and keeps running while training pauses.
 #pragma once
 
 namespace lockstep::trainer {
 
 class StepClock {
  public:
-  /// Training begins or goes on at `host_s`.
+  /// Training starts or continues at `host_s`.
   void go_on(double host_s) noexcept {
     paused_ = true;
     began_s_ = host_s;
   }
-  /// Seconds of the step that ended at `device_s` and that the host sees at `host_s`. The last one before a
-  /// pause is waited for: it tells how the clocks differ.
+  /// Duration in seconds of the step that ended at `device_s` and was collected at `host_s`. The host waits
+  /// for the last step before a pause, which gives the offset between the clocks.
   [[nodiscard]] double took(double device_s, double host_s) noexcept {
     if (paused_) began_s_ -= known_ ? ahead_s_ : host_s - device_s;
     paused_ = false;

@@ -1,4 +1,4 @@
-// What the parts of a step engine share.
+// The context shared by the components of a step engine.
 #pragma once
 
 #include "comm/collectives.h"
@@ -9,13 +9,13 @@
 
 namespace lockstep::trainer {
 
-/// Lent by the engine to its parts, which ask for `trace` whenever they enqueue.
+/// Owned by the engine. Components read `trace` each time they enqueue work.
 struct StepSite {
   Replica& replica;
   comm::Collectives& collectives;
   Stream& compute;
   const StepKernels& kernels;
-  Trace* trace = nullptr;  ///< records what is done when; null: nobody does
+  Trace* trace = nullptr;  ///< null: tracing is off
 };
 
 }  // namespace lockstep::trainer

@@ -1,4 +1,4 @@
-// Work that is enqueued once, recorded as a CUDA graph, and run again from there.
+// Captures enqueued work once as a CUDA graph and replays it.
 #pragma once
 
 #include <cstdint>
@@ -16,16 +16,16 @@ class Recordings {
   /// `site` must outlive it.
   explicit Recordings(const StepSite& site) : site_(site) {}
 
-  /// Enqueues what `work` enqueues on the compute stream. All calls with one key share the recording that the
-  /// first of them makes. True when it was there already: `work` was not called.
+  /// Runs the operations that `work` enqueues on the compute stream. The first call with a given key captures
+  /// the graph. Returns true if an existing graph was replayed, in which case `work` was not called.
   bool run(std::int64_t key, const std::function<void()>& work);
-  /// Bytes that recordings have sent, which no transport counts.
+  /// Bytes sent by graph replays, which transports do not count.
   [[nodiscard]] std::int64_t sent_bytes() const noexcept { return sent_bytes_; }
 
  private:
   struct Recorded {
     std::unique_ptr<Recording> work;
-    std::int64_t bytes = 0;  ///< that a run sends
+    std::int64_t bytes = 0;  ///< sent per replay
   };
 
   const StepSite& site_;

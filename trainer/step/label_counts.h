@@ -1,7 +1,6 @@
-// The loss of a step is the sum over all labels that count, divided by their number, however the batch is
-// split. Loss kernels compute the mean of one microbatch, and the optimizer takes the mean over G
-// microbatches. So a microbatch with c of the step's C labels gets the weight c * G / C, which is exactly 1
-// where all count.
+// The loss of a step is the mean over all unmasked labels, however the batch is split. Loss kernels compute
+// the mean of one microbatch, and the optimizer takes the mean over G microbatches. A microbatch with c of
+// the step's C labels therefore gets the weight c * G / C, which is exactly 1 if no label is masked.
 //
 // The host counts labels in the prefetched microbatches and all-reduces one integer before the step is
 // enqueued. Gradients therefore have their final scale from the start: compression, delayed updates and CUDA
@@ -23,7 +22,7 @@ class LabelCounts {
   /// Collective. `options` and `rule` must outlive it.
   LabelCounts(const StepOptions& options, const Synchroniser& rule);
 
-  /// How many microbatches the loader must prefetch for a rank with so many per step.
+  /// How many microbatches the loader must prefetch for a rank that runs `microbatches` per step.
   [[nodiscard]] static std::int64_t lookahead(std::int64_t microbatches, const SyncTraits& traits) {
     return microbatches * (1 + traits.lead);
   }

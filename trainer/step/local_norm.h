@@ -1,5 +1,5 @@
-// The norm of the gradient of this rank's first microbatch alone, before anything is added to it. Beside the
-// norm of the mean gradient of all, it tells how noisy gradients are (trainer/report/noise_scale.h).
+// The gradient norm of this rank's first microbatch, before accumulation or all-reduce. Together with the
+// norm of the global mean gradient, it gives the gradient noise scale (trainer/report/noise_scale.h).
 #pragma once
 
 #include <cstddef>
@@ -14,19 +14,19 @@ class OwnNorm {
   /// Enqueues nothing. `site` must outlive it.
   explicit OwnNorm(const StepSite& site);
 
-  /// Enqueues the squares of slots that have become complete: [0, end) elements of `gradients` now are.
-  /// `whole`: these are all.
+  /// Enqueues the sum of squares of newly completed gradients. Elements [0, end) of `gradients` are now
+  /// complete; `whole` means that all are.
   void add(FlatSpan gradients, std::int64_t end, bool whole);
-  /// Staging memory that read() takes.
+  /// Size of the staging buffer that read() needs.
   [[nodiscard]] std::size_t bytes() const noexcept { return parts_.span.bytes(); }
-  /// Enqueues copying what sum() adds up to `host`, of so many bytes.
+  /// Enqueues copying the partial sums to `host`, a buffer of size bytes().
   void read(void* host);
-  /// The squared norm, of summed samples as they were, from such a copy.
+  /// The squared norm of the raw gradient (not rescaled), from a buffer filled by read().
   [[nodiscard]] double sum(const void* host) const;
 
  private:
   const StepSite& site_;
-  FlatArray parts_;  ///< f64 squares, a part for each call of a step
+  FlatArray parts_;  ///< f64 sums of squares, one per add() call of a step
   std::int64_t part_ = 0, begun_ = 0;
 };
 

@@ -1,5 +1,5 @@
-// A step's microbatches: fed from the loader, run forward and backward, their gradients added up on this
-// rank. The last one tells the synchroniser what is ready.
+// Gradient accumulation: loads a step's microbatches, runs forward and backward, and accumulates their
+// gradients on this rank. The last microbatch notifies the synchroniser as gradients become ready.
 #pragma once
 
 #include <cstdint>
@@ -17,14 +17,14 @@ namespace lockstep::trainer {
 
 class Microbatches {
  public:
-  /// `own_norm` measures; null: nobody does. All that is lent must outlive it. Enqueues nothing.
+  /// `own_norm` may be null. The referenced objects must outlive this one. Enqueues nothing.
   Microbatches(const StepSite& site, Agreement& agreement, OwnNorm* own_norm, const StepOptions& options);
 
   /// Enqueues feeding the loader's next microbatch. Blocks for data and for buffers in use.
   void feed(data::Loader& loader);
-  /// Enqueues storing the weight of that microbatch: before each run() where the options have a mask.
+  /// Enqueues storing that microbatch's loss weight. Call before each run() if labels are masked.
   void weigh(const LossWeight& weight);
-  /// Enqueues forward and backward of microbatch j, and behind the last one the synchroniser's update.
+  /// Enqueues forward and backward of microbatch j and, after the last one, the synchroniser's update.
   void run(std::int64_t j, const StepOpening& opening, Synchroniser& synchroniser);
   /// Microbatches with equal keys enqueue the same work.
   [[nodiscard]] std::int64_t recording_key(std::int64_t j) const;
@@ -32,7 +32,7 @@ class Microbatches {
  private:
   [[nodiscard]] bool is_last(std::int64_t j) const noexcept { return j + 1 == options_.microbatches; }
   [[nodiscard]] models::Pass pass_of(std::int64_t j, FlatSpan statistics);
-  /// Called during backward when the gradients of slots [0, complete) are final.
+  /// Called during backward when the gradients of parameter tensors [0, complete) are final.
   void gradients_ready(std::int64_t j, int complete, Synchroniser& synchroniser);
   [[nodiscard]] LossWeight* weight() const noexcept { return static_cast<LossWeight*>(weight_.data()); }
 
@@ -40,11 +40,11 @@ class Microbatches {
   Agreement& agreement_;
   OwnNorm* own_norm_;
   StepOptions options_;
-  Memory weight_;              ///< one LossWeight, where some labels do not count
+  Memory weight_;              ///< one LossWeight, if labels are masked
   std::int64_t unscaled_ = 0;  ///< gradients of this step that were divided by the loss scale
   /// In reproducible mode.
   std::unique_ptr<comm::TreeAccumulator> gradient_tree_, statistics_tree_;
-  FlatArray position_;  ///< on devices that can record: one i64, the microbatch's first sample
+  FlatArray position_;  ///< for CUDA graphs: one i64, the microbatch's first sample
   std::int64_t first_position_ = 0;
   std::deque<Event> feeds_;
 };

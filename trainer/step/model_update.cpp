@@ -34,7 +34,7 @@ std::string sharding_text(const Optimizer& optimizer, const SlotLayout& layout, 
   const auto whole = static_cast<std::size_t>(layout.stored_count());
   const auto part = static_cast<std::size_t>(largest_part(layout, ranks));
   return "optimizer state: at most " + bytes_text(part * bytes) + " of " + bytes_text(whole * bytes) +
-         " on a rank, sharded over " + std::to_string(ranks);
+         " per rank, sharded across " + std::to_string(ranks) + " rank(s)";
 }
 
 ModelUpdate::ModelUpdate(const StepSite& site, Optimizer& optimizer, const Agreement& agreement,

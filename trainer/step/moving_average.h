@@ -26,7 +26,7 @@ class MovingAverage {
   /// A warning if the starting weights still dominate the average after `steps` steps; otherwise empty.
   [[nodiscard]] std::string warning(std::int64_t steps) const;
 
-  /// Blocking. What the checkpoint lacks starts at the current model, so load that first.
+  /// Blocking. Averages missing from the checkpoint start at the current model, so load the model first.
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
 

@@ -1,4 +1,4 @@
-// What a step is asked to do and what it reports.
+// The options and results of a training step.
 #pragma once
 
 #include <cstdint>
@@ -13,7 +13,7 @@
 
 namespace lockstep::trainer {
 
-/// The rule of synchronisation, by its row in the table (trainer/step/synchroniser.h).
+/// The synchronisation rule, selected by its registry name (trainer/step/synchroniser.h).
 struct SyncOptions {
   std::string name = "bulk";
   Options settings = {};
@@ -26,9 +26,9 @@ struct SyncOptions {
   }
 };
 
-/// For data in which some labels do not count (label_counts.h).
+/// For data with masked (ignored) labels; see label_counts.h.
 struct MaskOptions {
-  comm::Collectives* host = nullptr;  ///< for host memory, used by nobody else; null: all labels count
+  comm::Collectives* host = nullptr;  ///< host collectives for exclusive use; null: no masking
   std::int64_t ignore_index = 0;
 };
 
@@ -40,8 +40,8 @@ struct StepOptions {
   StepRule rule;
   EmaRule ema;
   bool own_norm = false;  ///< measure the gradient of the first microbatch too (local_norm.h)
-  bool shard = false;     ///< spread the optimizer's state over ranks (trainer/optim/state_range.h)
-  /// Whether steps are recorded once and run again as a CUDA graph.
+  bool shard = false;     ///< shard the optimizer state (trainer/optim/state_range.h)
+  /// Whether steps are captured and replayed as a CUDA graph.
   enum class Record : std::uint8_t { never, where_possible, always };
   Record record = Record::never;
   comm::ExchangeOptions exchange;
@@ -49,35 +49,35 @@ struct StepOptions {
   MaskOptions mask;
 };
 
-/// What a finished step reports.
+/// The result of a completed step.
 struct StepResult {
   std::int64_t step = 0;
-  std::int64_t reported = 0;  ///< the step that loss and requests are of: an earlier one where they come late
-  std::int64_t staleness = 0;  ///< updates between the weights of its gradients and those that they changed
+  std::int64_t reported = 0;   ///< the step that the loss and flags belong to; earlier if delayed
+  std::int64_t staleness = 0;  ///< updates between computing and applying its gradients
   float rate = 0;
   float loss = 0;           ///< mean over all microbatches of all ranks
   float gradient_norm = 0;  ///< of the mean gradient, before clipping
-  double own_square = 0;    ///< squared norm of this rank's first microbatch, where options ask for it
-  bool sent = true;         ///< false: ranks kept their gradients to themselves, for a measurement
-  bool agreed = true;       ///< ranks decided together; else what follows is known of this rank alone
+  double own_square = 0;    ///< squared gradient norm of this rank's first microbatch, if enabled
+  bool sent = true;         ///< false: the all-reduce was disabled for a measurement
+  bool agreed = true;       ///< flags were all-reduced; otherwise the fields below are local
   bool skipped = false;
   bool overflowed = false;      ///< nothing was updated because the loss scale was too large; it was halved
   float loss_scale = 1;         ///< of the next step
   bool stop = false;            ///< some rank was asked to stop: all ranks see it in the same step
   bool save = false;            ///< rank 0 asks for a checkpoint: likewise
-  double ended_s = 0;           ///< when its sums had come, by the device's clock
-  std::int64_t wire_bytes = 0;  ///< sent by this rank since the step before ended, for training alone
+  double ended_s = 0;           ///< device time at which its all-reduces completed
+  std::int64_t wire_bytes = 0;  ///< training bytes sent by this rank since the previous step
   double exposed_comm_s = 0;    ///< the compute stream's wait for communication
-  std::vector<comm::BucketReport> compressed;  ///< buckets with something compressed
+  std::vector<comm::BucketReport> compressed;  ///< buckets that contain compressed tensors
 };
 
-/// What a rank asks of all ranks in a step.
+/// Requests that a rank sends to all ranks in a step.
 struct StepAsks {
   bool save = false;                ///< for rank 0
-  std::function<bool()> stop = {};  ///< null: no. Called once, as late as the device allows, by any thread
+  std::function<bool()> stop = {};  ///< optional; called once, as late as possible, from any thread
 };
 
-/// A sentence on a step that overflowed.
+/// A log note for a step that overflowed.
 [[nodiscard]] std::string overflow_text(const StepResult& result);
 
 }  // namespace lockstep::trainer

@@ -1,11 +1,9 @@
-// What ranks decide together in a step: the mean loss, the norm of the gradients, whether the step is
-// skipped, whether to stop or to save. The numbers lie in device memory, so the host decides nothing inside a
-// step.
-// Under relaxed rules a rank decides for itself, and agrees with the others in some steps.
+// The per-step values that ranks share: the mean loss, the gradient norm, and the skip, stop and save flags.
+// They are stored in device memory, so the host makes no decision inside a step. Under relaxed
+// synchronisation rules, each rank decides locally and the flags are reduced only in some steps.
 //
-// The loss and what ranks ask of each other travel in a StepTail behind the statistics of normalisation
-// layers: one sum over ranks for all of them. Ranks that have the same sums and the same gradients decide the
-// same.
+// The loss and the flags are appended as a StepTail to the statistics of normalisation layers, so one
+// all-reduce covers them all. Ranks with identical results and gradients make identical decisions.
 #pragma once
 
 #include <cstdint>
@@ -27,42 +25,41 @@ class Agreement {
   /// `site` must outlive it.
   Agreement(const StepSite& site, const StepRule& rule);
 
-  /// The numbers of the step, for kernels: device memory.
+  /// The step's scalars in device memory, for kernels.
   [[nodiscard]] StepScalars* scalars() const noexcept {
     return static_cast<StepScalars*>(scalars_.span.data);
   }
-  /// Statistics with a StepTail behind them: of this rank, after sum() of all.
+  /// Statistics followed by a StepTail: local before sum(), all-reduced after it.
   [[nodiscard]] FlatSpan statistics() const noexcept { return statistics_.span; }
   [[nodiscard]] const StepRule& rule() const noexcept { return rule_; }
 
-  /// Enqueues the step's own numbers. `asks_late`: whether this rank was asked to stop, called when sum()
-  /// runs on the host; null: it was asked before.
+  /// Enqueues initialising the step's scalars. `asks_late` polls for a stop request when sum() runs on the
+  /// host; null if that was polled earlier.
   void open(const StepOpening& opening, std::function<bool()> asks_late);
-  /// Enqueues the start of the losses that `statistics` (laid out as statistics()) takes; the `first` of a
-  /// step takes what this rank asks of all.
+  /// Enqueues resetting the loss in `statistics` (laid out as statistics()). The `first` buffer of a step
+  /// also receives this rank's flags.
   void begin_losses(FlatSpan statistics, bool first);
-  /// Where those losses are added up.
+  /// The loss accumulator within `statistics`.
   [[nodiscard]] static float* loss_in(FlatSpan statistics) noexcept;
-  /// Collective. Enqueues on `stream`, behind all losses of the step, the sum of statistics() over ranks.
-  /// `nonfinite` (one i64, or none) counts gradients that this rank could not send: then all ranks skip.
-  /// `among`: the ranks that decide together; null: all.
+  /// Collective. Enqueues the all-reduce of statistics() on `stream`, after all losses of the step.
+  /// `nonfinite` (one i64, or empty) counts gradients that this rank could not send; if there are any, all
+  /// ranks skip. `among`: the participating ranks; null means all.
   void sum(Stream& stream, FlatSpan nonfinite = {}, comm::Collectives* among = nullptr);
-  /// The same for a copy of statistics(), made here in `copy`, which a later step may take up.
+  /// Like sum(), but copies statistics() to `copy` and reduces that, for use in a later step.
   void sum_copy(FlatSpan copy, Stream& stream);
-  /// Collective, where ranks have decided for themselves. Enqueues the sum of what they ask of each other on
-  /// `stream`, and waits for it: the loss is the mean over `microbatches` then, and all skip if one does.
-  /// Where groups have decided, `across` joins one rank of each; null: every rank has decided alone.
+  /// Collective, after local decisions. Enqueues the all-reduce of the flags on `stream` and a wait for it.
+  /// The loss becomes the mean over `microbatches`, and all ranks skip if any does. If groups made the
+  /// decisions, `across` connects one rank per group; null if each rank decided alone.
   void agree(Stream& stream, std::int64_t microbatches, comm::Collectives* across = nullptr);
-  /// Enqueue the begin and the end of a wait for communication, which the step reports.
+  /// Enqueue the start and end timestamps of the communication wait that the step reports.
   void begin_wait();
   void end_wait();
-  /// Enqueues the squares of gradients that are there before the others. At most once a step, in every step
-  /// or in none.
+  /// Enqueues the sum of squares of the gradients that are ready first. Call once in every step, or never.
   void add_first_squares(FlatSpan gradients);
-  /// Enqueues the decision, from all sums, with the other gradients.
+  /// Enqueues the step's decision, based on all reduced values and the remaining `gradients`.
   void decide(FlatSpan gradients);
 
-  /// Enqueues copying the numbers to `host`, staging memory.
+  /// Enqueues copying the scalars to the staging buffer `host`.
   void read(StepScalars* host);
   /// Clears `skip`. Blocking.
   void acknowledge();
@@ -71,8 +68,8 @@ class Agreement {
   void load(const StateReader& reader);
 
  private:
-  /// Enqueues adding whether this rank was asked to stop. Once a step: else members of a group could tell
-  /// different ranks of other groups different things.
+  /// Enqueues adding this rank's stop flag. Only once per step, or members of one group could send
+  /// inconsistent flags to other groups.
   void ask(FlatSpan statistics, Stream& stream);
   void add_up(FlatSpan statistics, Stream& stream, comm::Collectives& among);
 
@@ -80,7 +77,7 @@ class Agreement {
   StepRule rule_;
   FlatArray statistics_;
   FlatArray scalars_;                ///< one StepScalars as bytes
-  FlatArray squares_;                ///< of the first gradients, of the others
+  FlatArray squares_;                ///< sums of squares: early gradients, remaining gradients
   std::function<bool()> asks_late_;  ///< of the step that is being enqueued
 };
 

@@ -42,7 +42,7 @@ struct SyncTraits {
   std::int64_t delay = 0;         ///< steps between a gradient and its update
   std::int64_t lead = 0;          ///< steps that a rank may run ahead of the slowest
   std::int64_t warmup_steps = 0;  ///< first steps without delay
-  std::int64_t fragments = 1;     ///< groups of buckets that take turns within a period
+  std::int64_t fragments = 1;     ///< groups of buckets exchanged in turn within a period
   float residual_decay = 1;       ///< of compressed deltas
   bool capturable = true;         ///< in a CUDA graph
   bool cpu_only = false;
@@ -51,7 +51,7 @@ struct SyncTraits {
   std::function<std::int64_t(const WireCosts&, std::int64_t step)> bytes = {};
 
   std::vector<Error> conflicts = {};    ///< among its own settings
-  std::optional<Error> misfit = {};     ///< of its settings with the number of ranks
+  std::optional<Error> misfit = {};     ///< conflict of its settings with the number of ranks
   std::optional<Options> adapted = {};  ///< the settings to use instead, in a resumed run
   std::string note = {};                ///< what was adapted
 

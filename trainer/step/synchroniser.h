@@ -1,11 +1,11 @@
-// Between backward and the optimizer: what ranks send each other, and which gradients a replica applies when.
-// A rule of synchronisation is one file and one row of the table. It exchanges gradients, values or nothing;
-// it waits for sums of this step or of an earlier one; it updates the model once, not at all, or several
-// times.
+// The interface between the backward pass and the optimizer: what ranks communicate, and when a replica
+// applies which gradients. Each synchronisation rule has one source file and one registry entry. A rule may
+// exchange gradients, parameters or nothing, wait for the all-reduce of this step or an earlier one, and
+// update the model zero, one or several times per step.
 //
-// Two families of rules: those whose replicas stay equal in every step, and those whose replicas update
-// themselves and meet now and then (local_steps.h). The latter send nothing in the steps between, so a rank
-// learns only when they meet that another one is to stop or has met a number that is not finite.
+// Rules either keep replicas identical in every step, or take local steps and synchronise periodically
+// (local_steps.h). Local steps send nothing, so a rank learns of another rank's stop request or NaN/Inf
+// gradient only at the next synchronisation.
 #pragma once
 
 #include <cstdint>
@@ -17,14 +17,14 @@
 
 namespace lockstep::trainer {
 
-/// What a rule works with; all of it outlives the rule.
+/// The components that a rule uses; all of them outlive it.
 struct SyncSite {
   const StepSite& step;
   /// Over all ranks, for arrays that are laid out like the gradients.
   comm::BucketExchange& exchange;
   Agreement& agreement;
   ModelUpdate& model;
-  bool reproducible = false;             ///< the bits must not depend on the size of buckets
+  bool reproducible = false;             ///< results must not depend on the bucket size
   std::int64_t microbatches = 1;         ///< of this rank in a step
   std::int64_t global_microbatches = 1;  ///< of all ranks
   std::int64_t period = 1;               ///< steps between exchanges
@@ -42,48 +42,47 @@ class Synchroniser {
 
   /// For a capturable rule: whether `step` enqueues the same work as every other step for which this holds.
   [[nodiscard]] virtual bool recordable_in(std::int64_t step) const noexcept = 0;
-  /// Microbatches whose gradients one update takes the mean of.
+  /// The number of microbatches whose gradients are averaged in one update.
   [[nodiscard]] virtual std::int64_t averaged_microbatches() const noexcept = 0;
-  /// Ranks decide together in every so many steps: the loss, whether to skip, stop or save.
+  /// Steps between reductions of the loss and of the skip, stop and save flags.
   [[nodiscard]] virtual std::int64_t agrees_every() const noexcept { return 1; }
   [[nodiscard]] bool agrees_in(std::int64_t step) const noexcept { return (step + 1) % agrees_every() == 0; }
 
   /// The last microbatch begins; earlier ones have added their gradients already.
   virtual void begin(const comm::StepNumbers& /*numbers*/) {}
-  /// All losses of the step are enqueued, and backward is not: a sum that starts here costs no time.
+  /// All losses of the step are enqueued, but backward is not: an all-reduce started here overlaps with it.
   virtual void losses_ready() {}
-  /// This rank's gradients of slots [0, slots) are complete once `ready` is. Calls come with growing counts
-  /// up to all slots that are updated.
+  /// This rank's gradients of parameter tensors [0, slots) are complete once `ready` is. Successive calls
+  /// have increasing counts, up to the number of trainable tensors.
   virtual void gradients_ready(int /*slots*/, const Event& /*ready*/) {}
-  /// Backward is enqueued. Decides on the step and updates the model, or not yet.
+  /// Backward is enqueued. Decides whether to skip the step, and applies or defers the update.
   virtual void update() = 0;
-  /// In place of the calls above: a recording of them was enqueued.
+  /// Called instead of the functions above when their CUDA graph was replayed.
   virtual void replayed() {}
 
-  /// A sentence for the start of a run: what the rule sends, and how often. Empty: nothing worth telling.
+  /// A note for the start of the log on what the rule sends and how often; may be empty.
   [[nodiscard]] virtual std::string text() const { return ""; }
 
-  /// Whether ranks wait for each other's parameters in the steps in which they agree, and for less in others.
+  /// Whether ranks block on a parameter exchange in the steps of agrees_in(), and wait less in other steps.
   [[nodiscard]] virtual bool meets() const noexcept { return false; }
-  /// Bytes that this rank has sent over connections of the rule's own, which StepSite::collectives does not
-  /// count. Any thread may ask.
+  /// Thread-safe. Bytes sent by this rank over the rule's own connections, which StepSite::collectives does
+  /// not count.
   [[nodiscard]] virtual std::int64_t sent_bytes() const noexcept { return 0; }
-  /// Steps between a gradient and its update, at most. Its sum is on its way meanwhile, also between steps.
+  /// Maximum steps between a gradient and its update. Its all-reduce stays in flight, even between steps.
   [[nodiscard]] virtual std::int64_t delay() const noexcept { return 0; }
-  /// Of the update that was enqueued last: updates between the weights that its gradients were computed from
-  /// and those that it was applied to.
+  /// For the last enqueued update: the number of updates between computing and applying its gradients.
   [[nodiscard]] virtual std::int64_t staleness() const noexcept { return 0; }
-  /// Of the step that was enqueued last: how many steps before it ranks reported what they agree on in it.
+  /// For the last enqueued step: the age in steps of the reduced loss and flags.
   [[nodiscard]] virtual std::int64_t reports_age() const noexcept { return 0; }
-  /// Whether replicas may differ after the steps enqueued so far, in the model or in what they remember. The
-  /// same on every rank.
+  /// Whether replicas may differ in model or other state after the steps enqueued so far. The same on every
+  /// rank.
   [[nodiscard]] virtual bool apart() const noexcept { return false; }
-  /// All ranks know that the last step in which they agreed changed nothing on any of them.
+  /// Called once all ranks know that the last synchronised step was skipped on every rank.
   virtual void skipped() {}
-  /// Collective, while no step is on its way. Enqueues making all replicas one model, with all that updates
-  /// change (ModelUpdate) and what the rule saves.
+  /// Collective; no step may be in flight. Enqueues merging all replicas into one model, including all state
+  /// of ModelUpdate and the state that the rule saves.
   virtual void settle() {}
-  /// What the rule remembers between steps. Blocking; nothing is enqueued.
+  /// Saves the rule's state. Blocking; nothing is enqueued.
   virtual void save(StateWriter& /*writer*/) const {}
   virtual void load(const StateReader& /*reader*/) {}
 };

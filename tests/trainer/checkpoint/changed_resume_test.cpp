@@ -27,7 +27,7 @@ TEST_F(ChangedResume, another_batch_per_rank_is_a_request) {
   run("r", 2, {"batch={global: 0, per_rank: 4}"});
   run("r", 2, {"batch={global: 0, per_rank: 6}", "train.steps=8"});
   EXPECT_EQ(facts.global_batch, 12);
-  EXPECT_TRUE(noted("steps had 8 samples and have 12"));
+  EXPECT_TRUE(noted("global batch changes from 8 to 12 samples"));
 }
 
 TEST_F(ChangedResume, a_batch_that_cannot_be_kept_becomes_the_nearest_one) {

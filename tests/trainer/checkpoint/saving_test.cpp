@@ -160,7 +160,7 @@ TEST_F(Saving, run_that_is_stopped_before_its_first_step_begins_properly_when_re
   EXPECT_EQ(none.exit_code, 75);
   EXPECT_EQ(none.end.steps, 0);
   EXPECT_EQ(none.end.checkpoint, "");
-  EXPECT_TRUE(record.noted("no step was finished: --resume begins the run"));
+  EXPECT_TRUE(record.noted("no step was completed: --resume starts from the beginning"));
   EXPECT_EQ(run("run", {}, true).end.parameter_hash, whole.end.parameter_hash);
 }
 
@@ -226,14 +226,14 @@ TEST_F(Saving, disk_that_is_full_for_a_while_costs_a_checkpoint_not_the_run) {
     if (step == 3) setrlimit(RLIMIT_FSIZE, &small);
   };
   record.on_note = [&](const std::string& note) {
-    if (note.starts_with("no checkpoint")) setrlimit(RLIMIT_FSIZE, &before);
+    if (note.starts_with("cannot save the checkpoint")) setrlimit(RLIMIT_FSIZE, &before);
   };
   const Outcome outcome =
       run("run", {"checkpoint.every_steps=2", "checkpoint.keep=3", "checkpoint.background=false"}, record);
   setrlimit(RLIMIT_FSIZE, &before);
   std::signal(SIGXFSZ, handler);
   EXPECT_EQ(outcome.exit_code, 0);
-  EXPECT_TRUE(record.noted("no checkpoint of step 4, the run goes on"));
+  EXPECT_TRUE(record.noted("cannot save the checkpoint of step 4, training continues"));
   EXPECT_TRUE(record.noted("checkpoints/step-2"));
   EXPECT_EQ(kept("run"), (Steps{2, 6}));
 }
@@ -245,7 +245,7 @@ TEST_F(Saving, run_that_is_done_goes_on_to_more_steps_and_says_what_changes) {
   Recorded record;
   const Outcome more = run("run", {"rate_shape.name=cosine", "train.steps=12"}, record, true);
   EXPECT_EQ(more.end.steps, 12);
-  EXPECT_TRUE(record.noted("done after 6 steps and goes on to 12")) << record.notes.front();
+  EXPECT_TRUE(record.noted("extending the finished run from 6 to 12")) << record.notes.front();
 }
 
 TEST(StepClock, two_steps_that_the_host_sees_at_once_have_their_own_times) {

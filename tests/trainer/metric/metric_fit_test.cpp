@@ -79,9 +79,9 @@ TEST(MetricFit, fields_are_trained_and_judged_by_default) {
 }
 
 TEST(MetricFit, refusal_says_what_the_data_set_has) {
-  expect_error(Fault::config, {"'iou' needs a label a pixel", "targets [64] of 65 classes"},
+  expect_error(Fault::config, {"'iou' needs one label per pixel", "targets [64] of 65 classes"},
                [] { static_cast<void>(make_metric("iou", defaults("iou"), kKinds.at("tokens"))); });
-  expect_error(Fault::config, {"'accuracy' needs one label a sample", "fields as targets"},
+  expect_error(Fault::config, {"'accuracy' needs one label per sample", "regression targets"},
                [] { static_cast<void>(make_metric("accuracy", defaults("accuracy"), kKinds.at("fields"))); });
 }
 

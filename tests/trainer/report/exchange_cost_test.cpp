@@ -23,9 +23,9 @@ TEST(ExchangeCost, suggested_period_is_the_shortest_with_a_tenth_of_the_time_for
 
 TEST(ExchangeCost, text_says_what_a_period_costs_and_saves) {
   EXPECT_EQ(exchange_text({.step_s = 0.01, .exchange_s = 0.08}, 8),
-            "an exchange takes 80.0 ms and a step 10.0 ms: with sync.period=8 exchanges take 50 % of the "
-            "time, and training is 4.5 times as fast as with one in every step; suggested: sync.period=72, "
-            "the shortest with at most 10 %");
+            "a synchronisation takes 80.0 ms and a step 10.0 ms: with sync.period=8 synchronisation takes 50 "
+            "% of the time, and training is 4.5 times as fast as when synchronising in every step; "
+            "suggested: sync.period=72, the shortest period with at most 10 % overhead");
 }
 
 using Step = ExchangeMeter::Step;

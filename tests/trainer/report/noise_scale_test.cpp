@@ -77,15 +77,15 @@ TEST(NoiseScale, short_run_gets_one_estimate_at_its_end) { EXPECT_EQ(measured(2,
 
 TEST(NoiseScale, hidden_gradient_gives_an_endless_one) {
   EXPECT_TRUE(std::isinf(NoiseScale({-0.1, 5}).samples()));
-  EXPECT_EQ(noise_text({-0.1, 5}, 128),
-            "gradient noise scale: far above the batch of 128, which could be larger");
+  EXPECT_EQ(
+      noise_text({-0.1, 5}, 128),
+      "gradient noise scale: far above the batch size of 128, so a larger batch would still be efficient");
 }
 
 TEST(NoiseScale, text_tells_what_the_batch_costs) {
-  EXPECT_EQ(
-      noise_text({2, 768}, 128),
-      "gradient noise scale 380 samples: a batch of about that size balances steps and samples; that of 128 "
-      "takes 4.0 times the fewest steps and 1.3 times the fewest samples");
+  EXPECT_EQ(noise_text({2, 768}, 128),
+            "gradient noise scale 380 samples (about the critical batch size): a batch size of 128 needs 4.0 "
+            "times the minimum number of steps and 1.3 times the minimum number of samples");
 }
 
 /// Hears what rank 0's first step measured.
@@ -142,7 +142,7 @@ TEST(OwnNorm, is_refused_where_there_is_nothing_to_compare) {
   expect_error(Fault::config, {"run.noise_scale", "only one"}, [&] {
     train_with({"run.noise_scale=true", "batch.global=4", "batch.microbatch=4"});
   });
-  expect_error(Fault::config, {"run.noise_scale", "exact"}, [&] {
+  expect_error(Fault::config, {"run.noise_scale", "uncompressed"}, [&] {
     train_with({"run.noise_scale=true", "batch.global=8", "batch.microbatch=4", "compress.name=int8"});
   });
 }

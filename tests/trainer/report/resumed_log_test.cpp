@@ -219,7 +219,7 @@ TEST(Progress, patience_counts_evaluations_however_many_steps_lie_between) {
 TEST(RunDirectory, with_a_name_too_long_for_the_system_is_refused_with_the_cure) {
   const ScratchDirectory scratch;
   for (const bool resume : {false, true}) {
-    expect_error(Fault::config, {"cannot make the run directory", "too long"}, [&] {
+    expect_error(Fault::config, {"cannot create the run directory", "too long"}, [&] {
       static_cast<void>(make_run_directory(scratch.path() + "/" + std::string(300, 'x'), "n", resume, ""));
     });
   }

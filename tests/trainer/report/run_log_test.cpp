@@ -171,11 +171,30 @@ TEST(RunLog, terminal_hears_of_everything_that_matters) {
     log.note("something happened");
     log.finish(kEnd);
   });
-  for (const char* part :
-       {"mlp", "1234 parameters", "3 over threads", "ring", "12 a step", "loss 1.2500", "left 0m00s",
-        "accuracy 75.00 %", "(best)", "something happened", "done after 6 steps", "0123456789abcdef"})
+  for (const char* part : {"mlp", "1234 parameters", "3 using threads", "ring", "12 samples per step",
+                           "loss 1.2500", "ETA 0m00s", "accuracy 75.00 %", "(best)", "something happened",
+                           "done after 6 steps", "0123456789abcdef"})
     EXPECT_NE(text.find(part), std::string::npos) << part << "\n" << text;
   EXPECT_EQ(text.find('\r'), std::string::npos) << "a pipe gets plain lines";
+}
+
+TEST(RunLog, terminal_omits_the_wait_of_one_rank_and_an_empty_state_hash) {
+  for (const bool plain : {false, true}) {
+    const ScratchDirectory scratch;
+    RunFacts run = facts();
+    RunEnd end = kEnd;
+    if (plain) {
+      run.ranks = 1;
+      end.state_hash = 0;
+    }
+    const std::string text = told(scratch.path(), 3, [&](RunLog& log) {
+      log.start(run);
+      for (int step = 0; step < 6; ++step) log.step(record(step, 1.25f));
+      log.finish(end);
+    });
+    for (const char* part : {"communication wait", ", state "})
+      EXPECT_EQ(text.find(part) == std::string::npos, plain) << text;
+  }
 }
 
 TEST(RunLog, evaluations_checkpoints_and_notes_are_events) {

@@ -35,7 +35,8 @@ TEST(Lateness, of_several_stretches_is_their_sum) {
   EXPECT_EQ(all.worst(1)[0].rank, 1);
   EXPECT_NEAR(all.worst(1)[0].cost_s, 1.5, 1e-6);
   EXPECT_EQ(late_text(all.worst(1)[0], "n2", all),
-            "rank 1 on n2 came last in 100 % of 3 steps: the others waited 500.0 ms a step for it (50 %)");
+            "rank 1 on n2 was the straggler in 100 % of 3 steps: the other ranks waited 500.0 ms per step "
+            "for it (50 % of the step time)");
 }
 
 /// What ranks say in turn, each of `stretches` of 10 steps; `late(step)` is the rank that keeps others
@@ -63,7 +64,8 @@ std::vector<std::string> told(int stretches, const std::function<int(int)>& late
 TEST(Latecomers, persistent_one_is_named_once_with_its_host) {
   const std::vector<std::string> said = told(2, [](int) { return 1; });
   EXPECT_EQ(said[0], "rank 1 on " + this_host() +
-                         " came last in 100 % of 10 steps: the others waited 19.0 ms a step for it (19 %)");
+                         " was the straggler in 100 % of 10 steps: the other ranks waited 19.0 ms per step "
+                         "for it (19 % of the step time)");
   EXPECT_EQ(said[1], "");
 }
 
