@@ -48,7 +48,7 @@ double mean_of_counted(const T* losses, std::int64_t count) {
 
 void Backend::cut(const StoredImages& /*images*/, const ImageView* /*views*/, const TensorLayout& /*layout*/,
                   void* /*stored*/, Stream& /*stream*/) {
-  throw Error(Fault::internal, "backend '" + std::string(name()) + "' cuts no stored images");
+  throw Error(Fault::internal, "backend '" + std::string(name()) + "' cannot crop stored images");
 }
 
 void Backend::add_mean_loss(const void* losses, const TensorLayout& layout, float* sum, Stream& stream) {
@@ -76,8 +76,8 @@ std::unique_ptr<Backend> make_backend(std::string_view name, const BackendOption
     if (row.name == name) return row.make(options);
     names.emplace_back(row.name);
   }
-  throw Error(Fault::config, fmt::format("no backend is called '{}'", name),
-              fmt::format("backends: {}", fmt::join(names, ", ")));
+  throw Error(Fault::config, fmt::format("unknown backend '{}'", name),
+              fmt::format("use one of: {}", fmt::join(names, ", ")));
 }
 
 std::vector<std::pair<std::string, std::string>> cuda_libraries() {

@@ -78,7 +78,7 @@ class PlannedExecutor final : public Executor {
   }
 
   void backward(const Pass& pass, const ReadyHook& ready, Stream& stream) override {
-    if (!training_) throw Error(Fault::internal, "backward of an executor that was made for evaluation");
+    if (!training_) throw Error(Fault::internal, "backward was called on an evaluation-only executor");
     const Held& held = hold(pass);
     int complete = 0;
     for (const BackwardEvent& event : line_.events) {
@@ -133,7 +133,8 @@ class PlannedExecutor final : public Executor {
   }
 
   void run_kernel(int kernel, bool backward, const Pass& pass, Stream& stream) override {
-    if (!repeatable_) throw Error(Fault::internal, "single kernels run only without reuse of memory");
+    if (!repeatable_)
+      throw Error(Fault::internal, "running a single kernel requires memory reuse to be disabled");
     const Held& held = hold(pass);
     Kernel& chosen = *units_.units.at(at(kernel)).kernel;
     if (!backward) {

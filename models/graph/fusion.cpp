@@ -130,7 +130,7 @@ class UnitMaker {
     if (unit.kernel == nullptr) {
       if (nodes.size() > 1) return false;
       throw Error(Fault::internal,
-                  fmt::format("backend '{}' made no kernel for node '{}'", backend_.name(), nodes[0]->name));
+                  fmt::format("backend '{}' has no kernel for node '{}'", backend_.name(), nodes[0]->name));
     }
     result_.layouts[at(unit.output)] = unit.kernel->output();
     result_.units.push_back(std::move(unit));

@@ -30,13 +30,14 @@ Node make_node(const std::string& name, const OpSpec& spec, std::vector<int> inp
 
 GraphBuilder::GraphBuilder(std::int64_t microbatch) {
   if (microbatch <= 0) {
-    throw Error(Fault::config, fmt::format("a microbatch of {} samples", microbatch), "use at least one");
+    throw Error(Fault::config, fmt::format("invalid microbatch size {}", microbatch),
+                "use at least one sample per microbatch");
   }
   graph_.microbatch_ = microbatch;
 }
 
 int GraphBuilder::input(const Shape& sample, Dtype dtype) {
-  if (graph_.input_ >= 0) throw Error(Fault::internal, "a graph has one input");
+  if (graph_.input_ >= 0) throw Error(Fault::internal, "a graph can have only one input");
   graph_.values_.push_back({"input", with_microbatch(graph_.microbatch_, sample), dtype});
   graph_.input_ = static_cast<int>(graph_.values_.size()) - 1;
   return graph_.input_;
@@ -55,7 +56,8 @@ Dtype GraphBuilder::dtype(int index) const { return value(index).dtype; }
 int GraphBuilder::parameter(const std::string& name, const Shape& shape, Init init) {
   for (const auto& other : graph_.parameters_) {
     if (other.name == name) {
-      throw Error(Fault::config, fmt::format("two parameters are called '{}'", name), "name nodes uniquely");
+      throw Error(Fault::config, fmt::format("two parameters are named '{}'", name),
+                  "give each layer a unique name");
     }
   }
   graph_.parameters_.push_back({name, shape, init, shape.rank() >= 2});
@@ -79,7 +81,7 @@ int GraphBuilder::add(Node node) {
       throw Error(Fault::config,
                   fmt::format("node '{}' ({}): input '{}' has dtype {}", node.name, op_name(node.spec),
                               value(input).name, name_of(value(input).dtype)),
-                  "token ids (i32) go into an embedding, and only they do");
+                  "pass token ids (i32) to embeddings, and floating-point inputs to all other layers");
     }
   }
   if (std::holds_alternative<TiedLinear>(node.spec)) {
@@ -163,7 +165,7 @@ int GraphBuilder::tied_linear(int x, const std::string& name, const std::string&
   });
   if (shared == graph_.nodes_.end()) {
     throw Error(Fault::config,
-                fmt::format("node '{}' is tied to '{}', which is no embedding", name, embedding));
+                fmt::format("node '{}' is tied to '{}', which is not an embedding", name, embedding));
   }
   Node node = make_node(name, TiedLinear{}, {x});
   node.parameters = shared->parameters;
@@ -181,7 +183,8 @@ void GraphBuilder::predict(int index) {
 
 void GraphBuilder::loss(const OpSpec& spec) {
   if (graph_.prediction_ < 0 || !is_loss(spec)) {
-    throw Error(Fault::internal, fmt::format("'{}' is no loss, or nothing was predicted", op_name(spec)));
+    throw Error(Fault::internal,
+                fmt::format("'{}' is not a loss, or the graph has no prediction", op_name(spec)));
   }
   const bool labels = std::holds_alternative<SoftmaxCrossEntropy>(spec);
   const ValueSpec prediction = value(graph_.prediction_);

@@ -19,10 +19,11 @@ Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::strin
     case 4:
       return {extents[0], extents[2], extents[3]};
     default:
-      throw Error(Fault::config,
-                  fmt::format("node '{}': cross-entropy wants a prediction [N, K], [N, T, K] or "
-                              "[N, K, H, W], got {}",
-                              node, prediction.text()));
+      throw Error(
+          Fault::config,
+          fmt::format(
+              "node '{}': cross-entropy expects logits of shape [N, K], [N, T, K] or [N, K, H, W], got {}",
+              node, prediction.text()));
   }
 }
 

@@ -26,7 +26,7 @@ void check_all_trained(const Graph& graph, const std::vector<bool>& written) {
     if (!written[i]) {
       throw Error(Fault::config,
                   fmt::format("parameter '{}' does not influence the loss", graph.parameters()[i].name),
-                  "leave the layer out, or connect it to the prediction");
+                  "remove the layer, or connect it to the model's output");
     }
   }
 }
@@ -86,8 +86,8 @@ std::vector<StorageOrderPtr> storage_of_parameters(const Graph& graph, const Uni
       const auto p = at(unit.parameters[i]);
       if (known[p] && name(storage[p]) != name(wanted[i])) {
         throw Error(Fault::internal,
-                    fmt::format("tied slot '{}' is wanted as {} and as {}", graph.parameters()[p].name,
-                                name(storage[p]), name(wanted[i])));
+                    fmt::format("tied parameter '{}' has conflicting memory layouts {} and {}",
+                                graph.parameters()[p].name, name(storage[p]), name(wanted[i])));
       }
       known[p] = true;
       storage[p] = wanted[i];

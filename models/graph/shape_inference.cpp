@@ -24,12 +24,13 @@ struct Site {
     if (!holds) refuse(why, hint);
   }
   void expect_inputs(std::size_t count) const {
-    expect(inputs.size() == count, fmt::format("takes {} input(s), got {}", count, inputs.size()));
+    expect(inputs.size() == count, fmt::format("expected {} input(s), got {}", count, inputs.size()));
   }
   /// Input 0, checked to have `rank` axes.
   const Shape& only(int rank, const char* axes) const {
     expect_inputs(1);
-    expect(inputs[0].rank() == rank, fmt::format("wants an input {}, got {}", axes, inputs[0].text()));
+    expect(inputs[0].rank() == rank,
+           fmt::format("expected an input of shape {}, got {}", axes, inputs[0].text()));
     return inputs[0];
   }
   const Shape& image() const { return only(4, "[N, C, H, W]"); }
@@ -46,14 +47,14 @@ std::int64_t slide(const Site& site, std::int64_t extent, const Window& window) 
                           window.kernel, window.stride, window.padding, window.dilation));
   const auto places = window_places(extent, window.kernel, window.stride, window.padding, window.dilation);
   site.expect(places > 0,
-              fmt::format("a kernel of {} (dilation {}) does not fit an extent of {} padded by {}",
+              fmt::format("kernel size {} (dilation {}) does not fit input size {} with padding {}",
                           window.kernel, window.dilation, extent, window.padding),
               "use larger inputs, fewer downsampling stages or more padding");
   return places;
 }
 
 void check_groups(const Site& site, std::int64_t in, std::int64_t out, std::int64_t groups) {
-  site.expect(out > 0, fmt::format("out_channels is {}", out));
+  site.expect(out > 0, fmt::format("out_channels must be positive, got {}", out));
   site.expect(groups > 0 && in % groups == 0 && out % groups == 0,
               fmt::format("{} groups do not divide {} input and {} output channels", groups, in, out));
 }
@@ -88,7 +89,7 @@ Shape shape_of(const BatchNorm& op, const Site& site) {
   site.expect_inputs(1);
   const Shape& x = site.inputs[0];
   site.expect(x.rank() == 4 || x.rank() == 2,
-              fmt::format("wants an input [N, C, H, W] or [N, C], got {}", x.text()));
+              fmt::format("expected an input of shape [N, C, H, W] or [N, C], got {}", x.text()));
   site.expect(op.epsilon > 0, "epsilon must be positive");
   return x;
 }
@@ -96,7 +97,8 @@ Shape shape_of(const BatchNorm& op, const Site& site) {
 Shape normalised_rows(const Site& site, float epsilon) {
   site.expect_inputs(1);
   site.expect(site.inputs[0].rank() >= 2 && epsilon > 0,
-              fmt::format("wants at least two axes and a positive epsilon, got {}", site.inputs[0].text()));
+              fmt::format("expected at least two dimensions and a positive epsilon, got shape {}",
+                          site.inputs[0].text()));
   return site.inputs[0];
 }
 Shape shape_of(const LayerNorm& op, const Site& site) { return normalised_rows(site, op.epsilon); }
@@ -110,10 +112,11 @@ Shape replace_last(const Shape& shape, std::int64_t extent) {
 
 Shape shape_of(const Linear& op, const Site& site) {
   site.expect_inputs(1);
-  site.expect(site.inputs[0].rank() >= 2 && op.out_features > 0,
-              fmt::format("wants [..., features] and a positive out_features, got {} and {}",
-                          site.inputs[0].text(), op.out_features),
-              "flatten images before a linear layer");
+  site.expect(
+      site.inputs[0].rank() >= 2 && op.out_features > 0,
+      fmt::format("expected an input of shape [..., features] and a positive out_features, got {} and {}",
+                  site.inputs[0].text(), op.out_features),
+      "flatten images before a linear layer");
   return replace_last(site.inputs[0], op.out_features);
 }
 
@@ -130,7 +133,7 @@ Shape shape_of(const SoftCap& op, const Site& site) {
   return same_shape(site);
 }
 Shape shape_of(const Dropout& op, const Site& site) {
-  site.expect(op.rate >= 0 && op.rate < 1, fmt::format("rate {} is not in [0, 1)", op.rate));
+  site.expect(op.rate >= 0 && op.rate < 1, fmt::format("dropout probability {} is not in [0, 1)", op.rate));
   return same_shape(site);
 }
 
@@ -138,9 +141,8 @@ template <class Pool>
 Shape pooled(const Pool& op, const Site& site) {
   const Shape& x = site.image();
   for (std::size_t i = 0; i < 2; ++i) {
-    site.expect(
-        op.padding[i] < op.kernel[i],
-        fmt::format("padding {} leaves windows of {} without an element", op.padding[i], op.kernel[i]));
+    site.expect(op.padding[i] < op.kernel[i],
+                fmt::format("padding {} must be less than the kernel size {}", op.padding[i], op.kernel[i]));
   }
   const auto height = slide(site, x[2], {op.kernel[0], op.stride[0], op.padding[0], 1});
   const auto width = slide(site, x[3], {op.kernel[1], op.stride[1], op.padding[1], 1});
@@ -159,8 +161,9 @@ Shape shape_of(const Embedding& op, const Site& site) {
 
 Shape shape_of(const PositionEmbedding& op, const Site& site) {
   const Shape& x = site.only(3, "[N, T, C]");
-  site.expect(x[1] <= op.context, fmt::format("{} positions do not fit a context of {}", x[1], op.context),
-              "raise the model's context or shorten the samples");
+  site.expect(x[1] <= op.context,
+              fmt::format("sequence length {} exceeds the context length {}", x[1], op.context),
+              "increase the model's context length, or use shorter sequences");
   return x;
 }
 
@@ -168,7 +171,7 @@ Shape shape_of(const PositionEmbedding& op, const Site& site) {
 const Shape& joined_heads(const Site& site, std::int64_t heads) {
   const Shape& x = site.only(3, "[N, T, 3C]");
   site.expect(heads > 0 && x[2] % (3 * heads) == 0,
-              fmt::format("{} does not split into q, k, v of {} heads", x.text(), heads),
+              fmt::format("shape {} cannot be split into q, k and v for {} heads", x.text(), heads),
               "make the width a multiple of the number of heads");
   return x;
 }
@@ -177,7 +180,8 @@ Shape shape_of(const RotaryPositions& op, const Site& site) {
   const Shape& x = joined_heads(site, op.heads);
   const std::int64_t depth = x[2] / (3 * op.heads);
   site.expect(op.turning >= 0 && op.turning <= depth && op.turning % 2 == 0,
-              fmt::format("{} of a head's {} channels cannot turn in pairs", op.turning, depth));
+              fmt::format("the rotary dimension {} must be even and between 0 and the head dimension {}",
+                          op.turning, depth));
   site.expect(op.base > 0 && op.epsilon > 0, "base and epsilon must be positive");
   return x;
 }
@@ -196,15 +200,16 @@ Shape shape_of(const Add&, const Site& site) {
 }
 
 Shape shape_of(const Concat&, const Site& site) {
-  site.expect(site.inputs.size() >= 2, "takes at least two inputs");
+  site.expect(site.inputs.size() >= 2, "expected at least two inputs");
   auto extents = site.inputs[0].extents();
-  site.expect(extents.size() >= 2, fmt::format("wants at least [N, C], got {}", site.inputs[0].text()));
+  site.expect(extents.size() >= 2,
+              fmt::format("expected an input of shape [N, C, ...], got {}", site.inputs[0].text()));
   for (const Shape& other : site.inputs.subspan(1)) {
     auto rest = other.extents();
-    site.expect(rest.size() == extents.size(), "inputs have different numbers of axes");
+    site.expect(rest.size() == extents.size(), "inputs have different numbers of dimensions");
     const auto channels = rest[1];
     rest[1] = extents[1];
-    site.expect(rest == extents, fmt::format("{} and {} differ outside the channel axis",
+    site.expect(rest == extents, fmt::format("shapes {} and {} must match except in the channel dimension",
                                              site.inputs[0].text(), other.text()));
     extents[1] += channels;
   }
@@ -216,14 +221,14 @@ Shape shape_of(const ShortcutA& op, const Site& site) {
   site.expect(op.stride > 0, fmt::format("stride {} must be positive", op.stride));
   site.expect(op.out_channels >= x[1] && (op.out_channels - x[1]) % 2 == 0,
               fmt::format("cannot pad {} channels evenly to {}", x[1], op.out_channels),
-              "use option B (a 1x1 convolution)");
+              "use shortcut option B (a 1x1 convolution)");
   return {x[0], op.out_channels, (x[2] - 1) / op.stride + 1, (x[3] - 1) / op.stride + 1};
 }
 
 Shape shape_of(const Flatten&, const Site& site) {
   site.expect_inputs(1);
   const Shape& x = site.inputs[0];
-  site.expect(x.rank() >= 1, "wants at least one axis");
+  site.expect(x.rank() >= 1, "expected at least one dimension");
   std::int64_t rest = 1;
   for (int axis = 1; axis < x.rank(); ++axis) rest *= x[axis];
   return {x[0], rest};
@@ -241,7 +246,7 @@ Shape shape_of(const TiedLinear&, const Site& site) {
   const Shape& x = site.inputs[0];
   const Shape& weight = site.inputs[1];
   site.expect(x.rank() >= 2 && x[x.rank() - 1] == weight[1],
-              fmt::format("{} does not end in the embedding's width {}", x.text(), weight[1]));
+              fmt::format("the last dimension of {} must equal the embedding width {}", x.text(), weight[1]));
   return replace_last(x, weight[0]);
 }
 
@@ -250,8 +255,8 @@ Shape loss_rows(const Loss& op, const Site& site) {
   site.expect_inputs(2);
   const Shape wanted = target_shape(op, site.inputs[0], site.node);
   site.expect(site.inputs[1] == wanted,
-              fmt::format("a prediction {} wants a target {}, got {}", site.inputs[0].text(), wanted.text(),
-                          site.inputs[1].text()));
+              fmt::format("a prediction of shape {} needs a target of shape {}, got {}",
+                          site.inputs[0].text(), wanted.text(), site.inputs[1].text()));
   return std::is_same_v<Loss, SoftmaxCrossEntropy> ? Shape{wanted.count()} : Shape{site.inputs[0][0]};
 }
 Shape shape_of(const SoftmaxCrossEntropy& op, const Site& site) {

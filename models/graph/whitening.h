@@ -1,6 +1,6 @@
-// First layers that begin as a whitening of the data: their outputs for a patch of an image are uncorrelated,
-// with variance 1 (Coates & Ng, 2011; as a fixed first layer: Page, 2019, and Jordan, 2024). Such weights are
-// known only when samples were seen, so initialise() leaves them to whiten_inputs().
+// Whitening initialisation of the first layer: its outputs for an image patch are uncorrelated with variance
+// 1 (Coates & Ng, 2011; as a fixed first layer: Page, 2019, and Jordan, 2024). These weights depend on the
+// data, so initialise() leaves them to whiten_inputs().
 #pragma once
 
 #include <cstdint>
@@ -11,11 +11,11 @@
 
 namespace lockstep::models {
 
-/// How many samples whiten_inputs() is to be given: enough for its estimate; 0: it has nothing to do.
+/// The number of samples that whiten_inputs() needs for its estimate; 0 if no layer is whitened.
 [[nodiscard]] std::int64_t samples_to_whiten(const Graph& graph);
 
-/// Writes the weights of layers that begin whitened, from samples as the model is fed them, [samples,
-/// channels, height, width]. The same on every machine for the same samples.
+/// Initialises the whitened layers from preprocessed inputs [samples, channels, height, width]. The same
+/// samples give the same weights on every machine.
 void whiten_inputs(const Graph& graph, std::span<const float> samples, ParameterStore& store);
 
 }  // namespace lockstep::models

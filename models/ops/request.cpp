@@ -26,7 +26,8 @@ void check_last_axis(const KernelRequest& request, std::string_view backend) {
                          is<LayerNorm>(request.node) || is<RmsNorm>(request.node);
   if (!last_axis || request.inputs.front().shape.rank() != 4) return;
   throw Error(Fault::config,
-              fmt::format("node '{}' ({}): the {} backend does not run it over the last axis of an image {}",
+              fmt::format("node '{}' ({}): the {} backend does not support this operation on the last "
+                          "dimension of an image {}",
                           request.node->name, op_name(request.node->spec), backend,
                           request.inputs.front().shape.text()),
               "flatten the image first");

@@ -1,4 +1,4 @@
-// The angles of rotary positions as a table, for the kernels that turn queries and keys.
+// The cosine and sine table of rotary position embeddings (RoPE).
 #pragma once
 
 #include <cstdint>
@@ -8,7 +8,7 @@
 
 namespace lockstep::models {
 
-/// Cosine and sine of what pair i turns by at position t, at [t * pairs + i].
+/// Cosine and sine of the angle of pair i at position t, at index [t * pairs + i].
 struct RotaryTurns {
   std::vector<float> cosine, sine;
 };

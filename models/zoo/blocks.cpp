@@ -11,21 +11,22 @@ namespace lockstep::models {
 
 void expect_images(const Task& task, std::string_view model) {
   if (task.input.rank() == 3 && task.input_dtype == Dtype::f32) return;
-  throw Error(Fault::config,
-              fmt::format("model '{}' takes images [C, H, W] of f32, the data set has {} of {}", model,
-                          task.input.text(), name_of(task.input_dtype)),
-              task.input_dtype == Dtype::i32
-                  ? "for tokens use model gpt2"
-                  : "for flat samples use model mlp, or set data.shape, such as [1, 28, 28]");
+  throw Error(
+      Fault::config,
+      fmt::format("model '{}' expects f32 images [C, H, W], but the dataset has shape {} and dtype {}", model,
+                  task.input.text(), name_of(task.input_dtype)),
+      task.input_dtype == Dtype::i32
+          ? "for tokens use model gpt2"
+          : "for flat samples use model mlp, or set data.shape, such as [1, 28, 28]");
 }
 
 void expect_labels(const Task& task, std::string_view model) {
   if (task.classes > 0 && task.target.count() == 1) return;
-  throw Error(
-      Fault::config,
-      fmt::format("model '{}' wants one class label per sample, the data set has targets {} of {} classes",
-                  model, task.target.text(), task.classes),
-      "for fields use model unet");
+  throw Error(Fault::config,
+              fmt::format("model '{}' expects one class label per sample, but the dataset has targets of "
+                          "shape {} with {} classes",
+                          model, task.target.text(), task.classes),
+              "for per-pixel targets (fields or masks) use model unet");
 }
 
 Init he_fan_out(std::int64_t out_channels, Pair kernel) {

@@ -12,7 +12,7 @@ namespace lockstep::models {
 
 /// Rows that every model with batch norm declares.
 inline constexpr Setting kSynchronisedNorm{"synchronised_norm", SettingType::boolean, "false",
-                                           "batch norm uses the statistics of all ranks' microbatches"};
+                                           "compute batch norm statistics across all ranks (SyncBatchNorm)"};
 
 /// Throws Fault::config unless samples are images [C, H, W] of floats.
 void expect_images(const Task& task, std::string_view model);

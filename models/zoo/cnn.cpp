@@ -13,10 +13,10 @@ namespace lockstep::models {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"channels", SettingType::integers, "[32, 64, 128]", "channels of each stage"},
+    {"channels", SettingType::integers, "[32, 64, 128]", "number of channels in each stage"},
     {"convolutions", SettingType::integer, "1", "convolutions per stage", "[1,inf)"},
     {"hidden", SettingType::integer, "0", "width of a hidden linear layer, 0 for none", "[0,inf)"},
-    {"dropout", SettingType::real, "0.25", "rate before each linear layer", "[0,1)"},
+    {"dropout", SettingType::real, "0.25", "dropout probability before each linear layer", "[0,1)"},
     kSynchronisedNorm,
 };
 

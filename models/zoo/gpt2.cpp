@@ -17,28 +17,35 @@ namespace lockstep::models {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"size", SettingType::text, "custom", "a published size; the keys below override it",
+    {"size", SettingType::text, "custom", "published GPT-2 model size; the settings below override it",
      "custom|124M|355M|774M|1558M"},
-    {"layers", SettingType::integer, "4", "transformer blocks", "[1,inf)"},
-    {"heads", SettingType::integer, "4", "attention heads", "[1,inf)"},
-    {"width", SettingType::integer, "128", "channels of the residual stream", "[1,inf)"},
-    {"context", SettingType::integer, "0", "positions; 0: the length of the samples (published sizes: 1024)",
-     "[0,inf)"},
-    {"dropout", SettingType::real, "0.1", "rate of embeddings, attention and residual branches", "[0,1)"},
-    {"norm", SettingType::text, "layer_norm", "of the residual stream; RMSNorm has a weight or none",
+    {"layers", SettingType::integer, "4", "number of transformer blocks", "[1,inf)"},
+    {"heads", SettingType::integer, "4", "number of attention heads", "[1,inf)"},
+    {"width", SettingType::integer, "128", "embedding dimension (hidden size)", "[1,inf)"},
+    {"context", SettingType::integer, "0",
+     "context length in tokens; 0: the sample length (1024 for published sizes)", "[0,inf)"},
+    {"dropout", SettingType::real, "0.1",
+     "dropout probability for embeddings, attention and residual branches", "[0,1)"},
+    {"norm", SettingType::text, "layer_norm",
+     "normalisation layer: LayerNorm, or RMSNorm with or without a learned weight",
      "layer_norm|rms_norm|unweighted_rms_norm"},
     {"positions", SettingType::text, "learned",
-     "learned ones are added to the tokens, rotary ones turn queries and keys", "learned|rotary"},
-    {"rotary_share", SettingType::real, "1", "share of each head's channels that turn", "(0,1]"},
+     "position encoding: learned embeddings, or rotary embeddings (RoPE) on queries and keys",
+     "learned|rotary"},
+    {"rotary_share", SettingType::real, "1", "fraction of each head's dimensions that RoPE rotates", "(0,1]"},
     {"rotary_base", SettingType::real, "10000",
-     "a head's pairs of channels turn by 1 to nearly 1 / base radians a position", "(0,inf)"},
+     "RoPE base (theta): frequencies range from 1 to about 1 / base radians per position", "(0,inf)"},
     {"normalised_qk", SettingType::boolean, "false",
-     "divide queries and keys by their root mean square in each head"},
-    {"activation", SettingType::text, "gelu", "of the feed-forward parts", "gelu|squared_relu"},
-    {"zero_projections", SettingType::boolean, "false", "projections into the residual stream start at 0"},
-    {"logit_cap", SettingType::real, "0", "logits x become cap * tanh(x / cap); 0: no cap", "[0,inf)"},
+     "QK norm: apply RMS normalisation to the queries and keys of each head"},
+    {"activation", SettingType::text, "gelu", "activation function of the feed-forward (MLP) blocks",
+     "gelu|squared_relu"},
+    {"zero_projections", SettingType::boolean, "false",
+     "initialise the projections into the residual stream to zero"},
+    {"logit_cap", SettingType::real, "0",
+     "logit soft-capping: logits x become cap * tanh(x / cap); 0: disabled", "[0,inf)"},
     {"tied", SettingType::boolean, "true",
-     "the output layer has the weight of the token embedding; false: its own, which starts at N(0, 0.02)"},
+     "tie the output layer's weight to the token embedding; false: a separate weight, initialised from N(0, "
+     "0.02)"},
 };
 
 struct Size {
@@ -73,7 +80,7 @@ class Gpt2 final : public Model {
     if (width_ % heads_ != 0) {
       throw Error(
           Fault::config,
-          fmt::format("{} is {}, which {} heads do not divide", options.where("width"), width_, heads_),
+          fmt::format("{} is {}, which is not divisible by {} heads", options.where("width"), width_, heads_),
           "make the width a multiple of the number of heads");
     }
     rotary_ = rotary(options);
@@ -82,12 +89,11 @@ class Gpt2 final : public Model {
   void build(GraphBuilder& builder, const Task& task) const override {
     if (task.input.rank() != 1 || task.input_dtype != Dtype::i32 || task.classes <= 0 ||
         task.target != task.input) {
-      throw Error(
-          Fault::config,
-          fmt::format("model 'gpt2' takes tokens [T] and predicts the next ones, the data set has {} of {} "
-                      "with targets {} of {} classes",
-                      task.input.text(), name_of(task.input_dtype), task.target.text(), task.classes),
-          "import text with 'lockstep data import text'");
+      throw Error(Fault::config,
+                  fmt::format("model 'gpt2' expects tokens [T] with next-token targets, but the dataset has "
+                              "inputs of shape {} and dtype {}, and targets of shape {} with {} classes",
+                              task.input.text(), name_of(task.input_dtype), task.target.text(), task.classes),
+                  "import text with 'lockstep data import text'");
     }
     int x = builder.input(task.input, task.input_dtype);
     x = builder.embedding(x, kTokens, {.vocabulary = task.classes, .width = width_},
@@ -153,10 +159,10 @@ class Gpt2 final : public Model {
     const std::int64_t depth = width_ / heads_;
     spec.turning = 2 * std::llround(options.real("rotary_share") * static_cast<double>(depth) / 2);
     if (spec.turning > 0 && spec.turning <= depth) return spec;
-    throw Error(
-        Fault::config,
-        fmt::format("{}: no pair of a head's {} channels would turn", options.where("rotary_share"), depth),
-        "raise the share, or use fewer heads");
+    throw Error(Fault::config,
+                fmt::format("{}: no pair of a head's {} dimensions would be rotated",
+                            options.where("rotary_share"), depth),
+                "increase model.gpt2.rotary_share, or use fewer heads");
   }
 
   int norm(GraphBuilder& builder, int x, const std::string& name) const {

@@ -37,7 +37,8 @@ struct Place {
   [[nodiscard]] Pair pair(std::string_view key) const { return {options.integer(key), options.integer(key)}; }
 };
 
-constexpr Setting kName{"name", SettingType::text, "", "of its slots, instead of its number"};
+constexpr Setting kName{"name", SettingType::text, "",
+                        "prefix of the layer's parameter names; default: the layer index"};
 constexpr Setting kNoSettings[] = {kName};
 constexpr Setting kConv[] = {{"channels", SettingType::integer, "0", "", "[1,inf)"},
                              {"kernel", SettingType::integer, "3", "", "[1,inf)"},
@@ -70,11 +71,12 @@ constexpr float kWhiteningEpsilon = 5e-4f;
 Init whitened(const Place& at, const Conv2d& spec) {
   const Shape& in = at.builder.shape(at.x);
   if (!at.first || in.rank() != 4)
-    throw Error(Fault::config, "start=whitened takes its weights from images that it is fed",
-                "put the layer first, or leave that out");
+    throw Error(Fault::config, "start=whitened is only supported in the first layer, on image inputs",
+                "move the layer to the front, or remove start=whitened");
   const std::int64_t most = 2 * in[1] * spec.kernel[0] * spec.kernel[1];
   if (spec.out_channels % 2 != 0 || spec.out_channels > most)
-    throw Error(Fault::config, fmt::format("start=whitened makes {} channels at most, an even number", most),
+    throw Error(Fault::config,
+                fmt::format("start=whitened needs an even number of channels, at most {}", most),
                 fmt::format("write 'conv {}'", most));
   return Init::whitening(kWhiteningEpsilon);
 }
@@ -129,7 +131,7 @@ int drop(const Place& at) { return dropout(at.builder, at.x, at.options.real("ra
 int dense(const Place& at) {
   const Shape& in = at.builder.shape(at.x);
   if (in.rank() != 2)
-    throw Error(Fault::config, "a linear layer takes one row of numbers a sample",
+    throw Error(Fault::config, "a linear layer expects one flat feature vector per sample",
                 "put 'flatten' or 'global_pool' before it");
   const std::int64_t features = at.width("features");
   if (at.options.text("start") == "random") return linear(at.builder, at.x, at.name, features);
@@ -199,7 +201,7 @@ auto within(const std::string& where, const Action& action) {
     return action();
   } catch (const Error& error) {
     throw Error(error.fault(), where + ": " + error.what(),
-                error.hint().empty() ? "docs/recipe.md tells what each layer takes" : error.hint());
+                error.hint().empty() ? "see docs/recipe.md for the settings of each layer" : error.hint());
   }
 }
 
@@ -217,11 +219,12 @@ Layer read_layer(std::string line, std::size_t number) {
       const std::size_t equals = word.find('=');
       const bool bare = equals == std::string::npos;
       if (bare && !given.empty())
-        throw Error(Fault::config, fmt::format("what is '{}'?", excerpt(word)), "write it as KEY=VALUE");
+        throw Error(Fault::config, fmt::format("unexpected argument '{}'", excerpt(word)),
+                    "write it as KEY=VALUE");
       given.emplace_back(bare ? std::string(layer.kind->settings[0].key) : word.substr(0, equals),
                          bare ? word : word.substr(equals + 1));
     }
-    layer.options = Options::of(layer.kind->settings, given, "its settings");
+    layer.options = Options::of(layer.kind->settings, given, "the layer's settings");
   });
   if (layer.options.given("name")) layer.name = layer.options.text("name");
   return layer;
@@ -238,17 +241,19 @@ class Layers final : public Model {
     for (const std::string& line : options.texts("list")) layers_.push_back(read_layer(line, layers_.size()));
     if (layers_.empty())
       throw Error(Fault::config, fmt::format("{} has no layers", options.where("list")),
-                  "docs/recipe.md shows a model as a list of layers");
+                  "list at least one layer; see docs/recipe.md for an example");
   }
 
   void build(GraphBuilder& builder, const Task& task) const override {
     if (task.input_dtype != Dtype::f32)
-      throw Error(Fault::config, "model 'layers' takes numbers, the data set has tokens", "use model gpt2");
+      throw Error(Fault::config, "model 'layers' expects floating-point inputs, but the dataset has tokens",
+                  "use model gpt2");
     int x = builder.input(task.input, task.input_dtype);
     for (std::size_t i = 0; i < layers_.size(); ++i) {
       const Layer& layer = layers_[i];
       const bool before_norm = i + 1 < layers_.size() && layers_[i + 1].kind->add == norm;
-      const std::string met = fmt::format("{}, which gets {}", layer.where, sample_of(builder, x).text());
+      const std::string met =
+          fmt::format("{}, with input shape {}", layer.where, sample_of(builder, x).text());
       x = within(met, [&] {
         return layer.kind->add(
             {builder, x, layer.name, layer.options, outputs_of(task), i == 0, before_norm, norm_});
@@ -267,9 +272,9 @@ class Layers final : public Model {
   void expect_answer(const Shape& answer, const Task& task) const {
     if (task.target.rank() > 1 || answer == Shape{outputs_of(task)}) return;
     throw Error(Fault::config,
-                fmt::format("{} is the last and gives {}, the data set wants {}", layers_.back().where,
-                            answer.text(), Shape{outputs_of(task)}.text()),
-                "end the list with 'linear', which has as many outputs as there are classes");
+                fmt::format("{} is the last layer and outputs shape {}, but the dataset needs {}",
+                            layers_.back().where, answer.text(), Shape{outputs_of(task)}.text()),
+                "end the list with 'linear', which has one output per class by default");
   }
 
   std::vector<Layer> layers_;

@@ -6,11 +6,12 @@ namespace {
 
 constexpr Setting kCrossEntropySettings[] = {
     {"label_smoothing", SettingType::real, "0",
-     "share of the target spread over all classes in training; evaluation has none", "[0,1)"},
-    {"ignore_index", SettingType::integer, "-100", "rows with this target do not count"},
+     "label smoothing: fraction of the target probability spread over all classes (training only)", "[0,1)"},
+    {"ignore_index", SettingType::integer, "-100", "target value that is excluded from the loss"},
 };
 constexpr Setting kSmoothL1Settings[] = {
-    {"beta", SettingType::real, "1", "error at which the loss turns from square to linear", "(0,inf)"},
+    {"beta", SettingType::real, "1",
+     "absolute error at which the loss changes from quadratic (L2) to linear (L1)", "(0,inf)"},
 };
 
 /// A spec made once.

@@ -13,7 +13,7 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"hidden", SettingType::integers, "[256, 128, 100]", "widths of the hidden layers"},
-    {"dropout", SettingType::real, "0", "rate after each hidden layer", "[0,1)"},
+    {"dropout", SettingType::real, "0", "dropout probability after each hidden layer", "[0,1)"},
 };
 
 class Mlp final : public Model {
@@ -28,9 +28,10 @@ class Mlp final : public Model {
 
   void build(GraphBuilder& builder, const Task& task) const override {
     if (task.input_dtype != Dtype::f32) {
-      throw Error(Fault::config,
-                  fmt::format("model 'mlp' takes f32, the data set has {}", name_of(task.input_dtype)),
-                  "for tokens use model gpt2");
+      throw Error(
+          Fault::config,
+          fmt::format("model 'mlp' expects f32 inputs, but the dataset has {}", name_of(task.input_dtype)),
+          "for tokens use model gpt2");
     }
     int x = flatten(builder, builder.input(task.input, task.input_dtype));
     int layer = 1;

@@ -12,18 +12,19 @@ void check_loss(const Task& task, const OpSpec& loss) {
   const bool labels = std::holds_alternative<SoftmaxCrossEntropy>(loss);
   if (labels == (task.classes > 0)) return;
   throw Error(Fault::config,
-              fmt::format("loss '{}' does not fit a data set with {}", op_name(loss),
-                          labels ? "fields as targets" : fmt::format("{} classes", task.classes)),
+              fmt::format("loss '{}' cannot be used on a dataset with {}", op_name(loss),
+                          labels ? "regression targets" : fmt::format("{} classes", task.classes)),
               labels ? "set loss.name to mse or smooth_l1" : "set loss.name to softmax_cross_entropy");
 }
 
 void check_target(const Graph& graph, const Task& task) {
   const Shape& wanted = graph.values()[static_cast<std::size_t>(graph.target())].shape;
   if (wanted.count() == graph.microbatch() * task.target.count()) return;
-  throw Error(Fault::config,
-              fmt::format("the model compares {} numbers per sample with targets {} of the data set",
-                          wanted.count() / graph.microbatch(), task.target.text()),
-              "choose a model whose output has the targets' shape");
+  throw Error(
+      Fault::config,
+      fmt::format("the model expects {} target values per sample, but the dataset has targets of shape {}",
+                  wanted.count() / graph.microbatch(), task.target.text()),
+      "choose a model whose output has the targets' shape");
 }
 
 }  // namespace

@@ -6,15 +6,17 @@ namespace lockstep::models {
 const Registry<Model>& models() {
   using Row = Registry<Model>::Row;
   static const Row rows[] = {
-      {"mlp", "hidden linear layers with ReLU, on anything flattened", mlp_settings(), make_mlp},
+      {"mlp", "multilayer perceptron: linear layers with ReLU on flattened inputs", mlp_settings(), make_mlp},
       {"lenet", "LeNet-5: two 5x5 convolutions and three linear layers", lenet_settings(), make_lenet},
       {"cnn", "small image classifier: 3x3 convolutions, batch norm, pooling", cnn_settings(), make_cnn},
       {"resnet", "residual networks for CIFAR (20 ... 110) and ImageNet (18 ... 152)", resnet_settings(),
        make_resnet},
       {"vgg16", "VGG-16, with or without batch norm: 138 M parameters", vgg16_settings(), make_vgg16},
-      {"unet", "field to field: super-resolution, or a label for each pixel", unet_settings(), make_unet},
+      {"unet", "U-Net for per-pixel regression, super-resolution and segmentation", unet_settings(),
+       make_unet},
       {"gpt2", "decoder-only transformer: GPT-2, 124M to 1558M or any size", gpt2_settings(), make_gpt2},
-      {"layers", "your own: a list of layers, without C++", layers_settings(), make_layers},
+      {"layers", "custom sequential model, defined as a list of layers in the config", layers_settings(),
+       make_layers},
   };
   static const Registry<Model> table("model", rows);
   return table;
@@ -24,13 +26,13 @@ const Registry<LossChoice>& losses() {
   using Row = Registry<LossChoice>::Row;
   static const Row rows[] = {
       {"softmax_cross_entropy",
-       "for classes, tokens and pixel labels",
+       "cross-entropy for classification, language modelling and segmentation",
        softmax_cross_entropy_settings(),
        make_softmax_cross_entropy,
        nullptr,
        {.class_labels = true}},
-      {"mse", "mean squared error, for fields and numbers", {}, make_mse},
-      {"smooth_l1", "squared near zero, absolute beyond: for fields with outliers", smooth_l1_settings(),
+      {"mse", "mean squared error, for regression", {}, make_mse},
+      {"smooth_l1", "smooth L1 (Huber-style) loss, for regression with outliers", smooth_l1_settings(),
        make_smooth_l1},
   };
   static const Registry<LossChoice> table("loss", rows);

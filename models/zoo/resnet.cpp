@@ -16,14 +16,16 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"depth", SettingType::integer, "20",
-     "layers: 20, 32, 44, 56, 110 (CIFAR) or 18, 34, 50, 101, 152 (ImageNet)"},
+     "number of layers: 20, 32, 44, 56, 110 (CIFAR) or 18, 34, 50, 101, 152 (ImageNet)"},
     {"shortcut", SettingType::text, "auto",
-     "where the shape changes: A zero-pads, B convolves 1x1; auto: A for CIFAR depths, B for ImageNet's",
+     "shortcut type where the shape changes; A: zero padding, B: 1x1 convolution, auto: A for CIFAR depths "
+     "and B for ImageNet depths",
      "auto|A|B"},
-    {"stem", SettingType::text, "7x7", "ImageNet depths only: 7x7 with pooling, or 3x3 for small images",
-     "7x7|3x3"},
+    {"stem", SettingType::text, "7x7",
+     "first convolution (ImageNet depths only): 7x7 with pooling, or 3x3 for small images", "7x7|3x3"},
     {"zero_last_gamma", SettingType::boolean, "false",
-     "start the last norm of each block at 0, so that blocks start as identities (Goyal et al., 2017)"},
+     "zero-initialise the last batch norm weight of each block, so that it starts as the identity "
+     "(zero_init_residual; Goyal et al., 2017)"},
     kSynchronisedNorm,
 };
 
@@ -53,7 +55,8 @@ Plan plan_of(const Options& options) {
     case 152:
       return {.bottleneck = true, .blocks = {3, 8, 36, 3}};
     default:
-      throw Error(Fault::config, fmt::format("{} is {}", options.where("depth"), depth),
+      throw Error(Fault::config,
+                  fmt::format("{} is {}, which is not a supported depth", options.where("depth"), depth),
                   "use 20, 32, 44, 56 or 110 for small images, 18, 34, 50, 101 or 152 for large ones");
   }
 }

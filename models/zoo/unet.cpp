@@ -15,12 +15,13 @@ namespace lockstep::models {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"channels", SettingType::integer, "32",
-     "channels at full resolution; each level below has twice as many", "[1,inf)"},
-    {"levels", SettingType::integer, "3", "how often the resolution is halved", "[1,16]"},
+    {"channels", SettingType::integer, "32", "number of channels at full resolution; doubles at each level",
+     "[1,inf)"},
+    {"levels", SettingType::integer, "3", "number of downsampling levels; each halves the resolution",
+     "[1,16]"},
     {"batch_norm", SettingType::boolean, "true", "batch norm after each 3x3 convolution"},
     {"residual", SettingType::boolean, "true",
-     "fields only: predict the difference to the (enlarged) input when it has as many channels as the "
+     "regression only: predict the residual from the (upsampled) input, if it has as many channels as the "
      "target"},
     kSynchronisedNorm,
 };
@@ -62,12 +63,12 @@ class UNet final : public Model {
     };
     if (task.target.rank() != axes) {
       throw mismatch(
-          "targets must be fields [C, H, W], or labels [H, W] with classes; for one label use resnet");
+          "use regression targets [C, H, W] or class masks [H, W]; for one label per image use resnet");
     }
     const std::int64_t height = task.target[axes - 2], width = task.target[axes - 1];
     const std::int64_t scale = height / task.input[1];
     if (scale < 1 || height != scale * task.input[1] || width != scale * task.input[2]) {
-      throw mismatch("target height and width must be the same whole multiple of the input's");
+      throw mismatch("make the target height and width the same integer multiple of the input's");
     }
     const std::int64_t step = std::int64_t{1} << levels_;
     if (height % step != 0 || width % step != 0) {

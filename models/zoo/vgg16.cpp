@@ -16,7 +16,7 @@ constexpr Setting kSettings[] = {
     {"channels", SettingType::integer, "64",
      "channels of the first stage (the others have 2, 4, 8, 8 times that)", "[1,inf)"},
     {"hidden", SettingType::integer, "4096", "width of the two hidden linear layers", "[1,inf)"},
-    {"dropout", SettingType::real, "0.5", "rate after each hidden linear layer", "[0,1)"},
+    {"dropout", SettingType::real, "0.5", "dropout probability after each hidden linear layer", "[0,1)"},
     kSynchronisedNorm,
 };
 
@@ -68,9 +68,10 @@ class Vgg16 final : public Model {
     const Shape shape = builder.shape(x);
     if (shape[2] <= kGrid && shape[3] <= kGrid) return x;
     if (shape[2] % kGrid != 0 || shape[3] % kGrid != 0) {
-      throw Error(Fault::config,
-                  fmt::format("vgg16 cannot average a grid of {} x {} to 7 x 7", shape[2], shape[3]),
-                  "use images whose height and width are multiples of 224, or at most 255");
+      throw Error(
+          Fault::config,
+          fmt::format("vgg16 cannot average-pool a feature map of {} x {} to 7 x 7", shape[2], shape[3]),
+          "use images whose height and width are multiples of 224, or at most 255");
     }
     const Pair window{shape[2] / kGrid, shape[3] / kGrid};
     return builder.apply(AveragePool{.kernel = window, .stride = window}, {x}, "avgpool");

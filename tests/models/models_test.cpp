@@ -215,7 +215,7 @@ TEST(Gpt2, a_share_of_each_head_turns) {
   EXPECT_EQ(turning("1"), 10);
   EXPECT_EQ(turning("0.5"), 6) << "of 10 channels, the nearest even number";
   EXPECT_EQ(turning("0.2"), 2);
-  expect_says(refusal([&] { (void)turning("0.05"); }), "10 channels");
+  expect_says(refusal([&] { (void)turning("0.05"); }), "10 dimensions");
 }
 
 TEST(Gpt2, no_dropout_nodes_at_rate_zero) {
@@ -244,9 +244,9 @@ TEST(Norms, synchronisation_reaches_every_norm) {
 }
 
 TEST(Models, unfit_tasks_are_refused_with_a_cure) {
-  expect_says(refusal([] { (void)graph_of("resnet", {}, tokens(8, 5)); }), "takes images [C, H, W] of f32");
-  expect_says(refusal([] { (void)graph_of("mlp", {}, tokens(8, 5)); }), "takes f32");
-  expect_says(refusal([] { (void)graph_of("gpt2", {}, images(kCifar, 10)); }), "takes tokens [T]");
+  expect_says(refusal([] { (void)graph_of("resnet", {}, tokens(8, 5)); }), "expects f32 images [C, H, W]");
+  expect_says(refusal([] { (void)graph_of("mlp", {}, tokens(8, 5)); }), "expects f32");
+  expect_says(refusal([] { (void)graph_of("gpt2", {}, images(kCifar, 10)); }), "expects tokens [T]");
   expect_says(refusal([] {
                 (void)graph_of("cnn", {}, fields({1, 8, 8}, {1, 8, 8}));
               }),
@@ -256,7 +256,7 @@ TEST(Models, unfit_tasks_are_refused_with_a_cure) {
   expect_says(refusal([] { (void)graph_of("unet", {}, fields({1, 12, 12}, {1, 12, 12})); }), "with 3 levels");
   expect_says(refusal([] { (void)graph_of("vgg16", {}, images({3, 256, 256}, 10)); }), "8 x 8");
   expect_says(refusal([] { (void)graph_of("lenet", {}, images({1, 4, 4}, 10)); }), "does not fit");
-  expect_says(refusal([] { (void)graph_of("gpt2", {{"context", "4"}}, tokens(8, 5)); }), "8 positions");
+  expect_says(refusal([] { (void)graph_of("gpt2", {{"context", "4"}}, tokens(8, 5)); }), "sequence length 8");
 }
 
 TEST(Models, bad_settings_are_refused_by_name) {
@@ -281,10 +281,11 @@ TEST(Losses, a_loss_that_does_not_fit_the_task_is_refused) {
   const OpSpec mse = make_loss("mse"), classes = make_loss("softmax_cross_entropy");
   expect_says(refusal([&] { (void)build_graph(*model, images(kCifar, 10), 1, &mse); }), "10 classes");
   expect_says(refusal([&] { (void)build_graph(*model, fields({3}, {3}), 1, &classes); }),
-              "fields as targets");
+              "regression targets");
   Task per_pixel = fields({1, 8, 8}, {8, 8});
   per_pixel.classes = 3;
-  expect_says(refusal([&] { (void)build_graph(*model, per_pixel, 1, &classes); }), "1 numbers per sample");
+  expect_says(refusal([&] { (void)build_graph(*model, per_pixel, 1, &classes); }),
+              "1 target values per sample");
 }
 
 TEST(Losses, a_graph_without_loss_ends_at_the_prediction) {

@@ -40,9 +40,12 @@ INSTANTIATE_TEST_SUITE_P(
     Convolution, Refused,
     testing::Values(
         Misfit{"rows", Conv2d{.out_channels = 4}, {{2, 6}}, {"(conv2d)", "[N, C, H, W]", "[2, 6]"}},
-        Misfit{"two_inputs", Conv2d{.out_channels = 4}, {kImage, kImage}, {"takes 1 input(s), got 2"}},
-        Misfit{"no_channels", Conv2d{.out_channels = 0}, {kImage}, {"out_channels is 0"}},
-        Misfit{"negative_channels", Conv2d{.out_channels = -2}, {kImage}, {"out_channels is -2"}},
+        Misfit{"two_inputs", Conv2d{.out_channels = 4}, {kImage, kImage}, {"expected 1 input(s), got 2"}},
+        Misfit{"no_channels", Conv2d{.out_channels = 0}, {kImage}, {"out_channels must be positive, got 0"}},
+        Misfit{"negative_channels",
+               Conv2d{.out_channels = -2},
+               {kImage},
+               {"out_channels must be positive, got -2"}},
         Misfit{"groups_of_input",
                Conv2d{.out_channels = 8, .groups = 4},
                {kImage},
@@ -56,11 +59,11 @@ INSTANTIATE_TEST_SUITE_P(
         Misfit{"too_high",
                Conv2d{.out_channels = 8, .kernel = {10, 1}},
                {kImage},
-               {"kernel of 10", "extent of 9"}},
+               {"kernel size 10", "input size 9"}},
         Misfit{"too_wide_dilated",
                Conv2d{.out_channels = 8, .dilation = {1, 4}},
                {kImage},
-               {"(dilation 4)", "extent of 8"}}),
+               {"(dilation 4)", "input size 8"}}),
     kName);
 
 INSTANTIATE_TEST_SUITE_P(
@@ -88,14 +91,19 @@ INSTANTIATE_TEST_SUITE_P(
 
 INSTANTIATE_TEST_SUITE_P(
     Pooling, Refused,
-    testing::Values(
-        Misfit{"max_rows", MaxPool{}, {{2, 6}}, {"(max_pool)", "[N, C, H, W]"}},
-        Misfit{"average_rows", AveragePool{}, {{2, 6, 3}}, {"(average_pool)"}},
-        Misfit{"global_rows", GlobalAveragePool{}, {{2, 6, 3}}, {"(global_average_pool)"}},
-        Misfit{"max_padding", MaxPool{{2, 2}, {2, 2}, {0, 2}}, {kImage}, {"padding 2", "without an element"}},
-        Misfit{"average_padding", AveragePool{{3, 1}, {2, 2}, {0, 1}}, {kImage}, {"padding 1"}},
-        Misfit{"max_stride", MaxPool{{2, 2}, {0, 2}}, {kImage}, {"stride 0"}},
-        Misfit{"average_too_large", AveragePool{{1, 9}, {1, 1}}, {kImage}, {"kernel of 9", "extent of 8"}}),
+    testing::Values(Misfit{"max_rows", MaxPool{}, {{2, 6}}, {"(max_pool)", "[N, C, H, W]"}},
+                    Misfit{"average_rows", AveragePool{}, {{2, 6, 3}}, {"(average_pool)"}},
+                    Misfit{"global_rows", GlobalAveragePool{}, {{2, 6, 3}}, {"(global_average_pool)"}},
+                    Misfit{"max_padding",
+                           MaxPool{{2, 2}, {2, 2}, {0, 2}},
+                           {kImage},
+                           {"padding 2", "less than the kernel size"}},
+                    Misfit{"average_padding", AveragePool{{3, 1}, {2, 2}, {0, 1}}, {kImage}, {"padding 1"}},
+                    Misfit{"max_stride", MaxPool{{2, 2}, {0, 2}}, {kImage}, {"stride 0"}},
+                    Misfit{"average_too_large",
+                           AveragePool{{1, 9}, {1, 1}},
+                           {kImage},
+                           {"kernel size 9", "input size 8"}}),
     kName);
 
 INSTANTIATE_TEST_SUITE_P(
@@ -113,10 +121,10 @@ INSTANTIATE_TEST_SUITE_P(
         Misfit{"relu_two", Relu{}, {{2}, {2}}, {"(relu)", "got 2"}},
         Misfit{"leaky_none", LeakyRelu{}, {}, {"(leaky_relu)", "got 0"}},
         Misfit{"gelu_two", Gelu{}, {{2}, {2}}, {"(gelu)"}},
-        Misfit{"dropout_all", Dropout{1.0f}, {{2, 3}}, {"(dropout)", "rate 1"}},
-        Misfit{"dropout_negative", Dropout{-0.5f}, {{2, 3}}, {"rate -0.5"}},
+        Misfit{"dropout_all", Dropout{1.0f}, {{2, 3}}, {"(dropout)", "probability 1"}},
+        Misfit{"dropout_negative", Dropout{-0.5f}, {{2, 3}}, {"probability -0.5"}},
         Misfit{"flatten_two", Flatten{}, {{2}, {2}}, {"(flatten)"}},
-        Misfit{"flatten_scalar", Flatten{}, {Shape{}}, {"at least one axis"}},
+        Misfit{"flatten_scalar", Flatten{}, {Shape{}}, {"at least one dimension"}},
         Misfit{"resize_rows", Resize{2}, {{2, 3}}, {"(resize)"}},
         Misfit{"resize_to_nothing", Resize{-1}, {kImage}, {"scale -1"}},
         Misfit{"shortcut_odd", ShortcutA{.out_channels = 9}, {kImage}, {"pad 6 channels evenly to 9"}},
@@ -126,34 +134,39 @@ INSTANTIATE_TEST_SUITE_P(
 
 INSTANTIATE_TEST_SUITE_P(
     Joins, Refused,
-    testing::Values(
-        Misfit{"add_one", Add{}, {kImage}, {"(add)", "takes 2 input(s), got 1"}},
-        Misfit{"add_shapes", Add{}, {{2, 3}, {2, 4}}, {"[2, 3]", "[2, 4]", "differ"}},
-        Misfit{"concat_one", Concat{}, {kImage}, {"(concat)", "at least two"}},
-        Misfit{"concat_vectors", Concat{}, {{2}, {2}}, {"[N, C]"}},
-        Misfit{"concat_ranks", Concat{}, {{2, 3, 4}, {2, 3}}, {"numbers of axes"}},
-        Misfit{"concat_microbatch", Concat{}, {{2, 3}, {4, 3}}, {"[2, 3]", "[4, 3]", "outside the channel"}}),
+    testing::Values(Misfit{"add_one", Add{}, {kImage}, {"(add)", "expected 2 input(s), got 1"}},
+                    Misfit{"add_shapes", Add{}, {{2, 3}, {2, 4}}, {"[2, 3]", "[2, 4]", "differ"}},
+                    Misfit{"concat_one", Concat{}, {kImage}, {"(concat)", "at least two"}},
+                    Misfit{"concat_vectors", Concat{}, {{2}, {2}}, {"[N, C, ...]"}},
+                    Misfit{"concat_ranks", Concat{}, {{2, 3, 4}, {2, 3}}, {"numbers of dimensions"}},
+                    Misfit{"concat_microbatch",
+                           Concat{},
+                           {{2, 3}, {4, 3}},
+                           {"[2, 3]", "[4, 3]", "except in the channel"}}),
     kName);
 
 INSTANTIATE_TEST_SUITE_P(
     Language, Refused,
-    testing::Values(Misfit{"embedding_rank", Embedding{9, 4}, {{2, 3, 4}}, {"(embedding)", "[N, T]"}},
-                    Misfit{"embedding_vocabulary", Embedding{0, 4}, {{2, 3}}, {"vocabulary 0"}},
-                    Misfit{"embedding_width", Embedding{9, 0}, {{2, 3}}, {"width 0"}},
-                    Misfit{"positions", PositionEmbedding{4}, {{2, 5, 3}}, {"5 positions", "context of 4"}},
-                    Misfit{
-                        "attention_rank", CausalAttention{1}, {{2, 9}}, {"(causal_attention)", "[N, T, 3C]"}},
-                    Misfit{"attention_heads", CausalAttention{4}, {{2, 5, 18}}, {"[2, 5, 18]", "4 heads"}},
-                    Misfit{"attention_no_heads", CausalAttention{0}, {{2, 5, 18}}, {"0 heads"}},
-                    Misfit{"attention_dropout", CausalAttention{1, 1.5f}, {{2, 5, 18}}, {"dropout 1.5"}},
-                    Misfit{"rotary_heads", RotaryPositions{.heads = 4}, {{2, 5, 18}}, {"4 heads"}},
-                    Misfit{"rotary_odd",
-                           RotaryPositions{.heads = 2, .turning = 3},
-                           {{2, 5, 24}},
-                           {"(rotary_positions)", "3 of a head's 4 channels"}},
-                    Misfit{"rotary_beyond", RotaryPositions{.turning = 4}, {{2, 5, 9}}, {"4 of a head's 3"}},
-                    Misfit{"tied_width", TiedLinear{}, {{2, 5, 3}, {11, 4}}, {"(tied_linear)", "width 4"}},
-                    Misfit{"tied_alone", TiedLinear{}, {{2, 5, 3}}, {"takes 2"}}),
+    testing::Values(
+        Misfit{"embedding_rank", Embedding{9, 4}, {{2, 3, 4}}, {"(embedding)", "[N, T]"}},
+        Misfit{"embedding_vocabulary", Embedding{0, 4}, {{2, 3}}, {"vocabulary 0"}},
+        Misfit{"embedding_width", Embedding{9, 0}, {{2, 3}}, {"width 0"}},
+        Misfit{"positions", PositionEmbedding{4}, {{2, 5, 3}}, {"sequence length 5", "context length 4"}},
+        Misfit{"attention_rank", CausalAttention{1}, {{2, 9}}, {"(causal_attention)", "[N, T, 3C]"}},
+        Misfit{"attention_heads", CausalAttention{4}, {{2, 5, 18}}, {"[2, 5, 18]", "4 heads"}},
+        Misfit{"attention_no_heads", CausalAttention{0}, {{2, 5, 18}}, {"0 heads"}},
+        Misfit{"attention_dropout", CausalAttention{1, 1.5f}, {{2, 5, 18}}, {"dropout 1.5"}},
+        Misfit{"rotary_heads", RotaryPositions{.heads = 4}, {{2, 5, 18}}, {"4 heads"}},
+        Misfit{"rotary_odd",
+               RotaryPositions{.heads = 2, .turning = 3},
+               {{2, 5, 24}},
+               {"(rotary_positions)", "rotary dimension 3", "head dimension 4"}},
+        Misfit{"rotary_beyond",
+               RotaryPositions{.turning = 4},
+               {{2, 5, 9}},
+               {"rotary dimension 4", "head dimension 3"}},
+        Misfit{"tied_width", TiedLinear{}, {{2, 5, 3}, {11, 4}}, {"(tied_linear)", "width 4"}},
+        Misfit{"tied_alone", TiedLinear{}, {{2, 5, 3}}, {"expected 2"}}),
     kName);
 
 INSTANTIATE_TEST_SUITE_P(
@@ -172,7 +185,7 @@ INSTANTIATE_TEST_SUITE_P(
                {"label_smoothing -0.1"}},
         Misfit{"squares", MeanSquaredError{}, {{4, 3}, {3, 4}}, {"(mse)", "[4, 3]", "[3, 4]"}},
         Misfit{"beta", SmoothL1{0}, {{4, 3}, {4, 3}}, {"(smooth_l1)", "beta 0"}},
-        Misfit{"one_input", SmoothL1{}, {{4, 3}}, {"takes 2"}}),
+        Misfit{"one_input", SmoothL1{}, {{4, 3}}, {"expected 2"}}),
     kName);
 
 /// The builder computes the shapes of parameters before it checks: what it makes of misfits must stay an

@@ -43,7 +43,7 @@ class Bench:
     def run(self, *words):
         result = subprocess.run([self.program, *words], capture_output=True, text=True, cwd=self.folder)
         if result.returncode != 0:
-            raise RuntimeError(f"lockstep {' '.join(words)} ended with {result.returncode}:\n{result.stdout}{result.stderr}")
+            raise RuntimeError(f"lockstep {' '.join(words)} exited with code {result.returncode}:\n{result.stdout}{result.stderr}")
         return result.stdout
 
     def write_data(self, classes, **splits):

@@ -58,7 +58,7 @@ def header_of(bench, report, name, file):
         for key in opened.keys():
             tensor = opened.get_slice(key)
             wrong |= tensor.get_shape() != plain[key]["shape"] or tensor.get_dtype() != "F32"
-    report.at_most(f"{name}: safetensors header, faults", float(wrong), 0.0)
+    report.at_most(f"{name}: safetensors header, errors", float(wrong), 0.0)
 
 
 def gpt2_out(shape, samples):
@@ -71,7 +71,7 @@ def gpt2_out(shape, samples):
         bench.run("export", "run", "hf/")
         model, info = GPT2LMHeadModel.from_pretrained(bench.path("hf"), output_loading_info=True)
         amiss = sum(len(names) for key, names in info.items() if isinstance(names, (list, set)))
-        report.at_most(f"{name}: tensors missing, left over or mis-shaped", float(amiss), 0.0)
+        report.at_most(f"{name}: tensors missing, unexpected or of the wrong shape", float(amiss), 0.0)
         compare_scores(bench, report, name, model, inputs, targets, "run")
 
     return check
@@ -158,11 +158,11 @@ def resnet(depth, side, samples, draws):
         model = make()
         amiss = model.load_state_dict(tensors, strict=False)
         missing = [key for key in amiss.missing_keys if not key.endswith("num_batches_tracked")]
-        report.at_most(f"{name}: tensors missing or left over", float(len(missing) + len(amiss.unexpected_keys)), 0.0)
-        compare_scores(bench, report, f"{name}, ours to torchvision", model, inputs, targets, "run")
+        report.at_most(f"{name}: tensors missing or unexpected", float(len(missing) + len(amiss.unexpected_keys)), 0.0)
+        compare_scores(bench, report, f"{name}, Lockstep to torchvision", model, inputs, targets, "run")
         model = stir(make())
         save(bench, model)
-        compare_scores(bench, report, f"{name}, torchvision's to us", model, inputs, targets, "start.safetensors")
+        compare_scores(bench, report, f"{name}, torchvision to Lockstep", model, inputs, targets, "start.safetensors")
         compare_gradients(bench, report, name, [model] + [stir(make()) for _ in range(draws - 1)], inputs, targets)
 
     return check

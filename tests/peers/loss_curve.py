@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""GPT-2 124M in bf16 on a GPU beside PyTorch: the same tokens, initial weights and settings, and both loss curves.
+"""GPT-2 124M in bf16 on a GPU: compares the loss curve with PyTorch for the same tokens, initial weights and settings.
 
     python3 tests/peers/loss_curve.py build/cuda/lockstep train_gpt2_u16.bin [--steps 100] [--set train.gradients=bf16]
 
-TOKENS is a file of 16-bit numbers. PyTorch keeps f32 weights and computes under autocast, as Lockstep does with
-train.precision bf16. Ends with 1 when losses differ by more than 1 % anywhere, or by 0.3 % in the mean.
+TOKENS is a file of 16-bit token ids. PyTorch keeps f32 weights and computes under autocast, as Lockstep does with
+train.precision bf16. Exits with 1 if losses differ by more than 1 % anywhere, or by 0.3 % on average.
 """
 import argparse
 import pathlib
@@ -55,7 +55,7 @@ def main():
     parser.add_argument("program", type=pathlib.Path)
     parser.add_argument("tokens", type=pathlib.Path)
     parser.add_argument("--steps", type=int, default=100)
-    parser.add_argument("--set", nargs="+", default=[], metavar="KEY=VALUE", help="more settings of Lockstep's run")
+    parser.add_argument("--set", nargs="+", default=[], metavar="KEY=VALUE", help="additional settings for the Lockstep run")
     arguments = parser.parse_args()
     torch.manual_seed(1)
     tokens = numpy.fromfile(arguments.tokens, dtype="uint16")
@@ -69,7 +69,7 @@ def main():
             print(f"step {step + 1:4d}  Lockstep {a:.4f}  PyTorch {b:.4f}  {100 * (a - b) / b:+.3f} %")
     differences = [abs(a - b) / b for a, b in zip(mine, peer)]
     mean = sum(differences) / len(differences)
-    print(f"{len(differences)} steps: at most {100 * max(differences):.3f} %, in the mean {100 * mean:.3f} % apart")
+    print(f"{len(differences)} steps: relative loss difference max {100 * max(differences):.3f} %, mean {100 * mean:.3f} %")
     return 1 if max(differences) > 0.01 or mean > 0.003 else 0
 
 

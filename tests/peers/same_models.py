@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Are Lockstep's models the world's? Holds them beside PyTorch, torchvision and Hugging Face, in f32 on the CPU.
+"""Compares Lockstep's models with PyTorch, torchvision and Hugging Face, in f32 on the CPU.
 
-Weights go both ways through safetensors; logits, losses, gradients, batch statistics and ten-step loss
-trajectories must agree. A line per comparison says what was found and what is allowed. Needs torch,
-torchvision, transformers, safetensors, h5py and numpy; without them it ends with code 77 (skipped).
+Weights are exchanged in both directions as safetensors; logits, losses, gradients, batch statistics and ten-step loss
+trajectories must agree. Each comparison prints its error and tolerance. Needs torch,
+torchvision, transformers, safetensors, h5py and numpy; without them it exits with code 77 (skipped).
 
     python3 tests/peers/same_models.py build/release/lockstep [--only gpt2] [--quick]
 """
@@ -26,9 +26,9 @@ except ImportError as error:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("program", help="the lockstep program")
-    parser.add_argument("--only", default="", help="checks whose name holds this text")
-    parser.add_argument("--quick", action="store_true", help="leave out GPT-2 124M and ResNet-50 at full size")
+    parser.add_argument("program", help="path of the lockstep executable")
+    parser.add_argument("--only", default="", help="run only the checks whose name contains this text")
+    parser.add_argument("--quick", action="store_true", help="skip GPT-2 124M and ResNet-50 at full size")
     words = parser.parse_args()
     torch.manual_seed(1)
     torch.set_num_threads(int(os.environ.get("OMP_NUM_THREADS", "2")))

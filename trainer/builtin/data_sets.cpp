@@ -24,7 +24,7 @@ std::vector<std::string> files_of(const Config& config) {
   const std::vector<std::string> files = config.section("data").texts("files");
   if (!files.empty()) return files;
   throw Error(Fault::config, "data.files is empty",
-              "name the HDF5 file of the data set; `lockstep data` makes one");
+              "set data.files to the dataset's HDF5 file; create one with `lockstep data`");
 }
 
 /// What the loss compares with. Cross-entropy says nothing: it is the default, which may have been forgotten.
@@ -65,13 +65,13 @@ void expect_target(const Config& config, const data::Dataset& set, const std::st
   };
   const std::string target = target_of(trained);
   if (settings.integer("downsample") > 1 || target.empty() || !target_of(set).empty()) return;
-  throw Error(
-      Fault::config,
-      "split '" + split + "' of '" + set.files().front().path + "' has no '" + target +
-          "' to compare answers with",
-      !config.section("eval").texts("files").empty()
-          ? "add the files that hold the targets to eval.files"
-          : "evaluate another: eval.split=" + training_split(config).name + ", or a validation split");
+  throw Error(Fault::config,
+              "split '" + split + "' of '" + set.files().front().path + "' has no '" + target +
+                  "' to compare predictions with",
+              !config.section("eval").texts("files").empty()
+                  ? "add the files that contain the targets to eval.files"
+                  : "evaluate a split that has targets: eval.split=" + training_split(config).name +
+                        ", or a validation split");
 }
 
 std::unique_ptr<data::Dataset> open_split(const Config& config, const std::string& section,
@@ -89,7 +89,7 @@ std::unique_ptr<data::Dataset> open_split(const Config& config, const std::strin
     return set;
   }
   throw Error(Fault::data, "split '" + split.name + "' of '" + files.front() + "' has no samples",
-              "set " + section + ".split to a split that has some; `lockstep data info` counts them");
+              "set " + section + ".split to a non-empty split; `lockstep data info` lists the split sizes");
 }
 
 /// "[1, 28, 28] with targets [] of 10 classes".
@@ -171,10 +171,11 @@ std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const d
     const Options evaluation = config.section("eval");
     const std::string source =
         evaluation.texts("files").empty() ? "eval.split '" + evaluation.text("split") + "'" : "eval.files";
-    throw Error(Fault::data,
-                "samples of " + source + " are " + sample_text(theirs) + ", those of data.split '" +
-                    settings.text("split") + "' " + sample_text(ours),
-                "set eval.split to a split of like samples; data.size brings images to one size");
+    throw Error(
+        Fault::data,
+        "samples of " + source + " have shape " + sample_text(theirs) + ", but those of data.split '" +
+            settings.text("split") + "' have " + sample_text(ours),
+        "set eval.split to a split with the same shapes and classes, or set data.size to resize images");
   }
   return set;
 }

@@ -58,10 +58,10 @@ std::string work_lines(const models::Executor& executor, std::int64_t microbatch
     repeated += node.repeated ? node.work.forward_flops : 0;
     kernels += node.repeated ? 1 : 0;
   }
-  std::string lines = format("work         %.3f GFLOP forward, %.3f GFLOP backward a microbatch of %lld\n",
+  std::string lines = format("compute      %.3f GFLOP forward, %.3f GFLOP backward per microbatch of %lld\n",
                              forward * 1e-9, backward * 1e-9, static_cast<long long>(microbatch));
   if (kernels > 0)
-    lines += format("recomputed   %d of %d kernels, %.3f GFLOP forward a second time\n", kernels,
+    lines += format("recomputed   %d of %d kernels, %.3f GFLOP extra (activation checkpointing)\n", kernels,
                     executor.kernels(), repeated * 1e-9);
   return lines;
 }
@@ -79,7 +79,7 @@ std::string memory_lines(const Replica& replica, const Optimizer& optimizer, con
   const double optimizer_bytes =
       static_cast<double>(largest_part(layout, sharded_over)) * optimizer.state_bytes_per_parameter();
   const double activations = static_cast<double>(replica.executor().arena_bytes());
-  return "memory of a rank\n" + format("  values       %s\n", bytes_text(array).c_str()) +
+  return "memory per rank\n" + format("  weights      %s\n", bytes_text(array).c_str()) +
          format("  gradients    %s (%d arrays)\n", bytes_text(gradient_bytes).c_str(), gradient_arrays) +
          format("  optimizer    %s", bytes_text(optimizer_bytes).c_str()) +
          (sharded_over > 1 ? "; " + sharding_text(optimizer, layout, sharded_over) : "") + "\n" +
@@ -87,10 +87,10 @@ std::string memory_lines(const Replica& replica, const Optimizer& optimizer, con
          (image_bytes > 0
               ? format("  images       %s\n", bytes_text(static_cast<double>(image_bytes)).c_str())
               : "") +
-         format("  together     %s\n", bytes_text(array + gradient_bytes + optimizer_bytes + activations +
+         format("  total        %s\n", bytes_text(array + gradient_bytes + optimizer_bytes + activations +
                                                   static_cast<double>(image_bytes))
                                            .c_str()) +
-         format("  saving       %s more on rank 0 while a checkpoint is written\n",
+         format("  checkpoint   %s more on rank 0 while a checkpoint is written\n",
                 bytes_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes).c_str());
 }
 
@@ -112,7 +112,7 @@ std::string traffic_line(const WireCosts& wire, std::int64_t period, std::int64_
   double bytes = 0;
   for (std::int64_t step = steps - window; step < steps; ++step)
     bytes += static_cast<double>(wire.bytes_in(step));
-  return format("  traffic of rank 0: %s%.0f bytes per step, the mean of the last %lld steps\n",
+  return format("  traffic of rank 0: %s%.0f bytes per step, averaged over the last %lld steps\n",
                 wire.schedule().library() ? "about " : "", bytes / static_cast<double>(window),
                 static_cast<long long>(window));
 }
@@ -125,21 +125,22 @@ std::string exchange_lines(const Config& config, const Replica& replica, const B
   const WireCosts wire(replica.executor(), dtype_named(config.section("train").text("gradients")), options,
                        ranks, run.all_reduce);
   const std::string name = schedule_name(config, replica.device(), site.one_node);
-  std::string lines =
-      format("exchange by %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks, wire.buckets().size());
+  std::string lines = format("all-reduce algorithm %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks,
+                             wire.buckets().size());
   if (name == "auto")
-    lines += "  schedule and buckets are measured and chosen when a run starts; these are shared's\n";
+    lines +=
+        "  the algorithm and bucket size are autotuned when a run starts; these figures are for 'shared'\n";
   if (options.exchange.compression.name == "auto")
     lines += "  the compressor is chosen when a run starts; these bytes are uncompressed\n";
   for (const comm::Bucket& bucket : wire.buckets()) {
-    lines += format("  bucket %d: slots %d to %d, %s", bucket.index, bucket.first_slot, bucket.last_slot - 1,
-                    bytes_text(4.0 * static_cast<double>(bucket.range.count)).c_str());
+    lines += format("  bucket %d: parameter tensors %d to %d, %s", bucket.index, bucket.first_slot,
+                    bucket.last_slot - 1, bytes_text(4.0 * static_cast<double>(bucket.range.count)).c_str());
     if (options.sync.traits.payload != SyncTraits::Payload::parameters)
       lines += bucket_line(wire, bucket, ranks, plan.steps - 1);
     lines += "\n";
   }
   if (options.shard && ranks > 1)
-    lines += format("  updated values: rank 0 sends %s in %d messages, 1 round\n",
+    lines += format("  updated parameters: rank 0 sends %s in %d messages, 1 round\n",
                     bytes_text(static_cast<double>(wire.shard())).c_str(), wire.shard() > 0 ? ranks - 1 : 0);
   return lines + traffic_line(wire, options.sync.period, plan.steps);
 }
@@ -194,8 +195,8 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
          format("parameters   %lld\n", static_cast<long long>(layout.canonical_count())) +
          work_lines(replica.executor(), plan.microbatch) +
          format(
-             "batch        %lld samples a step in %lld microbatches, %lld of them on rank 0; %lld steps, "
-             "%lld an epoch\n",
+             "batch        %lld samples per step in %lld microbatches, %lld of them on rank 0; %lld steps, "
+             "%lld per epoch\n",
              static_cast<long long>(plan.global), static_cast<long long>(plan.shard.per_step),
              static_cast<long long>(plan.shard.count), static_cast<long long>(plan.steps),
              static_cast<long long>(plan.steps_per_epoch)) +

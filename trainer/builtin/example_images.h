@@ -1,4 +1,4 @@
-// Numbers of a field, an image or a mask as a picture for a report.
+// Renders a field, image or mask tensor as an image for reports.
 #pragma once
 
 #include <span>
@@ -9,14 +9,14 @@
 
 namespace lockstep::trainer {
 
-/// Whether numbers of this shape are one: [height, width] or [channels, height, width].
+/// Whether the shape is that of an image: [height, width] or [channels, height, width].
 [[nodiscard]] bool is_picture(const Shape& shape);
 
 /// The smallest and the largest finite value.
 [[nodiscard]] std::pair<float, float> range_of(std::span<const float> values);
 
-/// From `low` (black) to `high` (white), made smaller by whole factors until it fits a page. Three channels
-/// are colours; of other numbers of channels the first one is shown.
+/// Maps `low` to black and `high` to white, and downsamples by an integer factor to fit the page. Three
+/// channels are shown as RGB; otherwise only the first channel is shown.
 [[nodiscard]] Picture picture_of(std::span<const float> values, const Shape& shape, float low, float high);
 
 }  // namespace lockstep::trainer

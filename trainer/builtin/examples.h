@@ -1,4 +1,4 @@
-// A few evaluated samples for people to look at: what the model was fed, what it said, what was right.
+// Example predictions for the evaluation report, each with its input and target.
 #pragma once
 
 #include <cstdint>
@@ -15,25 +15,25 @@
 namespace lockstep::trainer {
 
 struct Example {
-  std::string place;  ///< file and number
+  std::string place;  ///< file and sample index
   double loss = 0;
-  bool wrong = false;        ///< another class was the likeliest
-  bool hardest = false;      ///< chosen for its loss; else by its place
-  std::string target, said;  ///< classes with probabilities, or numbers; empty where pictures or tokens tell
-  std::vector<std::pair<std::string, Picture>> pictures;    ///< with what they show
-  std::vector<std::pair<std::string, std::string>> fields;  ///< of a table's row: columns and cells
-  std::vector<std::pair<std::string, double>> tokens;       ///< of a text, and the loss of each
+  bool wrong = false;        ///< misclassified
+  bool hardest = false;      ///< selected for its high loss, not by position
+  std::string target, said;  ///< class probabilities or values; empty if shown as images or tokens
+  std::vector<std::pair<std::string, Picture>> pictures;    ///< with captions
+  std::vector<std::pair<std::string, std::string>> fields;  ///< tabular data: column names and values
+  std::vector<std::pair<std::string, double>> tokens;       ///< text: each token and its loss
 };
 
-/// Looks at every microbatch of a rank and keeps samples that lie evenly among them, and those with the
-/// largest losses.
+/// Observes every microbatch of a rank and keeps evenly spaced samples and those with the highest losses.
 class ExampleKeeper {
  public:
-  /// `settings` are those of section "data", `microbatches` are to come. What is lent must outlive it.
+  /// `settings` is the "data" section and `microbatches` the number to expect. `samples` and `spec` must
+  /// outlive this object.
   ExampleKeeper(const data::Dataset& samples, const data::LoaderSpec& spec, const Options& settings,
                 std::int64_t microbatches);
   void look(const Evaluated& batch, const data::Microbatch& fed);
-  /// Reads pictures from the data set as they are stored.
+  /// Reads the images from the dataset as stored, without preprocessing.
   [[nodiscard]] std::vector<Example> examples() const;
 
  private:
@@ -52,13 +52,12 @@ class ExampleKeeper {
 
   const data::Dataset& samples_;
   const data::LoaderSpec& spec_;
-  int input_;  ///< among the tensors of a sample; -1: a text
+  int input_;  ///< index among a sample's tensors; -1 for text
   std::int64_t every_, seen_ = 0;
   std::vector<Kept> spread_, hardest_;
 };
 
-/// The names of `classes` classes, as the data set has them; where it has none "class 3", by the
-/// number in its files.
+/// The names of `classes` classes from the dataset. An unnamed class gets its label in the files: "class 3".
 [[nodiscard]] std::vector<std::string> names_of_classes(const data::Dataset& samples, std::int64_t classes);
 
 }  // namespace lockstep::trainer

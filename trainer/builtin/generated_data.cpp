@@ -20,7 +20,7 @@ std::string make_file(const std::string& generator, const std::string& file) {
   const data::DataTool& tool = data::tool_named(data::generators(), "generator", generator);
   const data::Written written =
       tool.run(Options::of(tool.settings, {{"output", quoted(file)}}, "data.generate: " + generator));
-  std::string text = "made " + file + " (" + generator;
+  std::string text = "generated " + file + " (" + generator;
   for (const auto& [split, rows] : written.splits)
     text += ", " + split + " " + std::to_string(rows) + " " + written.unit;
   return text + ")";
@@ -44,8 +44,8 @@ std::string make_missing_data(const Config& config, comm::World& world) {
   const std::vector<std::string> files = settings.texts("files");
   if (files.size() != 1) {
     throw Error(Fault::config,
-                "data.generate makes one file, but data.files names " + std::to_string(files.size()),
-                "name one file, or leave out data.generate");
+                "data.generate creates one file, but data.files lists " + std::to_string(files.size()),
+                "list exactly one file in data.files, or remove data.generate");
   }
   std::string made;
   if (world.rank() == 0 && !file_to_generate(config).empty()) made = make_file(generator, files.front());

@@ -1,4 +1,4 @@
-// Data sets that the program makes itself: a recipe that names one runs in an empty folder.
+// Generated datasets, which let a config run in an empty directory.
 #pragma once
 
 #include <string>
@@ -11,8 +11,8 @@ namespace lockstep::trainer {
 /// The file that make_missing_data() would generate; empty when there is none.
 [[nodiscard]] std::string file_to_generate(const Config& config);
 
-/// Collective. Makes the file of `data.files` that is missing, on rank 0, when `data.generate` says how;
-/// the others wait. Returns what to say of it, on rank 0; empty when nothing was made.
+/// Collective. If `data.generate` is set and the file in `data.files` is missing, rank 0 generates it while
+/// the others wait. Returns a log message on rank 0; empty if nothing was generated.
 [[nodiscard]] std::string make_missing_data(const Config& config, comm::World& world);
 
 }  // namespace lockstep::trainer

@@ -177,7 +177,7 @@ void PredictionFile::finish() {
   std::filesystem::rename(state_->aside, state_->path, error);
   if (error)
     throw Error(Fault::data, "cannot write '" + state_->path + "': " + error.message(),
-                "choose another place with --predictions");
+                "choose another path with --predictions");
   state_->finished = true;
 }
 

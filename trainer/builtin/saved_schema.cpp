@@ -136,8 +136,8 @@ std::string other_targets(const std::string& file, const data::Dataset& own, con
            std::abs(deviation[i] - known_deviation[i]) <= kSame * known_deviation[i];
   if (same) return {};
   return fmt::format(
-      "targets of '{}' have the means [{:.6g}] and deviations [{:.6g}], those of '{}' [{:.6g}] and "
-      "[{:.6g}]",
+      "targets of '{}' have mean [{:.6g}] and standard deviation [{:.6g}], but those of '{}' have [{:.6g}] "
+      "and [{:.6g}]",
       file, fmt::join(mean, ", "), fmt::join(deviation, ", "), place, fmt::join(known_mean, ", "),
       fmt::join(known_deviation, ", "));
 }
@@ -163,8 +163,7 @@ std::optional<data::KnownSamples> read_known_samples(const std::string& run_dire
   const std::string file = known_file(run_directory);
   std::error_code unknown;
   if (run_directory.empty() || !std::filesystem::is_regular_file(file, unknown)) return {};
-  return data::KnownSamples(read_file(file, {.fault = Fault::data, .what = "the description of samples"}),
-                            file);
+  return data::KnownSamples(read_file(file, {.fault = Fault::data, .what = "the dataset schema"}), file);
 }
 
 std::string other_meaning(const std::string& place, const data::Dataset& dataset, const Options& settings) {
@@ -197,8 +196,8 @@ std::string other_normalisation(const std::string& weights, const data::Dataset&
     const InputScale wanted = fitted_to(learned->scale, samples.input());
     if (are_alike(own, wanted)) return {};
     return fmt::format(
-        "inputs of '{}' are normalised by mean [{:.6g}] and deviation [{:.6g}], '{}' learned with {}: set "
-        "these to feed it as it was trained",
+        "inputs of '{}' are normalised with mean [{:.6g}] and standard deviation [{:.6g}], but '{}' was "
+        "trained with {}: set these values to match its training",
         dataset.files().front().path, fmt::join(own.mean, ","), fmt::join(own.deviation, ","), weights,
         scale_text(wanted));
   } catch (const Error&) {  // damaged, or of another version
@@ -243,8 +242,8 @@ void require_same_meaning(const std::string& weights, const data::Dataset& datas
   const std::string difference = other_meaning(weights, dataset, settings);
   if (difference.empty()) return;
   throw Error(Fault::data, difference,
-              "name the run of these weights in the place of the recipe, and files to evaluate with --set "
-              "data.files: then classes are matched by name");
+              "pass the run directory of these weights instead of the config, and select the files to "
+              "evaluate with --set data.files; classes are then matched by name");
 }
 
 }  // namespace lockstep::trainer

@@ -1,5 +1,4 @@
-// `samples.json` of a run directory: what its model knows of the data that it learned from, so that it can be
-// used where they are not.
+// A run's `samples.json`: the schema of the training data, so that the model can be used without the dataset.
 #pragma once
 
 #include <optional>
@@ -10,25 +9,25 @@
 
 namespace lockstep::trainer {
 
-/// The folder that holds `file`: `place` or one of the three above it. A run directory is around its
-/// checkpoints in this way. Empty: none.
+/// The directory that contains `file`: `place` or one of its three nearest ancestors; empty if none does.
+/// Used to find the run directory of a checkpoint.
 [[nodiscard]] std::string folder_around(const std::string& place, const std::string& file);
 
-/// Writes it; a disk that refuses costs the file, not the run. `settings` are those of section "data".
+/// Writes samples.json. A failed write only logs a warning. `settings` is the "data" section.
 void keep_known_samples(const std::string& run_directory, const data::Dataset& trained,
                         const Options& settings);
 
-/// Reads it; none where the run has none. Throws Fault::data for a damaged one.
+/// Reads samples.json, if the run has one. Throws Fault::data if it is corrupt.
 [[nodiscard]] std::optional<data::KnownSamples> read_known_samples(const std::string& run_directory);
 
-/// A sentence on the first class, token, column or scale of targets that is another than weights learned;
-/// empty where none is, and where nothing tells. `place` is a run directory, a checkpoint in it or an
-/// exported file.
+/// Describes the first class, token, column or target scale that differs from the training data of the
+/// weights; empty if none differs or there is no metadata. `place` is a run directory, one of its checkpoints
+/// or an exported file.
 [[nodiscard]] std::string other_meaning(const std::string& place, const data::Dataset& dataset,
                                         const Options& settings);
 
-/// A sentence where the inputs are normalised by clearly other numbers than those that `weights` learned
-/// from; empty where they are not, and where nothing tells.
+/// A warning if the input normalisation clearly differs from the one that `weights` were trained with; empty
+/// if it does not or there is no metadata.
 [[nodiscard]] std::string other_normalisation(const std::string& weights, const data::Dataset& dataset,
                                               const Options& settings);
 
@@ -43,7 +42,7 @@ void keep_known_samples(const std::string& run_directory, const data::Dataset& t
 /// The same for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.
 [[nodiscard]] Config with_initial_normalisation(const Config& config, const std::string& resumed);
 
-/// Throws the sentence of other_meaning() as Fault::data: the weights would judge and name wrongly.
+/// Throws the message of other_meaning() as Fault::data, because metrics and labels would be wrong.
 void require_same_meaning(const std::string& weights, const data::Dataset& dataset, const Options& settings);
 
 }  // namespace lockstep::trainer

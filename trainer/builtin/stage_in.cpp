@@ -27,8 +27,8 @@ std::string find_sources(const Options& section) {
   for (const std::string& path : data::expand_globs(section.texts("files"))) {
     if (const std::string object = data::object_elsewhere(path); !object.empty())
       throw Error(Fault::data,
-                  "data.stage_in cannot copy '" + path + "': its " + object + " lies in another file",
-                  "leave out data.stage_in, or store the data itself in one file");
+                  "data.stage_in cannot copy '" + path + "': its " + object + " is stored in another file",
+                  "remove data.stage_in, or store the data in a self-contained file");
     found += std::to_string(fs::file_size(path)) + " " + path + '\0';
   }
   return found;

@@ -1,6 +1,6 @@
-// Stage-in: the data set on each node's own disk for the length of a run. Each part of a file is read from
-// the shared file system by one node and passed on over the network, as in the exascale climate run of Kurth
-// et al. (SC 2018): however many nodes train, the file system is read once.
+// Stage-in copies the dataset to node-local disks for the duration of a run. One node reads each chunk from
+// the shared file system and forwards it over the network, as in the exascale climate run of Kurth et al. (SC
+// 2018), so the data is read once regardless of the number of nodes.
 #pragma once
 
 #include <cstdint>
@@ -16,20 +16,19 @@ namespace lockstep::trainer {
 
 class StageIn {
  public:
-  /// Collective. Copies data.files and eval.files into the folder that data.stage_in names on each node; does
-  /// nothing when it names none. Throws Fault::data when a file cannot be read, a folder has too little
-  /// space, or a copy differs.
+  /// Collective. Copies data.files and eval.files into the directory data.stage_in on each node; does nothing
+  /// if it is unset. Throws Fault::data if a file is unreadable, space is insufficient, or a copy is corrupt.
   StageIn(const Config& config, comm::World& world);
 
-  /// What to open the data with: data.files and eval.files are the copies.
+  /// The config with data.files and eval.files pointing at the copies.
   [[nodiscard]] const Config& config() const noexcept { return config_; }
-  /// Collective; once every rank has opened the data. The copies lose their names: their space is free when
-  /// the last rank of the node has ended, however it ends. If there are too many to stay open, they keep
-  /// their names until this object is destroyed.
+  /// Collective; call after every rank has opened the data. Unlinks the copies, so their space is freed when
+  /// the node's last rank exits, even on a crash. If there are too many to keep open, they stay linked until
+  /// this object is destroyed.
   void release();
-  /// What was done, for the log; empty when nothing was.
+  /// A log message; empty if nothing was copied.
   [[nodiscard]] const std::string& text() const noexcept { return text_; }
-  /// Bytes that this rank read from the files themselves.
+  /// Bytes that this rank read from the source files.
   [[nodiscard]] std::int64_t bytes_read() const noexcept { return bytes_read_; }
 
  private:

@@ -65,12 +65,11 @@ class Matcher {
       }
     }
     if (square == 0 || linear + published > 0) return linear > published;
-    throw Error(
-        Fault::checkpoint,
-        fmt::format("'{}' holds only square matrices of linear layers: nothing tells whether rows are "
-                    "inputs (Hugging Face) or outputs (nanoGPT)",
-                    file_.path),
-        "use a file of the whole model");
+    throw Error(Fault::checkpoint,
+                fmt::format("cannot detect the weight layout of '{}': it has only square matrices in its "
+                            "linear layers, so rows may be inputs (Hugging Face) or outputs (nanoGPT)",
+                            file_.path),
+                "use a file that contains the complete model");
   }
 
   void find(const Place& place) {
@@ -92,7 +91,7 @@ class Matcher {
       }
       if (!tensor->read) {
         throw Error(Fault::checkpoint,
-                    fmt::format("'{}': tensor '{}' has type {}", file_.path, name, tensor->type),
+                    fmt::format("'{}': tensor '{}' has unsupported dtype {}", file_.path, name, tensor->type),
                     "convert the weights to F32, F16 or BF16");
       }
       match.sources.push_back({name, tensor, transposed});

@@ -1,4 +1,4 @@
-// Which tensor of a file fills which slot, found from names and shapes alone: nothing is read.
+// Matches a file's tensors to the model's parameters by name and shape, without reading tensor data.
 #pragma once
 
 #include <string>
@@ -9,7 +9,7 @@
 
 namespace lockstep::trainer {
 
-/// A slot and the tensors that fill it: several where the file holds tied weights more than once.
+/// A parameter and its source tensors: several if the file stores tied weights more than once.
 struct Match {
   const Place* place;
   struct Source {
@@ -18,11 +18,11 @@ struct Match {
     bool transposed;
   };
   std::vector<Source> sources;
-  std::int64_t rows = -1;  ///< of a table with more or fewer rows in the file: how many; -1: it fits
+  std::int64_t rows = -1;  ///< rows in the file of an embedding table of another length; -1 if equal
   bool from_rgb = false;   ///< a first convolution for RGB images, adapted to another number of channels
 };
 
-/// A slot that the file does not fill.
+/// A parameter that is missing from the file or has a different shape there.
 struct Misfit {
   const Place* place;
   std::string name;    ///< of the tensor; empty: the file lacks it
@@ -33,15 +33,15 @@ struct Misfit {
 struct Matching {
   std::vector<Match> matches;
   std::vector<Misfit> misfits;
-  std::vector<const Place*> zeros;  ///< biases, where the file has none at all: it means 0
-  std::vector<std::string> extra;   ///< that the model has no slot for
-  std::vector<std::string> beside;  ///< outside of the model: behind other prefixes, or a second copy of it
+  std::vector<const Place*> zeros;  ///< biases to set to 0 because the file has none at all
+  std::vector<std::string> extra;   ///< unexpected keys
+  std::vector<std::string> beside;  ///< tensors under other prefixes, or a second copy of the model
   std::string prefix;
-  bool linear_order = false;  ///< transposed matrices lie as PyTorch's nn.Linear has them
+  bool linear_order = false;  ///< transposed matrices are stored as in PyTorch's nn.Linear
 };
 
-/// `ignored`: endings of names that hold no weights. Throws Fault::checkpoint for a tensor that a slot wants
-/// and that is of no floating-point type.
+/// `ignored` lists name suffixes of tensors that are not weights. Throws Fault::checkpoint if a matched
+/// tensor is not floating-point.
 [[nodiscard]] Matching match_weights(const WeightFile& file, const std::vector<Place>& places,
                                      const std::vector<std::string>& ignored, const WeightOptions& options);
 

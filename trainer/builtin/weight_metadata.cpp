@@ -15,19 +15,18 @@ std::vector<std::string> check_facts(const WeightFile& file, const models::Model
   const auto facts = model.foreign_facts();
   if (file.config.empty() || facts.empty()) return {};
   const auto config = parse_json(read_file(
-      file.config,
-      {.fault = Fault::checkpoint, .what = "the config beside weights", .most_bytes = kMostJsonBytes}));
+      file.config, {.fault = Fault::checkpoint, .what = "the model config", .most_bytes = kMostJsonBytes}));
   std::vector<std::string> notes;
   for (const auto& fact : facts) {
     if (!config.is_object() || !config.contains(fact.key)) continue;
     const auto& value = config[fact.key];
     const std::string said = value.is_string() ? value.get<std::string>() : value.dump();
     if (std::ranges::find(fact.values, said) != fact.values.end()) continue;
-    const std::string what = fmt::format("'{}' says {} {}, the model has {}", file.config, fact.key,
+    const std::string what = fmt::format("'{}' specifies {} {}, but the model has {}", file.config, fact.key,
                                          excerpt(said), fact.values.front());
     if (!fact.setting.empty())
       throw Error(Fault::checkpoint, what, fmt::format("set {} to {}", fact.setting, excerpt(said)));
-    notes.push_back(what + ": the weights give other results than there");
+    notes.push_back(what + ": outputs will differ from those of the original model");
   }
   return notes;
 }

@@ -1,4 +1,4 @@
-// What the config.json beside published weights says of their model, where names and shapes do not tell.
+// Checks the config.json of pretrained weights for model properties that names and shapes do not reveal.
 #pragma once
 
 #include <string>
@@ -10,8 +10,8 @@
 
 namespace lockstep::trainer {
 
-/// Compares the file's config with Model::foreign_facts(). Throws Fault::checkpoint, naming both values, for
-/// one that a setting takes; returns a sentence on each of the others.
+/// Compares the file's config with Model::foreign_facts(). Throws Fault::checkpoint with both values for a
+/// mismatch that a setting can fix; returns a note for each other mismatch.
 [[nodiscard]] std::vector<std::string> check_facts(const WeightFile& file, const models::Model& model);
 
 }  // namespace lockstep::trainer

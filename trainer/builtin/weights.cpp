@@ -19,7 +19,7 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr const char* kChooseModel =
-    "choose the model and settings (depth, shortcut, layers) the file was made with";
+    "use the model and settings (depth, shortcut, layers) that the file was saved with";
 
 std::vector<float> transposed(const std::vector<float>& values, std::int64_t rows, std::int64_t cols) {
   std::vector<float> result(values.size());
@@ -45,8 +45,8 @@ std::string_view first_layer(const SlotLayout& layout) {
 }
 
 std::string text(const Misfit& misfit) {
-  if (misfit.shape == nullptr) return fmt::format("'{}' (missing there)", misfit.place->name);
-  return fmt::format("'{}' ({} there, {} here)", misfit.place->name, misfit.shape->text(),
+  if (misfit.shape == nullptr) return fmt::format("'{}' (missing from the file)", misfit.place->name);
+  return fmt::format("'{}' ({} in the file, {} in the model)", misfit.place->name, misfit.shape->text(),
                      misfit.wanted.text());
 }
 
@@ -61,8 +61,8 @@ std::string text(const std::vector<Misfit>& misfits) {
 Error misshaped(const std::string& origin, const std::string& name, const Shape& there, const Place& place,
                 const Shape& wanted, const std::string& hint) {
   return {Fault::checkpoint,
-          fmt::format("'{}': tensor '{}' has shape {}, the model's '{}' wants {}", origin, name, there.text(),
-                      place.name, wanted.text()),
+          fmt::format("'{}': tensor '{}' has shape {}, but the model's '{}' expects {}", origin, name,
+                      there.text(), place.name, wanted.text()),
           hint};
 }
 
@@ -72,7 +72,7 @@ void expect_all(const Matching& found, const std::string& origin) {
   for (const Misfit& each : found.misfits) {
     if (each.shape != nullptr)
       throw misshaped(origin, each.name, *each.shape, *each.place, each.wanted,
-                      "choose the model, settings and number of classes the file was made with");
+                      "use the model, settings and number of classes that the file was saved with");
     missing.push_back(each.place->name);
   }
   for (const Match& each : found.matches) {
@@ -83,13 +83,14 @@ void expect_all(const Matching& found, const std::string& origin) {
   const bool without_biases = missing.empty() && found.extra.empty();
   for (const Place* each : found.zeros) missing.push_back(each->name);
   if (missing.empty() && found.extra.empty()) return;
-  std::string what = fmt::format("'{}' does not fit the model:", origin);
-  if (!missing.empty()) what += fmt::format(" it lacks {}", listing(missing));
+  std::string what = fmt::format("'{}' does not match the model:", origin);
+  if (!missing.empty()) what += fmt::format(" missing keys {}", listing(missing));
   if (!found.extra.empty())
-    what += fmt::format("{} the model has no {}", missing.empty() ? "" : ";", listing(found.extra));
-  throw Error(
-      Fault::checkpoint, what,
-      without_biases ? "the file has no biases: a training that starts from it makes them 0" : kChooseModel);
+    what += fmt::format("{} unexpected keys {}", missing.empty() ? "" : ";", listing(found.extra));
+  throw Error(Fault::checkpoint, what,
+              without_biases
+                  ? "the file has no biases; load it for training with init.weights, which sets them to 0"
+                  : kChooseModel);
 }
 
 /// Whether a tensor without a slot belongs to a head that is drawn anew, or to no part of the model at all.
@@ -110,8 +111,8 @@ void expect_most(const Matching& found, const std::vector<Place>& places, const 
                  const std::string& origin, Misfits misfits) {
   if ((found.matches.size() + found.zeros.size()) * 2 < places.size() || found.matches.empty()) {
     throw Error(Fault::checkpoint,
-                fmt::format("'{}' is of another model: {} of {} slots do not fit: {}", origin,
-                            found.misfits.size(), places.size(), text(found.misfits)),
+                fmt::format("'{}' belongs to a different model: {} of {} parameter tensors do not match: {}",
+                            origin, found.misfits.size(), places.size(), text(found.misfits)),
                 kChooseModel);
   }
   if (misfits == Misfits::new_slots) return;
@@ -124,11 +125,12 @@ void expect_most(const Matching& found, const std::vector<Place>& places, const 
   std::ranges::copy_if(found.extra, std::back_inserter(extra),
                        [&](const std::string& name) { return !is_foreign_part(name, found, places); });
   if (inner.empty() && extra.empty()) return;
-  std::string what = fmt::format("'{}' does not fit the model:", origin);
+  std::string what = fmt::format("'{}' does not match the model:", origin);
   if (!inner.empty()) what += " " + text(inner);
-  if (!extra.empty()) what += fmt::format("{} the model has no {}", inner.empty() ? "" : ";", listing(extra));
+  if (!extra.empty()) what += fmt::format("{} unexpected keys {}", inner.empty() ? "" : ";", listing(extra));
   throw Error(Fault::checkpoint, what,
-              std::string(kChooseModel) + "; init.mismatch: new_slots draws any slot anew");
+              std::string(kChooseModel) +
+                  ", or set init.mismatch to new_slots to re-initialise mismatched parameters");
 }
 
 /// A slot that is drawn anew and never trains would stay random.
@@ -137,9 +139,10 @@ void expect_frozen(const Matching& found, const std::vector<std::string>& frozen
     const std::string& name = each.place->name;
     if (std::ranges::find(frozen, name) == frozen.end()) continue;
     throw Error(Fault::checkpoint,
-                fmt::format("'{}' has no fitting '{}', and optimizer.rates freezes it: it would stay random",
+                fmt::format("'{}' has no matching '{}', and optimizer.rates freezes it: it would keep its "
+                            "random initial values",
                             origin, name),
-                fmt::format("let it train: begin optimizer.rates with \"{}=1\"", name));
+                fmt::format("unfreeze it: put \"{}=1\" first in optimizer.rates", name));
   }
 }
 
@@ -151,7 +154,7 @@ void expect_tied(const Matching& found, const std::string& origin) {
       throw Error(Fault::checkpoint,
                   fmt::format("'{}': '{}' differs from the weights it is tied to ('{}')", origin,
                               match.sources[i].name, match.place->name),
-                  "this model shares them, the file's does not: set model.gpt2.tied to false");
+                  "set model.gpt2.tied to false to load a model with untied weights");
     }
   }
 }
@@ -187,9 +190,11 @@ std::vector<std::string> notes_on(const Matching& found, const std::string& orig
   const auto note = [&](const std::string& what) {
     notes.push_back(fmt::format("weights of '{}': {}", origin, what));
   };
-  if (!found.prefix.empty()) note(fmt::format("names begin with '{}', which is taken off", found.prefix));
+  if (!found.prefix.empty()) note(fmt::format("removed the prefix '{}' from tensor names", found.prefix));
   if (found.linear_order)
-    note("matrices lie as in nn.Linear (nanoGPT), not as in Hugging Face's GPT-2: they are transposed");
+    note(
+        "transposed the matrices, which are stored as in nn.Linear (nanoGPT), not as in Hugging Face's "
+        "GPT-2");
   for (const Match& match : found.matches) {
     if (match.from_rgb)
       note(fmt::format("'{}' was trained on 3 input channels, the data has {}: its filters are {}",
@@ -197,14 +202,15 @@ std::vector<std::string> notes_on(const Matching& found, const std::string& orig
                        match.place->shape[1] == 1 ? "summed over RGB" : "repeated and rescaled"));
     if (match.rows < 0) continue;
     const std::int64_t here = match.place->shape[0];
-    note(fmt::format("'{}' has {} rows there, {} here: {}", match.place->name, match.rows, here,
-                     match.rows > here ? "the first ones are taken" : "the others are drawn anew"));
+    note(fmt::format(
+        "'{}' has {} rows in the file, {} in the model: {}", match.place->name, match.rows, here,
+        match.rows > here ? "only the first rows are loaded" : "the remaining rows are re-initialised"));
   }
-  if (!found.zeros.empty()) note("its layers have no biases: the model's begin at 0");
-  if (!found.misfits.empty()) note("drawn anew, for they do not fit: " + text(found.misfits));
+  if (!found.zeros.empty()) note("the file has no biases: the model's biases are initialised to 0");
+  if (!found.misfits.empty()) note("re-initialised missing or mismatched parameters: " + text(found.misfits));
   std::vector<std::string> passed = found.beside;
   passed.insert(passed.end(), found.extra.begin(), found.extra.end());
-  if (!passed.empty()) note("passed over, for the model has no such slots: " + listing(passed));
+  if (!passed.empty()) note("ignored unexpected keys: " + listing(passed));
   return notes;
 }
 

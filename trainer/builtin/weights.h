@@ -1,5 +1,5 @@
-// Weights into and out of a model by the names that PyTorch's ecosystem uses: torchvision's and the CIFAR
-// ResNets' as they are, Hugging Face's GPT-2 with its transposed matrices.
+// Loads and exports weights under the names of the PyTorch ecosystem: torchvision and CIFAR ResNets
+// unchanged, Hugging Face GPT-2 with its transposed matrices.
 #pragma once
 
 #include <string>
@@ -13,28 +13,28 @@
 
 namespace lockstep::trainer {
 
-/// What becomes of slots that a file lacks or holds in another shape.
+/// How to handle parameters that are missing from a file or have a different shape.
 enum class Misfits : std::uint8_t {
-  refuse,     ///< none is accepted: for evaluation
-  new_head,   ///< those of the first and the last layer keep their initial values
-  new_slots,  ///< any do, as long as half of the slots fit
+  refuse,     ///< reject any mismatch; used for evaluation
+  new_head,   ///< mismatches in the first and last layers keep their initial values
+  new_slots,  ///< so does any mismatch, if at least half of the parameter tensors match
 };
 
 struct WeightOptions {
   Misfits misfits = Misfits::refuse;
-  std::string prefix;  ///< what names in the file begin with; empty: found by comparing them
-  std::vector<std::string> frozen = {};  ///< slots that will not train: each must fit
+  std::string prefix;                    ///< prefix of the names in the file; empty: detected
+  std::vector<std::string> frozen = {};  ///< frozen parameters, which must all match
   bool grey_from_rgb = false;            ///< accept RGB weights for grey images even with Misfits::refuse
 };
 
-/// The tensors of whatever open_weights() takes, under the file's names.
+/// The tensors of any file that open_weights() accepts, under the file's names.
 [[nodiscard]] NamedTensors read_weights(const std::string& path);
 
-/// Gives every slot and every state its tensor. A prefix that all names share is taken off; linear layers may
-/// lie either way round; "num_batches_tracked" and what the model says to ignore are passed over. Returns
-/// sentences on what was made of the file. Throws Fault::checkpoint, leaving the store as it was, naming the
-/// tensor and both shapes: missing, left over, mis-shaped (as `options` allow), of a type that is no float,
-/// or stored twice with different values; or a config.json beside them that is of another model
+/// Loads every parameter and buffer. Strips a common name prefix, accepts linear weights in either
+/// orientation, and skips "num_batches_tracked" and the names that the model ignores. Returns notes on how
+/// the file was adapted. Throws Fault::checkpoint with the tensor's name and both shapes, leaving the store
+/// unchanged, if a tensor is missing, unexpected or of the wrong shape (unless `options` allow it), not
+/// floating-point, or stored twice with different values; also if config.json describes a different model
 /// (trainer/builtin/weight_metadata.h). Blocking: no stream may use the store.
 std::vector<std::string> assign_weights(const WeightFile& file, const models::Model& model,
                                         ParameterStore& store, const WeightOptions& options = {});
@@ -46,19 +46,19 @@ std::vector<std::string> assign_weights(const NamedTensors& tensors, const std::
 std::vector<std::string> load_weights(const std::string& path, const models::Model& model,
                                       ParameterStore& store, const WeightOptions& options = {});
 
-/// load_weights() of `init.weights` as section "init" says; nothing where it names no file.
+/// load_weights() for `init.weights` with the options of the "init" section; does nothing if it is unset.
 [[nodiscard]] std::vector<std::string> load_initial_weights(const Config& config, const models::Model& model,
                                                             ParameterStore& store);
 
-/// load_weights() for an evaluation, which takes no misfit; section "init" tells the prefix alone.
+/// load_weights() for evaluation: rejects any mismatch, and uses only the prefix of the "init" section.
 [[nodiscard]] std::vector<std::string> load_trained_weights(const Config& config, const std::string& path,
                                                             const models::Model& model,
                                                             ParameterStore& store);
 
-/// Every slot and state under the names (and in the layout) that the ecosystem's files use. Blocking.
+/// Every parameter and buffer, with the names and layout of the PyTorch ecosystem. Blocking.
 [[nodiscard]] NamedTensors collect_weights(const models::Model& model, const ParameterStore& store);
 
-/// Tensors named as our slots under the names (and in the layout) that the ecosystem's files use.
+/// Converts tensors from Lockstep's names and layout to those of the PyTorch ecosystem.
 [[nodiscard]] NamedTensors with_foreign_names(const models::Model& model, NamedTensors ours);
 
 /// collect_weights() into a safetensors file.

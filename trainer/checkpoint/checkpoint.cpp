@@ -44,7 +44,7 @@ void all_or_none(comm::Control& control, Work&& work) {
   const Failure failure = first_failure(control, std::forward<Work>(work));
   if (failure.text.empty()) return;
   throw Error(Fault::checkpoint, "rank " + std::to_string(failure.rank) + ": " + failure.text,
-              "free some space or make the run directory writable; older checkpoints are still whole");
+              "free some disk space or make the run directory writable; older checkpoints are still intact");
 }
 
 /// This rank's files, and what the manifest says of them.
@@ -99,7 +99,7 @@ void expect_none(const fs::path& directory, comm::Control& control, const std::v
   if (control.maximum(static_cast<double>(notes.size())) == 0) return;
   throw Error(
       Fault::checkpoint,
-      "no checkpoint in '" + directory.string() + "' is whole" + (notes.empty() ? "" : "; " + notes.front()),
+      "no checkpoint in '" + directory.string() + "' is intact" + (notes.empty() ? "" : "; " + notes.front()),
       "start again without --resume in another run directory");
 }
 
@@ -191,7 +191,7 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
                         " ranks, this run has " + std::to_string(control.size()));
       return checkpoint;
     }
-    if (first) notes.push_back("passed over a checkpoint: " + failure.text);
+    if (first) notes.push_back("skipped a checkpoint: " + failure.text);
   }
   expect_none(directory, control, notes);
   return std::nullopt;

@@ -1,6 +1,6 @@
-// The folder where a run keeps its checkpoints: their names, how one appears in it, and which ones stay.
-// The step-N directories are authoritative. The symlinks `latest` and `best` are a convenience: copy tools
-// drop them or turn them into directories, and some file systems have none.
+// A run's checkpoint directory: naming, publication and retention. The step-N directories are authoritative.
+// The symlinks `latest` and `best` are a convenience: copy tools drop them or turn them into directories, and
+// some file systems have none.
 #pragma once
 
 #include <cstdint>
@@ -13,11 +13,11 @@
 
 namespace lockstep::trainer {
 
-/// How names begin of what is being written.
+/// Name prefix of a checkpoint that is still being written.
 inline constexpr const char* kAside = ".writing-";
-/// An empty file in a checkpoint that marks a guard.
+/// An empty file that marks a periodic checkpoint.
 inline constexpr const char* kGuard = "guard";
-/// What became known of the run at this step after the checkpoint was written.
+/// Run state of the same step that was recorded after the checkpoint was written.
 inline constexpr const char* kLater = "later.h5";
 
 [[nodiscard]] std::filesystem::path checkpoints_of(const std::string& run_directory);
@@ -41,16 +41,17 @@ struct ResolvedCheckpoint {
 /// the only valid copy of its step becomes step-N. Throws std::filesystem_error.
 void restore_links(const std::filesystem::path& directory);
 
-/// Removes checkpoints beyond the rule; never the one just saved. Later ones do not count: they are damaged,
-/// or the run would have gone on from them. Guards take the room that others leave: one beside a newer guard,
-/// none beside a newer checkpoint that was asked for. Points `best` at the one that the rule names.
+/// Removes the checkpoints that `keep` does not retain, but never the one just saved. Later steps are not
+/// counted: they must be corrupt, or the run would have resumed from them. Periodic checkpoints use only the
+/// quota that others leave: one is kept if the newer checkpoint is periodic, none if it was requested. Points
+/// `best` at the step that `keep` specifies.
 void prune(const std::filesystem::path& directory, const KeepRule& keep, std::int64_t saved);
-/// Makes the finished directory `aside` visible under its name and points `latest` at it.
+/// Renames the finished temporary directory `aside` to step-N and points `latest` at it.
 void publish(const std::filesystem::path& directory, const std::filesystem::path& aside, std::int64_t step);
-/// Removes what a process left that was killed while it wrote.
+/// Removes partial checkpoints left by a killed process.
 void clear_litter(const std::filesystem::path& directory);
 
-/// Holds other processes off a directory while it lives, where the file system has locks.
+/// A scoped inter-process lock on a directory, if the file system supports locks.
 class DirectoryLock {
  public:
   explicit DirectoryLock(const std::filesystem::path& directory);

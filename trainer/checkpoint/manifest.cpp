@@ -33,10 +33,11 @@ void write_text(const fs::path& path, const std::string& text) {
 
 constexpr const char* kUseOlder = "use an older checkpoint of the run, or copy this one again";
 
-constexpr InputKind kManifestFile{.fault = Fault::checkpoint,
-                                  .what = "the manifest",
-                                  .hint = "name a run directory, or checkpoints/step-N in it",
-                                  .most_bytes = kMostJsonBytes};
+constexpr InputKind kManifestFile{
+    .fault = Fault::checkpoint,
+    .what = "the manifest",
+    .hint = "pass a run directory, or one of its checkpoints/step-N directories",
+    .most_bytes = kMostJsonBytes};
 constexpr std::int64_t kMostSteps = 999'999'999'999'999'999;  // no run comes to more than 18 digits
 
 /// The whole number called `key`, between `least` and `most`.
@@ -44,7 +45,8 @@ std::int64_t count(const Json& json, const char* key, std::int64_t least, std::i
   const Json& value = json.at(key);
   const std::int64_t number = value.is_number_integer() ? value.get<std::int64_t>() : least - 1;
   if (number >= least && number <= most) return number;
-  throw Error(Fault::checkpoint, std::string("its '") + key + "' is " + excerpt(value.dump()));
+  throw Error(Fault::checkpoint,
+              std::string("field '") + key + "' has the invalid value " + excerpt(value.dump()));
 }
 
 /// Throws Json::exception where something is missing or of another type, Error where no checkpoint says so.
@@ -56,7 +58,8 @@ Manifest manifest_of(const Json& json) {
   for (const Json& entry : json.at("files")) {
     const auto name = entry.at("file").get<std::string>();
     if (name.find('/') != std::string::npos)
-      throw Error(Fault::checkpoint, "it lists '" + excerpt(name) + "', which lies elsewhere");
+      throw Error(Fault::checkpoint,
+                  "it lists '" + excerpt(name) + "', which is outside the checkpoint directory");
     manifest.files[name] = {entry.at("bytes").get<std::int64_t>(), entry.at("crc32").get<std::uint32_t>()};
   }
   return manifest;
@@ -73,13 +76,13 @@ Manifest read_manifest(const fs::path& path) {
   if (json.value("version", Json()) != kVersion) {
     throw Error(Fault::checkpoint,
                 "'" + path.string() + "' has version " + excerpt(json.value("version", Json()).dump()) +
-                    ", this program reads version " + std::to_string(kVersion),
-                "use the program that wrote it");
+                    ", but this program reads version " + std::to_string(kVersion),
+                "use the version of Lockstep that wrote it");
   }
   try {
     return manifest_of(json);
   } catch (const std::exception& error) {
-    throw Error(Fault::checkpoint, "'" + path.string() + "' is damaged: " + error.what(), kUseOlder);
+    throw Error(Fault::checkpoint, "'" + path.string() + "' is corrupt: " + error.what(), kUseOlder);
   }
 }
 
@@ -89,7 +92,7 @@ Manifest complete_manifest(const fs::path& directory) {
   for (int rank = -1; rank < manifest.ranks; ++rank) {
     const std::string name = rank < 0 ? kSharedFile : rank_file(rank);
     if (!manifest.files.contains(name))
-      throw Error(Fault::checkpoint, "'" + path.string() + "' is damaged: it does not list " + name,
+      throw Error(Fault::checkpoint, "'" + path.string() + "' is corrupt: it does not list " + name,
                   kUseOlder);
   }
   return manifest;
@@ -99,7 +102,8 @@ void verify_file(const fs::path& directory, const Manifest& manifest, const std:
   const fs::path part = directory / name;
   if (!fs::exists(part)) throw Error(Fault::checkpoint, "'" + part.string() + "' is missing", kUseOlder);
   if (sum_file(part.string()) != manifest.files.at(name))
-    throw Error(Fault::checkpoint, "'" + part.string() + "' is damaged: size or checksum differ", kUseOlder);
+    throw Error(Fault::checkpoint, "'" + part.string() + "' is corrupt: size or checksum mismatch",
+                kUseOlder);
 }
 
 std::string rank_file(int rank) { return "rank-" + std::to_string(rank) + ".h5"; }

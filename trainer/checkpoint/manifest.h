@@ -1,5 +1,5 @@
-// The manifest of a checkpoint: its step, how many ranks wrote it, and its files with sizes and checksums, so
-// that damage is found before anything is loaded. Nothing in it is believed before it is checked.
+// A checkpoint's manifest: its step, the number of ranks that wrote it, and its files with sizes and
+// checksums, so that corruption is detected before loading. Every field is validated before use.
 #pragma once
 
 #include <cstdint>
@@ -19,19 +19,20 @@ struct Manifest {
   std::int64_t step = 0;
   int ranks = 0;
   std::string fingerprint;
-  std::map<std::string, FileSum> files;  ///< by names without a folder
+  std::map<std::string, FileSum> files;  ///< keyed by base name
 };
 
-/// Throws Fault::checkpoint naming what is missing, foreign or damaged.
+/// Throws Fault::checkpoint if the manifest is missing, corrupt or of another format.
 [[nodiscard]] Manifest read_manifest(const std::filesystem::path& path);
 /// The same for the checkpoint in `directory`; throws also when the file of a rank is not listed.
 [[nodiscard]] Manifest complete_manifest(const std::filesystem::path& directory);
-/// Throws Fault::checkpoint unless the file is there as the manifest says. For whoever is about to read it.
+/// Throws Fault::checkpoint unless the file exists and matches the manifest. Call before reading it.
 void verify_file(const std::filesystem::path& directory, const Manifest& manifest, const std::string& name);
 
-/// What the manifest will say of these files, as text that a rank can send.
+/// The manifest entries of these files, serialised for sending to another rank.
 [[nodiscard]] std::string sums_text(const std::vector<std::filesystem::path>& files);
-/// Writes and flushes the manifest. `sums`: a text of every rank, in rank order. Throws Fault::checkpoint.
+/// Writes and flushes the manifest. `sums` has each rank's sums_text(), in rank order. Throws
+/// Fault::checkpoint.
 void write_manifest(const std::filesystem::path& directory, std::int64_t step, const std::string& fingerprint,
                     const std::vector<std::string>& sums);
 

@@ -1,4 +1,4 @@
-// Hands a saved state from the rank that has read it to all others, so that a file is read once.
+// Broadcasts saved state from the rank that read it, so that the file is read only once.
 #pragma once
 
 #include "comm/collectives.h"
@@ -6,7 +6,7 @@
 
 namespace lockstep::trainer {
 
-/// Collective, blocking. Every rank gets the state that `root` gives; what others give is dropped.
+/// Collective, blocking. Returns the state of `root` on every rank; `state` is ignored on the other ranks.
 [[nodiscard]] StateMap pass_on(StateMap state, int root, comm::Control& control);
 
 }  // namespace lockstep::trainer

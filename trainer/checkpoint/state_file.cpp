@@ -53,8 +53,8 @@ void read_datasets(const data::Hdf5File& file, const std::string& group, StateMa
     const data::Hdf5Array array = file.dataset(group + name);
     const data::Hdf5Storage& storage = array.storage();
     if (!storage.dtype)
-      throw Error(Fault::checkpoint, array.where() + " is of type " + storage.type + ", not numbers",
-                  "it was not written by this program");
+      throw Error(Fault::checkpoint, array.where() + " has type " + storage.type + ", which is not numeric",
+                  "use a checkpoint that was written by Lockstep");
     StateEntry entry{*storage.dtype, storage.shape, {}};
     entry.bytes.resize(static_cast<std::size_t>(storage.shape.count()) * size_of(entry.dtype));
     if (!entry.bytes.empty()) array.read(elements(entry.bytes, entry.dtype, entry.shape));
@@ -65,8 +65,8 @@ void read_datasets(const data::Hdf5File& file, const std::string& group, StateMa
 StoredTensor slot_of(const data::Hdf5Array& array) {
   const data::Hdf5Storage& storage = array.storage();
   if (storage.dtype != Dtype::f32) {
-    throw Error(Fault::checkpoint, array.where() + " is of type " + storage.type + ", not f32",
-                "it was not written by this program");
+    throw Error(Fault::checkpoint, array.where() + " has type " + storage.type + ", not f32",
+                "use a checkpoint that was written by Lockstep");
   }
   return {storage.shape, "F32", [array] {
             return as_checkpoint_fault([&] {
@@ -128,16 +128,16 @@ StoredTensors open_model_state(const std::string& path) {
         tensors[name] = slot_of(file.dataset(group + "/" + name));
     }
     if (!tensors.empty()) return tensors;
-    throw Error(Fault::checkpoint, "the checkpoint's '" + path + "' holds no model",
-                "it was not written by this program");
+    throw Error(Fault::checkpoint, "the checkpoint file '" + path + "' contains no model",
+                "use a checkpoint that was written by Lockstep");
   });
 }
 
 FileSum sum_file(const std::string& path) {
-  expect_file(path, {.fault = Fault::checkpoint, .what = "the part of a checkpoint"});
+  expect_file(path, {.fault = Fault::checkpoint, .what = "the checkpoint file"});
   std::ifstream file(path, std::ios::binary);
   const auto unreadable = [&] {
-    return Error(Fault::checkpoint, "cannot read '" + path + "'", "check the path, and who may read it");
+    return Error(Fault::checkpoint, "cannot read '" + path + "'", "check the path and the file permissions");
   };
   if (!file) throw unreadable();
   FileSum sum{0, static_cast<std::uint32_t>(crc32(0, nullptr, 0))};

@@ -36,7 +36,7 @@ std::vector<FilePart> file_parts_of(const std::vector<SourceFile>& sources) {
 }
 
 Error uncopied(const std::string& path, const std::string& why) {
-  return {Fault::data, "cannot copy '" + path + "': " + why, "check the file, or leave out data.stage_in"};
+  return {Fault::data, "cannot copy '" + path + "': " + why, "check the file, or remove data.stage_in"};
 }
 
 void read_part(const SourceFile& source, const FilePart& part, std::byte* into) {
@@ -51,7 +51,7 @@ void read_part(const SourceFile& source, const FilePart& part, std::byte* into) 
     else
       done += std::max<ssize_t>(0, got);
   }
-  const std::string why = got < 0 ? std::strerror(errno) : "it became shorter";
+  const std::string why = got < 0 ? std::strerror(errno) : "the file was truncated during the copy";
   ::close(descriptor);
   if (done < part.bytes) throw uncopied(source.path, why);
 }
@@ -78,10 +78,10 @@ class Parcel {
     std::uint64_t sent = 0;
     std::memcpy(&sent, bytes() + padded(part), sizeof sent);
     if (scratch.hash_of(part) == sent) return;
-    throw Error(
-        Fault::data,
-        "the copy of '" + copies.name(part.file) + "' differs from it at byte " + std::to_string(part.offset),
-        "check this node's disk, memory and network, or leave out data.stage_in");
+    throw Error(Fault::data,
+                "the copy of '" + copies.name(part.file) + "' differs from the original at byte " +
+                    std::to_string(part.offset),
+                "check this node's disk, memory and network, or remove data.stage_in");
   }
 
  private:

@@ -1,5 +1,5 @@
-// Copies files to every node: a ring of one rank a node, in which each part of a file is read by one of them
-// and passed on to the others.
+// Copies files to every node over a ring with one rank per node. Each chunk is read by one rank and forwarded
+// to the others.
 #pragma once
 
 #include <cstdint>
@@ -18,9 +18,9 @@ struct SourceFile {
   std::int64_t bytes = 0;
 };
 
-/// Collective; the first rank of each node gives its `copies`, the others null: they keep pace. Returns how
-/// many bytes this rank read from the sources. Each copy is read back and compared by a hash with what was
-/// read. Throws Fault::data for a source that cannot be read, a disk that refuses, and a copy that differs.
+/// Collective. The first rank of each node passes `copies`; the others pass null and only synchronise.
+/// Returns the bytes that this rank read from the sources. Each copy is read back and verified by hash.
+/// Throws Fault::data for an unreadable source, a failed write or a corrupt copy.
 [[nodiscard]] std::int64_t relay_parts(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
                                        std::unique_ptr<comm::Collectives> collectives,
                                        const comm::Topology& topology);

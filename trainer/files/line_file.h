@@ -1,5 +1,4 @@
-// A text file that grows line by line. Each of its lines is whole, also on a full disk: what does not fit
-// waits for room.
+// An append-only text file that never has a partial line. On a full disk, lines are buffered until they fit.
 #pragma once
 
 #include <string>
@@ -14,12 +13,12 @@ class LineFile {
   LineFile& operator=(const LineFile&) = delete;
   ~LineFile();
 
-  /// The first put() makes the file where there is none.
+  /// The first put() creates the file if it does not exist.
   void open(const std::string& path) { path_ = path; }
   [[nodiscard]] bool is_open() const { return !path_.empty(); }
 
-  /// Writes the lines that wait and this one. Returns why the disk refuses them, or nothing; then they wait
-  /// for the next call, up to 64 MiB of them.
+  /// Writes the buffered lines and this one. Returns the error message, or an empty string on success. After
+  /// an error, up to 64 MiB of lines stay buffered for the next call.
   [[nodiscard]] std::string put(std::string_view line);
 
  private:
@@ -28,8 +27,7 @@ class LineFile {
   int descriptor_ = -1;
 };
 
-/// Replaces the content of the file at `path`. A process that is killed meanwhile leaves the old or the new
-/// one.
+/// Atomically replaces the file at `path`: a killed process leaves either the old or the new content.
 void replace_text(const std::string& path, const std::string& text);
 
 }  // namespace lockstep::trainer

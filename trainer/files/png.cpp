@@ -27,7 +27,7 @@ std::string deflated(const std::string& data) {
   std::string packed(size, '\0');
   if (compress(reinterpret_cast<Bytef*>(packed.data()), &size, reinterpret_cast<const Bytef*>(data.data()),
                data.size()) != Z_OK)
-    throw Error(Fault::internal, "zlib refused a picture");
+    throw Error(Fault::internal, "zlib failed to compress an image");
   packed.resize(size);
   return packed;
 }

@@ -1,4 +1,4 @@
-// Small pictures as PNG, for reports.
+// Encodes small images as PNG for reports.
 #pragma once
 
 #include <cstdint>
@@ -7,7 +7,7 @@
 
 namespace lockstep::trainer {
 
-/// Grey (one channel) or colours (three), row by row, the channels of a pixel side by side.
+/// Greyscale (one channel) or RGB (three), row-major with interleaved channels.
 struct Picture {
   std::int64_t height = 0, width = 0, channels = 1;
   std::vector<std::uint8_t> pixels;

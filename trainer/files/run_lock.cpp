@@ -83,7 +83,8 @@ std::optional<bool> known_to_live(const Holder& holder) {
 /// Blocks until the claim beats, is released, or `patience_s` have passed.
 bool lives(const std::string& file, const Holder& holder, double patience_s) {
   if (const auto known = known_to_live(holder)) return *known;
-  log::warn("{} claims '{}': waiting {:.0f} s for a sign of life", holder.text(), file, patience_s);
+  log::warn("{} holds the lock '{}': waiting up to {:.0f} s for a heartbeat", holder.text(), file,
+            patience_s);
   const auto start = std::chrono::steady_clock::now();
   const std::chrono::duration<double> patience(patience_s);
   while (std::chrono::steady_clock::now() - start < patience) {
@@ -98,11 +99,12 @@ bool lives(const std::string& file, const Holder& holder, double patience_s) {
 
 Error in_use(const std::string& file, const std::optional<Holder>& holder) {
   const std::string directory = file.substr(0, file.rfind('/'));
-  return {Fault::busy,
-          "another job is at work in the run directory '" + directory + "'" +
-              (holder ? ": " + holder->text() : ""),
-          std::string("wait for its end and continue with --resume, or choose another with --run-dir") +
-              (holder ? "" : "; if its node is down, remove '" + file + "'")};
+  return {
+      Fault::busy,
+      "another job is using the run directory '" + directory + "'" + (holder ? ": " + holder->text() : ""),
+      std::string("wait for that job to finish and continue with --resume, or choose another directory with "
+                  "--run-dir") +
+          (holder ? "" : "; if its node is down, remove '" + file + "'")};
 }
 
 }  // namespace
@@ -178,7 +180,8 @@ void RunClaim::take(const std::string& directory) {
   } else {
     if (lives(file_, *holder, options_.patience_s)) throw in_use(file_, holder);
     replace();
-    log::warn("took over the run directory '{}': {} claimed it and is gone", directory, holder->text());
+    log::warn("took over the run directory '{}': {} held its lock but is no longer running", directory,
+              holder->text());
   }
   if (!stands()) throw in_use(file_, read_holder(file_));  // another was faster
   heart_ = std::thread([this] { keep(); });

@@ -1,10 +1,10 @@
-// A run directory belongs to one job at a time. The job's rank 0 locks the file .claim in it, writes there
-// who it is, and beats: it counts up a number every few seconds.
+// Only one job may use a run directory at a time. Its rank 0 locks the file .claim, records its identity
+// there, and increments a heartbeat counter every few seconds.
 //
-// Locks of one machine end with their process. Those of shared file systems may outlive a node that died, and
-// some file systems have none: so a claim of another machine stands while it beats, whatever its lock says.
-// No clocks are compared. Whoever takes a claim over puts a new file in its place; a job that was only
-// suspended finds that at its next beat, and ends.
+// Local locks are released when their process exits. Locks on shared file systems may outlive a dead node or
+// be unsupported, so a holder on another machine counts as alive while its heartbeat advances, regardless of
+// the file lock. No clocks are compared. A takeover replaces the file; a job that was only suspended detects
+// this at its next heartbeat and exits.
 #pragma once
 
 #include <condition_variable>
@@ -18,8 +18,8 @@ namespace lockstep::trainer {
 
 struct ClaimOptions {
   double beat_s = 5;
-  double patience_s = 60;  ///< without a beat a claim is dead
-  /// Called by a thread when another job has taken the directory: nothing may be written there any more.
+  double patience_s = 60;  ///< the lock is stale after this long without a heartbeat
+  /// Called from a background thread when another job takes over the directory. All writes to it must stop.
   std::function<void()> on_loss = {};
 };
 
@@ -31,9 +31,8 @@ class RunClaim {
   RunClaim& operator=(const RunClaim&) = delete;
   ~RunClaim();
 
-  /// For one directory; again does nothing. Takes the place of a claim whose job is gone, and says so; to
-  /// find that out it blocks for `patience_s` at most. Throws Fault::busy when the job that holds `directory`
-  /// is alive.
+  /// Locks one directory; further calls do nothing. Takes over a stale lock with a warning, and blocks for up
+  /// to `patience_s` to detect one. Throws Fault::busy if the job that holds `directory` is alive.
   void take(const std::string& directory);
 
  private:

@@ -69,7 +69,7 @@ ScratchFiles::~ScratchFiles() { release(); }
 
 Error ScratchFiles::failure(const std::string& what) const {
   return {Fault::data, "cannot " + what + " in '" + place_ + "': " + std::strerror(errno),
-          "let data.stage_in name a folder on the node's own disk, or leave it out"};
+          "set data.stage_in to a writable directory on a node-local disk, or remove the setting"};
 }
 
 void ScratchFiles::check_space() const {
@@ -84,8 +84,8 @@ void ScratchFiles::check_space() const {
   if (space.available >= needed) return;
   throw Error(Fault::data,
               "'" + place_ + "' has " + bytes_text(space.available) +
-                  " of free space, but the data set takes " + bytes_text(needed),
-              "free some, let data.stage_in name another disk, or leave it out");
+                  " of free space, but the dataset needs " + bytes_text(needed),
+              "free some space, set data.stage_in to another disk, or remove the setting");
 }
 
 void ScratchFiles::open(std::size_t file) {
@@ -95,7 +95,7 @@ void ScratchFiles::open(std::size_t file) {
     make_folder();
     descriptor = ::open(path_of(file).c_str(), O_CREAT | O_EXCL | O_RDWR | O_CLOEXEC, 0600);
   }
-  if (descriptor < 0) throw failure("make a copy of '" + files_[file].name + "'");
+  if (descriptor < 0) throw failure("create a copy of '" + files_[file].name + "'");
   descriptors_.push_back(descriptor);
   const std::int64_t bytes = files_[file].bytes;
   // Other jobs on the node may need space too. Where it cannot be reserved, writing shows whether there is
@@ -117,11 +117,12 @@ int ScratchFiles::descriptor_of(std::size_t file) const {
 void ScratchFiles::make_folder() {
   if (!folder_.empty()) return;
   std::string folder = place_ + "/" + folder_prefix() + "XXXXXX";
-  if (::mkdtemp(folder.data()) == nullptr) throw failure("make a folder");
+  if (::mkdtemp(folder.data()) == nullptr) throw failure("create a directory");
   folder_ = folder;
   lock_ = lock_folder(folder_);
   for (std::size_t file = 0; file < files_.size(); ++file)
-    if (::mkdir((folder_ + "/" + std::to_string(file)).c_str(), 0700) != 0) throw failure("make a folder");
+    if (::mkdir((folder_ + "/" + std::to_string(file)).c_str(), 0700) != 0)
+      throw failure("create a directory");
 }
 
 void ScratchFiles::write(std::size_t file, std::int64_t offset, std::span<const std::byte> bytes) const {
@@ -149,7 +150,7 @@ std::string ScratchFiles::lend_names() {
   for (std::size_t file = 0; file < files_.size() && !named_; ++file) {
     const std::string nameless = "/proc/self/fd/" + std::to_string(descriptors_[file]);
     if (::linkat(AT_FDCWD, nameless.c_str(), AT_FDCWD, path_of(file).c_str(), AT_SYMLINK_FOLLOW) != 0)
-      throw failure("name the copy of '" + files_[file].name + "'");
+      throw failure("link the copy of '" + files_[file].name + "'");
   }
   return folder_;
 }

@@ -1,7 +1,7 @@
-// Files on a node's own disk that leave nothing behind. They have no names while they are written, so the
-// system frees their space however the process ends; a name is lent only while other ranks open them. On file
-// systems that know no nameless files they lie in a folder, which the next run on the node removes if this
-// one is killed.
+// Temporary files on a node-local disk. They are anonymous (O_TMPFILE) while being written, so their space is
+// freed however the process exits, and are linked only while other ranks open them. On file systems without
+// anonymous files they are stored in a directory, which the next run on the node removes if this one is
+// killed.
 #pragma once
 
 #include <cstddef>
@@ -22,25 +22,25 @@ class ScratchFiles {
   };
   /// `kept`: the files have names from the start and hold no descriptors, so there can be any number of them.
   enum class Names : std::uint8_t { lent, kept };
-  /// Reserves the space. Throws Fault::data when `place` is no folder that can be written, or has too little.
+  /// Reserves the space. Throws Fault::data if `place` is not a writable directory or has too little space.
   ScratchFiles(std::string place, std::vector<File> files, Names names = Names::lent);
   ScratchFiles(const ScratchFiles&) = delete;
   ScratchFiles& operator=(const ScratchFiles&) = delete;
-  /// Removes what is left of names, and the files once nobody has them open.
+  /// Unlinks any remaining files; their space is freed when the last process closes them.
   ~ScratchFiles();
 
   [[nodiscard]] const std::string& name(std::size_t file) const { return files_[file].name; }
   /// Each throws Fault::data with the system's reason.
   void write(std::size_t file, std::int64_t offset, std::span<const std::byte> bytes) const;
   void read(std::size_t file, std::int64_t offset, std::span<std::byte> into) const;
-  /// Gives the files names in a new folder and returns it: FOLDER/0/weather.h5.
+  /// Links the files into a new directory, as in DIRECTORY/0/weather.h5, and returns the directory.
   [[nodiscard]] std::string lend_names();
-  /// Where a file lies in that folder.
+  /// The path of a file in that directory.
   [[nodiscard]] static std::string path_in(const std::string& folder, std::size_t file,
                                            const std::string& name) {
     return folder + "/" + std::to_string(file) + "/" + name;
   }
-  /// Takes the names back and closes the files: they last as long as somebody has them open.
+  /// Unlinks and closes the files. They remain valid for processes that have them open.
   void release() noexcept;
 
  private:
@@ -52,15 +52,15 @@ class ScratchFiles {
   void open(std::size_t file);
   /// Valid until the next call.
   [[nodiscard]] int descriptor_of(std::size_t file) const;
-  /// With the system's reason.
+  /// Includes the errno message.
   [[nodiscard]] Error failure(const std::string& what) const;
 
   std::string place_, folder_;
   std::vector<File> files_;
   mutable std::vector<int> descriptors_;  ///< of named files only the current one is open; the others are -1
   mutable std::size_t current_ = 0;
-  int lock_ = -1;       ///< of the folder: it is in use
-  bool named_ = false;  ///< by request, or because the file system knows no nameless files
+  int lock_ = -1;       ///< marks the directory as in use
+  bool named_ = false;  ///< by request, or because the file system has no anonymous files
 };
 
 }  // namespace lockstep::trainer

@@ -108,9 +108,10 @@ void generate(const Config& config, const std::string& file, const GenerationOpt
   const std::string stored = dataset.fact("tokenizer");
   const data::LoaderSpec spec = data::describe_samples(dataset, config.section("data"), false);
   if (stored.empty() || spec.input_dtype != Dtype::i32) {
-    throw Error(Fault::config,
-                "'" + config.section("data").texts("files").front() + "' has no tokenizer: it is not a text",
-                "generate needs a language model and a data set made by `lockstep data import text`");
+    throw Error(
+        Fault::config,
+        "'" + config.section("data").texts("files").front() + "' has no tokenizer: it is not a text dataset",
+        "use a language model trained on a dataset from `lockstep data import text`");
   }
   const auto tokenizer = data::tokenizer_from_text(stored);
   std::vector<std::int32_t> text =

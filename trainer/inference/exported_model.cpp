@@ -51,12 +51,15 @@ models::Graph graph_of(const models::Model& model, const NamedTensors& slots) {
 void check_format(const ExportOptions& options, const std::string& model) {
   if (options.format == "transformers") {
     if (model == "gpt2") return;
-    throw Error(Fault::config,
-                fmt::format("'{}' must be a file: transformers has no model '{}'", options.out, model),
-                "let its name end in .safetensors or .h5");
+    throw Error(
+        Fault::config,
+        fmt::format(
+            "cannot export to the directory '{}': the transformers format does not support model '{}'",
+            options.out, model),
+        "use a file name that ends in .safetensors or .h5");
   }
   if (options.format != "safetensors" && options.format != "hdf5")
-    throw Error(Fault::config, fmt::format("there is no export format '{}'", options.format),
+    throw Error(Fault::config, fmt::format("unknown export format '{}'", options.format),
                 "use safetensors, hdf5 or transformers");
   data::check_ending(options.out, "weights as safetensors or HDF5", {".safetensors", ".h5", ".hdf5"});
   data::check_output(options.out, Fault::checkpoint);

@@ -1,4 +1,4 @@
-// A trained model for other programs: a file of weights, or a folder that Hugging Face transformers loads.
+// Exports a trained model as a weight file or as a Hugging Face transformers directory.
 #pragma once
 
 #include <string>
@@ -9,14 +9,14 @@ namespace lockstep::trainer {
 
 struct ExportOptions {
   std::string checkpoint;  ///< or run directory
-  std::string run;         ///< where the run says what it learned from; may know nothing
+  std::string run;         ///< run directory with the dataset schema, which may be absent
   std::string out;
   std::string format;  ///< "safetensors", "hdf5" or "transformers"
 };
 
-/// Writes the weights under the names of the model's ecosystem, and beside them what they need: names of
-/// classes and normalisation, or tokenizer and config. Returns the number of tensors. Throws Fault::config
-/// for a format that does not fit, Fault::checkpoint when the file cannot be written.
+/// Writes the weights under the names of the model's ecosystem, together with class names and normalisation,
+/// or tokenizer and config. Returns the number of tensors. Throws Fault::config for an unsupported format,
+/// and Fault::checkpoint if the file cannot be written.
 std::size_t export_model(const Config& config, const ExportOptions& options);
 
 }  // namespace lockstep::trainer

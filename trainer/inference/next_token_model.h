@@ -1,4 +1,4 @@
-// A language model that scores what follows a text.
+// Next-token inference with a language model.
 #pragma once
 
 #include <cstdint>
@@ -16,13 +16,13 @@ namespace lockstep::trainer {
 
 class NextTokenModel {
  public:
-  /// With the weights in `file`; `note` is told what was made of them. Throws Fault::checkpoint for those of
-  /// another model.
+  /// Loads the weights in `file`; `note` receives notes on how they were adapted. Throws Fault::checkpoint if
+  /// they belong to a different model.
   NextTokenModel(const Config& config, const std::string& file, const data::LoaderSpec& spec,
                  const std::function<void(const std::string&)>& note);
 
-  /// The score of each token of the vocabulary to be the next. Of a text beyond the context the end counts.
-  /// Lent until the next call.
+  /// The next-token logits over the vocabulary. A text longer than the context is truncated on the left. The
+  /// result is valid until the next call.
   [[nodiscard]] std::span<const float> after(std::span<const std::int32_t> text);
 
  private:

@@ -21,8 +21,8 @@ namespace {
 std::unique_ptr<data::Tokenizer> tokenizer_of(const data::KnownSamples& known) {
   if (const std::string stored = known.fact("tokenizer"); !stored.empty())
     return data::tokenizer_from_text(stored);
-  throw Error(Fault::config, "the model learned from tokens without a tokenizer",
-              "import the text with `lockstep data import text`, which keeps it");
+  throw Error(Fault::config, "the model was trained on a token dataset without a tokenizer",
+              "import the text with `lockstep data import text`, which stores the tokenizer");
 }
 
 /// What each token stands for; line ends and tabs as "\\n" and "\\t".
@@ -153,7 +153,7 @@ void predict_next(const Config& config, const std::string& file, const data::Kno
     std::string text;
     for (data::TextReader reader({path}, {.encoding = encoding}); reader.read(text);) continue;
     const std::vector<std::int32_t> tokens = data::encode_prompt(*tokenizer, text);
-    if (tokens.empty()) throw Error(Fault::data, "'" + path + "' is empty", "leave it out");
+    if (tokens.empty()) throw Error(Fault::data, "'" + path + "' is empty", "remove it from the input files");
     const std::span<const float> scores = model.after(tokens);
     std::vector<float> answer(scores.begin(), scores.end());
     softmax(answer, 1);

@@ -1,4 +1,4 @@
-// What a trained model says to samples that nobody labelled.
+// Inference on unlabelled samples.
 #pragma once
 
 #include <functional>
@@ -12,17 +12,17 @@ namespace lockstep::trainer {
 
 struct PredictionOptions {
   std::string output;                                 ///< as make_answer_writer(); empty: the terminal
-  std::function<void(const std::string&)> note = {};  ///< told what was made of the weight file
+  std::function<void(const std::string&)> note = {};  ///< receives notes on loading the weights
 };
 
-/// One process. Asks the model with the weights in `file` about the samples that `samples` were given by
-/// ask(). Throws Fault::checkpoint for weights of another model, Fault::data for a sample that cannot be
-/// read; then no output is left behind.
+/// Single process. Runs the model with the weights in `file` on the inputs that were passed to samples.ask().
+/// Throws Fault::checkpoint for weights of a different model and Fault::data for an unreadable sample,
+/// leaving no output behind.
 void predict(const Config& config, const std::string& file, const data::KnownSamples& samples,
              const PredictionOptions& options);
 
-/// The same for texts, a file each: the classes are the tokens that may follow it. `encoding` as
-/// data::TextFile takes it.
+/// The same for texts, one per file: the classes are the possible next tokens. `encoding` is as for
+/// data::TextFile.
 void predict_next(const Config& config, const std::string& file, const data::KnownSamples& known,
                   const std::vector<std::string>& texts, const std::string& encoding,
                   const PredictionOptions& options);

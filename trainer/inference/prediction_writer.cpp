@@ -26,8 +26,8 @@ const AnswerFormat& format_of(const std::string& path) {
   const auto found =
       std::ranges::find_if(kFormats, [&](const AnswerFormat& each) { return path.ends_with(each.ending); });
   if (found != kFormats.end()) return *found;
-  throw Error(Fault::config, "the ending of '" + path + "' stands for no format of predictions",
-              "let the name end in .csv, .jsonl (a JSON object a line) or .h5");
+  throw Error(Fault::config, "the file extension of '" + path + "' is not a supported format for predictions",
+              "use a file name that ends in .csv, .jsonl (JSON Lines) or .h5");
 }
 
 }  // namespace

@@ -1,4 +1,4 @@
-// What a model says to new samples, for people and programs: a table on the terminal, CSV, JSON lines, HDF5.
+// Writes predictions as a terminal table, CSV, JSON Lines or HDF5.
 #pragma once
 
 #include <cstdint>
@@ -12,11 +12,11 @@
 
 namespace lockstep::trainer {
 
-/// What is said to each sample.
+/// Describes the prediction for each sample.
 struct AnswerForm {
-  std::vector<std::string> classes;  ///< their names; empty: the model predicts numbers
-  Shape shape;                       ///< of classes or numbers of one sample: [], [height, width], ...
-  std::string units;                 ///< of numbers; empty when the data does not say
+  std::vector<std::string> classes;  ///< class names; empty for regression
+  Shape shape;                       ///< labels or values per sample: [], [height, width], ...
+  std::string units;                 ///< units of regression values; empty if unknown
   std::string numbered_by;           ///< as data::NewSamples
   std::int64_t samples = 0;
 
@@ -27,20 +27,19 @@ struct AnswerForm {
 class AnswerWriter {
  public:
   virtual ~AnswerWriter() = default;
-  /// The next sample's. `values` are probabilities [classes, shape...], or numbers [shape...] in the units of
-  /// the data.
+  /// Adds the next sample's prediction: probabilities [classes, shape...], or values [shape...] in the units
+  /// of the data.
   virtual void add(const data::Origin& origin, std::span<const float> values) = 0;
-  /// Writes everything out; only then a file appears under its name. Throws Fault::data when the disk
-  /// refuses.
+  /// Flushes the output; only then does the file get its final name. Throws Fault::data if writing fails.
   virtual void finish() = 0;
 };
 
-/// Throws Fault::config for a name that ends as none of the formats does, Fault::data for a place where
-/// something stands that would be lost. Looks only.
+/// Throws Fault::config for an unsupported extension, and Fault::data if writing to `path` would destroy
+/// other data. Modifies nothing.
 void check_answer_file(const std::string& path);
 
-/// By the ending of `path`; empty: the terminal. Throws Fault::config when the format has no room for such
-/// answers.
+/// Selects the format by the extension of `path`; an empty path means the terminal. Throws Fault::config if
+/// the format cannot represent these predictions.
 [[nodiscard]] std::unique_ptr<AnswerWriter> make_answer_writer(const std::string& path,
                                                                const AnswerForm& form);
 
@@ -50,10 +49,10 @@ void check_answer_file(const std::string& path);
 [[nodiscard]] std::unique_ptr<AnswerWriter> answers_as_json(const std::string& path, const AnswerForm& form);
 [[nodiscard]] std::unique_ptr<AnswerWriter> answers_as_hdf5(const std::string& path, const AnswerForm& form);
 
-/// The classes of one answer, the likeliest first, at most `most` of them.
+/// The top `most` classes of one prediction, in order of decreasing probability.
 [[nodiscard]] std::vector<std::size_t> likeliest(std::span<const float> probabilities, std::size_t most);
 
-/// The likeliest class of each of `points`; `probabilities` are [classes, points].
+/// The argmax class at each of `points` positions; `probabilities` is [classes, points].
 [[nodiscard]] std::vector<std::int32_t> best_classes(std::span<const float> probabilities,
                                                      std::size_t points);
 

@@ -71,7 +71,7 @@ class Hdf5Writer final : public AnswerWriter {
     std::filesystem::rename(path_ + ".partial", path_, failure);
     if (failure)
       throw Error(Fault::data, "cannot write '" + path_ + "': " + failure.message(),
-                  "choose another place with --output");
+                  "choose another path with --output");
   }
 
  private:

@@ -29,8 +29,8 @@ class LineWriter : public AnswerWriter {
                             form_.shape.count() > static_cast<std::int64_t>(kMostColumns)))
       throw Error(
           Fault::config,
-          fmt::format("an answer of shape {} has no room in a line of '{}'", form_.shape.text(), path_),
-          "let the name end in .h5");
+          fmt::format("a prediction of shape {} does not fit in one line of '{}'", form_.shape.text(), path_),
+          "use a file name that ends in .h5");
     file_.open(path_ + ".partial", std::ios::binary);
   }
   LineWriter(const LineWriter&) = delete;
@@ -42,7 +42,7 @@ class LineWriter : public AnswerWriter {
 
   void finish() final {
     file_.flush();
-    if (!file_) throw refused("the disk refuses it");
+    if (!file_) throw refused("the write failed (the disk may be full)");
     file_.close();
     sync_path(path_ + ".partial", Fault::data);
     std::error_code failure;
@@ -58,7 +58,7 @@ class LineWriter : public AnswerWriter {
 
  private:
   [[nodiscard]] Error refused(const std::string& why) const {
-    return {Fault::data, "cannot write '" + path_ + "': " + why, "choose another place with --output"};
+    return {Fault::data, "cannot write '" + path_ + "': " + why, "choose another path with --output"};
   }
   std::string path_;
   std::ofstream file_;

@@ -49,7 +49,7 @@ void FlatOptimizer::allocate_state(const StateRange& part) {
 }
 
 void FlatOptimizer::take_momentum(std::int64_t /*after*/, bool /*refreshed*/) {
-  throw Error(Fault::config, "the optimizer makes its own momentum, the compressor too",
+  throw Error(Fault::config, "the optimizer does not support a compressor that applies momentum itself",
               "set optimizer.name to sgd or adamw, or choose another compressor");
 }
 

@@ -9,11 +9,14 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"beta1", SettingType::real, "0.9", "decay of the first moment", "[0,1)"},
-    {"beta2", SettingType::real, "0.999", "decay of the second moment", "[0,1)"},
-    {"epsilon", SettingType::real, "1e-6", "added to the root of the second moment", "(0,inf)"},
+    {"beta1", SettingType::real, "0.9",
+     "decay rate of the first moment estimate (running average of the gradient)", "[0,1)"},
+    {"beta2", SettingType::real, "0.999",
+     "decay rate of the second moment estimate (running average of the squared gradient)", "[0,1)"},
+    {"epsilon", SettingType::real, "1e-6", "term added to the denominator for numerical stability",
+     "(0,inf)"},
     {"weight_decay", SettingType::real, "0.01",
-     "decay of weights (of biases and norms by optimizer.decays alone)", "[0,inf)"},
+     "weight decay; biases and norm layers are exempt unless listed in optimizer.decays", "[0,inf)"},
 };
 
 class Lamb final : public FlatOptimizer {

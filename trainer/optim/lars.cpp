@@ -10,11 +10,12 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"momentum", SettingType::real, "0.9", "share of the last update kept", "[0,1)"},
+    {"momentum", SettingType::real, "0.9", "momentum factor", "[0,1)"},
     {"weight_decay", SettingType::real, "5e-5",
-     "decay of weights (of biases and norms by optimizer.decays alone)", "[0,inf)"},
-    {"trust", SettingType::real, "0.001", "eta: trusted ratio of update to weight norm", "(0,inf)"},
-    {"epsilon", SettingType::real, "1e-9", "added to the denominator of the trust ratio", "[0,inf)"},
+     "weight decay; biases and norm layers are exempt unless listed in optimizer.decays", "[0,inf)"},
+    {"trust", SettingType::real, "0.001",
+     "trust coefficient (eta): target ratio of update norm to weight norm", "(0,inf)"},
+    {"epsilon", SettingType::real, "1e-9", "term added to the denominator of the trust ratio", "[0,inf)"},
 };
 
 class Lars final : public FlatOptimizer {
@@ -43,8 +44,9 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kLars{"lars",    "momentum with layer-wise trust ratios, for large batches",
-                                   kSettings, make,
-                                   nullptr,   {.state_kind = "lars", .restarts_from = "sgd"}};
+const OptimizerRegistry::Row kLars{
+    "lars",    "SGD with momentum and layer-wise trust ratios, for large batches",
+    kSettings, make,
+    nullptr,   {.state_kind = "lars", .restarts_from = "sgd"}};
 
 }  // namespace lockstep::trainer

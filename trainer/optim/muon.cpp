@@ -9,21 +9,25 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"momentum", SettingType::real, "0.95", "share of the last update kept", "[0,1)"},
-    {"nesterov", SettingType::boolean, "true", "look ahead by one momentum step"},
+    {"momentum", SettingType::real, "0.95", "momentum factor", "[0,1)"},
+    {"nesterov", SettingType::boolean, "true", "use Nesterov momentum"},
     {"weight_decay", SettingType::real, "0.01",
-     "decay of weights (of biases and norms by optimizer.decays alone), beside the gradient", "[0,inf)"},
-    {"iterations", SettingType::integer, "5", "of Newton and Schulz toward an orthogonal matrix", "[1,100]"},
+     "decoupled weight decay; biases and norm layers are exempt unless listed in optimizer.decays",
+     "[0,inf)"},
+    {"iterations", SettingType::integer, "5", "number of Newton-Schulz orthogonalisation iterations",
+     "[1,100]"},
     {"reach", SettingType::text, "adamw",
-     "how far a step goes; adamw: as far as AdamW's, so its rates fit; spectral: features change by as much "
-     "whatever the width",
+     "update scaling; adamw: match AdamW's update size, so that its learning rates carry over; spectral: "
+     "make the change in features independent of the layer width",
      "adamw|spectral"},
-    {"others", SettingType::text, "adamw", "what embeddings, the output layer, biases and norms follow",
-     "adamw|sgd"},
-    {"beta1", SettingType::real, "0.9", "others: adamw: decay of the first moment", "[0,1)"},
-    {"beta2", SettingType::real, "0.95", "others: adamw: decay of the second moment", "[0,1)"},
-    {"epsilon", SettingType::real, "1e-8", "others: adamw: added to the root of the second moment",
-     "(0,inf)"},
+    {"others", SettingType::text, "adamw",
+     "optimizer for embeddings, the output layer, biases and norm layers", "adamw|sgd"},
+    {"beta1", SettingType::real, "0.9", "decay rate of the first moment estimate, with others=adamw",
+     "[0,1)"},
+    {"beta2", SettingType::real, "0.95", "decay rate of the second moment estimate, with others=adamw",
+     "[0,1)"},
+    {"epsilon", SettingType::real, "1e-8",
+     "term added to the denominator for numerical stability, with others=adamw", "(0,inf)"},
 };
 
 class Muon final : public FlatOptimizer {
@@ -67,8 +71,9 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kMuon{"muon",    "momentum made orthogonal for hidden layers, AdamW beside it",
-                                   kSettings, make,
-                                   nullptr,   {.state_kind = "muon"}};
+const OptimizerRegistry::Row kMuon{
+    "muon",    "orthogonalised momentum for hidden layers, AdamW for the other parameters",
+    kSettings, make,
+    nullptr,   {.state_kind = "muon"}};
 
 }  // namespace lockstep::trainer

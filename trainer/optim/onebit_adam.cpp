@@ -13,13 +13,17 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"beta1", SettingType::real, "0.9", "decay of the first moment", "[0,1)"},
-    {"beta2", SettingType::real, "0.999", "decay of the second moment", "[0,1)"},
-    {"epsilon", SettingType::real, "1e-8", "added to the root of the second moment", "(0,inf)"},
+    {"beta1", SettingType::real, "0.9",
+     "decay rate of the first moment estimate (running average of the gradient)", "[0,1)"},
+    {"beta2", SettingType::real, "0.999",
+     "decay rate of the second moment estimate (running average of the squared gradient)", "[0,1)"},
+    {"epsilon", SettingType::real, "1e-8", "term added to the denominator for numerical stability",
+     "(0,inf)"},
     {"weight_decay", SettingType::real, "0.01",
-     "decoupled decay of weights (of biases and norms by optimizer.decays alone)", "[0,inf)"},
+     "decoupled weight decay; biases and norm layers are exempt unless listed in optimizer.decays",
+     "[0,inf)"},
     {"freeze_steps", SettingType::integer, "0",
-     "exact updates before the second moment stands still; 0: a fifth of the training", "[0,inf)"},
+     "uncompressed warm-up steps before the second moment is frozen; 0: 20 % of training", "[0,inf)"},
 };
 
 constexpr std::int64_t kNever = std::numeric_limits<std::int64_t>::max();

@@ -26,8 +26,10 @@ RateRule parse_rate(const std::string& rule, const std::string& setting) {
   if (failure == std::errc() && stopped == end && std::isfinite(parsed.factor) && parsed.factor >= 0 &&
       !parsed.pattern.empty())
     return parsed;
-  throw Error(Fault::config, "'" + rule + "' in " + setting + " is not a pattern and a factor from 0 on",
-              "write for instance \"fc.*=10\", or \"layer1.*=0\" to freeze");
+  throw Error(
+      Fault::config,
+      "'" + rule + "' in " + setting + " is not of the form PATTERN=FACTOR with a non-negative factor",
+      "write, for example, \"fc.*=10\", or \"layer1.*=0\" to freeze");
 }
 
 /// The names of slots and of all that holds slots: "layer1", "layer1.0", "layer1.0.conv1", ...
@@ -50,9 +52,9 @@ Error matches_nothing(const std::string& pattern, const std::string& setting, co
   const Slot* const slot = near.empty() ? nullptr : layout.find(near);
   const std::string meant =
       near.empty() ? "" : "did you mean '" + near + (slot == nullptr ? ".*" : "") + "'? ";
-  return {Fault::config, "no slot matches '" + pattern + "' of " + setting,
-          meant + "slots are called '" + layout.slots().back().name + "' to '" + layout.slots().front().name +
-              "'; an exported checkpoint lists them all"};
+  return {Fault::config, "no parameter matches '" + pattern + "' in " + setting,
+          meant + "use the model's parameter names, from '" + layout.slots().back().name + "' to '" +
+              layout.slots().front().name + "'; an exported checkpoint lists them all"};
 }
 
 /// One factor per trainable slot from rules of which the first that matches counts, none where no rule does;
@@ -97,8 +99,8 @@ RateFactors rate_factors(const std::vector<std::string>& rules, const SlotLayout
   for (const auto& each : factors_of(rules, "optimizer.rates", all)) factors.push_back(each.value_or(1.0f));
   if (rules.empty() && (all.slots().empty() || !all.trainable().slots().empty())) return {};
   if (std::ranges::all_of(factors, [](float factor) { return factor == 0; })) {
-    throw Error(Fault::config, "optimizer.rates freezes every slot: nothing would train",
-                "leave out some slots, or use `lockstep eval`");
+    throw Error(Fault::config, "optimizer.rates freezes every parameter: there is nothing to train",
+                "unfreeze some parameters, or use `lockstep eval`");
   }
   return factors;
 }
@@ -118,10 +120,10 @@ std::string rates_text(const Optimizer& optimizer, const SlotLayout& all) {
   const auto scaled =
       std::ranges::count_if(optimizer.rate_factors(), [](float factor) { return factor != 1; });
   if (frozen + scaled == 0) return "";
-  return "optimizer.rates: of " + std::to_string(all.slots().size()) + " slots " + std::to_string(frozen) +
-         " are frozen and " + std::to_string(scaled) + " have a rate of their own; " +
-         std::to_string(all.trainable().canonical_count()) + " of " + std::to_string(all.canonical_count()) +
-         " parameters train";
+  return "optimizer.rates: of " + std::to_string(all.slots().size()) + " parameter tensors, " +
+         std::to_string(frozen) + " are frozen and " + std::to_string(scaled) +
+         " have a scaled learning rate; " + std::to_string(all.trainable().canonical_count()) + " of " +
+         std::to_string(all.canonical_count()) + " parameters are trainable";
 }
 
 }  // namespace lockstep::trainer

@@ -1,4 +1,4 @@
-// Factors of the learning rate by the names of slots, as `optimizer.rates` gives them: 0 freezes a slot.
+// Learning rate multipliers by parameter name, from `optimizer.rates`. A factor of 0 freezes a parameter.
 #pragma once
 
 #include <memory>
@@ -17,17 +17,17 @@ namespace lockstep::trainer {
 /// Throws Fault::config for a rule of `optimizer.rates` or `optimizer.decays` without a factor.
 void check_factor_rules(const Options& optimizer);
 
-/// One factor per trainable slot of `all`, by the first rule that matches; empty without rules. Throws
-/// Fault::config for a rule without a factor, for a pattern that matches nothing (naming the nearest slot),
-/// and where nothing would train.
+/// One factor per trainable parameter of `all`, from the first matching rule; empty without rules. Throws
+/// Fault::config if a rule has no factor, a pattern matches nothing (suggesting the closest name), or all
+/// parameters are frozen.
 [[nodiscard]] RateFactors rate_factors(const std::vector<std::string>& rules, const SlotLayout& all);
 
-/// The optimizer that the config names, with its factors, for the `trainable` slots of `all`. `trainable`
-/// must outlive it.
+/// The configured optimizer, with its factors, for the `trainable` parameters of `all`. `trainable` must
+/// outlive it.
 [[nodiscard]] std::unique_ptr<Optimizer> make_optimizer(const Config& config, const SlotLayout& all,
                                                         const SlotLayout& trainable, Device device);
 
-/// How many slots are frozen or have a rate of their own; empty where none does.
+/// A log message that counts the parameters that are frozen or have a scaled learning rate; empty if none.
 [[nodiscard]] std::string rates_text(const Optimizer& optimizer, const SlotLayout& all);
 
 }  // namespace lockstep::trainer

@@ -11,32 +11,36 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kStepSettings[] = {
-    {"at", SettingType::reals, "[0.5, 0.75]", "where the rate drops, as parts of the training after warm-up",
-     "[0,1]"},
-    {"factor", SettingType::real, "0.1", "what each drop multiplies by", "(0,1]"},
+    {"at", SettingType::reals, "[0.5, 0.75]",
+     "milestones at which the learning rate drops, as fractions of the steps after warm-up", "[0,1]"},
+    {"factor", SettingType::real, "0.1", "factor that multiplies the learning rate at each milestone (gamma)",
+     "(0,1]"},
 };
 constexpr Setting kCosineSettings[] = {
-    {"final", SettingType::real, "0", "rate at the end as a part of the peak", "[0,1]"},
+    {"final", SettingType::real, "0", "final learning rate as a fraction of the peak", "[0,1]"},
 };
 constexpr Setting kLinearSettings[] = {
-    {"final", SettingType::real, "0", "rate at the end as a part of the peak", "[0,1]"},
+    {"final", SettingType::real, "0", "final learning rate as a fraction of the peak", "[0,1]"},
 };
 constexpr Setting kWsdSettings[] = {
     {"decay", SettingType::real, "0.2",
-     "the last part of the training after warm-up, in which the rate falls", "(0,1]"},
-    {"final", SettingType::real, "0", "rate at the end as a part of the peak", "[0,1]"},
+     "length of the final decay phase as a fraction of the steps after warm-up", "(0,1]"},
+    {"final", SettingType::real, "0", "final learning rate as a fraction of the peak", "[0,1]"},
 };
 /// Of a training that is shorter than its warm-up, so much warms up: a tenth.
 constexpr std::int64_t kWarmupPart = 10;
 
 constexpr Setting kRateSettings[] = {
-    {"peak", SettingType::real, "0.1", "learning rate after warm-up", "(0,inf)"},
-    {"warmup_steps", SettingType::integer, "0", "steps of linear warm-up", "[0,inf)"},
+    {"peak", SettingType::real, "0.1", "peak learning rate, reached after warm-up", "(0,inf)"},
+    {"warmup_steps", SettingType::integer, "0", "number of steps of linear learning rate warm-up", "[0,inf)"},
     {"warmup_from", SettingType::real, "0",
-     "where warm-up starts, as a part of the peak; the first of N steps is already 1/N of the way up",
+     "learning rate at the start of warm-up as a fraction of the peak; the first of N steps already adds 1/N "
+     "of the increase",
      "[0,1]"},
-    {"scaling", SettingType::text, "none", "how the peak grows with the global batch", "none|linear|sqrt"},
-    {"reference_batch", SettingType::integer, "256", "global batch for which the peak is stated", "[1,inf)"},
+    {"scaling", SettingType::text, "none",
+     "rule that scales the peak learning rate with the global batch size", "none|linear|sqrt"},
+    {"reference_batch", SettingType::integer, "256", "global batch size at which rate.peak applies unscaled",
+     "[1,inf)"},
 };
 
 class Constant final : public RateShape {
@@ -110,16 +114,16 @@ class WarmupStableDecay final : public RateShape {
 using Row = Registry<RateShape>::Row;
 const Row kRows[] = {
     {"constant",
-     "the peak throughout",
+     "constant learning rate after warm-up",
      {},
      [](const Options&) -> std::unique_ptr<RateShape> { return std::make_unique<Constant>(); }},
-    {"step", "drops by a factor at given points", kStepSettings,
+    {"step", "multiply the learning rate by a factor at given milestones (MultiStepLR)", kStepSettings,
      [](const Options& options) -> std::unique_ptr<RateShape> { return std::make_unique<Steps>(options); }},
-    {"cosine", "half a cosine down to the final rate (Loshchilov & Hutter, 2017)", kCosineSettings,
+    {"cosine", "cosine annealing to the final learning rate (Loshchilov & Hutter, 2017)", kCosineSettings,
      [](const Options& options) -> std::unique_ptr<RateShape> { return std::make_unique<Cosine>(options); }},
-    {"linear", "a straight line down to the final rate", kLinearSettings,
+    {"linear", "linear decay to the final learning rate", kLinearSettings,
      [](const Options& options) -> std::unique_ptr<RateShape> { return std::make_unique<Linear>(options); }},
-    {"wsd", "warm-up, stable, decay (a trapezoid): the peak, then a straight line down at the end",
+    {"wsd", "warmup-stable-decay (trapezoidal): constant learning rate, then linear decay at the end",
      kWsdSettings,
      [](const Options& options) -> std::unique_ptr<RateShape> {
        return std::make_unique<WarmupStableDecay>(options);
@@ -153,7 +157,8 @@ RateSchedule::RateSchedule(const Options& settings, std::unique_ptr<RateShape> s
       steps_(steps) {
   if (warmup_ <= steps_) return;
   note_ = settings.where("warmup_steps") + " is " + std::to_string(warmup_) + ", but training has only " +
-          std::to_string(steps_) + " steps: the rate warms up for " + std::to_string(steps_ / kWarmupPart);
+          std::to_string(steps_) + " steps: reducing the warm-up steps to " +
+          std::to_string(steps_ / kWarmupPart);
   warmup_ = steps_ / kWarmupPart;
 }
 

@@ -8,12 +8,13 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"momentum", SettingType::real, "0.9", "share of the last update kept", "[0,1)"},
-    {"nesterov", SettingType::boolean, "false", "look ahead by one momentum step"},
+    {"momentum", SettingType::real, "0.9", "momentum factor", "[0,1)"},
+    {"nesterov", SettingType::boolean, "false", "use Nesterov momentum"},
     {"weight_decay", SettingType::real, "0",
-     "decay of weights (of biases and norms by optimizer.decays alone)", "[0,inf)"},
+     "weight decay; biases and norm layers are exempt unless listed in optimizer.decays", "[0,inf)"},
     {"decoupled", SettingType::boolean, "false",
-     "true: decay by rate * weight_decay * w beside the gradient; false: L2, through the momentum"},
+     "true: decoupled weight decay (learning rate * weight_decay * w); false: L2 penalty added to the "
+     "gradient"},
 };
 
 class Sgd final : public FlatOptimizer {
@@ -48,7 +49,8 @@ std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout
 
 }  // namespace
 
-const OptimizerRegistry::Row kSgd{"sgd",   "gradient descent with (Nesterov) momentum",   kSettings, make,
-                                  nullptr, {.state_kind = "sgd", .restarts_from = "lars"}};
+const OptimizerRegistry::Row kSgd{"sgd",     "stochastic gradient descent with optional (Nesterov) momentum",
+                                  kSettings, make,
+                                  nullptr,   {.state_kind = "sgd", .restarts_from = "lars"}};
 
 }  // namespace lockstep::trainer

@@ -105,7 +105,7 @@ SyncTraits describe_adasum(const SyncRequest& request) {
 }  // namespace
 
 const SyncRegistry::Row kAdasum{
-    "adasum", "replicas add their ways adaptively: the mean where they agree, the sum where they do not",
+    "adasum", "adaptive summation: averages the replicas' updates if parallel, adds them if orthogonal",
     {},       make_rule<Adasum>,
     nullptr,  {.describe = describe_adasum}};
 

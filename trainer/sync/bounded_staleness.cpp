@@ -26,9 +26,10 @@ namespace {
 
 constexpr Setting kBoundedStalenessSettings[] = {
     {"bound", SettingType::integer, "2",
-     "steps that a rank may be ahead of the slowest, and between a gradient and its update; 0: bulk",
+     "staleness bound: steps that a rank may run ahead of the slowest, and by which gradients are delayed; "
+     "0: same as bulk",
      "[0,16]"},
-    {"warmup_steps", SettingType::integer, "100", "first steps of a run, in which no rank is ahead",
+    {"warmup_steps", SettingType::integer, "100", "number of fully synchronous steps at the start of a run",
      "[0,inf)"},
 };
 
@@ -60,8 +61,8 @@ class BoundedStaleness final : public LateGradients {
 };
 
 std::string BoundedStaleness::text() const {
-  return "bounded_staleness: ranks sum gradients in every step and apply those of " +
-         std::to_string(delay()) + " steps before; a rank may be as many steps ahead of the slowest";
+  return "bounded_staleness: gradients are all-reduced in every step and applied " + std::to_string(delay()) +
+         " steps later; a rank may run that many steps ahead of the slowest";
 }
 
 void BoundedStaleness::send_losses() {
@@ -125,12 +126,12 @@ SyncTraits describe_bounded_staleness(const SyncRequest& request) {
 
 }  // namespace
 
-const SyncRegistry::Row kBoundedStaleness{
-    "bounded_staleness",
-    "a rank goes on while it is at most some steps ahead of the slowest; gradients are as many steps old",
-    kBoundedStalenessSettings,
-    make_rule<BoundedStaleness>,
-    nullptr,
-    {.describe = describe_bounded_staleness}};
+const SyncRegistry::Row kBoundedStaleness{"bounded_staleness",
+                                          "stale synchronous parallel (SSP): ranks may run a bounded number "
+                                          "of steps ahead of the slowest, using stale gradients",
+                                          kBoundedStalenessSettings,
+                                          make_rule<BoundedStaleness>,
+                                          nullptr,
+                                          {.describe = describe_bounded_staleness}};
 
 }  // namespace lockstep::trainer

@@ -78,8 +78,9 @@ SyncTraits describe_bulk(const SyncRequest& /*request*/) { return {}; }
 
 }  // namespace
 
-const SyncRegistry::Row kBulk{"bulk",  "every step applies the sum of all ranks' gradients",
-                              {},      make_rule<Bulk>,
-                              nullptr, {.describe = describe_bulk}};
+const SyncRegistry::Row kBulk{
+    "bulk",  "synchronous data parallelism, as in PyTorch DDP: all-reduce the gradients in every step",
+    {},      make_rule<Bulk>,
+    nullptr, {.describe = describe_bulk}};
 
 }  // namespace lockstep::trainer

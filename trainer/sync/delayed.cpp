@@ -9,8 +9,10 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kDelayedSettings[] = {
-    {"steps", SettingType::integer, "1", "steps between a gradient and its update; 0: bulk", "[0,16]"},
-    {"warmup_steps", SettingType::integer, "100", "first steps of a run, which have no delay", "[0,inf)"},
+    {"steps", SettingType::integer, "1",
+     "delay in steps between computing a gradient and applying it; 0: same as bulk", "[0,16]"},
+    {"warmup_steps", SettingType::integer, "100", "number of fully synchronous steps at the start of a run",
+     "[0,inf)"},
 };
 
 class Delayed final : public LateGradients {
@@ -40,12 +42,12 @@ SyncTraits describe_delayed(const SyncRequest& request) {
 
 }  // namespace
 
-const SyncRegistry::Row kDelayed{
-    "delayed",
-    "a step applies the sum that was begun a step before, which travels while the next one computes",
-    kDelayedSettings,
-    make_rule<Delayed>,
-    nullptr,
-    {.describe = describe_delayed}};
+const SyncRegistry::Row kDelayed{"delayed",
+                                 "apply gradients from an earlier step, so that their all-reduce overlaps "
+                                 "with the next step's computation",
+                                 kDelayedSettings,
+                                 make_rule<Delayed>,
+                                 nullptr,
+                                 {.describe = describe_delayed}};
 
 }  // namespace lockstep::trainer

@@ -71,7 +71,7 @@ void LateGradients::judge_oldest() {
   if (staleness_ <= delay_) return;
   throw Error(Fault::internal,
               "step " + std::to_string(numbers_.step) + " would apply gradients of step " +
-                  std::to_string(sums_.front().step) + ", but none may be older than " +
+                  std::to_string(sums_.front().step) + ", but the staleness bound is " +
                   std::to_string(delay_) + " steps",
               "");
 }

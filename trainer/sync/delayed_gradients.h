@@ -1,6 +1,6 @@
-// What rules share that apply gradients later: a step begins the sum of its gradients, which travels while
-// the next `delay` steps compute, and applies the sum that was begun so many steps before. Replicas stay
-// equal bit for bit. Such sums belong to the run, not to a rank: all ranks have the same.
+// Base class of synchronisation rules with delayed gradients. Each step starts the all-reduce of its
+// gradients, which overlaps with the next `delay` steps, and applies the one started `delay` steps earlier.
+// Replicas stay bitwise identical. The pending results are shared run state, the same on all ranks.
 //
 // The first steps of a run have no delay, because gradients change fast there.
 #pragma once
@@ -20,7 +20,7 @@ class LateGradients : public Synchroniser {
   LateGradients(const SyncSite& site, std::int64_t delay, std::int64_t warmup);
   ~LateGradients() override;
 
-  /// A recording cannot wait for what an earlier one began.
+  /// A CUDA graph cannot wait for work that an earlier graph started.
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept final { return false; }
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept final {
     return site_.global_microbatches;
@@ -33,34 +33,34 @@ class LateGradients : public Synchroniser {
   void gradients_ready(int slots, const Event& ready) final;
   void update() final;
 
-  /// Sums on their way are dropped with the skipped step: they may be as bad.
+  /// A skipped step also discards the gradients in flight, which may be non-finite too.
   void skipped() final { drop(); }
   void save(StateWriter& writer) const override;
   void load(const StateReader& reader) override;
 
  protected:
-  /// Forgets what is on its way. Blocks until no message uses the arrays.
+  /// Discards the all-reduces in flight. Blocks until no message uses the arrays.
   virtual void drop();
-  /// Enqueues the sum of the step's losses and statistics.
+  /// Enqueues the all-reduce of the step's losses and statistics.
   virtual void send_losses() = 0;
-  /// Enqueues what the decision on this step follows from. `applies`: the oldest gradients have come, and are
-  /// applied; else the delay grows by a step that updates nothing.
+  /// Enqueues receiving the inputs of this step's decision. If `applies`, the oldest gradients have arrived
+  /// and are applied; otherwise the step updates nothing and the delay grows by one.
   virtual void receive_losses(bool applies) = 0;
 
   [[nodiscard]] const SyncSite& site() const noexcept { return site_; }
-  /// Enqueues waiting for `event`, which the step reports.
+  /// Enqueues a wait for `event`, which counts in the step's reported wait time.
   void await(const Event& event);
-  /// The saved sums that are not older than the delay allows: from `first` to `end`.
+  /// The range [first, end) of saved gradients that are within the allowed delay.
   struct Saved {
     std::int64_t first = 0, end = 0;
-    float share = 1;  ///< what they count for, if they were made of other microbatches
+    float share = 1;  ///< their weight, if the number of microbatches has changed
   };
   [[nodiscard]] Saved saved_in(const StateReader& reader) const;
 
  private:
-  /// A sum on its way, or there.
+  /// An all-reduce that is in flight or complete.
   struct Sum {
-    std::int64_t step = 0;  ///< that began it; while `loaded_`, counted from the next one
+    std::int64_t step = 0;  ///< the step that started it; relative to the next step while `loaded_`
     FlatArray gradients;
     Event summed;
   };
@@ -81,7 +81,7 @@ class LateGradients : public Synchroniser {
   std::int64_t staleness_ = 0;
   comm::StepNumbers numbers_;  ///< of the step that is being enqueued
   std::deque<Sum> sums_;       ///< the oldest first; at most `delay_`
-  bool loaded_ = false;        ///< and no step was enqueued since
+  bool loaded_ = false;        ///< no step has been enqueued since load()
 };
 
 }  // namespace lockstep::trainer

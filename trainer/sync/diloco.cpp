@@ -26,16 +26,17 @@ constexpr Setting kDilocoSettings[] = {
     {"rate", SettingType::real, "0.7", "learning rate of the outer optimizer", "(0,inf)"},
     {"momentum", SettingType::real, "0.9", "Nesterov momentum of the outer optimizer", "[0,1)"},
     {"fragments", SettingType::integer, "1",
-     "parts of the model that take turns; they divide sync.period, and each has at least one bucket",
+     "number of model fragments that are synchronised in turn (Streaming DiLoCo); must divide sync.period, "
+     "and each needs at least one bucket",
      "[1,inf)"},
     {"delay", SettingType::integer, "0",
-     "steps that go on while a fragment is on its way; it has arrived before the next one is sent",
+     "training steps that overlap with a fragment's all-reduce; must be less than sync.period / fragments",
      "[0,inf)"},
-    {"blend", SettingType::real, "0", "part of a replica's own values that is kept when a fragment arrives",
-     "[0,1)"},
+    {"blend", SettingType::real, "0",
+     "fraction of a replica's local parameters that is kept when a synchronised fragment is merged", "[0,1)"},
     {"residual_decay", SettingType::real, "1",
-     "part of the residual of compression that is kept from one exchange to the next; 0.95 forgets what is "
-     "old",
+     "fraction of the compression residual (error feedback) kept between synchronisations; values such as "
+     "0.95 decay old errors",
      "(0,1]"},
 };
 
@@ -217,10 +218,10 @@ void Diloco::settle() {
 std::string Diloco::text() const {
   const auto bytes = static_cast<std::size_t>(values().count / fragments_) * sizeof(float);
   const std::string sum = "diloco: every " + std::to_string(agrees_every()) +
-                          " steps ranks sum what they have moved, " + bytes_text(bytes) +
+                          " steps ranks all-reduce their pseudo-gradients, " + bytes_text(bytes) +
                           (site().exchange.compression().any() ? " before compression" : "");
   if (fragments_ == 1 && delay_ == 0) return sum;
-  return sum + ", in one of " + std::to_string(fragments_) + " fragments, which arrives " +
+  return sum + ", for one of " + std::to_string(fragments_) + " fragments, which is applied " +
          std::to_string(delay_) + " steps later";
 }
 
@@ -287,12 +288,12 @@ SyncTraits describe_diloco(const SyncRequest& request) {
 
 }  // namespace
 
-const SyncRegistry::Row kDiloco{
-    "diloco",
-    "replicas update themselves; every sync.period steps an outer optimizer applies their mean movement",
-    kDilocoSettings,
-    make_rule<Diloco>,
-    nullptr,
-    {.describe = describe_diloco, .period = 100}};
+const SyncRegistry::Row kDiloco{"diloco",
+                                "DiLoCo: replicas train locally; every sync.period steps an outer optimizer "
+                                "applies their mean pseudo-gradient",
+                                kDilocoSettings,
+                                make_rule<Diloco>,
+                                nullptr,
+                                {.describe = describe_diloco, .period = 100}};
 
 }  // namespace lockstep::trainer

@@ -12,7 +12,8 @@ namespace {
 
 constexpr Setting kEasgdSettings[] = {
     {"beta", SettingType::real, "0.9",
-     "share of the way that the centre goes to the mean of replicas; each goes beta / ranks of the way to it",
+     "moving rate of the centre model towards the replica mean; each replica moves towards the centre by "
+     "beta / ranks",
      "[0,1]"},
 };
 
@@ -53,8 +54,11 @@ SyncTraits describe_easgd(const SyncRequest& request) { return averaging_traits(
 }  // namespace
 
 const SyncRegistry::Row kEasgd{
-    "easgd",        "replicas are pulled to a common centre, and it to them, every sync.period steps",
-    kEasgdSettings, make_rule<Easgd>,
-    nullptr,        {.describe = describe_easgd, .period = 10}};
+    "easgd",
+    "elastic averaging SGD: every sync.period steps the replicas and a centre model move towards each other",
+    kEasgdSettings,
+    make_rule<Easgd>,
+    nullptr,
+    {.describe = describe_easgd, .period = 10}};
 
 }  // namespace lockstep::trainer

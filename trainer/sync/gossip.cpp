@@ -27,11 +27,11 @@ constexpr std::int64_t kAgreeEvery = 8;
 
 constexpr Setting kGossipSettings[] = {
     {"graph", SettingType::text, "one_peer",
-     "whom a rank hears: the one at distance 1, 2, 4, ... in turn, all of these in every step, the two next "
-     "to it, or those that sync.gossip.links say",
+     "gossip topology; one_peer: one peer per step, at distance 1, 2, 4, ... in turn; exponential: all of "
+     "those in every step; ring: both neighbours; directed: as in sync.gossip.links",
      "one_peer|exponential|ring|directed"},
     {"links", SettingType::integers, "[]",
-     "for directed: pairs of ranks, of which the first sends to the second: [0,1, 1,2, 2,0]"},
+     "edges of the directed graph as (sender, receiver) pairs of ranks, such as [0,1, 1,2, 2,0]"},
 };
 
 /// How far the ranks are that a rank hears in the exchange of this number.
@@ -168,9 +168,12 @@ SyncTraits describe_gossip(const SyncRequest& request) {
 
 }  // namespace
 
-const SyncRegistry::Row kGossip{
-    "gossip",        "every step a replica mixes its parameters with a neighbour's, and nobody waits for all",
-    kGossipSettings, make_rule<Gossip>,
-    nullptr,         {.describe = describe_gossip}};
+const SyncRegistry::Row kGossip{"gossip",
+                                "decentralised SGD: replicas average parameters with their neighbours in "
+                                "every step, without a global barrier",
+                                kGossipSettings,
+                                make_rule<Gossip>,
+                                nullptr,
+                                {.describe = describe_gossip}};
 
 }  // namespace lockstep::trainer

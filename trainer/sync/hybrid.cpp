@@ -28,13 +28,13 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kHybridSettings[] = {
-    {"groups", SettingType::integer, "2", "groups of neighbouring ranks, all of one size", "[1,inf)"},
+    {"groups", SettingType::integer, "2", "number of equally sized groups of consecutive ranks", "[1,inf)"},
     {"staleness", SettingType::integer, "4",
-     "updates that owners may apply between a group's reading and its own update; 0: movements of all groups "
-     "are applied as one",
+     "maximum number of updates that the parameter servers apply between a group's read and its own update; "
+     "0: apply the deltas of all groups as one update",
      "[0,inf)"},
-    {"rate", SettingType::real, "1", "learning rate of owners", "(0,inf)"},
-    {"momentum", SettingType::real, "0", "Nesterov momentum of owners", "[0,1)"},
+    {"rate", SettingType::real, "1", "learning rate of the parameter servers", "(0,inf)"},
+    {"momentum", SettingType::real, "0", "Nesterov momentum of the parameter servers", "[0,1)"},
 };
 
 int divide_up(int a, int b) { return (a + b - 1) / b; }
@@ -250,10 +250,10 @@ void Hybrid::share_in_group() {
 std::string Hybrid::text() const {
   const auto bytes = static_cast<std::size_t>(values().count / places_.members) * sizeof(float);
   return "hybrid: " + std::to_string(places_.groups) + " groups of " + std::to_string(places_.members) +
-         " rank(s) sum their gradients in every step; every " + std::to_string(agrees_every()) +
+         " rank(s) all-reduce their gradients in every step; every " + std::to_string(agrees_every()) +
          " step(s) a rank sends up to " + bytes_text(bytes) +
-         " to owners in other groups and takes as much; " + "updates have a staleness of " +
-         std::to_string(turns() - 1);
+         " to parameter servers in other groups and receives the same amount; " +
+         "updates have a staleness of " + std::to_string(turns() - 1);
 }
 
 /// What an owner keeps belongs to its rank. Where ranks or groups are others, all start from the settled
@@ -313,8 +313,8 @@ SyncTraits describe_hybrid(const SyncRequest& request) {
   const int groups = nearest_divisor(ranks, asked);
   SyncTraits traits;
   if (groups != asked) {
-    const std::string what =
-        fmt::format("{}: {} ranks cannot make {} groups of one size", options.where("groups"), ranks, asked);
+    const std::string what = fmt::format("{}: {} ranks cannot be split into {} equal groups",
+                                         options.where("groups"), ranks, asked);
     if (request.resumed)
       traits.note = fmt::format("{}; resuming with {} group(s)", what, groups);
     else
@@ -337,7 +337,7 @@ SyncTraits describe_hybrid(const SyncRequest& request) {
 
 const SyncRegistry::Row kHybrid{
     "hybrid",
-    "groups of ranks sum gradients; owners of slots apply what the groups have moved one after the other",
+    "all-reduce within groups of ranks; sharded parameter servers apply the groups' deltas in turn",
     kHybridSettings,
     make_rule<Hybrid>,
     nullptr,

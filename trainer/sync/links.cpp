@@ -8,11 +8,13 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr auto kCure = "give pairs of ranks in sync.gossip.links, from and to, that join all ranks";
+constexpr auto kCure =
+    "set sync.gossip.links to (sender, receiver) pairs that connect every rank to every other, directly or "
+    "indirectly";
 
 Error cut_off(std::size_t from, std::size_t to) {
   return {Fault::config,
-          "sync.gossip.links: nothing ever comes from rank " + std::to_string(from) + " to rank " +
+          "sync.gossip.links: there is no path from rank " + std::to_string(from) + " to rank " +
               std::to_string(to),
           kCure};
 }
@@ -28,16 +30,16 @@ Links read_links(const Options& options, std::string_view key, int ranks) {
     return Error(Fault::config, options.where(key) + ": " + what, kCure);
   };
   if (pairs.empty() || pairs.size() % 2 != 0)
-    throw refuse(std::to_string(pairs.size()) + " numbers make no pairs");
+    throw refuse(std::to_string(pairs.size()) + " values given, expected one or more pairs of ranks");
   Links links(static_cast<std::size_t>(ranks));
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
     const std::int64_t from = pairs[i], to = pairs[i + 1];
     const auto is_rank = [&](std::int64_t rank) { return rank >= 0 && rank < ranks; };
     const std::string link = std::to_string(from) + " to " + std::to_string(to);
     if (!is_rank(from) || !is_rank(to) || from == to)
-      throw refuse(link + " is no link between two of " + std::to_string(ranks) + " ranks");
+      throw refuse(link + " is not a valid link between two of " + std::to_string(ranks) + " ranks");
     std::vector<int>& sends_to = links[static_cast<std::size_t>(from)];
-    if (std::ranges::find(sends_to, to) != sends_to.end()) throw refuse(link + " is there twice");
+    if (std::ranges::find(sends_to, to) != sends_to.end()) throw refuse(link + " is listed twice");
     sends_to.push_back(static_cast<int>(to));
   }
   return links;

@@ -14,8 +14,8 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"momentum", SettingType::text, "average",
-     "what becomes of an optimizer's momenta when replicas are averaged: averaged too, which sends as much "
-     "again for each, kept by each replica, or the first one set to zero",
+     "optimizer state when replicas are averaged; average: average it too (each buffer adds the model's size "
+     "to the traffic); keep: leave it local; reset: zero the first moment",
      "average|keep|reset"},
 };
 
@@ -55,7 +55,7 @@ SyncTraits describe_local_sgd(const SyncRequest& request) {
 }  // namespace
 
 const SyncRegistry::Row kLocalSgd{
-    "local_sgd", "replicas update themselves; every sync.period steps all continue from their mean",
+    "local_sgd", "local SGD: replicas train locally and average their parameters every sync.period steps",
     kSettings,   make_rule<LocalSgd>,
     nullptr,     {.describe = describe_local_sgd, .period = 8}};
 

@@ -1,9 +1,9 @@
-// What rules share whose replicas update themselves: every step applies this rank's own gradients and sends
-// nothing. In every period-th step ranks agree on the loss, on stopping, saving and skipping, and meet after
-// their updates: how, is the rule's own.
+// Base class of synchronisation rules with local steps, which apply the rank's own gradients without
+// communication. Every `period` steps the ranks reduce the loss and the stop, save and skip flags, and
+// synchronise after their updates in a rule-specific way.
 //
-// A rank that meets a number which is not finite stands still until ranks agree next; then all skip that
-// step's update and its meeting.
+// A rank that sees NaN or Inf stops updating until the next reduction; all ranks then skip that step's update
+// and synchronisation.
 #pragma once
 
 #include "trainer/sync/replica_mean.h"
@@ -24,16 +24,16 @@ class LocalSteps : public Synchroniser {
   void update() final;
   void replayed() final { apart_ = true; }
   void skipped() override { apart_ = true; }
-  /// The mean of all replicas and of all that they remember.
+  /// Averages the parameters and optimizer state of all replicas.
   void settle() override;
 
  protected:
-  /// Enqueues the decision on the step; all ranks decide alike where it `agrees`.
+  /// Enqueues the step's decision, which is the same on all ranks if `agrees` is true.
   virtual void decide(bool agrees);
-  /// Enqueues what is due after the update of any step, before replicas meet.
+  /// Enqueues work that follows every update, before any synchronisation.
   virtual void updated(const comm::StepNumbers& /*numbers*/) {}
-  /// Enqueues what replicas give each other once they have updated themselves. Returns whether they are equal
-  /// then, also in what optimizers remember.
+  /// Enqueues the synchronisation that follows the local updates. Returns whether the replicas are then
+  /// identical, including their optimizer state.
   [[nodiscard]] virtual bool meet(const comm::StepNumbers& numbers) = 0;
 
   [[nodiscard]] const SyncSite& site() const noexcept { return site_; }
@@ -49,11 +49,11 @@ class LocalSteps : public Synchroniser {
   bool apart_ = false;
 };
 
-/// The traits of a rule that sends parameters every period-th step, with one replica per rank. `exchange`:
-/// the bytes of that.
+/// The traits of a rule with one replica per rank that sends parameters once per period. `exchange` returns
+/// the bytes of one synchronisation.
 [[nodiscard]] SyncTraits periodic_traits(const SyncRequest& request,
                                          const std::function<std::int64_t(const WireCosts&)>& exchange);
-/// The same for a rule that averages so many arrays of the model's size, and perhaps the running statistics.
+/// The same for a rule that averages `arrays` model-sized arrays and, if `state`, the running statistics.
 [[nodiscard]] SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state);
 
 }  // namespace lockstep::trainer

@@ -1,4 +1,4 @@
-// A model that a rule keeps beside its replica, such as the one from which replicas started.
+// An extra copy of the parameters kept by a synchronisation rule, such as the replicas' starting point.
 #pragma once
 
 #include <string_view>
@@ -10,16 +10,16 @@ namespace lockstep::trainer {
 
 class ModelCopy {
  public:
-  /// `name`: its scope in a checkpoint. Holds nothing until begin() or load().
+  /// `name` is its scope in a checkpoint. The copy is empty until begin() or load().
   ModelCopy(const SyncSite& site, std::string_view name) : site_(site), name_(name) {}
 
   [[nodiscard]] bool any() const noexcept { return values_.span.count > 0; }
-  /// f32, laid out like the parameters; empty while it holds nothing.
+  /// f32, laid out like the parameters; empty until initialised.
   [[nodiscard]] FlatSpan span() const noexcept { return values_.span; }
 
-  /// Enqueues copying the replica's parameters, where it holds nothing.
+  /// Enqueues copying the replica's parameters if the copy is still empty.
   void begin();
-  /// Nothing where it holds nothing. Blocking; nothing is enqueued.
+  /// Writes nothing if the copy is empty. Blocking; nothing is enqueued.
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
 
@@ -29,7 +29,7 @@ class ModelCopy {
   FlatArray values_;
 };
 
-/// An f32 array for as many elements as there are parameters.
+/// An f32 array of the same size as the parameters.
 [[nodiscard]] FlatArray make_values(const SyncSite& site);
 
 }  // namespace lockstep::trainer

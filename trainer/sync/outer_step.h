@@ -1,6 +1,6 @@
-// The outer optimizer of rules whose replicas train by themselves. What replicas have moved since they last
-// met is a gradient to it; it moves the anchor, the model that they started from. SGD with Nesterov's
-// momentum, as in Douillard et al., "DiLoCo", 2023:
+// The outer optimizer of rules with local steps. It treats the replicas' parameter delta since the last
+// synchronisation (`movement`) as a pseudo-gradient and updates the anchor, the model that they started from.
+// SGD with Nesterov momentum, as in Douillard et al., "DiLoCo", 2023:
 //
 //   b = m b + movement;   anchor = anchor - rate (movement + m b)
 #pragma once
@@ -13,11 +13,11 @@ struct OuterRule {
   float rate = 1;
   float momentum = 0;
 
-  /// Whether the anchor just takes the movement.
+  /// Whether the pseudo-gradient is applied to the anchor unchanged.
   [[nodiscard]] bool neutral() const noexcept { return rate == 1 && momentum == 0; }
 };
 
-/// The same part of f32 arrays.
+/// Corresponding slices of f32 arrays.
 struct OuterArrays {
   FlatSpan anchor;
   FlatSpan momentum;
@@ -25,7 +25,7 @@ struct OuterArrays {
   FlatSpan work;  ///< overwritten
 };
 
-/// Enqueues one outer step on the compute stream, unless `scalars` tell of a number that is not finite.
+/// Enqueues one outer step on the compute stream; it is skipped if `scalars` report NaN or Inf.
 void outer_step(const StepSite& site, const OuterRule& rule, const OuterArrays& arrays,
                 const StepScalars* scalars);
 

@@ -1,4 +1,4 @@
-// The table of rules of synchronisation.
+// The registry of synchronisation rules.
 #pragma once
 
 #include "core/config/registry.h"
@@ -7,7 +7,7 @@
 template <>
 struct lockstep::RowTraits<lockstep::trainer::Synchroniser> {
   trainer::SyncTraits (*describe)(const trainer::SyncRequest&) = nullptr;
-  std::int64_t period = 1;  ///< steps between exchanges, unless sync.period says otherwise
+  std::int64_t period = 1;  ///< default of sync.period: steps between synchronisations
 };
 
 namespace lockstep::trainer {
@@ -15,11 +15,11 @@ namespace lockstep::trainer {
 using SyncRegistry = Registry<Synchroniser, const SyncSite&>;
 [[nodiscard]] const SyncRegistry& synchronisers();
 
-/// Steps between exchanges of the rule called `name`: as many as are asked for, or, for 0, what it suggests.
-/// Throws as synchronisers().row().
+/// Steps between synchronisations of rule `name`: `asked`, or the rule's default if that is 0. Throws as
+/// synchronisers().row() does.
 [[nodiscard]] std::int64_t period_of(std::string_view name, std::int64_t asked);
 
-/// Collective. The rule of validated `options`; at its neutral setting every rule is `bulk`.
+/// Collective. Creates the rule for validated `options`. With its neutral settings, every rule is `bulk`.
 [[nodiscard]] std::unique_ptr<Synchroniser> make_synchroniser(const StepOptions& options,
                                                               const StepSite& step,
                                                               comm::BucketExchange& exchange,

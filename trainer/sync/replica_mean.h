@@ -1,5 +1,5 @@
-// The mean over replicas of what each has made of the model by itself. A rank counts by its share of a step's
-// microbatches, so that the mean of one local step each is the step of the whole batch.
+// Averages locally updated replicas. Each rank is weighted by its fraction of a step's microbatches, so
+// averaging after one local step equals one step on the global batch.
 #pragma once
 
 #include "core/device/memory.h"
@@ -9,7 +9,7 @@ namespace lockstep::trainer {
 
 class ReplicaMean {
  public:
-  /// All that is lent must outlive it.
+  /// Everything that `site` refers to must outlive this object.
   explicit ReplicaMean(const SyncSite& site);
 
   /// Collective. Enqueues array = keep * array + (1 - keep) * mean over ranks, unless a number was not
@@ -22,17 +22,17 @@ class ReplicaMean {
   /// The same for an array that is laid out like them, or empty.
   void average_state(FlatSpan state, float keep = 0);
 
-  /// What this rank counts for: its part of a step's microbatches, unless a rule says otherwise.
+  /// This rank's weight in the mean; by default its fraction of a step's microbatches.
   [[nodiscard]] float share() const noexcept { return share_; }
-  /// Another share; those of all ranks add up to 1.
+  /// Overrides the weight. The weights of all ranks must add up to 1.
   void count_for(float share) noexcept { share_ = share; }
-  /// f32 elements on the device that nobody needs between the update and the next backward: the gradients,
-  /// where they do. They are for elements [first, first + count) of an array that is laid out like the
-  /// parameters: gaps between slots must stay zero, because norms of gradients count them.
+  /// f32 device scratch, valid between the update and the next backward pass; reuses the gradients if
+  /// possible. It corresponds to elements [first, first + count) of the parameter layout. Padding between
+  /// tensors must stay zero, because gradient norms include it.
   [[nodiscard]] FlatSpan work_space(std::int64_t count, std::int64_t first = 0);
 
  private:
-  /// `place` has this rank's part of the mean, and is overwritten.
+  /// `place` holds this rank's contribution to the mean and is overwritten.
   void mix(FlatSpan array, FlatSpan place, float keep);
   /// place = share * array
   void weigh(FlatSpan array, FlatSpan place);
@@ -40,7 +40,7 @@ class ReplicaMean {
 
   SyncSite site_;
   float share_;
-  FlatArray own_;    ///< where the gradient array does not do
+  FlatArray own_;    ///< used if the gradient array cannot be reused
   FlatArray state_;  ///< for the mean of running statistics
 };
 

@@ -1,4 +1,4 @@
-// Rows of the table of synchronisation rules, each defined in the file of its rule.
+// Registry entries of the synchronisation rules, each defined in its rule's source file.
 #pragma once
 
 #include "trainer/sync/registry.h"

@@ -11,8 +11,8 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr Setting kSlowMoSettings[] = {
-    {"beta", SettingType::real, "0.5", "momentum between meetings", "[0,1)"},
-    {"alpha", SettingType::real, "1", "how far replicas follow it", "(0,inf)"},
+    {"beta", SettingType::real, "0.5", "slow momentum factor, applied at each synchronisation", "[0,1)"},
+    {"alpha", SettingType::real, "1", "slow (outer) learning rate", "(0,inf)"},
 };
 
 class SlowMo final : public LocalSteps {
@@ -95,7 +95,7 @@ SyncTraits describe_slowmo(const SyncRequest& request) {
 }  // namespace
 
 const SyncRegistry::Row kSlowMo{
-    "slowmo",        "local_sgd with momentum between meetings: replicas go on beyond their mean",
+    "slowmo",        "SlowMo: local_sgd with a slow (outer) momentum step after each averaging",
     kSlowMoSettings, make_rule<SlowMo>,
     nullptr,         {.describe = describe_slowmo, .period = 12}};
 

@@ -32,11 +32,11 @@ class WireCosts {
   /// All-reduces over all ranks: of an array like the parameters, and of the running statistics.
   [[nodiscard]] std::int64_t parameter_mean() const;
   [[nodiscard]] std::int64_t state_mean() const;
-  /// The all-reduce of the loss among so many ranks.
+  /// The all-reduce of the loss among `ranks` ranks.
   [[nodiscard]] std::int64_t loss(int ranks) const;
   /// The all-reduces of uncompressed gradients, batch statistics and loss within a group.
   [[nodiscard]] std::int64_t group_step(int ranks) const;
-  /// The exchange of one bucket, compressed as in `step`; and the same with what measures its error.
+  /// One bucket, compressed as in `step`. exchange() also includes measuring the compression error.
   [[nodiscard]] std::int64_t payload(const comm::Bucket& bucket, std::int64_t step) const;
   [[nodiscard]] std::int64_t exchange(const comm::Bucket& bucket, std::int64_t step) const;
   /// The updated parameters of a sharded optimizer.

@@ -72,8 +72,9 @@ void refuse_foreign(const std::string& path) {
   const std::string start = weight_file_start(path, 2048);
   if (const auto kind = recognise(start)) {
     const std::string made = std::filesystem::path(path).replace_extension(".safetensors").string();
-    throw Error(Fault::checkpoint, fmt::format("'{}' {}, not a safetensors file", path, kind->what),
-                "make one in Python:\n" + fmt::format(fmt::runtime(kind->lines), quoted(path), quoted(made)));
+    throw Error(
+        Fault::checkpoint, fmt::format("'{}' {}, not a safetensors file", path, kind->what),
+        "convert it in Python:\n" + fmt::format(fmt::runtime(kind->lines), quoted(path), quoted(made)));
   }
   throw Error(
       Fault::checkpoint,

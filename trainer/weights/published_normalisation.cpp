@@ -46,8 +46,8 @@ std::optional<InputScale> transformers_scale(const nlohmann::json& config) {
 std::optional<InputScale> read_published_scale(const std::string& file, decltype(&timm_scale) extract) {
   std::error_code unknown;
   if (!std::filesystem::is_regular_file(file, unknown)) return std::nullopt;
-  const std::string text = read_file(
-      file, {.fault = Fault::checkpoint, .what = "the config of the weights", .most_bytes = kMostJsonBytes});
+  const std::string text =
+      read_file(file, {.fault = Fault::checkpoint, .what = "the model config", .most_bytes = kMostJsonBytes});
   const auto config = parse_json(text);
   if (config.is_discarded() && text.find("mean\"") == std::string::npos) return std::nullopt;  // unrelated
   try {

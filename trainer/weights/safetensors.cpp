@@ -34,7 +34,7 @@ constexpr std::uint64_t kMaxHeaderBytes = 100'000'000;
 constexpr const char* kMetadata = "__metadata__";
 
 Error damaged(const std::string& path, const std::string& what) {
-  return {Fault::checkpoint, fmt::format("'{}' is not a whole safetensors file: {}", path, what),
+  return {Fault::checkpoint, fmt::format("'{}' is a corrupt or truncated safetensors file: {}", path, what),
           "copy or export it again"};
 }
 
@@ -87,13 +87,13 @@ Entry entry_of(const std::string& path, const std::string& name, const json& fac
   }
   Entry entry{.name = name, .type = facts["dtype"].get<std::string>(), .shape = {}};
   const auto shape = counts(facts["shape"]), offsets = counts(facts["data_offsets"]);
-  if (!shape || !offsets || offsets->size() != 2) throw refuse("has a shape or offsets that are no counts");
+  if (!shape || !offsets || offsets->size() != 2) throw refuse("has an invalid shape or invalid offsets");
   entry.shape = Shape(*shape);
   entry.begin = static_cast<std::uint64_t>((*offsets)[0]);
   entry.end = static_cast<std::uint64_t>((*offsets)[1]);
   if (entry.begin > entry.end || entry.end > data_bytes) {
-    throw refuse(
-        fmt::format("lies at bytes {} to {}, the file holds {}", entry.begin, entry.end, data_bytes));
+    throw refuse(fmt::format("spans bytes {} to {}, but the file has only {} bytes of data", entry.begin,
+                             entry.end, data_bytes));
   }
   const std::uint64_t element = element_bytes(entry.type);
   if (element == 0) throw refuse(fmt::format("has the unknown dtype '{}'", entry.type));
@@ -168,7 +168,7 @@ json open_header(const std::string& path, Data& data) {
   data.file.read(reinterpret_cast<char*>(&header_bytes), sizeof header_bytes);
   if (!data.file || header_bytes > kMaxHeaderBytes || header_bytes > file_bytes - 8) {
     throw damaged(path,
-                  fmt::format("it has {} bytes and announces a header of {}", file_bytes, header_bytes));
+                  fmt::format("it has {} bytes but declares a header of {} bytes", file_bytes, header_bytes));
   }
   std::string text(header_bytes, '\0');
   data.file.read(text.data(), static_cast<std::streamsize>(header_bytes));
@@ -264,7 +264,7 @@ void write_safetensors(const std::string& path, const NamedTensors& tensors,
     const std::string reason = failure ? failure.message() : std::strerror(errno);
     std::filesystem::remove(aside, failure);
     throw Error(Fault::checkpoint, fmt::format("cannot write '{}': {}", path, reason),
-                "check that the folder exists, is writable and has space");
+                "check that the directory exists, is writable and has free space");
   }
 }
 

@@ -53,8 +53,9 @@ StoredTensors open_state_dict(const std::string& path) {
       tensors[name] = tensor_of(file.dataset(group + "/" + name));
     }
     if (tensors.empty()) {
-      throw Error(Fault::checkpoint, fmt::format("'{}' has no datasets in 'state_dict' or at its top", path),
-                  "store each tensor as a dataset state_dict/<PyTorch name>");
+      throw Error(Fault::checkpoint,
+                  fmt::format("'{}' has no HDF5 datasets in 'state_dict' or in its root group", path),
+                  "store each tensor as an HDF5 dataset state_dict/<PyTorch name>");
     }
     return tensors;
   });

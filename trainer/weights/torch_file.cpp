@@ -159,7 +159,7 @@ TorchRecords::Record next_legacy_record(const std::shared_ptr<std::ifstream>& fi
   const std::streamoff begin = file->tellg();
   const std::size_t size = storage.bytes();
   if (!*file || count != storage.count || static_cast<std::uint64_t>(begin) + size > file_bytes)
-    throw unreadable_pickle(path, "its tensor data is truncated or damaged");
+    throw unreadable_pickle(path, "its tensor data is truncated or corrupt");
   file->seekg(static_cast<std::streamoff>(size), std::ios::cur);
   return {size, [file, begin, size, path] {
             std::vector<std::byte> bytes(size);

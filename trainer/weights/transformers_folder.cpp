@@ -25,7 +25,7 @@ constexpr const char* kWeights = "model.safetensors";
 
 Error unwritable(const std::string& path, const std::error_code& why) {
   return {Fault::checkpoint, "cannot write '" + path + "': " + why.message(),
-          "check that the place is writable and has space"};
+          "check that the directory is writable and has free space"};
 }
 
 void write_json(const fs::path& path, const json& content) {
@@ -39,8 +39,8 @@ void check_folder(const fs::path& folder) {
   if (!fs::exists(folder, unknown) || fs::is_empty(folder, unknown)) return;
   const std::string weights = (folder / kWeights).string();
   if (!fs::exists(weights, unknown))
-    throw Error(Fault::checkpoint, "the folder '" + folder.string() + "' holds other files",
-                "name a new one, or a file that ends in .safetensors");
+    throw Error(Fault::checkpoint, "the directory '" + folder.string() + "' contains other files",
+                "export to a new directory, or to a file that ends in .safetensors");
   data::check_output(weights, Fault::checkpoint);
 }
 
@@ -51,8 +51,8 @@ void check_part(const models::Node& node) {
       "add",       "tied_linear"};
   if (std::ranges::count(kParts, models::op_name(node.spec)) > 0) return;
   throw Error(Fault::config,
-              fmt::format("the GPT-2 of transformers has no {}, which '{}' is", models::op_name(node.spec),
-                          node.name),
+              fmt::format("GPT-2 in transformers does not support {} (used by '{}')",
+                          models::op_name(node.spec), node.name),
               "export to a file that ends in .safetensors or .h5");
 }
 

@@ -1,4 +1,4 @@
-// A folder that Hugging Face transformers loads by its name: weights, config.json and the tokenizer.
+// Writes a Hugging Face transformers model directory: weights, config.json and the tokenizer.
 #pragma once
 
 #include <string>
@@ -9,9 +9,9 @@
 
 namespace lockstep::trainer {
 
-/// Makes the folder, or replaces one that an export made. `graph` is that of a GPT-2, `tensors` have Hugging
-/// Face's names; without a tokenizer there is none in the folder. Throws Fault::config for parts that the
-/// GPT-2 of transformers lacks, Fault::checkpoint when the folder holds anything else, or the disk refuses.
+/// Creates the directory, or replaces an earlier export. `graph` must be a GPT-2 and `tensors` must use
+/// Hugging Face names; `tokenizer` may be null. Throws Fault::config for operations that GPT-2 in
+/// transformers lacks, and Fault::checkpoint if the directory contains other files or writing fails.
 void write_transformers_folder(const std::string& path, const models::Graph& graph,
                                const NamedTensors& tensors, const data::Tokenizer* tokenizer);
 

@@ -64,11 +64,11 @@ std::vector<std::string> models_in(const fs::path& folder) {
 std::string weights_in(const fs::path& folder) {
   const std::vector<std::string> found = models_in(folder);
   if (found.size() > 1) {
-    throw Error(
-        Fault::checkpoint,
-        fmt::format("folder '{}' holds {} models, among them '{}' and '{}'", folder.string(), found.size(),
-                    fs::path(found[0]).filename().string(), fs::path(found[1]).filename().string()),
-        "name one of the files");
+    throw Error(Fault::checkpoint,
+                fmt::format("directory '{}' contains {} models, including '{}' and '{}'", folder.string(),
+                            found.size(), fs::path(found[0]).filename().string(),
+                            fs::path(found[1]).filename().string()),
+                "pass the path of one of the files");
   }
   return found.empty() ? "" : found.front();
 }
@@ -80,7 +80,7 @@ WeightFile open_file(const std::string& path) {
   if (!torch && !looks_like_safetensors(path) && !path.ends_with(".safetensors")) refuse_foreign(path);
   if (const std::string index = index_of_shard(path); !index.empty()) {
     throw Error(Fault::checkpoint, fmt::format("'{}' is one shard of a larger model", path),
-                fmt::format("name its index '{}', or the folder", index));
+                fmt::format("pass its index '{}', or the directory", index));
   }
   return torch ? open_torch_file(path) : WeightFile{path, open_safetensors(path)};
 }

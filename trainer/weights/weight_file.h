@@ -1,6 +1,5 @@
-// Opens whatever holds weights: a checkpoint, a safetensors or PyTorch file, an index of shards, an HDF5
-// state dict, or the folder of one. Other formats are recognised by their first bytes and get a conversion
-// hint.
+// Opens weights from a checkpoint, a safetensors or PyTorch file, a shard index, an HDF5 state dict, or a
+// directory with one of these. Other formats are recognised by their first bytes and get a conversion hint.
 #pragma once
 
 #include <map>
@@ -11,35 +10,35 @@
 namespace lockstep::trainer {
 
 struct WeightFile {
-  std::string path;  ///< as it was named, for messages
+  std::string path;  ///< as the user gave it, for messages
   StoredTensors tensors;
-  bool ours = false;        ///< a checkpoint: names and layout are those of our slots
-  std::string config = {};  ///< the config.json that Hugging Face keeps beside the weights; empty: none
+  bool ours = false;        ///< a checkpoint, with Lockstep's parameter names and layout
+  std::string config = {};  ///< path of the accompanying Hugging Face config.json; empty if none
   /// In a training checkpoint of PyTorch, the prefix of the entry that holds the model: "state_dict.".
   std::string scope = {};
 };
 
-/// Tells formats apart by content. Reads no tensor yet. Throws Fault::checkpoint naming the file when it is
-/// missing, damaged or of another kind.
+/// Detects the format from the content, without reading tensor data. Throws Fault::checkpoint naming the file
+/// if it is missing, corrupt or unsupported.
 [[nodiscard]] WeightFile open_weights(const std::string& path);
 
 /// The folder whose JSON configs describe these weights: `path` itself, or the folder of a file that has a
 /// standard name or is the only model there. Otherwise empty.
 [[nodiscard]] std::string model_folder(const std::string& path);
 
-/// What `lockstep export` wrote beside the weights, named as the attributes of data sets; empty where it had
-/// nothing to say, and for anything else. Throws Fault::checkpoint for a damaged file.
+/// The metadata that `lockstep export` stored with the weights, keyed like dataset attributes; empty if there
+/// is none or the file is not an export. Throws Fault::checkpoint for a corrupt file.
 [[nodiscard]] std::map<std::string, std::string> facts_beside_weights(const std::string& path);
 
 /// The tensors of all shards that a *.index.json lists. Throws Fault::checkpoint naming the
 /// index or the shard.
 [[nodiscard]] StoredTensors open_index(const std::string& path);
 
-/// The index beside a weight file that lists it with others; empty: the file stands alone.
+/// The index in the same directory that lists this file as one of several shards; empty if there is none.
 [[nodiscard]] std::string index_of_shard(const std::string& path);
 
-/// Throws Fault::checkpoint for a file that is none of ours: what it is, and the lines of Python that make a
-/// safetensors file of it where there are such.
+/// Throws Fault::checkpoint for an unsupported file, with its format and, if available, Python code that
+/// converts it to safetensors.
 [[noreturn]] void refuse_foreign(const std::string& path);
 
 /// Up to `size` bytes from the start of a file, to detect its format. Empty if the file cannot be read.

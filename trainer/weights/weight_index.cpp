@@ -25,7 +25,7 @@ constexpr InputKind kIndexFile{
 
 Error not_an_index(const std::string& path, const std::string& what) {
   return {Fault::checkpoint, fmt::format("'{}' is not an index of weight files: {}", path, what),
-          "copy it again beside its shards"};
+          "copy the index again into the directory of its shards"};
 }
 
 /// Names of tensors by shard.
@@ -39,7 +39,8 @@ Shards read_index(const std::string& path) {
   for (const auto& [name, shard] : index["weight_map"].items()) {
     const std::string file = shard.is_string() ? shard.get<std::string>() : "";
     if (file.empty() || fs::path(file).filename() != file || file == "..")
-      throw not_an_index(path, fmt::format("tensor '{:.80}' lies in no file beside it", name));
+      throw not_an_index(path,
+                         fmt::format("tensor '{:.80}' is not mapped to a file in the same directory", name));
     shards[file].push_back(name);
   }
   if (shards.empty()) throw not_an_index(path, "it lists no tensor");
@@ -55,8 +56,8 @@ StoredTensors open_index(const std::string& path) {
     std::error_code failure;
     if (!fs::is_regular_file(shard, failure)) {
       throw Error(Fault::checkpoint,
-                  fmt::format("'{}' lists the shard '{}', which is not beside it", path, file),
-                  "copy all shards into the folder of the index");
+                  fmt::format("'{}' lists the shard '{}', which is missing from its directory", path, file),
+                  "copy all shards into the directory of the index");
     }
     StoredTensors part =
         looks_like_torch_file(shard) ? open_torch_file(shard).tensors : open_safetensors(shard);

@@ -46,8 +46,9 @@ std::size_t count_behind(std::string_view prefix, const std::vector<std::string_
 
 Error several(const std::string& origin, std::string_view one, std::string_view other) {
   return {Fault::checkpoint,
-          fmt::format("'{}' holds the model more than once: behind '{}' and behind '{}'", origin, one, other),
-          fmt::format("say which one with init.prefix, for instance --set init.prefix={}", one)};
+          fmt::format("'{}' contains the model more than once, under the prefixes '{}' and '{}'", origin, one,
+                      other),
+          fmt::format("select one with init.prefix, for example --set init.prefix={}", one)};
 }
 
 /// The name of a torchvision ResNet parameter in transformers' ResNetModel, or empty. Stages and layers count
@@ -144,9 +145,9 @@ std::string find_prefix(const WeightFile& file, const std::vector<Place>& places
   if (!wanted.empty()) {
     if (std::string prefix = existing_prefix(file, wanted); !prefix.empty()) return prefix;
     throw Error(Fault::checkpoint,
-                fmt::format("no name in '{}' begins with '{}{}'", file.path, wanted,
+                fmt::format("no tensor name in '{}' begins with '{}{}'", file.path, wanted,
                             wanted.ends_with('.') ? "" : "."),
-                fmt::format("set init.prefix to what names begin with: the first is '{}'",
+                fmt::format("set init.prefix to a prefix of the tensor names; the first name is '{}'",
                             names.empty() ? "" : names.front()));
   }
   const Coverage coverage = coverage_of(names, places);

@@ -1,5 +1,5 @@
-// The names of a model's slots in files of weights, and the prefix that wrappers put before all of them
-// (DataParallel's "module.", torch.compile's "_orig_mod.", the attribute of a class around the model).
+// Parameter names in weight files, and the prefixes that wrappers add to them (DataParallel's "module.",
+// torch.compile's "_orig_mod.", or the attribute name in a wrapper class).
 #pragma once
 
 #include <string>
@@ -12,16 +12,16 @@
 
 namespace lockstep::trainer {
 
-/// One slot of the parameters or the state, and what a file may call it.
+/// A parameter or buffer and its possible names in a file.
 struct Place {
   std::string name;
   Shape shape;
   std::vector<models::Model::ForeignName> candidates;
-  std::string_view length_setting;  ///< of a table of tokens or positions; else empty
+  std::string_view length_setting;  ///< sets the length of a token or position embedding; otherwise empty
   bool reads_input = false;         ///< belongs to the first layer
 };
 
-/// Every slot; `ours`: a file calls them as the model does.
+/// All parameters and buffers. If `ours`, the file uses the model's own names.
 [[nodiscard]] std::vector<Place> places_of(const models::Model& model, const ParameterStore& store,
                                            bool ours);
 
@@ -33,14 +33,14 @@ void add_other_names(std::vector<Place>& places, const StoredTensors& tensors);
 /// empty.
 [[nodiscard]] std::string existing_prefix(const WeightFile& file, std::string wanted);
 
-/// The prefix before the names of most places, within the file's scope: any text that ends at a dot, often
-/// none. With `wanted`, that one. Throws Fault::checkpoint where the file holds the model under several
-/// prefixes.
+/// The prefix under which most parameters are found within the file's scope: it ends in a dot or is empty. A
+/// non-empty `wanted` overrides the detection. Throws Fault::checkpoint if the file contains the model under
+/// several prefixes.
 [[nodiscard]] std::string find_prefix(const WeightFile& file, const std::vector<Place>& places,
                                       const std::string& wanted);
 
-/// Those of `names` that are a second copy of the model (averaged weights): at least half of the places under
-/// a prefix of their own.
+/// The `names` that form a second copy of the model (such as EMA weights): at least half of the parameters
+/// under a separate prefix.
 [[nodiscard]] std::vector<std::string> copies_among(const std::vector<std::string>& names,
                                                     const std::vector<Place>& places);
 

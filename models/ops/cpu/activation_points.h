@@ -1,4 +1,4 @@
-// Activations at one point, inlined into the loops of rowwise.cpp.
+// Scalar activation functions, inlined into the loops of rowwise.cpp.
 #pragma once
 
 #include <cmath>
@@ -14,7 +14,7 @@ inline constexpr float kLog2E = 1.44269504F;
 inline constexpr float kInverseSqrt2 = 0.70710678F;
 inline constexpr float kInverseSqrt2Pi = 0.39894228F;
 
-/// An activation's value and its derivative; loops that use one of them pay for one.
+/// An activation's value and derivative. After inlining, an unused one costs nothing.
 struct Point {
   float value, slope;
 };
@@ -53,7 +53,8 @@ LOCKSTEP_INLINE Point at(float x, float parameter) {
   return {x, 1.0F};
 }
 
-/// The derivative from what backward keeps (reads_input()): the ReLUs' is the same at their output.
+/// The derivative from the tensor saved for backward (see reads_input()). For ReLUs the output gives the same
+/// derivative as the input.
 template <Activation A>
 LOCKSTEP_INLINE float slope_of_kept(float kept, float parameter) {
   if constexpr (A == Activation::squared_relu) return 2 * std::sqrt(kept);

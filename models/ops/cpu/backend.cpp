@@ -81,8 +81,8 @@ class CpuBackend final : public Backend {
     try {
       return std::visit([&](const auto& op) { return models::make(op, site); }, request.node->spec);
     } catch (const dnnl::error& error) {
-      throw Error(Fault::config, fmt::format("node '{}' ({}): oneDNN refuses it: {}", request.node->name,
-                                             op_name(request.node->spec), error.what()));
+      throw Error(Fault::config, fmt::format("node '{}' ({}): not supported by oneDNN: {}",
+                                             request.node->name, op_name(request.node->spec), error.what()));
     }
   }
 
@@ -144,7 +144,7 @@ void check_bf16() {
   const auto here = static_cast<unsigned>(dnnl::get_effective_cpu_isa());
   if ((here & kBf16) == kBf16) return;
   throw Error(Fault::device, "this CPU cannot compute in bf16: it lacks AVX512-BF16",
-              "set the compute dtype to f32, or run on a CPU with avx512_bf16 (Intel Cooper Lake, Sapphire "
+              "set train.precision to f32, or run on a CPU with avx512_bf16 (Intel Cooper Lake, Sapphire "
               "Rapids; AMD Zen 4 or newer)");
 }
 

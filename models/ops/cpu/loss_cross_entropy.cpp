@@ -77,9 +77,9 @@ class CrossEntropyKernel final : public CpuKernel {
     for (std::int64_t row = 0; row < rows; ++row) {
       const std::int64_t target = targets[row];
       if (target == spec_.ignore_index || (target >= 0 && target < rows_.width)) continue;
-      throw Error(Fault::data,
-                  fmt::format("row {} has label {}, but there are {} classes", row, target, rows_.width),
-                  "set the model's number of classes to the data's, or ignore_index to the label to skip");
+      throw Error(
+          Fault::data, fmt::format("row {} has label {}, but there are {} classes", row, target, rows_.width),
+          "match the model's number of classes to the dataset, or set ignore_index to the label to skip");
     }
   }
   template <class Body>

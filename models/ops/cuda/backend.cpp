@@ -169,11 +169,11 @@ std::unique_ptr<Backend> make_cuda_backend(const BackendOptions& given) {
                                            name_of(options.compute)));
   lockstep::cuda::use(options.device);
   if (options.fp8 && options.compute != Dtype::bf16)
-    throw Error(Fault::config,
-                "fp8 products go with bf16 for all else, not " + std::string(name_of(options.compute)));
+    throw Error(Fault::config, "fp8 GEMMs require bf16 for all other operations, not " +
+                                   std::string(name_of(options.compute)));
   if (options.fp8 && !has_fp8(options.device))
     throw Error(Fault::device,
-                "this GPU cannot multiply fp8: that takes compute capability 8.9 (Ada, Hopper)",
+                "this GPU does not support fp8: compute capability 8.9 or higher (Ada, Hopper) is required",
                 "set train.precision to bf16");
   return std::make_unique<CudaBackend>(options);
 }

@@ -221,7 +221,7 @@ std::string text_of(const ProductSpec& s) {
 Product::Product(const ProductSpec& spec, const ProductPolicy& policy) {
   auto made = try_make(spec, policy);
   if (!made)
-    throw Error(Fault::device, fmt::format("cuBLASLt has no algorithm for the product {}", text_of(spec)));
+    throw Error(Fault::device, fmt::format("cuBLASLt has no algorithm for the GEMM {}", text_of(spec)));
   plan_ = std::move(made->plan_);
 }
 

@@ -53,7 +53,7 @@ class ReferenceBackend final : public Backend {
 template <class T>
 std::unique_ptr<Backend> make_reference_backend(const BackendOptions& options) {
   if (options.compute != Dtype::f32) {
-    throw Error(Fault::config, "the reference backend computes in f32 only", "set compute to f32");
+    throw Error(Fault::config, "the reference backend computes in f32 only", "set train.precision to f32");
   }
   return std::make_unique<ReferenceBackend<T>>(options);
 }

@@ -81,9 +81,9 @@ class CrossEntropyKernel final : public LossKernel<T> {
     const std::int64_t target = this->ids(1)[row];
     if (target == op_.ignore_index) return static_cast<T>(kIgnoredRow);
     if (target < 0 || target >= classes_) {
-      throw Error(Fault::data,
-                  fmt::format("row {} has label {}, but there are {} classes", row, target, classes_),
-                  "set the model's number of classes to the data's, or ignore_index to the label to skip");
+      throw Error(
+          Fault::data, fmt::format("row {} has label {}, but there are {} classes", row, target, classes_),
+          "match the model's number of classes to the dataset, or set ignore_index to the label to skip");
     }
     const T* x = this->x() + first(row);
     const auto [largest, log_sum] = normaliser(x);

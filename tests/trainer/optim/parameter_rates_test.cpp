@@ -162,8 +162,8 @@ TEST(RateFactorsOf, what_means_nothing_is_refused) {
   };
   for (const char* rule : {"fc.*", "=1", "fc.*=", "fc.*=-1", "fc.*=fast", "fc.*=1x", "fc.*=inf", "fc.*=nan"})
     refused(rule, rule);
-  refused("*=0", "nothing would train");
-  refused("layer2.*=0", "no slot matches 'layer2.*'");
+  refused("*=0", "nothing to train");
+  refused("layer2.*=0", "no parameter matches 'layer2.*'");
   try {
     static_cast<void>(rate_factors({"layr1.*=0"}, layout()));
   } catch (const Error& error) {

@@ -131,7 +131,7 @@ TEST(Rate, warm_up_longer_than_training_takes_a_tenth_and_says_so) {
   const auto fitted = schedule({{"peak", "1"}, {"warmup_steps", "41"}}, "constant", {}, 40);
   EXPECT_EQ(fitted.at(0), 0.25F);
   EXPECT_EQ(fitted.at(3), 1.0F);
-  EXPECT_NE(fitted.note().find("warms up for 4"), std::string::npos) << fitted.note();
+  EXPECT_NE(fitted.note().find("warm-up steps to 4"), std::string::npos) << fitted.note();
   EXPECT_EQ(schedule({{"peak", "1"}, {"warmup_steps", "40"}}, "constant", {}, 40).note(), "");
 }
 TEST(Rate, peak_must_be_positive) { expect_refused({{"peak", "0"}}, 10, "peak"); }

@@ -161,7 +161,7 @@ TEST_P(ShardedAdam, plan_tells_what_a_rank_keeps) {
   };
   EXPECT_EQ(plan({}).find("sharded over"), std::string::npos);
   EXPECT_NE(plan(kShard).find("sharded over 2"), std::string::npos) << plan(kShard);
-  EXPECT_NE(plan(kShard).find("updated values: rank 0 sends"), std::string::npos);
+  EXPECT_NE(plan(kShard).find("updated parameters: rank 0 sends"), std::string::npos);
 }
 
 }  // namespace

@@ -100,7 +100,7 @@ TEST(BoundedStaleness, warm_up_that_leaves_no_step_with_a_delay_is_told_in_its_p
       static_cast<void>(
           run_recorded(scratch.path(), overrides, 2, {.run_directory = scratch.path()}, record));
       EXPECT_EQ(record.noted(key), warmup > 5) << rule << " " << warmup;
-      EXPECT_EQ(record.noted("steps before"), warmup == 5 && rule != "delayed") << rule << " " << warmup;
+      EXPECT_EQ(record.noted("steps later"), warmup == 5 && rule != "delayed") << rule << " " << warmup;
     }
   }
 }

@@ -179,9 +179,9 @@ TEST(PushSum, refuses_links_that_do_not_join_all_ranks) {
   EXPECT_EQ(complaint("[0,1, 1,2, 2,0]", 3), "trained");
   EXPECT_NE(complaint("[0,1, 1,0, 2,0]", 3).find("from rank 0 to rank 2"), std::string::npos);
   EXPECT_NE(complaint("[0,1, 1,0, 0,2]", 3).find("from rank 2 to rank 0"), std::string::npos);
-  EXPECT_NE(complaint("[0,1, 1,2, 2,0]", 2).find("1 to 2 is no link"), std::string::npos);
+  EXPECT_NE(complaint("[0,1, 1,2, 2,0]", 2).find("1 to 2 is not a valid link"), std::string::npos);
   EXPECT_NE(complaint("[0,1, 1,0, 0,1]", 2).find("twice"), std::string::npos);
-  EXPECT_NE(complaint("[]", 2).find("no pairs"), std::string::npos);
+  EXPECT_NE(complaint("[]", 2).find("one or more pairs"), std::string::npos);
 }
 
 /// Whether rank 0 ends its third step before rank 2 begins it.

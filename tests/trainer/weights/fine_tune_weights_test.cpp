@@ -78,7 +78,7 @@ TEST(FineTuneWeights, a_missing_bias_of_the_head_is_drawn_anew) {
   Subject into = resnet(2);
   NamedTensors tensors = collect_weights(*from.model, from.store);
   tensors.erase("linear.bias");
-  expect_says(start(tensors, into), "'linear.bias' (missing there)");
+  expect_says(start(tensors, into), "'linear.bias' (missing from the file)");
   expect_only_new(from, into, initial, {"linear.bias"});
 }
 
@@ -99,7 +99,7 @@ TEST(FineTuneWeights, layers_within_are_new_only_where_asked_for) {
   Subject into = resnet(2);
   NamedTensors tensors = collect_weights(*from.model, from.store);
   tensors.erase("layer2.0.conv1.weight");
-  expect_says(refusal([&] { start(tensors, into); }), "'layer2.0.conv1.weight' (missing there)");
+  expect_says(refusal([&] { start(tensors, into); }), "'layer2.0.conv1.weight' (missing from the file)");
   expect_says(start(tensors, into, kNewSlots), "'layer2.0.conv1.weight'");
   expect_only_new(from, into, initial, {"layer2.0.conv1.weight"});
 }
@@ -119,15 +119,15 @@ TEST(FineTuneWeights, settings_tell_what_may_be_new_and_evaluation_takes_the_pre
     return refusal([&] { static_cast<void>(load_initial_weights(config(more), *into.model, into.store)); });
   };
   EXPECT_EQ(initial("init.mismatch=new_head"), "no error");
-  expect_says(initial("optimizer.rates=[linear.*=0]"), "no fitting 'linear.bias'");
+  expect_says(initial("optimizer.rates=[linear.*=0]"), "no matching 'linear.bias'");
   EXPECT_EQ(initial("optimizer.rates=[linear.weight=0]"), "no error");
-  expect_says(initial("init.mismatch=refuse"), "it lacks 'linear.bias'");
+  expect_says(initial("init.mismatch=refuse"), "missing keys 'linear.bias'");
   expect_says(initial("init.prefix=emma"), "begins with 'emma.'");
   expect_says(refusal([&] {
                 static_cast<void>(
                     load_trained_weights(config("init.mismatch=new_slots"), path, *into.model, into.store));
               }),
-              "it lacks 'linear.bias'");
+              "missing keys 'linear.bias'");
   export_safetensors(path, *from.model, from.store);  // what became of the training has no prefix
   static_cast<void>(load_trained_weights(config("init.prefix=ema."), path, *into.model, into.store));
   EXPECT_EQ(into.store.parameter_hash(), from.store.parameter_hash());
@@ -141,9 +141,11 @@ TEST(FineTuneWeights, another_model_or_depth_is_refused) {
   Subject into = resnet(2), wide("mlp", {{"hidden", "[7]"}}, images({1, 3, 3}, 4), 2);
   const auto hash = into.store.parameter_hash();
   const auto tensors_of = [](const Subject& from) { return collect_weights(*from.model, from.store); };
-  expect_says(refusal([&] { start(tensors_of(deeper), into); }), "the model has no 'layer1.3.bn1.bias'");
-  expect_says(refusal([&] { start(tensors_of(other), into, kNewSlots); }), "'w' is of another model");
-  expect_says(refusal([&] { start(tensors_of(narrow), wide, kNewSlots); }), "3 of 4 slots do not fit");
+  expect_says(refusal([&] { start(tensors_of(deeper), into); }), "unexpected keys 'layer1.3.bn1.bias'");
+  expect_says(refusal([&] { start(tensors_of(other), into, kNewSlots); }),
+              "'w' belongs to a different model");
+  expect_says(refusal([&] { start(tensors_of(narrow), wide, kNewSlots); }),
+              "3 of 4 parameter tensors do not match");
   EXPECT_EQ(into.store.parameter_hash(), hash);
 }
 
@@ -157,7 +159,7 @@ TEST(FineTuneWeights, positions_that_both_have_are_taken) {
     const Subject from = gpt2(there, 1), initial = gpt2(here, 2);
     Subject into = gpt2(here, 2);
     const NamedTensors tensors = collect_weights(*from.model, from.store);
-    expect_says(start(tensors, into), std::to_string(there) + " rows there");
+    expect_says(start(tensors, into), std::to_string(there) + " rows in the file");
     std::vector<float> wanted = initial.store.read(name);
     const std::vector<float> theirs = from.store.read(name);
     std::copy_n(theirs.begin(), 8 * std::min(there, here), wanted.begin());
@@ -176,16 +178,17 @@ TEST(FineTuneWeights, biases_of_a_file_without_any_begin_at_zero) {
   Subject into = gpt2(4, 2);
   NamedTensors tensors = collect_weights(*from.model, from.store), some = tensors;
   std::erase_if(tensors, [](const auto& each) { return each.first.ends_with(".bias"); });
-  expect_says(start(tensors, into), "have no biases");
+  expect_says(start(tensors, into), "has no biases");
   for (const Slot& slot : into.store.layout().slots()) {
     const std::vector<float> values = into.store.read(slot.name);
     EXPECT_EQ(values,
               slot.name.ends_with(".bias") ? std::vector<float>(values.size()) : from.store.read(slot.name))
         << slot.name;
   }
-  expect_says(refusal([&] { assign_weights(tensors, "w", *into.model, into.store); }), "it lacks");
+  expect_says(refusal([&] { assign_weights(tensors, "w", *into.model, into.store); }), "missing keys");
   some.erase("transformer.h.0.attn.c_proj.bias");  // negative control: this one was lost
-  expect_says(refusal([&] { start(some, into); }), "'transformer.h.0.attn.c_proj.bias' (missing there)");
+  expect_says(refusal([&] { start(some, into); }),
+              "'transformer.h.0.attn.c_proj.bias' (missing from the file)");
 }
 
 TEST(FineTuneWeights, padding_of_a_vocabulary_is_left_out) {
@@ -194,7 +197,7 @@ TEST(FineTuneWeights, padding_of_a_vocabulary_is_left_out) {
   Subject into("gpt2", small, tokens(4, 50), 2);
   NamedTensors tensors = collect_weights(*from.model, from.store);
   tensors["lm_head.weight"] = tensors.at("transformer.wte.weight");
-  expect_says(start(tensors, into), "64 rows there, 50 here");
+  expect_says(start(tensors, into), "64 rows in the file, 50 in the model");
   std::vector<float> wanted = from.store.read("transformer.wte.weight");
   wanted.resize(std::size_t{50} * 8);
   EXPECT_EQ(into.store.read("transformer.wte.weight"), wanted);

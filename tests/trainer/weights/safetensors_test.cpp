@@ -139,10 +139,12 @@ TEST_F(Safetensors, foreign_and_inconsistent_headers_are_refused) {
   expect_refused("[1]", "", "not a JSON object");
   expect_refused(R"({"a":3})", "", "tensor 'a' lacks");
   expect_refused(R"({"a":{"dtype":"F32","shape":[1]}})", four, "lacks");
-  expect_refused(R"({"a":{"dtype":"F32","shape":[-1],"data_offsets":[0,4]}})", four, "no counts");
-  expect_refused(R"({"a":{"dtype":"F32","shape":[1],"data_offsets":[0]}})", four, "no counts");
-  expect_refused(R"({"a":{"dtype":"F32","shape":[1],"data_offsets":[0,400]}})", four, "the file holds 4");
-  expect_refused(R"({"a":{"dtype":"F32","shape":[1],"data_offsets":[4,0]}})", four, "lies at bytes 4 to 0");
+  expect_refused(R"({"a":{"dtype":"F32","shape":[-1],"data_offsets":[0,4]}})", four,
+                 "invalid shape or invalid offsets");
+  expect_refused(R"({"a":{"dtype":"F32","shape":[1],"data_offsets":[0]}})", four,
+                 "invalid shape or invalid offsets");
+  expect_refused(R"({"a":{"dtype":"F32","shape":[1],"data_offsets":[0,400]}})", four, "the file has only 4");
+  expect_refused(R"({"a":{"dtype":"F32","shape":[1],"data_offsets":[4,0]}})", four, "spans bytes 4 to 0");
   expect_refused(R"({"a":{"dtype":"F32","shape":[2],"data_offsets":[0,4]}})", four, "[2]");
   expect_refused(R"({"a":{"dtype":"Q7","shape":[1],"data_offsets":[0,4]}})", four, "unknown dtype 'Q7'");
   expect_refused(R"({"a":{"dtype":"F32","shape":[281474976710656,281474976710656],"data_offsets":[0,4]}})",
@@ -156,7 +158,7 @@ TEST_F(Safetensors, foreign_and_inconsistent_headers_are_refused) {
 
 TEST_F(Safetensors, absurd_header_length_is_refused_without_reading) {
   const std::string what = refusal([&] { (void)read_safetensors(file("{}", "", 1ull << 60)); });
-  EXPECT_NE(what.find("announces a header"), std::string::npos) << what;
+  EXPECT_NE(what.find("declares a header"), std::string::npos) << what;
 }
 
 TEST_F(Safetensors, unwritable_path_is_named_and_leaves_nothing) {

@@ -67,7 +67,7 @@ TEST_F(ShardedWeights, one_shard_alone_is_answered_with_the_index) {
 
 TEST_F(ShardedWeights, missing_shards_and_tensors_are_named) {
   fs::rename(at("model-00002-of-00002.safetensors"), at("elsewhere"));
-  expect_refused(scratch_.path(), {"model-00002-of-00002.safetensors", "not beside it"});
+  expect_refused(scratch_.path(), {"model-00002-of-00002.safetensors", "missing from its directory"});
   write_safetensors(at("model-00002-of-00002.safetensors"), {{"b", {Shape{1}, {3}}}});
   expect_refused(scratch_.path(), {"model-00002-of-00002.safetensors", "has no tensor 'c'"});
 }
@@ -81,7 +81,7 @@ TEST_F(ShardedWeights, shards_of_other_folders_are_refused) {
 
 TEST_F(ShardedWeights, several_models_in_a_folder_are_a_question) {
   write_safetensors(at("other.safetensors"), {{"a", {Shape{1}, {1}}}});
-  expect_refused(scratch_.path(), {"holds 2 models", "other.safetensors"});
+  expect_refused(scratch_.path(), {"contains 2 models", "other.safetensors"});
 }
 
 TEST_F(ShardedWeights, damage_of_an_index_is_refused_by_name_or_harmless) {

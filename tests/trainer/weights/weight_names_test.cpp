@@ -72,7 +72,7 @@ TEST_F(PublishedGpt2, other_heads_than_its_config_says_are_refused_with_the_sett
         static_cast<void>(load(R"({"n_head": 4})", path, misfits));
         ADD_FAILURE() << "loaded " << path;
       } catch (const Error& error) {
-        expect_says(error.what(), "config.json' says n_head 4, the model has 2");
+        expect_says(error.what(), "config.json' specifies n_head 4, but the model has 2");
         EXPECT_EQ(error.hint(), "set model.gpt2.heads to 4");
       }
     }
@@ -87,7 +87,7 @@ TEST_F(PublishedGpt2, what_no_setting_takes_is_noted) {
        {R"({"activation_function": "relu"})", R"({"layer_norm_epsilon": 1e-06})",
         R"({"scale_attn_weights": false})", R"({"scale_attn_by_inverse_layer_idx": true})"}) {
     const std::string key = other.substr(2, other.find('"', 2) - 2);
-    expect_says(joined(load(other, folder_.path())), "says " + key);
+    expect_says(joined(load(other, folder_.path())), "specifies " + key);
   }
 }
 
@@ -98,7 +98,7 @@ TEST(WeightNames, prefix_of_a_part_of_the_names_is_none) {
   tensors["conv1.weight"] = std::move(tensors["module.conv1.weight"]);
   tensors.erase("module.conv1.weight");
   expect_says(refusal([&] { assign_weights(tensors, "w", *into.model, into.store); }),
-              "it lacks 'conv1.weight'");
+              "missing keys 'conv1.weight'");
 }
 
 TEST(WeightNames, averaged_copy_beside_bare_names_is_passed_over_and_can_be_chosen) {
@@ -106,7 +106,7 @@ TEST(WeightNames, averaged_copy_beside_bare_names_is_passed_over_and_can_be_chos
   NamedTensors tensors = weights_of(from);
   tensors.merge(behind("ema.", weights_of(averaged)));
   Subject into = resnet(2);
-  expect_says(joined(assign_weights(tensors, "w", *into.model, into.store)), "passed over");
+  expect_says(joined(assign_weights(tensors, "w", *into.model, into.store)), "ignored unexpected keys");
   EXPECT_EQ(into.store.parameter_hash(), from.store.parameter_hash());
   for (const char* prefix : {"ema", "ema."}) {
     assign_weights(tensors, "w", *into.model, into.store, {Misfits::refuse, prefix});
@@ -115,7 +115,7 @@ TEST(WeightNames, averaged_copy_beside_bare_names_is_passed_over_and_can_be_chos
   expect_says(refusal([&] {
                 assign_weights(tensors, "w", *into.model, into.store, {Misfits::refuse, "teacher"});
               }),
-              "no name in 'w' begins with 'teacher.'");
+              "no tensor name in 'w' begins with 'teacher.'");
 }
 
 TEST(WeightNames, shortcuts_and_last_layer_of_a_cifar_resnet_may_be_called_as_in_torchvision) {
@@ -144,7 +144,7 @@ TEST(WeightNames, two_copies_behind_prefixes_are_a_question) {
   tensors.merge(behind("teacher.", weights_of(from)));
   Subject into = resnet(2);
   expect_says(refusal([&] { assign_weights(tensors, "w", *into.model, into.store); }),
-              "behind 'student.' and behind 'teacher.'");
+              "prefixes 'student.' and 'teacher.'");
 }
 
 TEST(WeightNames, what_lies_beside_the_model_is_named) {

@@ -117,7 +117,7 @@ TEST(Weights, averaged_values_of_a_checkpoint_win) {
   EXPECT_EQ(tensors.at("w").values, std::vector<float>{3});
   EXPECT_EQ(tensors.at("m").values, std::vector<float>{2});
   write_state_file(path, {});
-  expect_says(refusal([&] { (void)open_model_state(path); }), "holds no model");
+  expect_says(refusal([&] { (void)open_model_state(path); }), "contains no model");
   std::filesystem::remove(path);
 }
 
@@ -178,23 +178,23 @@ TEST(Weights, misfits_are_named_and_leave_the_model_alone) {
   NamedTensors tensors = good;
   tensors.erase("linear.bias");
   for (auto& value : tensors.at("conv1.weight").values) value = 0;
-  expect_says(assign(tensors), "'w.safetensors' does not fit the model: it lacks 'linear.bias'");
+  expect_says(assign(tensors), "'w.safetensors' does not match the model: missing keys 'linear.bias'");
 
   tensors = good;
   tensors["fc.weight"] = {Shape{1}, {0}};
-  expect_says(assign(tensors), "the model has no 'fc.weight'");
+  expect_says(assign(tensors), "unexpected keys 'fc.weight'");
 
   tensors = good;
   tensors["linear.weight"] = {Shape{100, 64}, std::vector<float>(6400)};
   expect_says(assign(tensors),
-              "tensor 'linear.weight' has shape [100, 64], the model's 'linear.weight' wants [10, 64]");
+              "tensor 'linear.weight' has shape [100, 64], but the model's 'linear.weight' expects [10, 64]");
 
   tensors = good;
   tensors["linear.bias"] = {Shape{10}, {}, "I64"};
-  expect_says(assign(tensors), "tensor 'linear.bias' has type I64");
+  expect_says(assign(tensors), "tensor 'linear.bias' has unsupported dtype I64");
 
   const std::string none = assign({});
-  expect_says(none, "it lacks 'conv1.weight'");
+  expect_says(none, "missing keys 'conv1.weight'");
   expect_says(none, "more");
   EXPECT_EQ(subject.store.parameter_hash(), hash);
 }
@@ -214,7 +214,7 @@ TEST(Weights, another_depth_is_refused) {
   expect_says(refusal([&] {
                 assign_weights(collect_weights(*from.model, from.store), "x", *into.model, into.store);
               }),
-              "the model has no 'layer1.3.bn1.bias'");
+              "unexpected keys 'layer1.3.bn1.bias'");
 }
 
 TEST(Weights, foreign_and_missing_files_are_refused_by_name) {
@@ -239,7 +239,7 @@ TEST(Weights, published_resnet20_state_dict_loads) {
   EXPECT_EQ(subject.store.read("bn1.running_var"), file.at("bn1.running_var").values);
   Subject option_b("resnet", {{"shortcut", "B"}}, images({3, 32, 32}, 10), 1);
   expect_says(refusal([&] { load_weights(path, *option_b.model, option_b.store); }),
-              "it lacks 'layer2.0.shortcut.0.weight'");
+              "missing keys 'layer2.0.shortcut.0.weight'");
 }
 
 }  // namespace

@@ -1,5 +1,5 @@
-// Newton and Schulz's iteration on the host: a matrix whose singular vectors stay and whose singular values
-// all come near 1. All processors with AVX2 or wider vectors give the same bits, so replicas stay equal.
+// Newton-Schulz orthogonalisation on the CPU: keeps the singular vectors and moves all singular values close
+// to 1. Results are bitwise identical on all CPUs with AVX2 or wider, so replicas stay in sync.
 #pragma once
 
 #include <cstdint>
@@ -10,8 +10,7 @@ namespace lockstep::trainer {
 
 class Orthogonal {
  public:
-  /// Replaces a row-major matrix of these extents; what is all zero stays so. Memory is kept for the next
-  /// one.
+  /// Orthogonalises a row-major matrix in place; a zero matrix stays zero. Buffers are reused across calls.
   void apply(std::span<float> matrix, std::int64_t rows, std::int64_t columns, int iterations);
 
  private:
@@ -20,7 +19,7 @@ class Orthogonal {
   /// One iteration, from x_ to x_.
   void iterate();
 
-  // x_ has the longer extent down and the shorter one across, this padded with zeros to whole vectors.
+  // x_ is stored as a tall matrix, with its rows zero-padded to a multiple of the vector width.
   std::int64_t down_ = 0, across_ = 0;
   std::vector<float> x_, next_, gram_, square_, strips_;
 };

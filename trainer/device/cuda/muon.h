@@ -1,5 +1,5 @@
-// Muon's matrices on the GPU. Newton and Schulz's iteration runs in the dtype that the model computes in; f16
-// is too narrow for it and gives way to bf16.
+// Muon's matrix updates on the GPU. The Newton-Schulz iteration runs in the model's compute dtype, except
+// that bf16 replaces f16, whose range is too small.
 #pragma once
 
 #include <optional>
@@ -15,20 +15,20 @@
 
 namespace lockstep::trainer::cuda {
 
-/// One matrix: rows x columns elements of the flat arrays from `first` on, and its place in scratch memory,
-/// where rows are `step` elements apart.
+/// One matrix: rows x columns elements at offset `first` of the flat arrays, and at offset `place` of scratch
+/// memory with row stride `step`.
 struct MuonMatrix {
   std::int64_t first = 0, place = 0;
   std::int32_t rows = 0, columns = 0, step = 0;
   std::int32_t first_tile = 0, tiles = 0;
-  float factor = 1;  ///< of the rate
+  float factor = 1;  ///< learning rate multiplier
   float decay = 1;   ///< factor of the weight decay; 0 where none applies
-  float reach = 1;   ///< see muon_reach(), times what the iteration leaves out
+  float reach = 1;   ///< muon_reach() times the scale that the iteration omits
 };
 
 class MuonMatrices {
  public:
-  /// `factors` as Updater takes them. Allocates; not while a step is recorded.
+  /// `factors` is as for Updater. Allocates, so do not call during CUDA graph capture.
   MuonMatrices(const SlotLayout& layout, Device device, const RateFactors& factors, const MuonRule& rule,
                bool single);
   /// Enqueues the update of all matrices.

@@ -1,5 +1,4 @@
-// Newton and Schulz's iteration toward orthogonal matrices, as three batched products for all matrices of one
-// shape.
+// Newton-Schulz orthogonalisation as three batched GEMMs over all matrices of the same shape.
 #pragma once
 
 #include <cstdint>
@@ -14,21 +13,20 @@
 
 namespace lockstep::trainer::cuda {
 
-/// Equal matrices, one after another in scratch memory, from element `place` on.
+/// Matrices of the same shape, contiguous in scratch memory from element `place`.
 struct EqualMatrices {
   std::int64_t rows = 0, columns = 0, place = 0, count = 0;
 };
 
-/// Elements from row to row: whole 16 bytes of bf16, as products like them.
+/// The row stride in elements: a multiple of 16 bytes in bf16, for efficient GEMMs.
 [[nodiscard]] std::int64_t padded_row(std::int64_t columns);
 
 class NewtonSchulz {
  public:
-  /// Allocates; not while a step is recorded.
+  /// Allocates, so do not call during CUDA graph capture.
   NewtonSchulz(const std::vector<EqualMatrices>& shapes, Dtype dtype, Device device);
-  /// Enqueues `iterations` on all matrices in x, each of norm 1 at most. Leaves the results in x, smaller by
-  /// kSchulzA to the power of iterations; `next` is scratch memory of the same size. What pads rows stays
-  /// zero.
+  /// Enqueues `iterations` iterations on all matrices in x, whose norms must be at most 1. Leaves the results
+  /// in x, divided by kSchulzA^iterations. `next` is scratch memory of the same size. Row padding stays zero.
   void run(Memory& x, Memory& next, int iterations, Stream& stream);
 
  private:
@@ -36,10 +34,10 @@ class NewtonSchulz {
     EqualMatrices matrices;
     models::cuda::Product gram, square, apply;
   };
-  /// Small products leave most of a GPU idle, so shapes take turns on a few streams.
+  /// Small GEMMs leave most of a GPU idle, so shapes are distributed over a few streams.
   struct Lane {
     Memory gram, square, workspace;
-    std::unique_ptr<Stream> stream;  ///< null: the one that the step runs on
+    std::unique_ptr<Stream> stream;  ///< null: use the step's stream
   };
   [[nodiscard]] Shape planned(const EqualMatrices& matrices) const;
   void make_lanes();

@@ -1,5 +1,5 @@
-// The optimizers' rules as the GPU's update kernel takes them: prepare() runs once a block and may take its
-// time; numbers_of() per four elements, which belong to one slot; element() returns the new value.
+// Optimizer rules for the GPU update kernel. prepare() runs once per block and may be expensive; numbers_of()
+// runs per four elements of one parameter tensor; element() returns the new value.
 #pragma once
 
 #include <cstdint>
@@ -37,7 +37,7 @@ __device__ inline AdamNumbers adam_numbers_of(const AdamRule& rule, const StepSc
   return adam_numbers(rule, scalars, pow(rule.beta1, t), pow(rule.beta2, t), decays);
 }
 
-/// With the slot's factor of the decay and its own number of updates, at the whole rate.
+/// Uses the parameter's weight decay multiplier and update count, with the unscaled learning rate.
 __device__ inline AdamNumbers adam_numbers_of(const AdamRule& rule, const StepScalars& scalars,
                                               const SlotTiles& slot) {
   return with_factors(adam_numbers_of(rule, scalars, slot.decays != 0, slot.missed), 1, slot.decay);
@@ -45,9 +45,9 @@ __device__ inline AdamNumbers adam_numbers_of(const AdamRule& rule, const StepSc
 
 struct AdamShared {
   AdamNumbers decaying, plain;
-  std::int64_t updates;  ///< of slots that missed none
+  std::int64_t updates;  ///< count for parameters that missed no step
   float log1, log2;      ///< of the betas
-  /// The bias corrections of a slot that missed steps: 1 / (1 - beta^t).
+  /// The bias corrections of a parameter that missed steps: 1 / (1 - beta^t).
   __device__ __forceinline__ void correct(AdamNumbers& numbers, std::int64_t missed) const {
     const auto t = static_cast<float>(updates - missed);
     numbers.correction1 = -1.0f / expm1f(t * log1);
@@ -95,7 +95,7 @@ struct LarsUpdate {
   }
 };
 
-/// The moments were moved by moments_kernel; the direction is computed a second time rather than kept.
+/// moments_kernel has already updated the moments; the direction is recomputed rather than stored.
 struct LambUpdate {
   AdamRule rule;
   const float* ratios;
@@ -113,8 +113,8 @@ struct LambUpdate {
   }
 };
 
-/// A rule with factors of the rate and of the decay for each slot, and with its own number of updates; a rate
-/// of 0 leaves the slot and its momenta as they are.
+/// Adds per-parameter learning rate and weight decay multipliers and update counts to a rule. A learning rate
+/// multiplier of 0 leaves the parameter and its optimizer state unchanged.
 template <class Rule>
 struct Scaled {
   Rule rule;

@@ -142,7 +142,8 @@ void launch_as_is(const UpdateArrays& arrays, const SlotTables& tables, const Ru
   } else if (arrays.working.dtype == Dtype::f16) {
     run(static_cast<__half*>(nullptr));
   } else {
-    throw Error(Fault::internal, "no working copy in " + std::string(name_of(arrays.working.dtype)));
+    throw Error(Fault::internal, "unsupported dtype for the mixed-precision copy of the weights: " +
+                                     std::string(name_of(arrays.working.dtype)));
   }
   check_launch("optimizer update");
 }

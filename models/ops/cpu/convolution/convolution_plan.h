@@ -1,6 +1,6 @@
-// How a convolution computes: its three products on images with channels innermost, and the storage order of
-// its weight. A transposed convolution is the gradient of a convolution with respect to its input, so the
-// same plan serves both with the roles of source and destination swapped, and PyTorch's weight shapes agree.
+// A convolution algorithm: forward, input gradient and weight gradient on channels-last images, and the
+// weight's memory layout. A transposed convolution is the input gradient of a convolution, so one plan serves
+// both with source and destination swapped, and the weight shapes match PyTorch's.
 #pragma once
 
 #include <cstddef>
@@ -57,11 +57,11 @@ class ConvolutionPlan {
                                void* scratch) = 0;
 };
 
-/// By oneDNN's direct convolutions.
+/// Uses oneDNN's direct convolutions.
 [[nodiscard]] std::unique_ptr<ConvolutionPlan> plan_direct(const ConvolutionGeometry& geometry,
                                                            const ConvolutionPlan::Wants& wants);
-/// By Winograd's method, which takes about half the time; null where it does not apply: it is for
-/// 3 x 3 taps with stride 1 in f32, and channels in eights.
+/// Uses Winograd's algorithm, which takes about half the time. Returns null unless the kernel is 3 x 3 with
+/// stride 1 in f32 and the channel counts are multiples of 8.
 [[nodiscard]] std::unique_ptr<ConvolutionPlan> plan_winograd(const ConvolutionGeometry& geometry,
                                                              const ConvolutionPlan::Wants& wants);
 

@@ -38,7 +38,7 @@ std::string name_of(const onednn::Blocking& b) {
 
 std::vector<std::int32_t> places_of(const onednn::Layout& layout) {
   if (!onednn::is_blocked(layout))
-    throw Error(Fault::internal, "oneDNN chose a weight layout that is not plain blocks");
+    throw Error(Fault::internal, "oneDNN chose an unsupported (non-blocked) weight layout");
   const onednn::Blocking b = onednn::blocking_of(layout);
   const auto count = std::accumulate(b.dims.begin(), b.dims.end(), std::int64_t{1}, std::multiplies<>());
   std::vector<std::int32_t> places(static_cast<std::size_t>(count));

@@ -1,7 +1,6 @@
-// The loops of convolutions by Winograd's method F(4 x 4, 3 x 3) (Lavin & Gray, 2016): 36 products give 16
-// results of a 3 x 3 convolution, which takes 144 otherwise. Images lie channels innermost; each tile of 4 x
-// 4 results, and the 6 x 6 pixels it comes from, is spread to 36 points, and at each point channels meet in a
-// matrix product of their own.
+// Loops of the Winograd convolution F(4 x 4, 3 x 3) (Lavin & Gray, 2016), which computes 16 outputs with 36
+// multiplications instead of 144. Images are channels-last. The 6 x 6 input pixels of each 4 x 4 output tile
+// are transformed to 36 points, and each point has its own GEMM over the channels.
 #pragma once
 
 #include <cstdint>
@@ -23,45 +22,46 @@ struct WinogradTiles {
   [[nodiscard]] std::int64_t count() const { return images * down() * across(); }
 };
 
-/// Some tiles in a row.
+/// A range of consecutive tiles.
 struct Range {
   std::int64_t first, count;
 };
 
-/// How the stored weight [3, 3, in, out] is read: as it is, or for the gradient of the source, with taps and
-/// channels turned round.
+/// How the stored weight [3, 3, in, out] is read: unchanged, or for the input gradient with the kernel
+/// flipped and the channel dimensions swapped.
 enum class Taps { forward, back };
 
-/// points [36, depth, columns] of rows [first, first + count) of the depth; forward: depth is `in`, back:
-/// `out`.
+/// Writes rows [first, first + count) of the depth dimension of `points` [36, depth, columns]. The depth is
+/// `in` for Taps::forward and `out` for Taps::back.
 void transform_filter(const float* weight, std::int64_t in, std::int64_t out, Taps taps, const Range& depth,
                       float* points);
 
-/// What follows: y + bias, then negative numbers times `slope`.
+/// The epilogue: adds the bias, then multiplies negative values by `slope`.
 struct WinogradEnd {
   const float* bias = nullptr;
   float slope = 1;
 };
-/// Floats of scratch for blocks of so many tiles.
+/// Scratch size in floats for blocks of `block` tiles.
 [[nodiscard]] std::int64_t block_floats(const WinogradTiles& g, std::int64_t block);
 /// result = convolution of source, for the tiles of the range, `block` at a time.
 void convolve_tiles(const WinogradTiles& g, const Range& range, std::int64_t block, const float* source,
                     const float* points, const WinogradEnd& end, float* result, float* scratch);
 
-/// A block of tiles at their points: sources [36, step, in] and gradients [36, step, out], these in an order
-/// of their own. `zeros`: as many as the most channels.
+/// A block of transformed tiles: sources [36, step, in] and gradients [36, step, out], the latter in an
+/// internal layout. `zeros` has max(in, out) elements.
 struct TransformedTiles {
   float *sources, *gradients;
   std::int64_t step;
   const float* zeros;
 };
-/// Spreads the tiles of the range to where the block has them from `place` on.
+/// Transforms the tiles of `range` and stores them in `block`, starting at index `place`.
 void transform_tiles(const WinogradTiles& g, const Range& range, std::int64_t place, const float* source,
                      const float* gradient, const TransformedTiles& block);
 /// sums [in, out] += the products of the first `count` tiles at one point.
 void add_point(const WinogradTiles& g, const TransformedTiles& block, std::int64_t count, int point,
                float* sums);
-/// weight [3, 3, in, out] (+)= what sums [36, in, out] mean for it, for rows [first, first + count) of `in`.
+/// weight [3, 3, in, out] (+)= the adjoint filter transform of sums [36, in, out], for rows [first, first +
+/// count) of `in`.
 void add_filter_gradient(const float* sums, std::int64_t in, std::int64_t out, const Range& rows, bool add,
                          float* weight);
 

@@ -1,5 +1,5 @@
-// The transformations of Winograd's F(4 x 4, 3 x 3) between pixels or taps and its 36 points, on vectors of
-// channels. All is inlined into loops that are compiled for an instruction set (core/cpu_dispatch.h).
+// The Winograd F(4 x 4, 3 x 3) transforms between pixels or filter taps and the 36 points, vectorised over
+// channels. They are inlined into loops that are compiled per instruction set (core/cpu_dispatch.h).
 #pragma once
 
 #include "core/vectors.h"
@@ -57,8 +57,8 @@ LOCKSTEP_INLINE void filter_transform_adjoint(const V (&u)[6], V (&to)[3]) {
   to[2] = b - a + u[5];
 }
 
-/// Both dimensions: rows and columns of a square of vectors, read by `load(y, x, to)`, given to
-/// `store(y, x, from)`.
+/// Applies a 1-D transform to the columns and rows of a square of vectors. Reads with `load(y, x, to)` and
+/// writes with `store(y, x, from)`.
 template <class V, int kFrom, int kTo, class Turn, class Load, class Store>
 LOCKSTEP_INLINE void transform_square(const Turn& turn, const Load& load, const Store& store) {
   V half[kTo][kFrom];

@@ -1,5 +1,5 @@
-// The products of a linear layer y = activation(x W^T + b) with x [rows, in], W [out, in], y [rows, out]. For
-// the kernels that contain a linear layer.
+// The GEMMs of a linear layer y = activation(x W^T + b) with x [rows, in], W [out, in], y [rows, out]. Used
+// by the kernels that contain a linear layer.
 #pragma once
 
 #include <memory>
@@ -27,9 +27,9 @@ class LinearProducts {
     const float* wide_bias;  ///< f32
   };
   struct Forward {
-    const void* x;  ///< before the activation that made it if activates_input()
+    const void* x;  ///< the pre-activation input if activates_input()
     void* y;
-    const void* added = nullptr;  ///< joins y, or null
+    const void* added = nullptr;  ///< residual added to y, or null
     void* kept = nullptr;         ///< y before GELU
     void* saved = nullptr;        ///< saved_bytes() for backward
   };
@@ -37,44 +37,45 @@ class LinearProducts {
 
   struct Backward {
     void* dy;  ///< may be overwritten
-    /// dy is of this activation's result, and `seen` what the activation shows of itself (reads_input()).
+    /// dy is the gradient of this activation's output; `seen` is its saved tensor (see reads_input()).
     Epilogue activation = {};
     const void* seen = nullptr;
     const void* x;  ///< unless !needs_input()
     void* saved;
     GradientSlot weight, bias;  ///< of W and b
-    void* dx = nullptr;         ///< of x; null: nobody wants it
-    bool add = false;           ///< to what is there
-    /// What the activation that made x shows of itself: dx becomes the gradient before it, unless
-    /// !undoes_input().
+    void* dx = nullptr;         ///< gradient of x; null if not needed
+    bool add = false;           ///< accumulate into dx
+    /// The saved tensor of the activation that produced x. If undoes_input(), dx is the gradient of that
+    /// activation's input.
     const void* made_x = nullptr;
   };
   virtual void backward(const Backward& b, const Weights& weights, void* workspace, Stream& stream) = 0;
 
-  /// Whether forward itself applies the activation that made x.
+  /// Whether forward applies the preceding activation to x itself.
   [[nodiscard]] virtual bool activates_input() const { return false; }
   /// Whether backward reads x.
   [[nodiscard]] virtual bool needs_input() const { return true; }
-  /// Whether dx is that before the activation which made x. Else the layer that made x gets it with `seen`.
+  /// Whether backward also differentiates the preceding activation. If not, the preceding layer does so using
+  /// `seen`.
   [[nodiscard]] virtual bool undoes_input() const { return true; }
   [[nodiscard]] virtual std::size_t saved_bytes() const { return 0; }
   [[nodiscard]] virtual std::size_t workspace_bytes() const = 0;
 };
 
-/// `epilogue` follows the layer. `input_from` is the activation that made x, none if x comes from elsewhere.
+/// `epilogue` follows the layer. `input_from` is the activation that produced x, if any.
 [[nodiscard]] std::unique_ptr<LinearProducts> make_linear_products(const LinearShape& shape, const Site& site,
                                                                    const Epilogue& epilogue,
                                                                    const Epilogue& input_from = {});
-/// What the products of an fp8 layer stand between.
+/// The operations before and after the GEMMs of an fp8 layer.
 struct Fp8Surroundings {
   Epilogue epilogue = {}, input_from = {};
   bool fp8_gradient = false;  ///< dy is E5M2, as scale_of_logits() says; no bias then
 };
-/// The same with operands in fp8; null where the shape allows none.
+/// The same with fp8 operands; null if the shape does not support them.
 [[nodiscard]] std::unique_ptr<LinearProducts> make_fp8_products(const LinearShape& shape, const Site& site,
                                                                 const Fp8Surroundings& between);
 
-/// What kernels with linear layers share: the slots of a layer, `at` the first of them.
+/// Base class of kernels with linear layers. `at` is the index of a layer's first parameter.
 class LayersKernel : public CudaKernel {
  public:
   using CudaKernel::CudaKernel;
@@ -90,7 +91,7 @@ class LayersKernel : public CudaKernel {
   }
 };
 
-/// For products that cannot do it themselves: joins the bias and the activation to y. `rows`: of y.
+/// Applies the bias and activation to y, for GEMMs without a fused epilogue. `rows` is the shape of y.
 void finish_forward(const LinearProducts::Forward& f, const LinearProducts::Weights& weights,
                     const Rows& rows, Dtype dtype, const Epilogue& epilogue, const On& on);
 

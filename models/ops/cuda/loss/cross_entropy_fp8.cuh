@@ -1,4 +1,4 @@
-// The gradient of softmax cross-entropy in E5M2, whose bytes may take the place of the logits. For
+// The gradient of softmax cross-entropy in E5M2, which may overwrite the logits in place. Used by
 // loss_cross_entropy.cu.
 #pragma once
 
@@ -7,12 +7,12 @@
 
 namespace lockstep::models::cuda {
 
-/// Stands for 1, the largest gradient of a row that counts once. E5M2 ends at 57,344 and goes down to 2^-16,
-/// so that probabilities from 2^-31 on are told from 0.
+/// The stored value for 1, the largest gradient of a row with weight 1. E5M2 ranges from 2^-16 to 57,344, so
+/// probabilities down to 2^-31 do not underflow.
 constexpr float kFp8One = 32768;
 
-/// `factor`: 0 for a row that does not count, NaN, or else; the block of the row reads each part before it
-/// writes to where the part was.
+/// `factor` is 0 for an ignored row, NaN to propagate NaN, and any other value for a normal row. The row's
+/// thread block reads each chunk before overwriting it.
 template <class T, int kCount>
 __device__ __forceinline__ void store_fp8_gradient(const T* x, T* dx, std::int64_t target, float factor,
                                                    const Normaliser& normaliser, const Rowset& set) {

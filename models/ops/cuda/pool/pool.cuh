@@ -51,7 +51,8 @@ class PoolKernel : public CudaKernel {
  public:
   explicit PoolKernel(const Site& site) : CudaKernel(site), in_(site.input()), out_(site.output()) {
     if (in_.count() > INT32_MAX)
-      throw Error(Fault::config, "a pool over 2^31 elements or more", "use a smaller batch.microbatch");
+      throw Error(Fault::config, "pooling does not support inputs of 2^31 or more elements",
+                  "use a smaller batch.microbatch");
   }
   [[nodiscard]] bool backward_needs_input(int) const final { return false; }
   [[nodiscard]] bool backward_needs_output() const final { return false; }
