@@ -43,15 +43,16 @@ std::unique_ptr<Transport> equip_with_peers(std::unique_ptr<Transport> transport
 #endif
 
 constexpr Setting kMinCtas = {"min_ctas", SettingType::integer, "0",
-                              "fewest thread blocks (multiprocessors) NCCL uses; 0: its own choice",
+                              "minimum number of thread blocks (CTAs) that NCCL uses; 0: NCCL's default",
                               "[0,64]"};
 constexpr Setting kMaxCtas = {"max_ctas", SettingType::integer, "0",
-                              "most thread blocks NCCL uses; 0: its own choice", "[0,64]"};
+                              "maximum number of thread blocks (CTAs) that NCCL uses; 0: NCCL's default",
+                              "[0,64]"};
 constexpr Setting kRegister = {"register", SettingType::boolean, "true",
-                               "lend the gradient array registered memory (symmetric windows)"};
+                               "allocate the gradient buffer in NCCL-registered memory (symmetric windows)"};
 constexpr Setting kGpuMessages = {"gpu_messages", SettingType::text, "auto",
-                                  "how MPI moves GPU memory: direct (CUDA-aware MPI), staged through "
-                                  "page-locked memory, or auto: direct where MPI can",
+                                  "how MPI transfers GPU buffers: direct (CUDA-aware MPI), staged (through "
+                                  "pinned host memory) or auto (direct if MPI supports it)",
                                   "auto|direct|staged"};
 constexpr Setting kNccl[] = {kMinCtas, kMaxCtas, kRegister};
 constexpr Setting kMpi[] = {kGpuMessages};
@@ -67,9 +68,9 @@ std::unique_ptr<Transport> make_automatic(const Options& options, World& world, 
 }
 
 constexpr TransportRegistry::Row kRows[] = {
-    {"auto", "NCCL between GPUs when this build has it, else MPI", kAutomatic, make_automatic},
+    {"auto", "NCCL between GPUs if this build includes it, otherwise MPI", kAutomatic, make_automatic},
     {"mpi",
-     "MPI; from and to a GPU directly where it is CUDA-aware, else through page-locked host memory",
+     "MPI; transfers GPU buffers directly if it is CUDA-aware, otherwise through pinned host memory",
      kMpi,
      make_world_transport,
      nullptr,
@@ -88,7 +89,7 @@ std::string gpu_messages_text(std::string_view name, const Options& options, con
   if (world.size() == 1) return {};
   if (name == "nccl" || (name == "auto" && automatic_is_nccl(world, DeviceKind::cuda)))
     return "NCCL " + nccl_version();
-  return path_of(options, world) == MessagePath::direct ? "MPI, directly" : "MPI through page-locked memory";
+  return path_of(options, world) == MessagePath::direct ? "CUDA-aware MPI" : "MPI through pinned host memory";
 }
 
 std::unique_ptr<Transport> connect(std::string_view name, const Options& options, const Schedule& schedule,

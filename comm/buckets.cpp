@@ -7,7 +7,8 @@ namespace lockstep::comm {
 std::vector<Bucket> cut_buckets(const SlotLayout& layout, std::int64_t bucket_bytes,
                                 std::int64_t first_bucket_bytes) {
   if (bucket_bytes < 1 || first_bucket_bytes < 1) {
-    throw Error(Fault::config, "a gradient bucket of less than one byte", "give positive bucket sizes");
+    throw Error(Fault::config, "the gradient bucket size is less than one byte",
+                "increase exchange.bucket_mib or exchange.first_bucket_mib");
   }
   const auto bytes_of = [](Range range) { return range.count * static_cast<std::int64_t>(sizeof(float)); };
   std::vector<Bucket> buckets;

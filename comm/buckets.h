@@ -1,6 +1,6 @@
-// Cuts the flat gradient array into buckets: runs of whole slots in completion order that are exchanged as
-// one unit. Li et al., "PyTorch Distributed", VLDB 2020, for the rule: a small first bucket, so that
-// communication starts early.
+// Splits the flat gradient array into buckets: consecutive parameter tensors, in the order in which backward
+// completes them, that are all-reduced together. The first bucket is small so that communication starts early
+// (Li et al., "PyTorch Distributed", VLDB 2020).
 #pragma once
 
 #include <cstdint>
@@ -11,7 +11,7 @@
 
 namespace lockstep::comm {
 
-/// Slots [first_slot, last_slot) and their elements of the flat array.
+/// Parameter tensors [first_slot, last_slot) and their range in the flat array.
 struct Bucket {
   int index = 0;
   int first_slot = 0;
@@ -19,8 +19,8 @@ struct Bucket {
   Range range;
 };
 
-/// Cuts `layout` into buckets of at most `bucket_bytes` of fp32 (a larger slot is a bucket of its own); the
-/// first takes at most `first_bucket_bytes`. Throws Fault::config for a size below one byte.
+/// Splits `layout` into buckets of at most `bucket_bytes` of fp32 (a larger tensor gets its own bucket); the
+/// first has at most `first_bucket_bytes`. Throws Fault::config for a size below one byte.
 [[nodiscard]] std::vector<Bucket> cut_buckets(const SlotLayout& layout, std::int64_t bucket_bytes,
                                               std::int64_t first_bucket_bytes);
 

@@ -103,7 +103,7 @@ MessagePath message_path(std::string_view wanted, bool takes_gpu_memory, const s
   if (wanted == "staged") return MessagePath::staged;
   if (takes_gpu_memory) return MessagePath::direct;
   if (wanted == "auto") return MessagePath::staged;
-  throw Error(Fault::config, key + " is direct, but this MPI takes no GPU memory",
+  throw Error(Fault::config, key + " is direct, but this MPI library does not support GPU buffers",
               "set it to auto, or run with an MPI library that is CUDA-aware");
 }
 

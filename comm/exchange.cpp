@@ -49,8 +49,8 @@ void BucketExchange::begin(FlatSpan array, const StepNumbers& numbers, std::span
 
 void BucketExchange::complete(int slots, const Event& ready) {
   if (slots < 0 || slots > slots_) {
-    throw Error(Fault::internal,
-                std::to_string(slots) + " complete slots in a layout of " + std::to_string(slots_));
+    throw Error(Fault::internal, std::to_string(slots) + " completed parameter tensors in a layout of " +
+                                     std::to_string(slots_));
   }
   const auto is_whole = [&] {
     return next_ < chosen_.size() && buckets_[static_cast<std::size_t>(chosen_[next_])].last_slot <= slots;

@@ -6,23 +6,29 @@ namespace {
 constexpr double kBytesPerMib = 1024.0 * 1024.0;
 
 constexpr Setting kExchange[] = {
-    {"bucket_mib", SettingType::real, "25", "largest bucket in MiB of fp32 gradients", "(0,inf)"},
-    {"first_bucket_mib", SettingType::real, "1", "largest first bucket in MiB, small to start early",
+    {"bucket_mib", SettingType::real, "25", "maximum gradient bucket size in MiB of fp32 gradients",
      "(0,inf)"},
-    {"overlap", SettingType::boolean, "true", "send buckets while backward still runs"},
+    {"first_bucket_mib", SettingType::real, "1",
+     "maximum size of the first gradient bucket in MiB; a small one lets communication start early",
+     "(0,inf)"},
+    {"overlap", SettingType::boolean, "true", "overlap the gradient all-reduce with the backward pass"},
 };
 constexpr Setting kCompress[] = {
     {"rules", SettingType::texts, "[]",
-     "\"pattern=name\": slots that match (* and ? as in file names) go by that compressor; the first counts"},
+     "per-parameter compressors as \"pattern=name\", with the wildcards * and ?; the first matching rule "
+     "applies"},
     {"min_elements", SettingType::integer, "1024",
-     "smaller slots, and all of one dimension, are summed exactly", "[0,inf)"},
+     "minimum tensor size in elements for compression; smaller tensors and all 1-D tensors are sent "
+     "uncompressed",
+     "[0,inf)"},
     {"exact_steps", SettingType::integer, "-1",
-     "first steps that are summed exactly; -1: a fifth of the training with ef_sign, topk, shared_topk, "
-     "random_k, powersgd and sign_vote, else none; dgc and onebit_adam "
-     "(optimizer.onebit_adam.freeze_steps) have a start of their own",
+     "number of uncompressed warm-up steps; -1: 20 % of the run with ef_sign, topk, shared_topk, random_k, "
+     "powersgd and sign_vote, otherwise 0; dgc and onebit_adam (optimizer.onebit_adam.freeze_steps) have "
+     "their own warm-up",
      "[-1,inf)"},
     {"sample_every", SettingType::integer, "20",
-     "steps between comparisons of what was sent with the true sum; 0: never", "[0,inf)"},
+     "interval in steps for measuring the compression error against an uncompressed all-reduce; 0: never",
+     "[0,inf)"},
 };
 
 CompressionOptions compression_options(const Config& config, const Momentum& momentum) {

@@ -1,4 +1,4 @@
-// The sections "exchange" and "compress" of a config: their keys, and the options that they make.
+// The config sections "exchange" and "compress": their settings and the options built from them.
 #pragma once
 
 #include <span>
@@ -11,8 +11,8 @@ namespace lockstep::comm {
 [[nodiscard]] std::span<const Setting> exchange_settings();
 [[nodiscard]] std::span<const Setting> compress_settings();
 
-/// What both sections ask for beside an optimizer with this momentum. Device, seed and steps are the
-/// caller's.
+/// Builds the options from both sections for an optimizer with this momentum. The caller sets the device,
+/// seed and steps.
 [[nodiscard]] ExchangeOptions exchange_options(const Config& config, const Momentum& momentum);
 
 }  // namespace lockstep::comm

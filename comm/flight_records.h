@@ -1,18 +1,18 @@
-// Where ranks write down their last collectives and the stacks of their threads when a job fails.
+// Controls where ranks dump their recent collectives and stack traces when a job fails.
 #pragma once
 
 #include <string>
 
 namespace lockstep::comm {
 
-/// Like the log, one for the process: from now on each rank writes FOLDER/flight-records/rank-R.jsonl
-/// when a wait expires or ranks call different collectives. Until then nothing is written. Any thread.
+/// Process-wide, like the log. After this call each rank writes `folder`/flight-records/rank-R.jsonl on a
+/// timeout or a collective mismatch; before it nothing is written. Thread-safe.
 void keep_flight_records_in(const std::string& folder);
-/// "runs/a-1/flight-records"; empty: nowhere.
+/// "runs/a-1/flight-records"; empty if not set.
 [[nodiscard]] std::string flight_records_directory();
 
-/// For measuring what it costs: while it is off, calls are not recorded, and reports can't tell where this
-/// rank is. On from the start. Any thread.
+/// Switches recording on (the default) or off, to measure its overhead. While it is off, reports cannot show
+/// this rank's position. Thread-safe.
 void record_calls(bool on) noexcept;
 [[nodiscard]] bool records_calls() noexcept;
 

@@ -55,7 +55,7 @@ class Planner {
 }  // namespace
 
 TreeAccumulator::TreeAccumulator(FlatSpan gradients, int microbatches) : arrays_{gradients} {
-  if (microbatches < 1) throw Error(Fault::internal, "a sum over no microbatches");
+  if (microbatches < 1) throw Error(Fault::internal, "gradient accumulation needs at least one microbatch");
   Planner planner(microbatches);
   for (int i = 1; i < planner.arrays(); ++i) {
     owned_.push_back(make_array(gradients.device, gradients.dtype, gradients.count));
@@ -74,7 +74,7 @@ void TreeAccumulator::complete(int microbatch, std::int64_t elements, Stream& co
   }
   const FlatSpan sum = arrays_[index(at.array)];
   if (elements > sum.count)
-    throw Error(Fault::internal, "more complete elements than the gradient array has");
+    throw Error(Fault::internal, "more elements were marked complete than the gradient array has");
   if (elements <= merged_) return;
   const FlatSpan mine = sum.part(merged_, elements - merged_);
   for (int left : at.merges) {
@@ -86,7 +86,7 @@ void TreeAccumulator::complete(int microbatch, std::int64_t elements, Stream& co
 const TreeAccumulator::Leaf& TreeAccumulator::leaf(int microbatch) const {
   if (microbatch >= 0 && index(microbatch) < leaves_.size()) return leaves_[index(microbatch)];
   throw Error(Fault::internal,
-              "microbatch " + std::to_string(microbatch) + " of " + std::to_string(leaves_.size()));
+              "invalid microbatch " + std::to_string(microbatch) + " of " + std::to_string(leaves_.size()));
 }
 
 int tree_arrays(int microbatches) { return Planner(microbatches).arrays(); }

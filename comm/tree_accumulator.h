@@ -1,12 +1,11 @@
-// Sums a rank's microbatch gradients by the balanced binary tree over the microbatch index (left part
-// ceil(n/2), right part floor(n/2) leaves). So on a power-of-two number of ranks with equally many
-// microbatches a halving-doubling exchange completes one fixed tree over the global index (see
-// docs/architecture.md). With A microbatches it holds at most ceil(log2 A) + 1 arrays, the gradient array
-// included.
+// Gradient accumulation in a fixed order: a balanced binary tree over the microbatch index (ceil(n/2) leaves
+// on the left, floor(n/2) on the right). With a power-of-two number of ranks and equal microbatch counts, a
+// halving-doubling all-reduce then completes one fixed tree over the global index (see docs/architecture.md).
+// A microbatches need at most ceil(log2 A) + 1 arrays, including the gradient array.
 //
-// Backward of microbatch j overwrites target(j), for the last one the gradient array itself. complete(j, n,
-// stream) carries elements [0, n) up the tree; during the last microbatch what has been carried is this
-// rank's sum, so record an event and hand it to the exchange.
+// The backward pass of microbatch j overwrites target(j), which for the last one is the gradient array.
+// complete(j, n, stream) propagates elements [0, n) up the tree. During the last microbatch the propagated
+// elements are this rank's total, so the caller can record an event and start exchanging them.
 #pragma once
 
 #include <cstdint>
@@ -25,9 +24,9 @@ class TreeAccumulator {
   TreeAccumulator(FlatSpan gradients, int microbatches);
 
   [[nodiscard]] FlatSpan target(int microbatch) const;
-  /// Elements [0, elements) of target(microbatch) are written, in stream order; adds what is waiting for
-  /// them. May be called with growing `elements`; before the next microbatch it must have been called with
-  /// the whole count. Enqueues.
+  /// Marks elements [0, elements) of target(microbatch) as written, in stream order, and enqueues the
+  /// addition of pending partial sums. May be called with growing `elements`; must be called with the full
+  /// count before the next microbatch.
   void complete(int microbatch, std::int64_t elements, Stream& compute);
   [[nodiscard]] int arrays() const noexcept { return static_cast<int>(arrays_.size()); }
 
@@ -45,10 +44,10 @@ class TreeAccumulator {
   std::vector<FlatSpan> arrays_;
   std::vector<Leaf> leaves_;
   int current_ = -1;
-  std::int64_t merged_ = 0;  ///< elements of the current microbatch already carried up
+  std::int64_t merged_ = 0;  ///< elements of the current microbatch already propagated
 };
 
-/// How many arrays one over `microbatches` holds.
+/// Number of arrays that an accumulator over `microbatches` needs.
 [[nodiscard]] int tree_arrays(int microbatches);
 
 }  // namespace lockstep::comm

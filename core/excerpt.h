@@ -1,4 +1,4 @@
-// How messages quote input, which may be as long as it likes and hold anything.
+// Quoting of untrusted input, of any length and content, in messages.
 #pragma once
 
 #include <string>
@@ -6,11 +6,12 @@
 
 namespace lockstep {
 
-/// The first line, and of that at most 100 characters; what no terminal should be sent is a `?`.
+/// The first line, truncated to 100 characters, with characters that are unsafe for a terminal replaced by
+/// `?`.
 [[nodiscard]] std::string excerpt(std::string_view text);
 
-/// A sentence that input made long beyond reading (1,200 characters), without its middle: what it is about
-/// stands at the start, the reason at the end.
+/// Drops the middle of a message longer than 1,200 characters, keeping the subject at its start and the
+/// reason at its end.
 [[nodiscard]] std::string readable(const std::string& sentence);
 
 }  // namespace lockstep

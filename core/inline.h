@@ -1,5 +1,5 @@
-// Functions that must become part of the loop that calls them: only then are they compiled for its
-// instruction set (core/cpu_dispatch.h). GPU code reads this too.
+// Forced inlining: only an inlined function is compiled for the instruction set of the calling loop
+// (core/cpu_dispatch.h). Also included by GPU code.
 #pragma once
 
 /// Before a function.

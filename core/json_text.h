@@ -1,6 +1,6 @@
-// JSON that lies in files: every reader goes through parse_json(), because a library that builds, copies or
-// prints a value recurses as deep as the text nests, and a value takes up to forty times the memory of its
-// text. Header only: whoever includes it links the JSON library.
+// JSON parsing with size limits. Every file reader must use parse_json(): the JSON library recurses to the
+// nesting depth when it builds, copies or prints a value, and a value takes up to 40 times the memory of its
+// text. Header-only: users must link the JSON library.
 #pragma once
 
 #include <cstddef>
@@ -10,15 +10,15 @@
 
 namespace lockstep {
 
-/// What we read nests 4 deep (a tensor's shape in a safetensors header).
+/// Valid inputs nest 4 deep (a tensor's shape in a safetensors header).
 inline constexpr std::size_t kDeepestJson = 32;
 /// The safetensors format's own limit on its header.
 inline constexpr std::size_t kMostJsonBytes = 100'000'000;
-/// Elements of all arrays and objects: a vocabulary of 256,000 tokens has as many, a header of 100,000
-/// tensors 800,000. They take less than half a gigabyte.
+/// Limit on the elements of all arrays and objects, which keeps memory below 0.5 GB. A large vocabulary has
+/// 256,000; a header of 100,000 tensors has 800,000.
 inline constexpr std::size_t kMostJsonValues = 4'000'000;
 
-/// Whether a text keeps to these limits; looks at brackets, commas and quotes alone.
+/// Whether `text` is within these limits. Inspects only brackets, commas and quotes.
 [[nodiscard]] constexpr bool json_within_limits(std::string_view text) noexcept {
   if (text.size() > kMostJsonBytes) return false;
   std::size_t depth = 0;
@@ -37,8 +37,7 @@ inline constexpr std::size_t kMostJsonValues = 4'000'000;
   return true;
 }
 
-/// The value of a text; discarded (so neither object, array nor anything else) when it is no JSON or beyond
-/// the limits.
+/// Parses `text`. Returns a discarded value (which has no JSON type) if it is invalid or exceeds the limits.
 template <class Json = nlohmann::json>
 [[nodiscard]] Json parse_json(std::string_view text) {
   if (!json_within_limits(text)) return Json(Json::value_t::discarded);

@@ -1,7 +1,6 @@
-// Products of f32 matrices that are too small for a library call: tiles of 6 rows and 2 vectors stay in
-// registers. Every sum runs up the depth, so its bits do not depend on how wide vectors are. For loops that
-// run by on_vectors(), in files compiled with -ffp-contract=fast: a product and a sum are then one
-// instruction.
+// GEMM for f32 matrices that are too small for a library call: tiles of 6 rows by 2 vectors stay in
+// registers. Accumulation is sequential along the depth, so results are bitwise independent of the vector
+// width. Use it inside on_vectors(), in files compiled with -ffp-contract=fast to get fused multiply-adds.
 #pragma once
 
 #include <algorithm>
@@ -11,13 +10,13 @@
 
 namespace lockstep {
 
-/// The left matrix of a product: element (r, i) lies at r * row + i * step.
+/// The left operand: element (r, i) is at r * row + i * step.
 struct Left {
   const float* data;
   std::int64_t row, step;
   [[nodiscard]] LOCKSTEP_INLINE Left rows_from(std::int64_t r) const { return {data + r * row, row, step}; }
 };
-/// Rows `row` apart.
+/// A matrix with row stride `row`.
 template <class T>
 struct Strip {
   T* data;
@@ -58,15 +57,15 @@ LOCKSTEP_INLINE void multiply_strip(const Left& a, const Strip<const float>& b, 
   for (; r < rows; ++r) multiply<kLanes, 1, kVectors, kAdd>(a.rows_from(r), b, from(r), depth);
 }
 
-/// The right matrix of a product is kept in strips of two vectors, each in one piece: rows of a wide one
-/// would fall into few lines of the first cache.
+/// The right operand is packed in contiguous strips, two vectors wide: the rows of a wide matrix would
+/// conflict in the L1 cache.
 template <int kLanes>
 inline constexpr std::int64_t kStripWidth = std::int64_t{2} * kLanes;
 template <int kLanes>
 LOCKSTEP_INLINE std::int64_t strip_width(std::int64_t first, std::int64_t columns) {
   return std::min(kStripWidth<kLanes>, columns - first);
 }
-/// Where the vector of column j lies in a row, in strips with room for `kept` rows.
+/// Offset of the vector at (row, column j) in strips allocated for `kept` rows.
 template <int kLanes>
 LOCKSTEP_INLINE std::int64_t place_in_strips(std::int64_t row, std::int64_t j, std::int64_t columns,
                                              std::int64_t kept) {
@@ -78,7 +77,7 @@ LOCKSTEP_INLINE std::int64_t place_in_strips(std::int64_t row, std::int64_t j, s
 struct Extents {
   std::int64_t rows, depth, columns;
 };
-/// Of that the strip of c that begins at column j. b is kept in strips with room for `kept` rows.
+/// Computes the strip of c that starts at column j. b is packed in strips allocated for `kept` rows.
 template <int kLanes, bool kAdd>
 LOCKSTEP_INLINE void multiply_at(std::int64_t j, const Left& a, const float* b, std::int64_t kept, float* c,
                                  const Extents& size) {

@@ -1,6 +1,5 @@
-// Vectors spelled out, for loops that the compiler does not turn into vector code by itself. Run them by
-// on_vectors() (core/cpu_dispatch.h), so that a vector is as wide as the processor's: wider ones would be
-// taken apart in memory.
+// Explicit SIMD types for loops that the compiler does not vectorise. Use them inside on_vectors()
+// (core/cpu_dispatch.h) to match the processor's vector width: wider vectors would spill to memory.
 #pragma once
 
 #include <cstdint>
@@ -10,14 +9,14 @@
 
 namespace lockstep {
 
-/// Vectors of so many floats, in registers and at any address.
+/// Vectors of kLanes floats, in registers and in unaligned memory.
 template <int kLanes>
 struct Wide {
   using Value [[gnu::vector_size(4 * kLanes)]] = float;
   using Whole [[gnu::vector_size(4 * kLanes)]] = std::int32_t;
   using Stored [[gnu::vector_size(4 * kLanes), gnu::aligned(4), gnu::may_alias]] = float;
 };
-/// References keep their type spelled out: `auto` would forget that they may lie anywhere.
+/// Spell out the type of these references: `auto` would drop the attribute that allows unaligned access.
 template <int kLanes>
 LOCKSTEP_INLINE typename Wide<kLanes>::Stored& at(float* p) {  // NOLINT(readability-non-const-parameter)
   return *reinterpret_cast<typename Wide<kLanes>::Stored*>(p);

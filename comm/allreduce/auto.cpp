@@ -8,10 +8,10 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"schedule", SettingType::text, "",
-     "keep this one and choose the rest: \"ring:segment=65536\"; empty: choose"},
-    {"bucket_mib", SettingType::real, "0", "keep this bucket size; 0: choose", "[0,inf)"},
+     "all-reduce algorithm to use while tuning only the rest, e.g. \"ring:segment=65536\"; empty: autotune"},
+    {"bucket_mib", SettingType::real, "0", "fixed gradient bucket size in MiB; 0: autotune", "[0,inf)"},
     {"cache", SettingType::boolean, "true",
-     "keep choices in $XDG_CACHE_HOME/lockstep for the same model, hosts and ranks"},
+     "cache autotuning results in $XDG_CACHE_HOME/lockstep, keyed by model, hosts and ranks"},
 };
 
 class Unchosen final : public Schedule {

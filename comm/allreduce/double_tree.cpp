@@ -14,8 +14,8 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"segment", SettingType::integer, "0",
-     "elements of a pipelined segment: small fills the pipeline sooner, large sends fewer messages; 0: eight "
-     "segments for each level of a tree",
+     "pipeline segment size in elements: smaller segments fill the pipeline sooner, larger ones need fewer "
+     "messages; 0: eight segments per tree level",
      "[0,inf)"},
 };
 

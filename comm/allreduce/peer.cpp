@@ -11,13 +11,14 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"one_shot", SettingType::integer, "65536",
-     "up to so many elements from others a rank adds all arrays itself, which saves a meeting of all ranks",
+     "use one-shot all-reduce, which saves a barrier, when a rank reads at most this many elements from "
+     "other ranks",
      "[0,131072]"},
     {"copies_from", SettingType::integer, "8388608",
-     "arrays of so many elements are moved by copy engines in both shots: they fill the links and leave "
-     "multiprocessors to others",
+     "minimum array size in elements for using the GPU copy engines in both phases; they saturate the links "
+     "and leave the SMs free",
      "[0,inf)"},
-    {"blocks", SettingType::integer, "64", "thread blocks (multiprocessors) of a sum in two shots",
+    {"blocks", SettingType::integer, "64", "number of thread blocks (SMs) used by the two-shot all-reduce",
      "[1,128]"},
 };
 

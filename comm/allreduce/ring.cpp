@@ -13,8 +13,8 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"segment", SettingType::integer, "0",
-     "elements of a chunk sent in one round; 0: the whole chunk. Smaller ones are added in the cache, but "
-     "each costs a round",
+     "segment size in elements sent per round; 0: the entire chunk. Smaller segments are reduced in the CPU "
+     "cache, but each adds a round",
      "[0,inf)"},
 };
 

@@ -11,7 +11,8 @@ namespace {
 
 constexpr Setting kSettings[] = {
     {"one_shot", SettingType::integer, "8192",
-     "up to so many elements from others a rank adds all arrays itself, which saves a meeting of all ranks",
+     "use one-shot all-reduce, which saves a barrier, when a rank reads at most this many elements from "
+     "other ranks",
      "[0,65536]"},
 };
 

@@ -13,7 +13,8 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"width", SettingType::integer, "0", "ranks of a row; 0: the largest divisor not above the square root",
+    {"width", SettingType::integer, "0",
+     "ranks per grid row; 0: the largest divisor of the rank count that does not exceed its square root",
      "[0,inf)"},
 };
 
@@ -24,7 +25,7 @@ struct Grid {
       for (int each = 1; each * each <= ranks; ++each) width = ranks % each == 0 ? each : width;
     }
     if (ranks % width != 0) {
-      throw Error(Fault::config, fmt::format("a torus {} ranks wide does not fit {} ranks", width, ranks),
+      throw Error(Fault::config, fmt::format("the torus width {} does not divide {} ranks", width, ranks),
                   "set allreduce.torus2d.width to a divisor of the number of ranks, or to 0");
     }
     height = ranks / width;

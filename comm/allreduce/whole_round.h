@@ -1,5 +1,5 @@
-// One round of all ranks in few words, without contents: messages that are alike are one entry. For sums in
-// virtual time at thousands of ranks, whose plans would not fit into memory.
+// A compact description of one all-reduce round on all ranks, without payloads: similar messages share one
+// entry. Used to simulate thousands of ranks, whose full plans would not fit in memory.
 #pragma once
 
 #include <cstdint>
@@ -7,28 +7,28 @@
 
 namespace lockstep::comm {
 
-/// Message i goes to rank `to + i`; it leaves `from` when all have one sender, else `from + i`.
+/// Message i goes to rank `to + i`. Its sender is `from` if `one_sender` is set, otherwise `from + i`.
 struct AlikeSends {
   int from = 0;
   int to = 0;
   int messages = 1;
   bool one_sender = false;
-  std::int64_t elements = 0;  ///< of each message
+  std::int64_t elements = 0;  ///< per message
 };
 
 struct WholeRound {
   std::vector<AlikeSends> sends;    ///< a rank sends its messages in this order
-  std::vector<std::int64_t> added;  ///< by rank: elements that it sums or copies
+  std::vector<std::int64_t> added;  ///< per rank: elements that it adds or copies
 
-  /// Forgets all but the memory.
+  /// Resets the contents and keeps the capacity.
   void clear(int ranks);
-  /// Joins the message to the entry before it if they are alike. None for no elements.
+  /// Adds a message, merging it into the previous entry if possible. Ignores empty messages.
   void send(int from, int to, std::int64_t elements);
   /// The same for message i from `from + i` to `to + i`, modulo `ranks`.
   void shift(int from, int to, int messages, int ranks, std::int64_t elements);
-  /// `from` sends as much to each of the ranks `first`, `first + 1`, ... but itself.
+  /// `from` sends `elements` to each of the ranks `first`, `first + 1`, ... except itself.
   void spread(int from, int first, int ranks, std::int64_t elements);
-  /// Receivers add what arrives.
+  /// Counts the received elements as additions on their receivers.
   void add_arrivals();
 };
 

@@ -145,7 +145,7 @@ std::string kept_choice(const std::string& file) {
     if (choice.bucket_bytes > 0) return text;
   } catch (const Error&) {  // told below
   }
-  log::warn("'{}' holds no choice of an all-reduce: measuring again", file);
+  log::warn("'{}' is not a valid all-reduce autotuning result: measuring again", file);
   return {};
 }
 
@@ -199,8 +199,8 @@ Choice choice_of(const std::string& text) {
   const auto json = parse_json(text);
   if (!json.is_object() || !json.value("schedule", nlohmann::json()).is_string() ||
       !json.value("bucket_bytes", nlohmann::json()).is_number_integer()) {
-    throw Error(Fault::config, "'" + excerpt(text) + "' is no choice of an all-reduce",
-                "delete that file to choose anew");
+    throw Error(Fault::config, "'" + excerpt(text) + "' is not a valid all-reduce autotuning result",
+                "delete the file to rerun autotuning");
   }
   Choice choice;
   choice.schedule = json["schedule"];
@@ -211,12 +211,12 @@ Choice choice_of(const std::string& text) {
 std::string report_of(const Choice& choice) {
   std::string text = fmt::format("all-reduce chosen: {}, buckets of {:.1f} MiB{}", choice.schedule,
                                  static_cast<double>(choice.bucket_bytes) / (1 << 20),
-                                 choice.from_cache ? " (as before on these hosts)" : "");
+                                 choice.from_cache ? " (cached for these hosts)" : "");
   for (const TuneRow& row : choice.rows) {
     const std::string measured =
         row.measured_sum_s > 0 ? fmt::format("{:10.0f} us", row.measured_sum_s * 1e6) : "            -";
     text += fmt::format(
-        "\n  {:<22} {:6.1f} MiB  predicted {:10.0f} us  measured {}  backward and sums {:10.0f} us",
+        "\n  {:<22} {:6.1f} MiB  predicted {:10.0f} us  measured {}  backward + all-reduce {:10.0f} us",
         row.schedule, static_cast<double>(row.bucket_bytes) / (1 << 20), row.predicted_sum_s * 1e6, measured,
         row.step_s * 1e6);
   }

@@ -16,8 +16,8 @@ namespace lockstep::comm {
 
 /// The file that a choice is kept in.
 inline constexpr InputKind kChoiceFile{.fault = Fault::config,
-                                       .what = "the choice of an all-reduce",
-                                       .hint = "delete it to choose anew",
+                                       .what = "the all-reduce autotuning result",
+                                       .hint = "delete the file to rerun autotuning",
                                        .most_bytes = 1 << 20};
 
 /// What is tuned for. A choice that is given is kept, and measured like the others.

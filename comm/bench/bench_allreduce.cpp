@@ -182,8 +182,10 @@ std::vector<BenchSchedule> bench_schedules(const std::vector<std::string>& names
   chosen.reserve(wanted.size());
   for (const std::string& text : wanted) {
     if (named_part("allreduce", text).name == "auto") {
-      throw Error(Fault::config, "'auto' chooses for a training: it is no schedule of its own to measure",
-                  "name schedules, or none to measure all that it chooses from");
+      throw Error(Fault::config,
+                  "'auto' cannot be benchmarked: it selects one of the other all-reduce algorithms for a "
+                  "training run",
+                  "list the algorithms to measure, or omit the option to measure all of them");
     }
     chosen.push_back({text, schedule_called(text)});
   }

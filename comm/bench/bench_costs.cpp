@@ -54,13 +54,13 @@ std::string across_nodes(const Schedule& schedule) {
 }  // namespace
 
 std::string cost_table(const std::vector<std::string>& names) {
-  std::string text = "| schedule |";
+  std::string text = "| algorithm |";
   std::string line = "\n|---|";
   for (const int ranks : kRanks) {
     text += fmt::format(" {} ranks |", ranks);
     line += "---|";
   }
-  text += " leaves a node, 4 x 4 |" + line + "---|\n";
+  text += " inter-node traffic, 4 x 4 |" + line + "---|\n";
   for (const BenchSchedule& each : bench_schedules(names)) {
     if (each.schedule->library()) continue;
     text += fmt::format("| `{}` |", each.name);

@@ -98,7 +98,8 @@ void Pattern::check(int ranks, Dtype dtype) {
   // The largest sum, ranks * (period - 1), must be an exact integer of the type.
   const std::int64_t exact = dtype == Dtype::bf16 ? 256 : 1 << 24;
   if (ranks * (period_of(dtype) - 1) > exact) {
-    throw Error(Fault::config, fmt::format("sums over {} ranks are not exact in {}", ranks, name_of(dtype)),
+    throw Error(Fault::config,
+                fmt::format("all-reduce results over {} ranks are not exact in {}", ranks, name_of(dtype)),
                 "use f32");
   }
 }

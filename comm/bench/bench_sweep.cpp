@@ -14,13 +14,13 @@ namespace lockstep::comm {
 void check_sweep(const AllreduceBench& options) {
   if (options.min_bytes < 1 || options.max_bytes < options.min_bytes || options.factor < 2) {
     throw Error(Fault::config,
-                fmt::format("sizes from {} to {} bytes by factor {} are no sweep", options.min_bytes,
+                fmt::format("invalid size sweep: from {} to {} bytes by factor {}", options.min_bytes,
                             options.max_bytes, options.factor),
-                "give 1 <= min <= max and a factor of at least 2");
+                "use 1 <= min <= max and a factor of at least 2");
   }
   if (options.iterations < 1 || options.warmup < 0) {
-    throw Error(Fault::config, fmt::format("{} iterations measure nothing", options.iterations),
-                "give at least one");
+    throw Error(Fault::config, fmt::format("cannot benchmark with {} iterations", options.iterations),
+                "use at least 1 iteration");
   }
 }
 

@@ -15,7 +15,7 @@ void Codec::push(FlatSpan /*values*/, FlatSpan /*wire*/, FlatSpan /*nonfinite*/,
   throw Error(Fault::internal, "this codec does not encode into another rank's memory");
 }
 void Codec::reduce_chunk(const ChunkReduction& /*turn*/, Stream& /*stream*/) const {
-  throw Error(Fault::internal, "this codec does not sum in one pass");
+  throw Error(Fault::internal, "this codec does not support single-pass reduction");
 }
 
 }  // namespace lockstep::comm

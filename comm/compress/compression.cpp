@@ -60,9 +60,10 @@ void Compression::find_momentum() {
     for (const auto& group : entry->groups) kinds.insert(group->momentum());
   }
   if (kinds.size() > 1) {
-    throw Error(Fault::config, "compressors with and without their own momentum are mixed",
-                "let compress.rules choose only 'none' beside dgc or onebit_adam, or set "
-                "momentum of sign_vote and ef_sign to false");
+    throw Error(Fault::config,
+                "compressors that apply momentum themselves cannot be combined with compressors that do not",
+                "with dgc or onebit_adam, use only 'none' in compress.rules; with sign_vote or ef_sign, set "
+                "their momentum setting to false");
   }
   if (kinds.empty() || *kinds.begin() == MomentumKind::none) return;
   momentum_ = *kinds.begin();

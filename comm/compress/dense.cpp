@@ -7,23 +7,24 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kNoFeedback = {"feedback", SettingType::boolean, "false",
-                                 "error feedback: keep what rounding lost for the next step"};
+                                 "error feedback: carry the quantisation error over to the next step"};
 constexpr Setting kFeedback = {"feedback", SettingType::boolean, "true",
-                               "error feedback: keep what rounding lost for the next step"};
+                               "error feedback: carry the quantisation error over to the next step"};
 constexpr Setting kNearest = {"rounding", SettingType::text, "nearest",
-                              "to the nearest code, or at random without bias", "nearest|stochastic"};
+                              "rounding mode: round to nearest, or unbiased stochastic rounding",
+                              "nearest|stochastic"};
 
 constexpr Setting kCast[] = {kNoFeedback};
-constexpr Setting kInt8[] = {
-    kNoFeedback,
-    kNearest,
-    {"rotate", SettingType::boolean, "false", "random Hadamard transform of each block before rounding"}};
-constexpr Setting kInt4[] = {
-    kFeedback,
-    kNearest,
-    {"rotate", SettingType::boolean, "true", "random Hadamard transform of each block before rounding"}};
-constexpr Setting kQsgd[] = {kNoFeedback,
-                             {"bits", SettingType::integer, "8", "bits of a code: 4 or 8", "[4,8]"}};
+constexpr Setting kInt8[] = {kNoFeedback,
+                             kNearest,
+                             {"rotate", SettingType::boolean, "false",
+                              "apply a random Hadamard transform to each block before quantisation"}};
+constexpr Setting kInt4[] = {kFeedback,
+                             kNearest,
+                             {"rotate", SettingType::boolean, "true",
+                              "apply a random Hadamard transform to each block before quantisation"}};
+constexpr Setting kQsgd[] = {
+    kNoFeedback, {"bits", SettingType::integer, "8", "bits per quantised value: 4 or 8", "[4,8]"}};
 constexpr Setting kNatural[] = {kNoFeedback};
 
 class Dense final : public TwoShot {
@@ -69,7 +70,7 @@ std::unique_ptr<Compressor> make_int4(const Options& options, const CompressorCo
 std::unique_ptr<Compressor> make_qsgd(const Options& options, const CompressorContext& context) {
   const std::int64_t bits = options.integer("bits");
   if (bits != 4 && bits != 8)
-    throw Error(Fault::config, options.where("bits") + " is " + std::to_string(bits), "use 4 or 8");
+    throw Error(Fault::config, options.where("bits") + " is " + std::to_string(bits), "set it to 4 or 8");
   return make(options, context,
               {.kind = bits == 8 ? CodecKind::int8 : CodecKind::int4,
                .rounding = Rounding::stochastic,
@@ -81,16 +82,20 @@ std::unique_ptr<Compressor> make_natural(const Options& options, const Compresso
 
 }  // namespace
 
-const CompressorRegistry::Row kBf16{"bf16", "bfloat16 on the wire, two-shot; half the bytes", kCast,
-                                    make_bf16};
-const CompressorRegistry::Row kFp16{"fp16", "IEEE half on the wire, two-shot; half the bytes", kCast,
-                                    make_fp16};
-const CompressorRegistry::Row kInt8Row{"int8", "8-bit integers in scaled blocks of 256", kInt8, make_int8};
-const CompressorRegistry::Row kInt4Row{"int4", "4-bit integers in rotated, scaled blocks of 256", kInt4,
-                                       make_int4};
-const CompressorRegistry::Row kQsgdRow{"qsgd", "unbiased integers scaled by a block's length", kQsgd,
-                                       make_qsgd};
-const CompressorRegistry::Row kNaturalRow{"natural", "unbiased powers of two, 8 bits", kNatural,
-                                          make_natural};
+const CompressorRegistry::Row kBf16{
+    "bf16", "sends gradients as bfloat16 with a two-shot all-reduce; halves the traffic", kCast, make_bf16};
+const CompressorRegistry::Row kFp16{
+    "fp16", "sends gradients as IEEE float16 with a two-shot all-reduce; halves the traffic", kCast,
+    make_fp16};
+const CompressorRegistry::Row kInt8Row{"int8", "8-bit quantisation with one scale per block of 256 values",
+                                       kInt8, make_int8};
+const CompressorRegistry::Row kInt4Row{
+    "int4", "4-bit quantisation with a Hadamard rotation and one scale per block of 256 values", kInt4,
+    make_int4};
+const CompressorRegistry::Row kQsgdRow{
+    "qsgd", "QSGD: unbiased stochastic quantisation, scaled by the L2 norm of each block", kQsgd, make_qsgd};
+const CompressorRegistry::Row kNaturalRow{
+    "natural", "natural compression: unbiased rounding to powers of two, 8 bits per value", kNatural,
+    make_natural};
 
 }  // namespace lockstep::comm

@@ -17,10 +17,12 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"density", SettingType::real, "0.01", "part of a slot's elements that is sent", "(0,1]"},
-    {"warmup_steps", SettingType::integer, "200", "steps in which more is sent, in four equal stages",
-     "[0,inf)"},
-    {"mask", SettingType::boolean, "true", "forget the momentum of what was sent"},
+    {"density", SettingType::real, "0.01", "fraction of each gradient tensor's elements that is sent",
+     "(0,1]"},
+    {"warmup_steps", SettingType::integer, "200",
+     "warm-up steps, during which the density decreases in four equal stages", "[0,inf)"},
+    {"mask", SettingType::boolean, "true",
+     "momentum factor masking: reset the momentum of the elements that were sent"},
 };
 constexpr std::array kStages{0.25, 0.0625, 0.015625, 0.00390625};
 
@@ -112,7 +114,8 @@ bool fits(const CompressorContext& context) { return context.momentum.kind == Mo
 
 }  // namespace
 
-const CompressorRegistry::Row kDgc{"dgc", "largest values of accumulated momentum, with warm-up", kSettings,
-                                   make, fits};
+const CompressorRegistry::Row kDgc{
+    "dgc", "Deep Gradient Compression: top-k of the accumulated momentum, with warm-up", kSettings, make,
+    fits};
 
 }  // namespace lockstep::comm

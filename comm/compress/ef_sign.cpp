@@ -10,10 +10,11 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"feedback", SettingType::boolean, "true", "error feedback: keep what rounding lost for the next step"},
+    {"feedback", SettingType::boolean, "true",
+     "error feedback: carry the quantisation error over to the next step"},
     {"momentum", SettingType::boolean, "true",
-     "with optimizer adamw and feedback: signs of the first moment, and exact steps ever more rarely for the "
-     "second; false: of gradients"},
+     "with optimizer adamw and error feedback, send signs of the first moment and update the second moment "
+     "in increasingly rare uncompressed steps; false: send signs of gradients"},
 };
 
 class EfSign final : public TwoShot {
@@ -32,6 +33,7 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 
 }  // namespace
 
-const CompressorRegistry::Row kEfSign{"ef_sign", "one bit and a block's mean magnitude", kSettings, make};
+const CompressorRegistry::Row kEfSign{
+    "ef_sign", "EF-SignSGD: one sign bit per value and the mean magnitude of each block", kSettings, make};
 
 }  // namespace lockstep::comm

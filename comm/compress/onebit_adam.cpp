@@ -16,6 +16,6 @@ bool fits(const CompressorContext& context) { return context.momentum.kind == Mo
 }  // namespace
 
 const CompressorRegistry::Row kOneBitAdam{
-    "onebit_adam", "signs of Adam's first moment; for optimizer onebit_adam", {}, make, fits};
+    "onebit_adam", "1-bit Adam: signs of the first moment; requires optimizer onebit_adam", {}, make, fits};
 
 }  // namespace lockstep::comm

@@ -17,9 +17,11 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"rank", SettingType::integer, "16", "columns of the factors", "[1,64]"},
-    {"min_ratio", SettingType::real, "2", "slots that shrink less are sent whole", "[1,inf)"},
-    {"feedback", SettingType::boolean, "true", "error feedback: keep what was not sent for the next step"},
+    {"rank", SettingType::integer, "16", "rank of the low-rank approximation (columns per factor)", "[1,64]"},
+    {"min_ratio", SettingType::real, "2",
+     "minimum compression ratio; tensors that would shrink less are sent uncompressed", "[1,inf)"},
+    {"feedback", SettingType::boolean, "true",
+     "error feedback: carry the unsent residual over to the next step"},
 };
 
 /// One slot as a matrix, and where its factors lie in their arrays.
@@ -228,7 +230,7 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 
 }  // namespace
 
-const CompressorRegistry::Row kPowerSgd{"powersgd", "low-rank factors by power iteration with a warm start",
-                                        kSettings, make};
+const CompressorRegistry::Row kPowerSgd{
+    "powersgd", "PowerSGD: low-rank approximation by warm-started power iteration", kSettings, make};
 
 }  // namespace lockstep::comm

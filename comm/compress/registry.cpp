@@ -6,12 +6,12 @@ namespace lockstep::comm {
 namespace {
 
 std::unique_ptr<Compressor> no_compressor(const Options&, const CompressorContext&) {
-  throw Error(Fault::internal, "'none' and 'auto' stand for compressors, they are none");
+  throw Error(Fault::internal, "'none' and 'auto' are placeholders and cannot be created as compressors");
 }
 
-constexpr CompressorRegistry::Row kNone{"none", "exact sums", {}, no_compressor};
+constexpr CompressorRegistry::Row kNone{"none", "no gradient compression", {}, no_compressor};
 constexpr CompressorRegistry::Row kAuto{
-    "auto", "bf16 or int8 where a trial at the start says that it pays", {}, no_compressor};
+    "auto", "bf16 or int8 if a benchmark at start-up shows a speed-up, otherwise none", {}, no_compressor};
 
 }  // namespace
 

@@ -1,7 +1,6 @@
-// State that a step changes and may have to give back. Whether a step counts (its sum was finite) is known
-// only after its buckets were exchanged. So a compressor changes `current` and leaves `committed` as it was;
-// the next step begins by committing the change when the last step was accepted, and by restoring it
-// otherwise.
+// Compressor state that can be rolled back. Whether a step is accepted (its gradients were finite) is known
+// only after its buckets were exchanged. A compressor therefore modifies `current` and leaves `committed`
+// unchanged; the next step first commits the change if the last step was accepted, or else reverts it.
 #pragma once
 
 #include <cstdint>

@@ -24,14 +24,14 @@ SlotRules::SlotRules(const CompressionOptions& options)
   for (const std::string& rule : options.rules) {
     const std::size_t equal = rule.find('=');
     if (equal == std::string::npos || equal == 0) {
-      throw Error(Fault::config, "compression rule '" + rule + "' is not a pattern and a compressor",
-                  "write for instance \"head.*=none\"");
+      throw Error(Fault::config, "compression rule '" + rule + "' is not of the form pattern=compressor",
+                  "write, for example, \"head.*=none\"");
     }
     const std::string name = rule.substr(equal + 1);
     static_cast<void>(compressors().row(name));
     if (name == "auto") {
-      throw Error(Fault::config, "compression rule '" + rule + "' leaves the choice open",
-                  "only compress.name may be auto");
+      throw Error(Fault::config, "compression rule '" + rule + "' cannot use 'auto'",
+                  "use a specific compressor in the rule; only compress.name may be auto");
     }
     rules_.emplace_back(rule.substr(0, equal), name);
   }

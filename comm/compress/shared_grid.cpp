@@ -15,20 +15,22 @@ namespace {
 constexpr std::int64_t kBlock = 1024;
 
 constexpr Setting kSettings[] = {
-    {"bits", SettingType::integer, "8", "of an element on the wire: 8 or 16", "[8,16]"},
-    {"rounding", SettingType::text, "nearest", "to the nearest code, or at random without bias",
-     "nearest|stochastic"},
-    {"feedback", SettingType::boolean, "true", "error feedback: keep what rounding lost for the next step"},
+    {"bits", SettingType::integer, "8", "bits per transmitted value: 8 or 16", "[8,16]"},
+    {"rounding", SettingType::text, "nearest",
+     "rounding mode: round to nearest, or unbiased stochastic rounding", "nearest|stochastic"},
+    {"feedback", SettingType::boolean, "true",
+     "error feedback: carry the quantisation error over to the next step"},
 };
 
 Grid grid_of(const Options& options, int ranks) {
   const std::int64_t bits = options.integer("bits");
   if (bits != 8 && bits != 16)
-    throw Error(Fault::config, options.where("bits") + " is " + std::to_string(bits), "use 8 or 16");
+    throw Error(Fault::config, options.where("bits") + " is " + std::to_string(bits), "set it to 8 or 16");
   const int levels = ((1 << (bits - 1)) - 1) / ranks;
   if (levels < 1) {
     throw Error(Fault::config,
-                "sums of " + std::to_string(ranks) + " ranks do not fit " + std::to_string(bits) + " bits",
+                "an all-reduce over " + std::to_string(ranks) + " ranks would overflow " +
+                    std::to_string(bits) + " bits",
                 "set compress.shared_grid.bits to 16");
   }
   return {static_cast<int>(bits), levels, options.text("rounding") == "stochastic"};
@@ -77,7 +79,9 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 
 }  // namespace
 
-const CompressorRegistry::Row kSharedGrid{"shared_grid", "integers on a shared grid: exact sums in any order",
-                                          kSettings, make};
+const CompressorRegistry::Row kSharedGrid{
+    "shared_grid",
+    "integer quantisation with a scale shared by all ranks; the result is independent of reduction order",
+    kSettings, make};
 
 }  // namespace lockstep::comm

@@ -24,11 +24,11 @@ namespace {
 constexpr std::int64_t kBlock = 1024;  // as ef_sign's
 
 constexpr Setting kSettings[] = {
-    {"magnitude", SettingType::text, "mean", "of a vote: the mean magnitude of a block of 1024, or 1",
-     "mean|unit"},
+    {"magnitude", SettingType::text, "mean",
+     "magnitude given to each voted sign: the mean magnitude of its block of 1024 values, or 1", "mean|unit"},
     {"momentum", SettingType::boolean, "true",
-     "vote on each rank's momentum, made in the optimizer's place (sgd, adamw); false, and with other "
-     "optimizers: on gradients"},
+     "vote on the signs of each rank's momentum, which replaces the optimizer's own (sgd, adamw); if false, "
+     "or with other optimizers, vote on the signs of gradients"},
 };
 
 class SignVote final : public TwoShot {
@@ -117,7 +117,8 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 
 }  // namespace
 
-const CompressorRegistry::Row kSignVote{"sign_vote", "signs by majority vote, one bit up and two down",
-                                        kSettings, make};
+const CompressorRegistry::Row kSignVote{
+    "sign_vote", "signSGD with majority vote: 1 bit per value for the votes, 2 bits for the result",
+    kSettings, make};
 
 }  // namespace lockstep::comm

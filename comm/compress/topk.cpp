@@ -19,21 +19,23 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting density(const char* fallback) {
-  return {"density", SettingType::real, fallback, "part of a slot's elements that is sent", "(0,1]"};
+  return {"density", SettingType::real, fallback, "fraction of each gradient tensor's elements that is sent",
+          "(0,1]"};
 }
 constexpr Setting kFeedback = {"feedback", SettingType::boolean, "true",
-                               "error feedback: keep what was not sent for the next step"};
+                               "error feedback: carry the unsent residual over to the next step"};
 constexpr Setting kTopK[] = {density("0.1"), kFeedback};
-constexpr Setting kSharedTopK[] = {
-    density("0.4"),
-    kFeedback,
-    {"filter", SettingType::real, "1",
-     "share of the new rest that enters the residual; below 1 it filters noise of large batches", "(0,1]"}};
-constexpr Setting kRandomK[] = {
-    density("0.5"),
-    kFeedback,
-    {"adam_feedback", SettingType::boolean, "false",
-     "error feedback with optimizer adamw too; false: there what is sent stands for all (1/density)"}};
+constexpr Setting kSharedTopK[] = {density("0.4"),
+                                   kFeedback,
+                                   {"filter", SettingType::real, "1",
+                                    "weight of the new error in the error-feedback residual; below 1 it "
+                                    "low-pass filters the noise of large-batch training",
+                                    "(0,1]"}};
+constexpr Setting kRandomK[] = {density("0.5"),
+                                kFeedback,
+                                {"adam_feedback", SettingType::boolean, "false",
+                                 "use error feedback with optimizer adamw too; if false, adamw gets the sent "
+                                 "values scaled by 1/density instead"}};
 
 bool keeps_rest(const Options& options, const CompressorContext& context) {
   const bool adam = context.momentum.kind == MomentumKind::average;
@@ -164,12 +166,13 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 
 }  // namespace
 
-const CompressorRegistry::Row kTopKRow{"topk", "each rank's largest values with their indices", kTopK,
-                                       make<TopK>};
+const CompressorRegistry::Row kTopKRow{
+    "topk", "top-k sparsification: each rank sends its largest values and their indices", kTopK, make<TopK>};
 const CompressorRegistry::Row kSharedTopKRow{
-    "shared_topk", "values at one rank's largest (ScaleCom): bytes do not grow with ranks", kSharedTopK,
-    make<SharedTopK>};
-const CompressorRegistry::Row kRandomKRow{"random_k", "values at shared random indices", kRandomK,
-                                          make<RandomK>};
+    "shared_topk",
+    "top-k with indices chosen by one rank (ScaleCom): traffic does not grow with the number of ranks",
+    kSharedTopK, make<SharedTopK>};
+const CompressorRegistry::Row kRandomKRow{
+    "random_k", "random-k sparsification with the same indices on all ranks", kRandomK, make<RandomK>};
 
 }  // namespace lockstep::comm

@@ -69,12 +69,13 @@ CompressorChoice judge_trials(const std::vector<Trial>& trials) {
                             trial.seconds * 1e3, static_cast<double>(trial.wire_bytes) * 1e-6);
   }
   if (best == trials.end() || best->seconds > kWorthwhile * exact.seconds) {
-    return {"none",
-            "compression does not pay on this link: rounding costs what fewer bytes save (" + measured + ")"};
+    return {"none", "compression gives no speed-up on this link: encoding costs as much time as it saves (" +
+                        measured + ")"};
   }
-  return {best->compressor,
-          fmt::format("{} pays on this link: an exchange takes {:.2f} of the exact one's time ({})",
-                      best->compressor, best->seconds / exact.seconds, measured)};
+  return {
+      best->compressor,
+      fmt::format("{} is faster on this link: a gradient exchange takes {:.2f} x the uncompressed time ({})",
+                  best->compressor, best->seconds / exact.seconds, measured)};
 }
 
 }  // namespace lockstep::comm

@@ -1,7 +1,7 @@
-// How ranks notice in seconds that one is gone. Ranks form a ring, and each keeps a connection to the next
-// over which nothing is sent while all is well: the operating system closes it when a process ends, however
-// it ends, and gives it up when a host does not answer. A process that is stopped, computes or writes keeps
-// it, so nothing of that is ever taken for a loss. News of a loss goes around the ring.
+// Detects a failed rank within seconds. The ranks form a ring in which each holds an idle connection to the
+// next. The operating system closes it when a process exits for any reason, and times it out when a host
+// stops responding. A stopped or busy process keeps its connection, so it is never mistaken for a failure.
+// Failure notices are forwarded around the ring.
 #pragma once
 
 #include <array>
@@ -14,7 +14,7 @@
 
 namespace lockstep::comm {
 
-/// Where a rank listens. Trivially copyable: ranks gather them.
+/// A rank's listening address. Trivially copyable, so that it can be all-gathered.
 struct Contact {
   std::array<char, 64> host{};               ///< name of the machine, zero-terminated
   std::array<std::uint32_t, 8> addresses{};  ///< IPv4, in network order; 0: none
@@ -23,40 +23,40 @@ struct Contact {
   std::uint16_t port = 0;  ///< in network order; 0: it does not listen
 };
 
-/// A rank that is gone.
+/// A failed rank.
 struct Loss {
   enum class Kind : std::int32_t {
-    ended,   ///< its process is gone, and it said nothing
-    silent,  ///< its host does not answer
-    failed,  ///< it ended by an error, which is for it to tell
+    ended,   ///< its process terminated without notice
+    silent,  ///< its host does not respond
+    failed,  ///< it exited with an error, which it reports itself
   };
   int rank = 0;
   Kind kind = Kind::ended;
-  bool mine = false;  ///< it is for this rank to tell: of each loss one rank is at most
+  bool mine = false;  ///< this rank should report the failure; true on at most one rank
 };
 
 class Lifeline {
  public:
-  /// How long a host may be silent before it counts as lost: networks recover within seconds.
+  /// Seconds without a response before a host counts as failed; transient network faults are shorter.
   static constexpr int kSilentFor_s = 15;
 
-  /// Listens; on the loopback device alone when `alone`: all ranks share this machine.
+  /// Starts listening. `alone`: all ranks are on this machine, so only the loopback interface is used.
   explicit Lifeline(bool alone);
   Lifeline(const Lifeline&) = delete;
   Lifeline& operator=(const Lifeline&) = delete;
   ~Lifeline() { leave(false); }
 
-  /// Where the others find this rank.
+  /// This rank's listening address.
   [[nodiscard]] const Contact& contact() const noexcept { return contact_; }
-  /// Once. Connects to the next rank in the background; where that is impossible, neither watches the other.
-  /// `secret` is the same on all ranks of the job: strangers do not know it, and are sent away. `lost` is
-  /// called at most once, by a thread of the lifeline's.
+  /// Call once. Connects to the next rank in the background; if that fails, neither monitors the other.
+  /// `secret` is shared by all ranks of the job, and connections without it are rejected. `lost` is called at
+  /// most once, from the monitoring thread.
   void join(int rank, std::vector<Contact> contacts, std::uint64_t secret,
             std::function<void(const Loss&)> lost);
-  /// Says goodbye, so that nobody takes this rank for lost, or that it has `failed`: what dies after that is
-  /// no news. Returns at once.
+  /// Announces a clean exit or, with `failed`, an exit with an error. Later failures are not reported. Does
+  /// not block.
   void leave(bool failed);
-  /// Connections to neighbours, 0 to 2. Any thread.
+  /// Number of connected neighbours, 0 to 2. Thread-safe.
   [[nodiscard]] int neighbours() const noexcept { return neighbours_; }
 
  private:
@@ -64,15 +64,15 @@ class Lifeline {
   struct Message {
     std::uint64_t secret = 0;
     Word word = Word::hello;
-    std::int32_t rank = 0;  ///< of the sender, or the lost one
+    std::int32_t rank = 0;  ///< the sender, or the failed rank
     Loss::Kind kind = Loss::Kind::ended;
     std::int32_t unused = 0;
   };
   enum class Stage { calling, greeting, met };
-  /// A connection to a neighbour, or one that may turn out to be that.
+  /// A connection to a neighbour, possibly not yet verified.
   struct Link {
     int socket = -1;
-    bool to_next = false;  ///< this rank called the next one; else somebody called this rank
+    bool to_next = false;  ///< outgoing connection to the next rank; otherwise incoming
     Stage stage = Stage::calling;
   };
 
@@ -94,7 +94,7 @@ class Lifeline {
 
   Contact contact_;
   int listener_ = -1;
-  int wake_ = -1;  ///< an eventfd: the thread is to end
+  int wake_ = -1;  ///< an eventfd that stops the thread
   int rank_ = 0;
   std::vector<Contact> contacts_;
   std::uint64_t secret_ = 0;

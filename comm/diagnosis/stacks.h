@@ -1,5 +1,5 @@
-// Where the threads of this process are: each is asked by a signal and notes its own stack, so that no
-// debugger is needed.
+// Stack traces of this process's threads, without a debugger: each thread records its own in a signal
+// handler.
 #pragma once
 
 #include <string>
@@ -9,16 +9,16 @@ namespace lockstep::comm {
 
 struct ThreadStack {
   std::string name;                 ///< as debuggers show it: "communication"
-  bool waits = false;               ///< it slept when it was asked
-  std::vector<std::string> frames;  ///< innermost first; empty: the thread did not answer
+  bool waits = false;               ///< it was sleeping when sampled
+  std::vector<std::string> frames;  ///< innermost first; empty: the thread did not respond
 };
 
-/// Of all threads, the main thread first. Takes milliseconds, and at most a second where
-/// threads do not answer. One call at a time.
+/// Samples all threads, the main thread first. Takes milliseconds, or at most a second if threads do not
+/// respond. Must not be called concurrently.
 [[nodiscard]] std::vector<ThreadStack> stacks_of_threads();
 
-/// What a rank does, in a few words: "main: evaluate < run_train; compute: convolve < forward". Threads that
-/// wait for others are left out unless all do.
+/// A one-line summary: "main: evaluate < run_train; compute: convolve < forward". Waiting threads are omitted
+/// unless all are waiting.
 [[nodiscard]] std::string busy_text(const std::vector<ThreadStack>& stacks);
 
 }  // namespace lockstep::comm

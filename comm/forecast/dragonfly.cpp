@@ -6,9 +6,9 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"group", SettingType::integer, "64", "nodes of a group", "[1,inf)"},
+    {"group", SettingType::integer, "64", "nodes per group", "[1,inf)"},
     {"taper", SettingType::real, "2",
-     "how many times as fast a group's nodes are as its links to other groups", "(0,inf)"},
+     "ratio of a group's total node bandwidth to its bandwidth to other groups", "(0,inf)"},
 };
 
 /// Link a * groups + b leads from group a to group b.

@@ -1,5 +1,5 @@
-// What connects nodes beyond the link of each: links that messages of several nodes share. A message takes
-// one way; a link that carries more than it is wide makes all messages on it slower.
+// The network topology: links shared by the traffic of several nodes. Each message takes one route, and an
+// oversubscribed link slows down all messages on it.
 #pragma once
 
 #include <vector>
@@ -11,15 +11,15 @@ namespace lockstep::comm {
 class Fabric {
  public:
   virtual ~Fabric() = default;
-  /// Shared links; their numbers are 0 and up.
+  /// Number of shared links, which are indexed from 0.
   [[nodiscard]] virtual int links() const noexcept = 0;
-  /// How many times as fast as the link of one node.
+  /// Bandwidth as a multiple of one node's link.
   [[nodiscard]] virtual double width(int link) const noexcept = 0;
-  /// Appends the links that a message takes from a node to another one.
+  /// Appends the links on the route between two different nodes.
   virtual void route(int from, int to, std::vector<int>& way) const = 0;
 };
 
-/// The table of fabrics. A row is made for a number of nodes.
+/// The registry of fabrics. The factory argument is the number of nodes.
 using FabricRegistry = Registry<Fabric, int>;
 [[nodiscard]] const FabricRegistry& fabrics();
 

@@ -6,9 +6,9 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"leaf", SettingType::integer, "16", "nodes on a leaf switch", "[1,inf)"},
+    {"leaf", SettingType::integer, "16", "nodes per leaf switch", "[1,inf)"},
     {"oversubscription", SettingType::real, "1",
-     "how many times as fast a leaf's nodes are as its links upwards", "[1,inf)"},
+     "ratio of a leaf switch's total node bandwidth to its uplink bandwidth", "[1,inf)"},
 };
 
 /// Links 2 i and 2 i + 1 lead up from leaf i and down to it.
@@ -39,7 +39,7 @@ std::unique_ptr<Fabric> make_fat_tree(const Options& options, int nodes) {
 
 }  // namespace
 
-const FabricRegistry::Row kFatTree{"fat_tree", "nodes on leaf switches, whose links upwards may be few",
+const FabricRegistry::Row kFatTree{"fat_tree", "nodes on leaf switches whose uplinks may be oversubscribed",
                                    kSettings, make_fat_tree};
 
 }  // namespace lockstep::comm

@@ -1,5 +1,4 @@
-// The all-gather of compressed payloads in the shape of a schedule, so that it runs in virtual time like a
-// sum.
+// The all-gather of compressed payloads as a Schedule, so that it can be simulated like an all-reduce.
 #pragma once
 
 #include <memory>
@@ -8,7 +7,7 @@
 
 namespace lockstep::comm {
 
-/// `count` of its plans: elements that each rank gives to all others.
+/// In its plans, `count` is the number of elements that each rank contributes.
 [[nodiscard]] std::unique_ptr<Schedule> make_gather_schedule();
 
 }  // namespace lockstep::comm

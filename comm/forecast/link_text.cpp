@@ -37,8 +37,8 @@ Line link_called(const std::string& text) {
   const std::optional<double> latency =
       comma == text.size() ? kUsualLatency_s : quantity(std::string_view(text).substr(comma + 1), kTimes);
   if (!speed || *speed <= 0 || !latency)
-    throw Error(Fault::config, "'" + excerpt(text) + "' is not a link",
-                "write speed and latency, such as 100Gbit,2us or 12.5GB,2us");
+    throw Error(Fault::config, "'" + excerpt(text) + "' is not a link specification",
+                "specify bandwidth and latency, such as 100Gbit,2us or 12.5GB,2us");
   return {*latency, 1 / *speed};
 }
 

@@ -1,4 +1,4 @@
-// A link as people write it: "100Gbit,2us".
+// Parses link specifications such as "100Gbit,2us".
 #pragma once
 
 #include <string>
@@ -7,11 +7,11 @@
 
 namespace lockstep::comm {
 
-/// The latency of a link that names none: MPI over a fast network.
+/// The default latency, typical of MPI on a fast network.
 inline constexpr double kUsualLatency_s = 2e-6;
 
-/// Speed in Kbit, Mbit, Gbit, Tbit or KB, MB, GB, TB a second, by powers of 1000; then, after a comma, the
-/// latency of a message in ns, us, ms or s. Throws Fault::config for other texts.
+/// Bandwidth in Kbit, Mbit, Gbit, Tbit or KB, MB, GB, TB per second (powers of 1000), optionally followed by
+/// a comma and the latency in ns, us, ms or s. Throws Fault::config for anything else.
 [[nodiscard]] Line link_called(const std::string& text);
 
 }  // namespace lockstep::comm

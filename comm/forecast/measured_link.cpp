@@ -70,8 +70,8 @@ MeasuredLink measured_link(const std::string& text, const std::string& file) try
     if (alone(each) || !some_alone) points.emplace_back(each.bytes, each.seconds);
   }
   if (points.size() < 2)
-    throw Error(Fault::config, "'" + file + "' has no two sums by messages between ranks",
-                "measure some: mpirun -n 2 lockstep bench allreduce --schedule ring --json " + file);
+    throw Error(Fault::config, "'" + file + "' has fewer than two measurements of a message-based all-reduce",
+                "measure them with: mpirun -n 2 lockstep bench allreduce --schedule ring --json " + file);
   MeasuredLink link{.line = fit_line(points), .ranks = measured.at("ranks")};
   if (some_alone) link.crowding = crowding_of(messages, link.line);
   std::vector<double> errors;
@@ -79,8 +79,8 @@ MeasuredLink measured_link(const std::string& text, const std::string& file) try
   link.error = middle_of(std::move(errors));
   return link;
 } catch (const nlohmann::json::exception&) {
-  throw Error(Fault::config, "'" + file + "' is not what `lockstep bench allreduce --json` writes",
-              "measure anew with --json " + file);
+  throw Error(Fault::config, "'" + file + "' is not an output file of `lockstep bench allreduce --json`",
+              "rerun the benchmark with --json " + file);
 }
 
 }  // namespace lockstep::comm

@@ -1,5 +1,5 @@
-// The link between ranks from a measurement: the latency and speed of a message that explain what
-// `bench allreduce --json` measured, by the messages that each schedule sends.
+// Fits a link's latency and bandwidth to the output of `bench allreduce --json`, using the messages that each
+// algorithm sends.
 #pragma once
 
 #include <string>
@@ -10,13 +10,13 @@ namespace lockstep::comm {
 
 struct MeasuredLink {
   Line line;
-  double crowding = 0;  ///< see VirtualNetwork; 0 unless shots between three ranks or more were measured
-  double error = 0;     ///< median difference between sums by this line and measured ones, as a part of these
-  int ranks = 0;        ///< that were measured
+  double crowding = 0;  ///< see VirtualNetwork; 0 unless one- or two-shot was measured on 3 or more ranks
+  double error = 0;     ///< median relative error of the fitted all-reduce times
+  int ranks = 0;        ///< in the measurement
 };
 
-/// `text` holds what the benchmark wrote to `file`. Sums that send no messages of their own are left out.
-/// Throws Fault::config when nothing is left.
+/// `text` is the content of `file`. Ignores algorithms that send no messages themselves. Throws Fault::config
+/// if no measurement remains.
 [[nodiscard]] MeasuredLink measured_link(const std::string& text, const std::string& file);
 
 }  // namespace lockstep::comm

@@ -1,6 +1,6 @@
-// What all ranks do in each round of a sum, taken from the schedule's own plans: the messages that a
-// transport would carry, without their contents. A schedule that tells single rounds is asked for them one by
-// one; the plans of others are kept, which are short.
+// The messages of all ranks in each round of an all-reduce, without payloads, taken from the algorithm's
+// plans. Rounds are generated on demand if the algorithm supports that; the other algorithms have short
+// plans, which are stored.
 #pragma once
 
 #include <cstdint>
@@ -13,7 +13,7 @@ namespace lockstep::comm {
 
 class PlannedSum {
  public:
-  /// Both are lent. Throws Fault::config where the schedule does not fit the ranks.
+  /// Keeps non-owning references. Throws Fault::config if the algorithm does not support the topology.
   PlannedSum(const Schedule& schedule, const Topology& topology, std::int64_t count);
 
   [[nodiscard]] std::int64_t rounds() const noexcept { return rounds_; }
@@ -24,7 +24,7 @@ class PlannedSum {
   const Schedule& schedule_;
   const Topology& topology_;
   std::int64_t count_, rounds_;
-  std::vector<WholeRound> kept_;  ///< by round; empty: the schedule tells single rounds
+  std::vector<WholeRound> kept_;  ///< per round; empty if rounds are generated on demand
   WholeRound told_;
 };
 

@@ -20,7 +20,10 @@ std::unique_ptr<Fabric> make_full(const Options& /*options*/, int /*nodes*/) {
 
 const FabricRegistry& fabrics() {
   static const FabricRegistry::Row kRows[] = {
-      {"full", "every node at full speed to any other", {}, make_full}, kFatTree, kDragonfly, kTorus};
+      {"full", "non-blocking network with full bisection bandwidth", {}, make_full},
+      kFatTree,
+      kDragonfly,
+      kTorus};
   static const FabricRegistry kTable("fabric", kRows);
   return kTable;
 }

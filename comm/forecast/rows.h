@@ -1,4 +1,4 @@
-// Rows of the table of fabrics, each defined in a file of its own.
+// Entries of the fabric registry, each defined in its own file.
 #pragma once
 
 #include "comm/forecast/fabric.h"

@@ -8,8 +8,10 @@ namespace lockstep::comm {
 namespace {
 
 constexpr Setting kSettings[] = {
-    {"x", SettingType::integer, "0", "nodes along x; 0: the nearest to a cube", "[0,inf)"},
-    {"y", SettingType::integer, "0", "nodes along y; 0: the nearest to a cube", "[0,inf)"},
+    {"x", SettingType::integer, "0", "nodes along x; 0: make the torus as close to a cube as possible",
+     "[0,inf)"},
+    {"y", SettingType::integer, "0", "nodes along y; 0: make the torus as close to a cube as possible",
+     "[0,inf)"},
 };
 
 /// The divisor of `count` that is nearest below its `root`-th root.
@@ -28,9 +30,9 @@ class Torus3d final : public Fabric {
       if (wanted == 0) return near_root(count, root);
       if (count % wanted != 0)
         throw Error(Fault::config,
-                    options.where(key) + ": " + std::to_string(count) + " nodes do not divide by " +
+                    options.where(key) + ": " + std::to_string(count) + " nodes are not divisible by " +
                         std::to_string(wanted),
-                    "choose a divisor, or 0");
+                    "set it to a divisor of that node count, or to 0");
       return static_cast<int>(wanted);
     };
     sides_[0] = side("x", nodes, 3);
@@ -67,7 +69,7 @@ std::unique_ptr<Fabric> make_torus3d(const Options& options, int nodes) {
 
 }  // namespace
 
-const FabricRegistry::Row kTorus{"torus", "a three-dimensional grid of nodes with links to neighbours alone",
+const FabricRegistry::Row kTorus{"torus", "3-D torus in which each node is linked only to its neighbours",
                                  kSettings, make_torus3d};
 
 }  // namespace lockstep::comm

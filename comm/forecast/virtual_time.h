@@ -1,10 +1,10 @@
-// A sum in virtual time: when each rank would hold it, computed from the schedule's plans. No transport, no
-// data, no thread a rank.
+// Simulates an all-reduce: computes from the algorithm's plans when each rank would finish, without a
+// transport, data or threads.
 //
-// A rank begins a round when its last one has ended. Its messages leave one after another, each with the
-// latency and at the speed of the link. Where messages of a round share a link (the port of the receiver, the
-// link of a node, links of the fabric), all of them have arrived when that link has carried them all. A round
-// ends for a rank when what it sends and receives has arrived and is added.
+// A rank starts a round when its previous one has ended. It sends its messages in sequence, each with the
+// link's latency and bandwidth. Messages of a round that share a link (the receiver's port, a node's link,
+// fabric links) all arrive when that link has carried them all. A rank's round ends when its sends and
+// receives are complete and the received data is reduced.
 #pragma once
 
 #include <memory>
@@ -17,16 +17,16 @@
 
 namespace lockstep::comm {
 
-/// Ranks, and what is between them.
+/// The simulated ranks and their network.
 struct VirtualNetwork {
   Topology topology = 1;
-  Line inside;                           ///< a message between ranks of a node
-  Line across;                           ///< between nodes: the link of a node, which its ranks share
-  double add_s_per_byte = 0;             ///< of summing what arrived
+  Line inside;                           ///< intra-node link
+  Line across;                           ///< inter-node link, shared by the ranks of a node
+  double add_s_per_byte = 0;             ///< cost of reducing received data
   std::shared_ptr<const Fabric> fabric;  ///< null: full bisection bandwidth
   int element_bytes = 4;                 ///< on the wire
-  /// The part by which the link of a node is slower for each further message that it carries at once: over
-  /// TCP they do not end together.
+  /// Relative slowdown of a node's link per additional concurrent message: TCP streams do not finish
+  /// together.
   double crowding = 0;
 
   [[nodiscard]] double bytes_of(std::int64_t elements) const noexcept {
@@ -34,12 +34,12 @@ struct VirtualNetwork {
   }
 };
 
-/// By rank: when it holds the sum of `count` elements. `start`: when each is ready for it; empty: at 0.
-/// Throws Fault::config where the schedule does not fit the ranks.
+/// Each rank's finish time for an all-reduce of `count` elements. `start`: each rank's start time; empty: 0.
+/// Throws Fault::config if the algorithm does not support the topology.
 [[nodiscard]] std::vector<double> sum_ends_s(const Schedule& schedule, const VirtualNetwork& network,
                                              std::int64_t count, std::span<const double> start = {});
 
-/// The latest of them.
+/// The latest finish time.
 [[nodiscard]] double sum_s(const Schedule& schedule, const VirtualNetwork& network, std::int64_t count);
 
 }  // namespace lockstep::comm

@@ -59,8 +59,8 @@ WireShares wire_shares(const SlotLayout& layout, const Bucket& bucket, const Com
   constexpr double kBytes = sizeof(float);
   if (!options.any()) return {.summed = kBytes * static_cast<double>(bucket.range.count)};
   if (options.name == "auto")
-    throw Error(Fault::config, "'auto' tries compressors on the link, which a forecast has not",
-                "name one, such as int8: --set compress.name=int8");
+    throw Error(Fault::config, "cannot forecast compressor 'auto', which needs to benchmark a real link",
+                "choose a specific compressor, for example --set compress.name=int8");
   const auto slots = layout.slots().subspan(static_cast<std::size_t>(bucket.first_slot),
                                             static_cast<std::size_t>(bucket.last_slot - bucket.first_slot));
   WireShares all;

@@ -24,7 +24,7 @@ void check_nccl(ncclResult_t result, const char* call, ncclComm_t comm) {
   throw Error(Fault::communication,
               fmt::format("{} failed: {}{}{}", call, ncclGetErrorString(result),
                           more != nullptr && *more != 0 ? ": " : "", more != nullptr ? more : ""),
-              "run once with NCCL_DEBUG=INFO to see what NCCL found; two ranks on one GPU are not possible");
+              "rerun with NCCL_DEBUG=INFO for details; NCCL does not support two ranks on one GPU");
 }
 
 Communicator::Communicator(const ncclUniqueId& id, int rank, int ranks, const CommunicatorOptions& options) {
@@ -45,7 +45,8 @@ Communicator::~Communicator() {
 }
 
 ncclComm_t Communicator::get() const {
-  if (aborted_) throw Error(Fault::communication, "NCCL was given up after a wait that expired or an error");
+  if (aborted_)
+    throw Error(Fault::communication, "the NCCL communicator was aborted after a timeout or an error");
   return comm_;
 }
 

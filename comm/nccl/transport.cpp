@@ -176,7 +176,7 @@ ncclUniqueId shared_id(std::unique_ptr<Transport> host) {
 std::unique_ptr<Transport> make_nccl_transport(const Options& options, World& world,
                                                const TransportSite& site) {
   if (site.device.kind != DeviceKind::cuda)
-    throw Error(Fault::config, "transport 'nccl' moves GPU buffers, but the device is the CPU",
+    throw Error(Fault::config, "transport 'nccl' requires a GPU, but the device is the CPU",
                 "set transport: auto, or device: cuda");
   cuda::use(site.device);
   const CommunicatorOptions wanted{static_cast<int>(options.integer("min_ctas")),

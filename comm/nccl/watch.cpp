@@ -70,7 +70,7 @@ void NcclWatch::serve() {
       give_up(watched,
               Error(Fault::communication,
                     std::string(watched.operation.name) + ": NCCL failed: " + ncclGetErrorString(error),
-                    "a peer or a link broke; see the other ranks' logs"));
+                    "check the other ranks' logs for a failed rank or network link"));
     }
     return;
   }

@@ -130,7 +130,7 @@ void launch_one_shot(const Call& call, Dtype dtype, void* data, std::int64_t cou
     one_shot_kernel<T, kMembers>
         <<<blocks, kLineThreads, 0, on>>>(call, static_cast<T*>(data), count, at_boundary(data, kLineBytes));
   });
-  cuda::check_launch("one-shot sum");
+  cuda::check_launch("one-shot all-reduce");
 }
 
 }  // namespace lockstep::comm

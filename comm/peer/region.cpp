@@ -29,10 +29,10 @@ void together(Control& control, const std::function<void()>& work) {
   const std::vector<std::string> all = control.gather(trouble);
   for (std::size_t rank = 0; rank < all.size(); ++rank) {
     if (all[rank].empty()) continue;
-    throw Error(Fault::device,
-                fmt::format("GPU memory cannot be shared between ranks: rank {}: {}", rank, all[rank]),
-                "'allreduce.name: peer' needs ranks of one node whose GPUs reach each other (nvidia-smi topo "
-                "-p2p r) and are visible to all of them; choose allreduce.name: library");
+    throw Error(
+        Fault::device, fmt::format("GPU memory cannot be shared between ranks: rank {}: {}", rank, all[rank]),
+        "set allreduce.name: library; 'allreduce.name: peer' needs all ranks on one node, with peer-to-peer "
+        "access between the GPUs (nvidia-smi topo -p2p r) and every GPU visible to every rank");
   }
 }
 

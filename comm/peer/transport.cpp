@@ -106,7 +106,7 @@ class PeerTransport final : public Transport, private MappedMemory {
   [[nodiscard]] Memory lend(std::size_t bytes) override { return shared_memory(bytes); }
   [[nodiscard]] FlatSpan view(int rank, FlatSpan data) const override {
     const auto region = region_of(data);
-    if (!region) throw Error(Fault::internal, "no rank but this one reaches an array");
+    if (!region) throw Error(Fault::internal, "the array is not mapped by the other ranks");
     data.data = region->blocks()[static_cast<std::size_t>(rank)] +
                 (static_cast<std::byte*>(data.data) - region->own());
     return data;
@@ -179,8 +179,8 @@ std::unique_ptr<Transport> make_peer_transport(std::unique_ptr<Transport> messag
                                                World& world, const TransportSite& site) {
   if (world.size() > kMostRanks || world.local_size() != world.size()) {
     throw Error(Fault::config,
-                "'allreduce.name: peer' sums over at most " + std::to_string(kMostRanks) +
-                    " GPUs of one node, but there are " + std::to_string(world.size()) + " ranks, " +
+                "'allreduce.name: peer' supports at most " + std::to_string(kMostRanks) +
+                    " GPUs on one node, but there are " + std::to_string(world.size()) + " ranks, " +
                     std::to_string(world.local_size()) + " of them on this node",
                 "choose allreduce.name: library or hierarchical");
   }

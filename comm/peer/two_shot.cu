@@ -135,7 +135,7 @@ void launch_two_shot(const Call& call, Dtype dtype, const Arrays& arrays, std::i
     two_shot_kernel<T, kMembers><<<grid_of<T, kMembers>(packs / call.ranks + 1, blocks), kThreads, 0, on>>>(
         call, arrays, count, own.first, own.count);
   });
-  check_launch("two-shot sum");
+  check_launch("two-shot all-reduce");
 }
 
 void launch_add(const Call& call, Dtype dtype, const Arrays& sources, void* to, Range range, int blocks,
@@ -145,12 +145,12 @@ void launch_add(const Call& call, Dtype dtype, const Arrays& sources, void* to, 
     add_kernel<T, kMembers><<<grid_of<T, kMembers>(range.count / Pack<T>::kCount, blocks), kThreads, 0, on>>>(
         call, sources, static_cast<T*>(to), range.first, range.count);
   });
-  check_launch("sum of copies");
+  check_launch("reduce copies");
 }
 
 void launch_meet(const Call& call, cudaStream_t on) {
   meet_kernel<<<1, 32, 0, on>>>(call);
-  check_launch("meeting of ranks");
+  check_launch("peer barrier");
 }
 
 }  // namespace lockstep::comm

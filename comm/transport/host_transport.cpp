@@ -11,11 +11,13 @@ namespace lockstep::comm {
 
 void HostTransport::check(int peer, const FlatSpan& data) const {
   if (peer < 0 || peer >= size()) {
-    throw Error(Fault::internal, fmt::format("a message names rank {} of {} ranks", peer, size()));
+    throw Error(Fault::internal,
+                fmt::format("a message addresses rank {}, but there are {} ranks", peer, size()));
   }
   if (!takes(data.device.kind)) {
-    throw Error(Fault::device, "this transport moves host memory only, but the message lies on a device",
-                "choose a transport for that device, or device: cpu");
+    throw Error(Fault::device,
+                "this transport supports only host memory, but the message is in device memory",
+                "choose a transport for that device, or set device: cpu");
   }
 }
 
@@ -51,7 +53,7 @@ std::optional<Dtype> HostTransport::type_of(std::span<const Send> sends,
 }
 
 Error HostTransport::other_call(const Operation& operation, int peer) {
-  return {Fault::communication, fmt::format("rank {} calls something else than {} at sequence {}", peer,
+  return {Fault::communication, fmt::format("rank {} calls a collective other than {} at sequence {}", peer,
                                             operation.name, operation.sequence)};
 }
 
@@ -70,7 +72,7 @@ bool HostTransport::has_stages() {
 
 SharedExchange& HostTransport::shared() {
   if (!has_stages()) {
-    throw Error(Fault::communication, "this node has no room for shared memory (/dev/shm) to sum in",
+    throw Error(Fault::communication, "not enough shared memory (/dev/shm) for the all-reduce on this node",
                 "enlarge it (docker run --shm-size=1g) or set allreduce.name to halving_doubling");
   }
   return *shared_;

@@ -68,22 +68,22 @@ Error MpiWatch::loss_error(const Loss& loss, const Operation& operation) const {
   const std::string then =
       fmt::format("; rank {} was in {} (sequence {})", rank_, operation.name, operation.sequence);
   if (loss.kind == Loss::Kind::failed)
-    return {Fault::communication, fmt::format("rank {} ended by an error{}", loss.rank, then),
-            "its own message tells which"};
+    return {Fault::communication, fmt::format("rank {} exited with an error{}", loss.rank, then),
+            "see that rank's error message"};
   if (loss.kind == Loss::Kind::ended) {
     return {Fault::communication,
-            fmt::format("rank {} is gone: its process {} on {} has ended without a word{}", loss.rank,
+            fmt::format("rank {} was lost: its process {} on {} terminated unexpectedly{}", loss.rank,
                         lost.process, lost.host.data(), then),
-            "see what killed it: too little memory (dmesg on that host), a time limit, a crash, a person"};
+            "check for an out-of-memory kill (dmesg on that host), a time limit, a crash or a manual kill"};
   }
   std::vector<int> ranks;
   for (int rank = 0; rank < size_; ++rank) {
     if (contacts_[static_cast<std::size_t>(rank)].node == lost.node) ranks.push_back(rank);
   }
   return {Fault::communication,
-          fmt::format("host {} with {} has not answered for {} s{}", lost.host.data(), rank_list(ranks),
+          fmt::format("host {} with {} has not responded for {} s{}", lost.host.data(), rank_list(ranks),
                       Lifeline::kSilentFor_s, then),
-          "it is down, or its network is: start the job without that host"};
+          "the host or its network is down: restart the job without that host"};
 }
 
 /// Whoever waits for a rank that calls something else would wait for ever: neighbours tell each other. All

@@ -12,7 +12,7 @@ constexpr int kBuckets = 16;
 
 MPI_Datatype type_of(const FlatSpan& data) {
   if (const auto type = mpi_datatype(data.dtype)) return *type;
-  throw Error(Fault::config, "MPI cannot sum " + std::string(name_of(data.dtype)), "measure f32 or f64");
+  throw Error(Fault::config, "MPI cannot all-reduce " + std::string(name_of(data.dtype)), "use f32 or f64");
 }
 
 void blocking(MPI_Comm comm, const FlatSpan& data) {

@@ -1,4 +1,4 @@
-// The pieces that MPI moves for one transfer. Includes mpi.h: for .cpp files of this folder only.
+// The MPI requests of one transfer. Includes mpi.h: only for .cpp files in this directory.
 #pragma once
 
 #include <spdlog/fmt/fmt.h>
@@ -13,12 +13,12 @@
 
 namespace lockstep::comm {
 
-/// The requests of one transfer. What is outstanding when it dies is cancelled: nobody may write to lent
-/// memory afterwards.
+/// The destructor cancels outstanding receives, so that MPI does not write to the caller's buffers
+/// afterwards.
 class Requests {
  public:
-  /// `tag` tells messages of different calls apart. None is taken for another, which Open MPI 4.1 may write
-  /// past the end of a shorter buffer.
+  /// `tag` keeps messages of different calls from matching: on a mismatch Open MPI 4.1 may write past the end
+  /// of a shorter buffer.
   Requests(MPI_Comm comm, int tag, std::int64_t piece_bytes)
       : comm_(comm), tag_(tag), piece_bytes_(piece_bytes) {}
   Requests(const Requests&) = delete;
@@ -46,7 +46,7 @@ class Requests {
     });
   }
 
-  /// Completes what can be completed now. Returns how many are outstanding.
+  /// Polls the requests. Returns how many are outstanding.
   int test(const Operation& operation) {
     int done = 0;
     indices_.resize(requests_.size());

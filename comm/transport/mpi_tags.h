@@ -1,16 +1,16 @@
-// Tags of the messages that ranks' watches send each other.
+// Tags of the messages between the ranks' watchdogs.
 #pragma once
 
 namespace lockstep::comm {
 
-// MPI promises tags up to 32767. Answers have tags by transport, so that two waits that expire at once do not
-// mix.
+// MPI guarantees tags up to 32767. Replies have one tag per transport, so that simultaneous timeouts do not
+// interfere.
 inline constexpr int kAnswerTags = 8192;
-inline constexpr int kAsk = 1;      ///< where are you?
-inline constexpr int kCompare = 2;  ///< I wait in this call: are you in the same?
-inline constexpr int kDiffers = 3;  ///< no, I called something else
+inline constexpr int kAsk = 1;      ///< requests the receiver's position
+inline constexpr int kCompare = 2;  ///< asks whether the receiver is in the sender's collective
+inline constexpr int kDiffers = 3;  ///< reply: it is in a different collective
 [[nodiscard]] constexpr int answer_tag(int transport) noexcept { return 10 + transport % kAnswerTags; }
-/// Texts: what the threads of the sender are in.
+/// For text summaries of the sender's stack traces.
 [[nodiscard]] constexpr int doing_tag(int transport) noexcept { return answer_tag(transport) + kAnswerTags; }
 
 }  // namespace lockstep::comm

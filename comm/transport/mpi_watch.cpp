@@ -26,7 +26,7 @@ void check_mpi(int code, std::string_view call) {
   int length = 0;
   MPI_Error_string(code, text.data(), &length);
   throw Error(Fault::communication, fmt::format("{} failed: {}", call, text.data()),
-              "a link or a peer broke, or MPI is out of resources; see the messages of mpirun");
+              "check the output of mpirun for a failed rank or link, or for exhausted MPI resources");
 }
 
 bool complete_by(MPI_Request& request, const Deadline& deadline, bool crowded,

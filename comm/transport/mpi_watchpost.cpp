@@ -20,8 +20,9 @@ constexpr std::chrono::milliseconds kLeaveReport{5000};
 Error with_records(const Error& error) {
   const std::string directory = flight_records_directory();
   if (directory.empty()) return error;
-  return {error.fault(), error.what(),
-          error.hint() + "; what each rank did last, and its stacks: " + directory + "/rank-*.jsonl"};
+  return {
+      error.fault(), error.what(),
+      error.hint() + "; recent collectives and stack traces of each rank: " + directory + "/rank-*.jsonl"};
 }
 
 /// Returns `error`, late when another rank is to tell it.
@@ -68,7 +69,7 @@ Error not_all_came(MpiJob& job, const Deadline& deadline) {
   if (job.watch.loss()) return report_expired(job, 0, {.operation = {.name = "making a transport"}});
   job.failed = true;
   return {Fault::communication,
-          fmt::format("not all ranks came to make a transport within {:.1f} s", deadline.waited_s()),
+          fmt::format("not all ranks joined the transport setup within {:.1f} s", deadline.waited_s()),
           "look for a rank that failed or is slow to start"};
 }
 

@@ -109,11 +109,11 @@ class MpiWorld final : public World {
   void tell_of_missing() {
     const auto loss = job_->watch.loss();
     if (!loss) {
-      log::error("rank {}: not all ranks came to the end within {} s", rank_, options_.farewell_s);
+      log::error("rank {}: not all ranks reached shutdown within {} s", rank_, options_.farewell_s);
     } else if (loss->kind == Loss::Kind::failed) {
       std::this_thread::sleep_for(kAbortedWithin);  // it says why, and ends the job with its exit code
     } else {
-      log::error("rank {}: rank {} was lost before the end", rank_, loss->rank);
+      log::error("rank {}: rank {} was lost before shutdown", rank_, loss->rank);
     }
   }
 
@@ -144,8 +144,8 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
   try {
     check_launch(launch, ranks);
     if (provided < MPI_THREAD_MULTIPLE) {
-      throw Error(Fault::communication, mpi_library() + " does not grant MPI_THREAD_MULTIPLE",
-                  "use an MPI library that was built with it");
+      throw Error(Fault::communication, mpi_library() + " does not support MPI_THREAD_MULTIPLE",
+                  "use an MPI library built with MPI_THREAD_MULTIPLE support");
     }
   } catch (...) {
     MPI_Finalize();  // all ranks come here together

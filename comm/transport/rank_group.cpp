@@ -52,7 +52,8 @@ class RankGroup final : public Transport {
  private:
   [[nodiscard]] int in_whole(int rank) const {
     if (rank >= 0 && rank < size()) return ranks_[static_cast<std::size_t>(rank)];
-    throw Error(Fault::internal, fmt::format("a message names rank {} of a group of {} ranks", rank, size()));
+    throw Error(Fault::internal,
+                fmt::format("a message addresses rank {}, but the group has {} ranks", rank, size()));
   }
   [[nodiscard]] Operation of_group(Operation operation) const {
     operation.group = ranks_;
@@ -70,8 +71,8 @@ std::unique_ptr<Transport> make_rank_group(std::unique_ptr<Transport> whole, std
   const auto me = std::find(ranks.begin(), ranks.end(), whole->rank());
   const bool ascends = std::adjacent_find(ranks.begin(), ranks.end(), std::greater_equal<>()) == ranks.end();
   if (me == ranks.end() || !ascends || ranks.front() < 0 || ranks.back() >= whole->size()) {
-    throw Error(Fault::internal, fmt::format("ranks {} of {} are no group of rank {}", fmt::join(ranks, ", "),
-                                             whole->size(), whole->rank()));
+    throw Error(Fault::internal, fmt::format("ranks {} of {} are not a valid group for rank {}",
+                                             fmt::join(ranks, ", "), whole->size(), whole->rank()));
   }
   const int rank = static_cast<int>(me - ranks.begin());
   if (auto* outer = dynamic_cast<RankGroup*>(whole.get())) return outer->part(ranks, rank);

@@ -1,5 +1,5 @@
-// Some ranks of a transport as a transport of their own: rank i of it is the group's i-th rank. It moves
-// messages only, so sums run by their schedule's plan and not by the library or in shared memory.
+// A transport over a subset of ranks (a process group): its rank i is the group's i-th rank. It supports only
+// messages, so all-reduces follow the algorithm's plan and use neither the library nor shared memory.
 #pragma once
 
 #include <memory>
@@ -9,9 +9,9 @@
 
 namespace lockstep::comm {
 
-/// `whole` carries the messages of all groups of one partition and of nothing else. `ranks`: ascending, with
-/// this rank among them; every rank of the group gives the same. duplicate() is collective over all ranks of
-/// `whole`. Throws Fault::internal for ranks that are no such group.
+/// `whole` must be reserved for the groups of one partition. `ranks` is ascending, contains this rank and is
+/// identical on all members. duplicate() is collective over all ranks of `whole`. Throws Fault::internal for
+/// an invalid group.
 [[nodiscard]] std::unique_ptr<Transport> make_rank_group(std::unique_ptr<Transport> whole,
                                                          std::vector<int> ranks);
 

@@ -49,17 +49,17 @@ bool out_of_step(const Position& theirs, const Position& mine) {
 }
 
 std::string where(int rank, const std::optional<Position>& position, const Position& mine) {
-  if (!position) return fmt::format("rank {} did not answer", rank);
-  if (position->sequence == 0) return fmt::format("rank {} has not begun any operation", rank);
+  if (!position) return fmt::format("rank {} did not respond", rank);
+  if (position->sequence == 0) return fmt::format("rank {} has not started any operation", rank);
   if (position->sequence == mine.sequence && !same_operation(*position, mine)) {
     return fmt::format("rank {} calls another operation at this sequence: {}", rank, call_text(*position));
   }
   if (same_operation(*position, mine)) {
     return fmt::format("rank {} is {} the same operation", rank,
-                       position->inside ? "in" : "past its part of");
+                       position->inside ? "in" : "done with its part of");
   }
   return fmt::format("rank {} {} sequence {} in {}", rank,
-                     position->inside ? "is still at" : "has not come on from", position->sequence,
+                     position->inside ? "is still at" : "has not advanced beyond", position->sequence,
                      name_of(*position));
 }
 
@@ -109,7 +109,7 @@ bool calls_differ(const Expired& expired) {
 
 std::string hint_of(const Expired& expired) {
   return calls_differ(expired) ? kSameOrder
-                               : "look at that rank's log and host; if it is only slow, raise run.deadline_s";
+                               : "check that rank's log and host; if it is only slow, raise run.deadline_s";
 }
 
 /// "ranks 0 and 1 call ring all-reduce of 8 f32; rank 2 calls barrier of 2 u8", the larger groups first.

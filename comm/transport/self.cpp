@@ -27,8 +27,8 @@ class SelfTransport final : public HostTransport {
       if (matched) std::memmove(receives[i].data.data, sends[i].data.data, sends[i].data.bytes());
     }
     if (!matched) {
-      throw Error(Fault::internal,
-                  std::string(operation.name) + ": the messages of a lone rank to itself do not match");
+      throw Error(Fault::internal, std::string(operation.name) +
+                                       ": the sends and receives of a single rank to itself do not match");
     }
   }
   void publish(const Position& /*position*/) override {}

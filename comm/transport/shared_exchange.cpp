@@ -100,9 +100,9 @@ void SharedExchange::require_same_call() const {
     const auto& theirs = control(peer).arrived.calls[meeting_ % 2];
     if (theirs.signature != mine.signature) throw OtherCall(peer);
     if (theirs.bytes == mine.bytes && theirs.place == mine.place) continue;
-    throw Error(Fault::internal,
-                fmt::format("rank {} sums {} bytes at place {} of shared memory, rank {} {} bytes at {}", me_,
-                            mine.bytes, mine.place, peer, theirs.bytes, theirs.place));
+    throw Error(Fault::internal, fmt::format("mismatched shared-memory all-reduce: rank {} has {} bytes at "
+                                             "offset {}, rank {} has {} bytes at offset {}",
+                                             me_, mine.bytes, mine.place, peer, theirs.bytes, theirs.place));
   }
 }
 

@@ -44,8 +44,9 @@ void StartGuard::watch(int rank, double limit_s) {
   if (started_within(tell_s)) return;
   if (rank == 0) {
     log::warn(
-        "MPI has not brought the ranks together within {:.0f} s: a node is slow to start, or messages take a "
-        "network that leads nowhere; `lockstep doctor` names the right one for OMPI_MCA_btl_tcp_if_include",
+        "MPI has not connected all ranks within {:.0f} s: a node is slow to start, or MPI uses a network "
+        "interface that cannot reach the other nodes; run `lockstep doctor` to find the right value for "
+        "OMPI_MCA_btl_tcp_if_include",
         tell_s);
   }
   if (started_within(limit_s - tell_s + (rank == 0 ? 0 : kLetRankZeroSpeak_s))) return;

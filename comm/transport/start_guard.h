@@ -1,5 +1,4 @@
-// Open MPI waits for ever where ranks cannot reach each other at the start, such as over a container's
-// network.
+// A start-up timeout. Open MPI hangs if ranks cannot reach each other, for example over a container network.
 #pragma once
 
 #include <condition_variable>
@@ -8,8 +7,8 @@
 
 namespace lockstep::comm {
 
-/// From its construction to its destruction the job must start. Rank 0 says it when that takes long. After
-/// `limit_s` the process ends with the code of Fault::communication, for the caller is stuck inside MPI.
+/// Covers start-up from construction to destruction. Rank 0 logs a message if that is slow. After `limit_s`
+/// the process exits with the code of Fault::communication, because the caller is stuck inside MPI.
 class StartGuard {
  public:
   StartGuard(int rank, double limit_s);

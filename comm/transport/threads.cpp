@@ -44,8 +44,8 @@ void ThreadJob::stop_if_hopeless(const Channel& channel, const Operation& operat
   for (const int peer : peers) {
     if (ended[static_cast<std::size_t>(peer)] == 0) continue;
     throw Error(Fault::communication,
-                fmt::format("{} (sequence {}) on rank {}: rank {} has ended without taking part",
-                            operation.name, operation.sequence, rank, peer));
+                fmt::format("{} (sequence {}) on rank {}: rank {} exited without taking part", operation.name,
+                            operation.sequence, rank, peer));
   }
   if (!deadline.expired()) return;
   Expired late{rank, operation, deadline.waited_s(), peers, {}};

@@ -16,7 +16,7 @@ using GivenMap = std::map<std::string, Given, std::less<>>;
 /// A recipe that lists 10,000 data files of 100 letters is as large.
 constexpr InputKind kConfigFile{.fault = Fault::config,
                                 .what = "the config",
-                                .hint = "check the path; `lockstep --help` lists the ready recipes",
+                                .hint = "check the path; `lockstep --help` lists the bundled recipes",
                                 .most_bytes = 1 << 20};
 
 /// How a job is submitted is no part of a run: with another time limit it is the same run.
@@ -78,8 +78,7 @@ void require_given(const std::string& path, std::span<const Setting> settings, c
   for (const Setting& setting : settings) {
     const std::string key = path + "." + std::string(setting.key);
     if (setting.fallback == nullptr && !given.contains(key)) {
-      throw Error(Fault::config, origin + ": '" + key + "' must be given",
-                  std::string(setting.meaning) + " (" + type_words(setting.type) + ")");
+      throw Error(Fault::config, origin + ": '" + key + "' must be given", value_hint(setting, key));
     }
   }
 }
@@ -109,7 +108,7 @@ std::string scope_of(const KindSchema& kind, std::string_view name) {
 std::string read_config_text(const std::string& file) {
   std::string text = read_file(file, kConfigFile);
   if (text.find('\0') == std::string::npos) return with_line_feeds(std::move(text));
-  throw Error(Fault::config, "cannot read the config '" + file + "': it is no text",
+  throw Error(Fault::config, "cannot read the config '" + file + "': it is not a text file",
               std::string(kConfigFile.hint));
 }
 

@@ -35,7 +35,7 @@ void check_fallback(const Setting& setting, const std::string& key) {
   try {
     check_value(setting, {fallback_text(setting), "the settings table"}, key);
   } catch (const Error& error) {
-    throw Error(Fault::internal, error.what(), "the fallback of a setting must be one of its choices");
+    throw Error(Fault::internal, error.what(), "the default of a setting must be one of its choices");
   }
 }
 
@@ -72,8 +72,9 @@ std::string KnownKeys::key_of(const YamlLeaf& leaf) const {
   if (is_kind && leaf.value.form == YamlForm::scalar) return name->first;
   if (!scopes_.contains(leaf.path)) throw unknown(leaf);
   if (leaf.value.form == YamlForm::null || leaf.value.form == YamlForm::map) return "";
-  throw Error(Fault::config, leaf.origin + ": '" + leaf.path + "' is a section, it takes no value",
-              is_kind ? "choose by '" + name->first + "'" : "set one of its keys below it");
+  throw Error(
+      Fault::config, leaf.origin + ": '" + leaf.path + "' is a section and cannot have a value",
+      is_kind ? "select one with '" + name->first + "'" : "set one of the keys in this section instead");
 }
 
 void KnownKeys::check(const std::string& key, const Given& given) const {
@@ -91,8 +92,8 @@ void KnownKeys::check(const std::string& key, const Given& given) const {
   const std::string part = part_with_settings(name.value_or(""), names);
   throw Error(Fault::config, given.origin + ": " + error.what(),
               part.empty() ? error.hint()
-                           : "name '" + part + "' alone and set its keys beside it: " + known.kind->kind +
-                                 "." + part + ".KEY=VALUE");
+                           : "give only the name '" + part + "' and set its options separately: " +
+                                 known.kind->kind + "." + part + ".KEY=VALUE");
 }
 
 Error KnownKeys::unknown(const YamlLeaf& leaf) const {
@@ -104,11 +105,11 @@ Error KnownKeys::unknown(const YamlLeaf& leaf) const {
             leaf.origin + ": '" + above + "' takes " +
                 (setting == nullptr ? "a name" : type_words(setting->type)) + ", so there is no '" +
                 excerpt(leaf.path) + "'",
-            setting == nullptr ? "" : std::string(setting->meaning)};
+            setting == nullptr ? "" : value_hint(*setting, above)};
   }
   const std::string near = nearest_key(leaf.path);
   return {Fault::config, leaf.origin + ": unknown key '" + excerpt(leaf.path) + "'",
-          near.empty() ? "no key is named like this; 'lockstep train --help' says where all keys are listed"
+          near.empty() ? "remove the key or check its spelling; docs/settings.md lists all settings"
                        : "did you mean '" + near + "'?"};
 }
 

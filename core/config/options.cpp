@@ -21,7 +21,7 @@ const Setting* find(std::span<const Setting> settings, std::string_view key) {
 /// Given values were checked at the door, so only a fallback of the table can be malformed.
 template <class T>
 T parsed(std::optional<T> value, const std::string& where) {
-  if (!value) throw Error(Fault::internal, "the fallback of " + where + " has the wrong type");
+  if (!value) throw Error(Fault::internal, "the default of " + where + " has the wrong type");
   return *std::move(value);
 }
 
@@ -57,13 +57,13 @@ Options Options::of(std::span<const Setting> settings,
 std::string Options::value(std::string_view key, SettingType type) const {
   const Setting* setting = find(settings_, key);
   if (setting == nullptr || setting->type != type) {
-    throw Error(Fault::internal,
-                "'" + where(key) + "' is read as " + type_words(type) + " but not declared so");
+    throw Error(Fault::internal, "'" + where(key) + "' is read as " + type_words(type) +
+                                     " but is not declared with that type");
   }
   const auto found = given_.find(key);
   if (found != given_.end()) return found->second.value;
   if (setting->fallback == nullptr) {
-    throw Error(Fault::config, "'" + where(key) + "' must be given", std::string(setting->meaning));
+    throw Error(Fault::config, "'" + where(key) + "' must be given", value_hint(*setting, where(key)));
   }
   return fallback_text(*setting);
 }
@@ -128,7 +128,7 @@ Error unknown_name(std::string_view kind, std::string_view name, const std::vect
 Error not_built(std::string_view kind, std::string_view name) {
   return {Fault::config, std::string(kind) + " '" + std::string(name) + "' is not in this build",
           "choose another " + std::string(kind) +
-              ", or install what it needs and build again (see docs/install.md)"};
+              ", or install its dependencies and rebuild (see docs/install.md)"};
 }
 
 }  // namespace lockstep

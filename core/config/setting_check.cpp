@@ -45,9 +45,13 @@ std::vector<std::string> split(std::string_view list, char separator) {
   return parts;
 }
 
+bool is_range(std::string_view choices) { return choices.starts_with('[') || choices.starts_with('('); }
+
+bool is_bound(const std::string& text) { return !text.empty() && text != "inf" && text != "-inf"; }
+
 /// One end of "[0,inf)"; an empty or infinite bound is no bound.
 double bound(const std::string& text, double unbounded, const Setting& setting) {
-  if (text.empty() || text == "inf" || text == "-inf") return unbounded;
+  if (!is_bound(text)) return unbounded;
   const auto value = read_real(text);
   if (!value) {
     throw Error(Fault::internal, "the range '" + std::string(setting.choices) + "' of '" +
@@ -59,7 +63,7 @@ double bound(const std::string& text, double unbounded, const Setting& setting) 
 /// Is `value` in "[0,1)", or one of "18|34|50"?
 bool allowed(const Setting& setting, double value) {
   const std::string_view range = setting.choices;
-  if (range.front() != '[' && range.front() != '(') {
+  if (!is_range(range)) {
     const std::vector<std::string> listed = split(range, '|');
     return std::any_of(listed.begin(), listed.end(),
                        [&](const std::string& each) { return read_real(each) == value; });
@@ -90,15 +94,16 @@ void check_range(const Setting& setting, const Given& given, const std::string& 
     throw Error(Fault::config,
                 given.origin + ": '" + full_key + "' must be " + (listed ? "one of " : "in ") +
                     std::string(setting.choices) + ", not " + excerpt(given.value),
-                std::string(setting.meaning));
+                value_hint(setting, full_key));
   }
 }
 
 std::string cure_of(const Setting& setting, const std::string& word, const std::string& full_key) {
   if (is_list(setting.type) && word.find(',') != std::string::npos)
-    return "write several as a list, in quotes for the shell: '" + full_key + "=[" + excerpt(word) + "]'";
+    return "write multiple values as a list, quoted for the shell: '" + full_key + "=[" + excerpt(word) +
+           "]'";
   const std::string near = nearest(word, split(setting.choices, '|'));
-  return near.empty() ? std::string(setting.meaning) : "did you mean '" + near + "'?";
+  return near.empty() ? value_hint(setting, full_key) : "did you mean '" + near + "'?";
 }
 
 void check_words(const Setting& setting, const Given& given, const std::string& full_key) {
@@ -112,17 +117,42 @@ void check_words(const Setting& setting, const Given& given, const std::string& 
   }
 }
 
+/// "[1,64]" gives " from 1 to 64", "(0,1]" gives " > 0 and <= 1"; empty when there is no bound.
+std::string range_text(std::string_view range) {
+  const std::vector<std::string> ends = split(range.substr(1, range.size() - 2), ',');
+  const std::string& low = ends.front();
+  const std::string& high = ends.back();
+  const bool includes_low = range.front() == '[', includes_high = range.back() == ']';
+  const std::string lower = is_bound(low) ? (includes_low ? " >= " : " > ") + low : "";
+  const std::string upper = is_bound(high) ? (includes_high ? " <= " : " < ") + high : "";
+  if (lower.empty() || upper.empty()) return lower + upper;
+  return includes_low && includes_high ? " from " + low + " to " + high : lower + " and" + upper;
+}
+
+/// The values that a setting accepts: "an integer >= 1", "one of pad, drop".
+std::string accepted_values(const Setting& setting) {
+  const bool list = is_list(setting.type);
+  if (setting.choices.empty()) return type_words(setting.type);
+  if (setting.choices == kPath) return list ? "a list of paths" : "a path";
+  if (is_range(setting.choices)) return type_words(setting.type) + range_text(setting.choices);
+  std::string names;
+  for (const std::string& name : split(setting.choices, '|')) names += (names.empty() ? "" : ", ") + name;
+  return (list ? "a list with any of " : "one of ") + names;
+}
+
 }  // namespace
+
+std::string value_hint(const Setting& setting, const std::string& full_key) {
+  return "set " + full_key + " to " + accepted_values(setting) +
+         (is_list(setting.type) ? ", written as [..., ...]" : "");
+}
 
 void check_value(const Setting& setting, const Given& given, const std::string& full_key) {
   if (!has_type(setting.type, given.value)) {
-    const std::string example = is_list(setting.type)
-                                    ? "write a list: " + std::string(setting.key) + ": [..., ...]"
-                                    : std::string(setting.meaning);
     throw Error(Fault::config,
                 given.origin + ": '" + full_key + "' takes " + type_words(setting.type) + ", not " +
                     excerpt(given.value),
-                example);
+                value_hint(setting, full_key));
   }
   if (setting.choices.empty() || setting.choices == kPath) return;
   if (is_text(setting.type)) {

@@ -157,17 +157,17 @@ std::string type_words(SettingType type) {
     case SettingType::boolean:
       return "true or false";
     case SettingType::integer:
-      return "a whole number";
+      return "an integer";
     case SettingType::real:
       return "a number";
     case SettingType::text:
-      return "text";
+      return "a string";
     case SettingType::integers:
-      return "a list of whole numbers";
+      return "a list of integers";
     case SettingType::reals:
       return "a list of numbers";
     case SettingType::texts:
-      return "a list of texts";
+      return "a list of strings";
   }
   return "a value";
 }

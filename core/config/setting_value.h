@@ -29,6 +29,9 @@ inline constexpr const char* kDefaultOrigin = "default";
 /// the choices.
 void check_value(const Setting& setting, const Given& given, const std::string& full_key);
 
+/// The hint for a wrong or missing value: "set `full_key` to an integer from 1 to 64".
+[[nodiscard]] std::string value_hint(const Setting& setting, const std::string& full_key);
+
 /// YAML text of the fallback ("" becomes empty text or an empty list). The setting must have one.
 [[nodiscard]] std::string fallback_text(const Setting& setting);
 
@@ -37,7 +40,7 @@ void check_value(const Setting& setting, const Given& given, const std::string& 
 
 /// True for integers, reals and texts.
 [[nodiscard]] bool is_list(SettingType type);
-/// "a whole number", "a list of texts", ...
+/// "an integer", "a list of strings", ...
 [[nodiscard]] std::string type_words(SettingType type);
 
 }  // namespace lockstep

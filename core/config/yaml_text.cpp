@@ -22,7 +22,7 @@ constexpr int kDeepest = 16;
 /// file. Aliases of aliases grow without end.
 constexpr std::size_t kMostText = 4 << 20;
 
-constexpr const char* kSyntaxHint = "docs/recipe.md shows what a recipe looks like";
+constexpr const char* kSyntaxHint = "see docs/recipe.md for the config format";
 
 /// Where a document comes from: with its lines for files, without for --set.
 struct Source {
@@ -50,7 +50,8 @@ class Room {
   void take(std::size_t bytes, const std::string& where) {
     taken_ += bytes;
     if (taken_ > kMostText)
-      throw syntax(where, "aliases (*name) make it grow beyond 4 MiB", "write values out");
+      throw syntax(where, "aliases (*name) expand to more than 4 MiB",
+                   "replace the aliases with their values");
   }
 
  private:
@@ -69,7 +70,8 @@ YamlValue value_of(const YAML::Node& node, const std::string& where, Room& room)
   if (node.IsMap()) return {YamlForm::map, {}};
   YamlValue value{YamlForm::list, {}};
   for (const YAML::Node& element : node) {
-    if (!element.IsScalar() && !element.IsNull()) throw syntax(where, "a list may hold plain values only");
+    if (!element.IsScalar() && !element.IsNull())
+      throw syntax(where, "a list may contain only scalar values");
     value.items.push_back(scalar_of(element));
     room.take(value.items.back().text.size(), where);
   }
@@ -94,7 +96,8 @@ void flatten(const YAML::Node& node, const YamlLeaf& above, const Source& source
   std::set<std::string> seen;
   for (const auto& pair : node) {
     const std::string where = source.at(pair.first.Mark());
-    if (!pair.first.IsScalar() || pair.first.Scalar().empty()) throw syntax(where, "a key must be a word");
+    if (!pair.first.IsScalar() || pair.first.Scalar().empty())
+      throw syntax(where, "a key must be a non-empty string");
     const std::string path = (above.path.empty() ? "" : above.path + ".") + pair.first.Scalar();
     if (!seen.insert(path).second) {
       throw syntax(where, "key '" + excerpt(path) + "' is given twice", "keep one of the two");
@@ -176,7 +179,7 @@ YAML::Node load_one(const std::string& yaml, const Source& source) {
     // In a list, YAML takes the braces of a variable for a map.
     const bool special = source.lines.empty() || yaml.find("${") != std::string::npos;
     throw syntax(source.at(failure.mark), "not valid YAML: " + failure.msg,
-                 special ? "put quotes around text that holds any of : { } [ ] , # & * ? |" : kSyntaxHint);
+                 special ? "put quotes around text that contains any of : { } [ ] , # & * ? |" : kSyntaxHint);
   }
 }
 
@@ -229,7 +232,7 @@ std::vector<YamlLeaf> yaml_leaves(const std::string& yaml, const std::string& or
   refuse_tabs(source.lines, origin);
   const YAML::Node root = load_one(yaml, source);
   if (root.IsNull() || (root.IsMap() && root.size() == 0)) return {};
-  if (!root.IsMap()) throw syntax(source.at(root.Mark()), "a config is a map of keys to values");
+  if (!root.IsMap()) throw syntax(source.at(root.Mark()), "a config must be a map of keys to values");
   Leaves leaves;
   flatten(root, {"", {}, origin, ""}, source, 0, leaves);
   return std::move(leaves.all);
@@ -238,8 +241,8 @@ std::vector<YamlLeaf> yaml_leaves(const std::string& yaml, const std::string& or
 std::vector<YamlLeaf> override_leaves(const std::string& assignment) {
   const std::size_t equals = assignment.find('=');
   if (equals == std::string::npos || equals == 0) {
-    throw Error(Fault::config, "--set '" + excerpt(assignment) + "' does not say key=value",
-                "for example --set train.steps=100");
+    throw Error(Fault::config, "--set '" + excerpt(assignment) + "' is not of the form key=value",
+                "write, for example, --set train.steps=100");
   }
   const std::string path = assignment.substr(0, equals);
   const std::string value = assignment.substr(equals + 1);

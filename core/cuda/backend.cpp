@@ -27,11 +27,11 @@ Memory allocate_on_gpu(Device device, std::size_t bytes) {
     static_cast<void>(cudaGetLastError());
     std::size_t free = 0, total = 0;
     static_cast<void>(cudaMemGetInfo(&free, &total));
-    throw Error(
-        Fault::device,
-        "no room for " + bytes_text(bytes) + " on " + name_of(device) + ": " + bytes_text(free) + " of " +
-            bytes_text(total) + " are free",
-        "use a smaller batch.microbatch, a smaller model, or a GPU that nobody else uses (nvidia-smi)");
+    throw Error(Fault::device,
+                "out of memory: cannot allocate " + bytes_text(bytes) + " on " + name_of(device) + ": " +
+                    bytes_text(free) + " of " + bytes_text(total) + " are free",
+                "use a smaller batch.microbatch, a smaller model, or a GPU that no other process uses (see "
+                "nvidia-smi)");
   } else {
     cuda::check(status, "cudaMalloc");
   }

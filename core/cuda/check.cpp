@@ -18,9 +18,10 @@ std::string cure_of(cudaError_t status) {
     case cudaErrorMemoryAllocation:
       return "use a smaller batch.microbatch, fewer ranks per GPU, or a smaller model";
     case cudaErrorInvalidDevice:
-      return "the mask CUDA_VISIBLE_DEVICES shows fewer GPUs than there are ranks on this node";
+      return "check that CUDA_VISIBLE_DEVICES lists at least as many GPUs as there are ranks on this node";
     case cudaErrorNoKernelImageForDevice:
-      return "this build has no code for this GPU: configure with -DCMAKE_CUDA_ARCHITECTURES for it";
+      return "this build has no kernels for this GPU: add its architecture to -DCMAKE_CUDA_ARCHITECTURES and "
+             "rebuild";
     default:
       return "";
   }

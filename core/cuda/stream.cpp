@@ -100,7 +100,7 @@ class CudaStream final : public Stream {
   void host(std::function<void()> work) override {
     use(device_);
     // A graph would run the task again and again, long after it is gone.
-    if (capturing()) throw Error(Fault::internal, "a host task cannot be recorded");
+    if (capturing()) throw Error(Fault::internal, "a host task cannot be captured in a CUDA graph");
     auto task = std::make_unique<Task>(Task{std::move(work), failures_});
     check(cudaLaunchHostFunc(stream_, run_task, task.get()), "cudaLaunchHostFunc");
     static_cast<void>(task.release());  // run_task owns it now
@@ -127,7 +127,7 @@ class CudaStream final : public Stream {
 
   void synchronize() override {
     use(device_);
-    if (capturing()) throw Error(Fault::internal, "a stream that is being recorded cannot be waited for");
+    if (capturing()) throw Error(Fault::internal, "cannot synchronise a stream during CUDA graph capture");
     const cudaError_t status = cudaStreamSynchronize(stream_);
     if (const auto error = failures_->get()) throw Error(*error);
     check(status, "cudaStreamSynchronize");

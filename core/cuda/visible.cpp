@@ -32,8 +32,8 @@ std::string fault_of_mask() {
     return shown + " hides every GPU";
   std::ranges::sort(entries);
   if (const auto twice = std::ranges::adjacent_find(entries); twice != entries.end())
-    return shown + " names GPU " + *twice + " twice, and CUDA then shows none";
-  return shown + " names no GPU of this machine";
+    return shown + " lists GPU " + *twice + " twice, which makes CUDA hide all GPUs";
+  return shown + " matches no GPU on this machine";
 }
 
 }  // namespace
@@ -49,7 +49,7 @@ int visible_devices(std::string& why) {
   } else if (why.empty()) {
     why = status == cudaSuccess || status == cudaErrorNoDevice
               ? "this machine has no NVIDIA GPU that this process may use"
-              : std::string("CUDA says: ") + cudaGetErrorString(status);
+              : std::string("CUDA error: ") + cudaGetErrorString(status);
   }
   return 0;
 }

@@ -26,7 +26,7 @@ const Backend* find(DeviceKind kind) noexcept {
 
 const Backend& backend_of(Device device) {
   if (const Backend* backend = find(device.kind)) return *backend;
-  throw Error(Fault::device, "device '" + name_of(device) + "' was asked for, but this build has no CUDA",
+  throw Error(Fault::device, "device '" + name_of(device) + "' was requested, but this build has no CUDA",
               "set 'device: cpu', or build with the preset 'cuda'");
 }
 
@@ -44,7 +44,7 @@ bool can_record(Device device) { return backend_of(device).record != nullptr; }
 std::unique_ptr<Recording> record_work(Stream& stream, const std::function<void()>& enqueue) {
   const Backend& backend = backend_of(stream.device());
   if (backend.record == nullptr)
-    throw Error(Fault::internal, "streams of " + name_of(stream.device()) + " cannot be recorded");
+    throw Error(Fault::internal, "streams of " + name_of(stream.device()) + " do not support graph capture");
   return backend.record(stream, enqueue);
 }
 

@@ -1,4 +1,4 @@
-// Energy as machines count it themselves, in joules.
+// Hardware energy counters, in joules.
 #pragma once
 
 #include <string>
@@ -6,19 +6,18 @@
 
 namespace lockstep {
 
-/// The counters of processors and their memory that Linux shows under powercap: Intel's RAPL, and what AMD
-/// has like it. They begin again from 0 after some minutes of heavy work, so read() is called at least once a
-/// minute.
+/// The CPU and DRAM counters that Linux exposes under powercap (Intel RAPL and AMD's equivalent). They wrap
+/// around after a few minutes of heavy load, so call read() at least once per minute.
 class ProcessorEnergy {
  public:
   explicit ProcessorEnergy(const std::string& folder = "/sys/class/powercap");
-  /// Joules since it was made; negative where there is no counter, or none that this process may read.
+  /// Joules since construction; negative if no counter is readable.
   [[nodiscard]] double read();
 
  private:
   struct Counter {
     std::string file;
-    double range_uj = 0;  ///< where it begins again
+    double range_uj = 0;  ///< value at which it wraps around
     double last_uj = 0;
   };
   std::vector<Counter> counters_;

@@ -24,7 +24,7 @@ Memory allocate_host(Device device, std::size_t bytes) {
       (bytes / alignment + 1) * alignment;  // never 0, so that data() is a valid address
   void* data = whole > bytes ? std::aligned_alloc(alignment, whole) : nullptr;
   if (data == nullptr) {
-    throw Error(Fault::device, "no room for " + bytes_text(bytes) + " of host memory",
+    throw Error(Fault::device, "out of memory: cannot allocate " + bytes_text(bytes) + " of host memory",
                 "use a smaller microbatch or model, or fewer ranks per node");
   }
   // Activations and gradients are walked from end to end every step: fewer, larger pages. A refusal costs

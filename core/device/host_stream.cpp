@@ -50,13 +50,13 @@ Failure current_failure() {
   } catch (const Error& error) {
     return std::make_shared<const Error>(error);
   } catch (const std::bad_alloc&) {
-    return std::make_shared<const Error>(Fault::device, "out of host memory in stream work",
+    return std::make_shared<const Error>(Fault::device, "out of host memory in a stream task",
                                          "use a smaller microbatch or fewer ranks per node");
   } catch (const std::exception& error) {
-    return std::make_shared<const Error>(Fault::internal,
-                                         std::string("unexpected exception in stream work: ") + error.what());
+    return std::make_shared<const Error>(
+        Fault::internal, std::string("unexpected exception in a stream task: ") + error.what());
   } catch (...) {
-    return std::make_shared<const Error>(Fault::internal, "unknown exception in stream work");
+    return std::make_shared<const Error>(Fault::internal, "unknown exception in a stream task");
   }
 }
 
@@ -92,7 +92,7 @@ class HostStream final : public Stream {
 
   void synchronize() override {
     if (std::this_thread::get_id() == worker_.get_id()) {
-      throw Error(Fault::internal, "stream '" + name_ + "' was synchronized from its own work");
+      throw Error(Fault::internal, "stream '" + name_ + "' was synchronised from one of its own tasks");
     }
     const Event end = record();
     end.wait();

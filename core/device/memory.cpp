@@ -36,9 +36,9 @@ FlatSpan Memory::view(Dtype dtype, std::int64_t count, std::size_t offset) const
   const bool fits =
       count >= 0 && offset <= bytes_ && static_cast<std::size_t>(count) <= (bytes_ - offset) / size;
   if (!fits || offset % size != 0) {
-    throw Error(Fault::internal, "a view of " + std::to_string(count) + " " + std::string(name_of(dtype)) +
-                                     " at byte " + std::to_string(offset) + " of a block of " +
-                                     std::to_string(bytes_) + " bytes");
+    throw Error(Fault::internal, "invalid view of " + std::to_string(count) + " " +
+                                     std::string(name_of(dtype)) + " at byte " + std::to_string(offset) +
+                                     " of a block of " + std::to_string(bytes_) + " bytes");
   }
   return {static_cast<std::byte*>(data_) + offset, count, dtype, device_};
 }
@@ -50,7 +50,8 @@ Memory allocate_staging(Device device, std::size_t bytes) {
 }
 
 FlatArray make_array(Device device, Dtype dtype, std::int64_t count) {
-  if (count < 0) throw Error(Fault::internal, "an array of " + std::to_string(count) + " elements");
+  if (count < 0)
+    throw Error(Fault::internal, "cannot allocate an array of " + std::to_string(count) + " elements");
   Memory memory = allocate(device, static_cast<std::size_t>(count) * size_of(dtype));
   const FlatSpan span = memory.view(dtype, count);
   return {std::move(memory), span};
@@ -66,7 +67,7 @@ void copy_from_host(const void* from, FlatSpan to) {
 
 void copy(FlatSpan from, FlatSpan to, Stream& stream) {
   if (from.bytes() != to.bytes())
-    throw Error(Fault::internal, "a copy of " + std::to_string(from.bytes()) + " bytes to " +
+    throw Error(Fault::internal, "size mismatch in a copy of " + std::to_string(from.bytes()) + " bytes to " +
                                      std::to_string(to.bytes()) + " bytes");
   backend_of(stream.device()).copy(from.data, to.data, from.bytes(), stream);
 }

@@ -1,4 +1,4 @@
-// Asks another program a question, and gives up when it does not answer in time.
+// Runs a subprocess with a timeout and captures its output.
 #pragma once
 
 #include <optional>
@@ -12,9 +12,9 @@ struct CommandOutput {
   std::string text;  ///< its standard output and error together
 };
 
-/// Runs the program `words[0]`, found as a shell finds it, and blocks until it ends, for `patience_s` at
-/// most: then it is killed with all that it started, and nothing is returned; so too when it cannot be run.
-/// May be called while MPI is at work: nothing of this process is copied.
+/// Runs `words[0]`, looked up in PATH, and blocks until it exits. After `patience_s` it is killed together
+/// with its children. Returns nothing on a timeout or if it cannot be started. Safe while MPI is active: this
+/// process's memory is not copied.
 [[nodiscard]] std::optional<CommandOutput> command_output(const std::vector<std::string>& words,
                                                           double patience_s);
 

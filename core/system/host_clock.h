@@ -1,11 +1,11 @@
-// The host's clock for measuring how long something takes.
+// The host clock for measuring durations.
 #pragma once
 
 #include <chrono>
 
 namespace lockstep {
 
-/// Seconds since some point in the past, the same for all threads of a process. Never goes back.
+/// Monotonic seconds since an arbitrary origin, which all threads of a process share.
 [[nodiscard]] inline double now_s() {
   return std::chrono::duration<double>(std::chrono::steady_clock::now().time_since_epoch()).count();
 }

@@ -22,7 +22,7 @@ class Input {
     struct stat found {};
     if (::stat(path.c_str(), &found) != 0) throw refusal(std::strerror(errno));
     is_pipe_ = S_ISFIFO(found.st_mode);
-    if (S_ISDIR(found.st_mode)) throw refusal("it is a folder");
+    if (S_ISDIR(found.st_mode)) throw refusal("it is a directory");
     if (is_pipe_ && !pipes) throw refusal("it is a pipe, not a file");
     if (!is_pipe_ && !S_ISREG(found.st_mode)) throw refusal("it is a device, not a file");
     if (static_cast<std::size_t>(found.st_size) > kind.most_bytes) throw too_large();
@@ -42,7 +42,7 @@ class Input {
       text.append(block.data(), got);
       if (text.size() > kind_.most_bytes) throw too_large();
     }
-    if (is_pipe_ && text.empty()) throw refusal("it is a pipe that nobody writes to");
+    if (is_pipe_ && text.empty()) throw refusal("it is a pipe with no writer");
     return text;
   }
 
@@ -55,7 +55,7 @@ class Input {
       if (errno != EAGAIN && errno != EINTR) throw refusal(std::strerror(errno));
       pollfd writer{descriptor_, POLLIN, 0};
       if (errno == EAGAIN && ::poll(&writer, 1, kPipePatienceMs) == 0)
-        throw refusal("it is a pipe, and nothing came out of it for a minute");
+        throw refusal("it is a pipe that delivered no data for 60 s");
     }
   }
   [[nodiscard]] Error refusal(const std::string& reason) const {
@@ -63,7 +63,7 @@ class Input {
             std::string(kind_.hint)};
   }
   [[nodiscard]] Error too_large() const {
-    return refusal("it holds more than " + std::to_string(kind_.most_bytes >> 20) + " MiB");
+    return refusal("it is larger than " + std::to_string(kind_.most_bytes >> 20) + " MiB");
   }
 
   const std::string& path_;

@@ -1,5 +1,5 @@
-// Files that people name as input. Reading a folder, a pipe or a device in the place of a file would fail in
-// strange words, wait for ever or never end, so each is refused by name before anything is read.
+// User-specified input files. Reading a directory, pipe or device could fail obscurely, hang or never end, so
+// each is rejected with a specific message before anything is read.
 #pragma once
 
 #include <cstddef>
@@ -10,7 +10,7 @@
 
 namespace lockstep {
 
-/// What a file is to whom reads it: how errors name it, and how large it may be.
+/// How errors describe a file, and its size limit.
 struct InputKind {
   Fault fault = Fault::data;
   std::string_view what;  ///< "the config"
@@ -18,12 +18,12 @@ struct InputKind {
   std::size_t most_bytes = std::string_view::npos;
 };
 
-/// Throws `kind.fault`, naming path and reason, unless a file that may be read and is not too large lies at
-/// `path`. Never blocks on a pipe.
+/// Throws `kind.fault` with the path and the reason unless `path` is a readable file within the size limit.
+/// Never blocks on a pipe.
 void expect_file(const std::string& path, const InputKind& kind);
 
-/// The whole of a file that is small by its nature, or what comes through a pipe that somebody writes to
-/// (a shell's `<(...)`). Throws like expect_file(); reads little more than `kind.most_bytes`.
+/// Reads an entire small file, or a pipe that has a writer (a shell's `<(...)`). Throws like expect_file();
+/// stops reading soon after `kind.most_bytes`.
 [[nodiscard]] std::string read_file(const std::string& path, const InputKind& kind);
 
 }  // namespace lockstep

@@ -93,11 +93,11 @@ void check_launch(const Launch& launch, int ranks_of_mpi) {
                 "use the mpirun of the MPI library that `lockstep --version` prints; `which mpirun` shows "
                 "the one in use");
   }
-  throw Error(
-      Fault::communication,
-      "Slurm started " + std::to_string(launch.ranks) + " tasks but MPI sees " +
-          std::to_string(ranks_of_mpi) + " rank(s)",
-      "start the program with 'srun --mpi=pmix' or with 'mpirun'; alone in a Slurm job use 'srun -n 1'");
+  throw Error(Fault::communication,
+              "Slurm started " + std::to_string(launch.ranks) + " tasks but MPI sees " +
+                  std::to_string(ranks_of_mpi) + " rank(s)",
+              "start the program with 'srun --mpi=pmix' or with 'mpirun'; for a single rank in a Slurm job "
+              "use 'srun -n 1'");
 }
 
 int reserved_cores(const Variables& variable) {

@@ -1,5 +1,5 @@
-// What the launcher (mpirun, srun) and the batch system told this process through its environment: the one
-// place that reads SLURM_*, OMPI_* and PMI variables. Read it before MPI starts, which sets some of its own.
+// The environment set by the launcher (mpirun, srun) and the scheduler. Only this module reads SLURM_*,
+// OMPI_* and PMI variables. Read them before MPI is initialised, because MPI sets some itself.
 #pragma once
 
 #include <cstdint>
@@ -11,14 +11,14 @@ namespace lockstep {
 
 /// Looks up a variable; null: not set.
 using Variables = std::function<const char*(const char*)>;
-/// Those of this process.
+/// Looks it up in this process's environment.
 [[nodiscard]] const char* environment_variable(const char* name);
 
-/// `mpirun` stands for every launcher other than srun. A job's script that calls the program without either
-/// counts as srun.
+/// `mpirun` covers every launcher other than srun. A job script that runs the program directly counts as
+/// srun.
 enum class Launcher : std::uint8_t { none, mpirun, srun };
 
-/// Where this process stands among those that were started together.
+/// This process's rank and the world size according to the launcher.
 struct Launch {
   Launcher launcher = Launcher::none;
   int rank = 0;
@@ -34,15 +34,14 @@ void check_launch(const Launch& launch, int ranks_of_mpi);
 /// more ranks than the node has such reservations.
 [[nodiscard]] int reserved_cores(const Variables& variable = environment_variable);
 
-/// The Slurm job around this process.
+/// The Slurm job that this process runs in.
 struct SlurmJob {
-  std::string id;     ///< "1234": what scontrol and scancel take
-  std::string name;   ///< as --job-name gave it
+  std::string id;     ///< "1234", as passed to scontrol and scancel
+  std::string name;   ///< from --job-name
   std::string nodes;  ///< "node[1-4]"
   std::string cluster = {};
-  int restarts = 0;  ///< how often the job was requeued
-  std::optional<std::int64_t> end =
-      {};  ///< when its time is up, in seconds since 1970; older versions don't say
+  int restarts = 0;                      ///< how often the job was requeued
+  std::optional<std::int64_t> end = {};  ///< time limit as a Unix time; not exported by older Slurm versions
 };
 /// Empty outside a job.
 [[nodiscard]] std::optional<SlurmJob> read_slurm_job(const Variables& variable = environment_variable);

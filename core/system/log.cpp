@@ -27,7 +27,7 @@ spdlog::sink_ptr open_file(const std::string& file) {
     return std::make_shared<spdlog::sinks::basic_file_sink_mt>(file);
   } catch (const spdlog::spdlog_ex& failure) {
     throw Error(Fault::config, "cannot open the log file '" + file + "': " + failure.what(),
-                "choose a run directory that you may write to");
+                "choose a writable run directory");
   }
 }
 

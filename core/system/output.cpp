@@ -18,9 +18,9 @@ void check_replaceable(const std::string& path, Fault fault) {
   const fs::file_status found = fs::status(path, unknown);
   if (!fs::exists(found) || fs::is_regular_file(found)) return;
   throw Error(fault,
-              "'" + path + "' is a " + (fs::is_directory(found) ? "folder" : "device or a pipe") +
-                  ", and a file would take its place",
-              "name a file");
+              "'" + path + "' is a " + (fs::is_directory(found) ? "directory" : "device or a pipe") +
+                  " and cannot be replaced by a file",
+              "specify the path of a regular file");
 }
 
 void sync_path(const std::string& path, Fault fault) {

@@ -1,5 +1,5 @@
-// Paths as people write them: `~` and environment variables stand for what a shell would put there. A recipe
-// is read by no shell, and a shell leaves `--set data.files=~/d.h5` as it is.
+// Shell-style expansion of `~` and environment variables in paths. No shell processes a config file, and
+// shells do not expand `--set data.files=~/d.h5`.
 #pragma once
 
 #include <string>
@@ -7,13 +7,12 @@
 
 namespace lockstep {
 
-/// As `choices` of a setting of texts: they are paths, and Options gives them expanded. A resolved config
-/// keeps them as they were written.
+/// As the `choices` of a string setting, marks its values as paths, which Options returns expanded. A
+/// resolved config keeps them unexpanded.
 inline constexpr std::string_view kPath = "path";
 
-/// `~` at the start is $HOME; `$NAME` and `${NAME}` are variables. A part of a path that exists as it is
-/// written (or, with wildcards, matches something) stays. Throws Fault::config naming a variable that is not
-/// set or empty.
+/// Expands a leading `~` to $HOME, and `$NAME` and `${NAME}` to their values. A path component that exists
+/// literally (or matches as a glob) is kept. Throws Fault::config naming a variable that is unset or empty.
 [[nodiscard]] std::string expand_path(const std::string& path);
 
 }  // namespace lockstep

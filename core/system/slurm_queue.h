@@ -1,4 +1,4 @@
-// What Slurm's controller knows of a job and its environment does not say.
+// Job information that is available from the Slurm controller but not from the environment.
 #pragma once
 
 #include <cstdint>
@@ -9,18 +9,18 @@
 namespace lockstep {
 
 struct SlurmRecord {
-  std::string state;                     ///< "RUNNING"; empty: no such job is known any more
-  std::optional<std::int64_t> end = {};  ///< when its time is up, in seconds since 1970
+  std::string state;                     ///< "RUNNING"; empty: the job is no longer known
+  std::optional<std::int64_t> end = {};  ///< time limit as a Unix time
 
-  /// True when nothing of the job runs and nothing of it will write again.
+  /// True when the job has no running process and will not write again.
   [[nodiscard]] bool over() const;
 };
 
-/// Asks `scontrol` and blocks for `patience_s` at most. Empty where there is no scontrol or no answer. One
-/// rank asks for all: controllers serve thousands of jobs.
+/// Runs `scontrol`, blocking for at most `patience_s`. Empty if it is missing or does not respond. Call it on
+/// one rank only, to limit the load on the controller.
 [[nodiscard]] std::optional<SlurmRecord> ask_slurm(const std::string& job, double patience_s = 3);
 
-/// Reads what `scontrol show job` prints with times in seconds.
+/// Parses the output of `scontrol show job` with times in seconds.
 [[nodiscard]] SlurmRecord read_slurm_record(std::string_view text);
 
 }  // namespace lockstep

@@ -46,8 +46,8 @@ bool meet(const Lifetime& one, const Lifetime& other) noexcept {
 ArenaPlan plan_arena(std::span<const Lifetime> blocks) {
   for (const Lifetime& block : blocks) {
     if (!ordered(block)) {
-      throw Error(Fault::internal, "an arena block that lives from " + std::to_string(block.first) + " to " +
-                                       std::to_string(block.last));
+      throw Error(Fault::internal, "invalid lifetime of an arena block: from " + std::to_string(block.first) +
+                                       " to " + std::to_string(block.last));
     }
   }
   ArenaPlan plan{std::vector<std::size_t>(blocks.size(), 0), 0};

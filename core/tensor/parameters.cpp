@@ -16,7 +16,7 @@ std::size_t canonical_count(const Slot& slot) { return static_cast<std::size_t>(
 FlatSpan place_of(const Slot& slot, FlatSpan array) { return array.part(slot.offset, slot.stored_count); }
 
 Error not_a_slot_array(const Slot& slot, FlatSpan array) {
-  return {Fault::internal, "slot '" + slot.name + "' does not lie in an array of " +
+  return {Fault::internal, "parameter '" + slot.name + "' is out of bounds for an array of " +
                                std::to_string(array.count) + " " + std::string(name_of(array.dtype))};
 }
 
@@ -66,7 +66,7 @@ Found find_slot(const ParameterStore& store, std::string_view name) {
   if (const Slot* slot = store.layout().find(name)) return {slot, store.values()};
   if (const Slot* slot = store.frozen_layout().find(name)) return {slot, store.frozen()};
   if (const Slot* slot = store.state_layout().find(name)) return {slot, store.state()};
-  throw Error(Fault::internal, "there is no slot '" + std::string(name) + "'");
+  throw Error(Fault::internal, "there is no parameter '" + std::string(name) + "'");
 }
 
 template <class Read>
@@ -86,7 +86,7 @@ Memory gradient_array(const SlotLayout& layout, Device device, Memory lent, Dtyp
   const std::size_t bytes = static_cast<std::size_t>(layout.stored_count()) * size_of(dtype);
   if (lent.data() == nullptr) return allocate(device, bytes);
   if (lent.bytes() < bytes || lent.device() != device) {
-    throw Error(Fault::internal, "the lent gradient memory has " + std::to_string(lent.bytes()) +
+    throw Error(Fault::internal, "the external gradient buffer has " + std::to_string(lent.bytes()) +
                                      " bytes on " + name_of(lent.device()) + ", but " +
                                      std::to_string(bytes) + " on " + name_of(device) + " are needed");
   }
@@ -122,7 +122,7 @@ SlotLayout::SlotLayout(std::vector<SlotSpec> specs) {
   const auto twice = std::adjacent_find(canonical_order_.begin(), canonical_order_.end(),
                                         [&](int a, int b) { return name(a) == name(b); });
   if (twice != canonical_order_.end())
-    throw Error(Fault::internal, "two slots are named '" + name(*twice) + "'");
+    throw Error(Fault::internal, "two parameters are named '" + name(*twice) + "'");
 }
 
 SlotLayout SlotLayout::select(bool trainable) const {
@@ -231,9 +231,9 @@ void write_slot(const Slot& slot, FlatSpan array, std::span<const float> canonic
   check_array(slot, array);
   if (canonical.size() != canonical_count(slot)) {
     throw Error(Fault::checkpoint,
-                "slot '" + slot.name + "' has shape " + slot.shape.text() + ", but " +
-                    std::to_string(canonical.size()) + " numbers were given",
-                "use weights made for the same model settings");
+                "parameter '" + slot.name + "' has shape " + slot.shape.text() + ", but " +
+                    std::to_string(canonical.size()) + " values were given",
+                "use weights saved with the same model settings");
   }
   if (slot.storage == nullptr) return write_floats(canonical, place_of(slot, array));
   std::vector<float> stored(static_cast<std::size_t>(slot.stored_count));

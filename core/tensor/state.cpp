@@ -20,8 +20,8 @@ std::vector<T> elements(const StateEntry& entry) {
 }
 
 constexpr auto kForeign =
-    "the checkpoint belongs to another configuration or version: resume with the settings that wrote it, or "
-    "begin a new run from its weights with init.weights";
+    "the checkpoint comes from a different config or version: resume with the settings it was saved with, or "
+    "start a new run from its weights with init.weights";
 
 /// The one element of a scalar entry.
 template <class T>
@@ -29,8 +29,8 @@ T scalar(const StateEntry& entry, const std::string& name) {
   const std::vector<T> values = elements<T>(entry);
   if (values.size() != 1) {
     throw Error(Fault::checkpoint,
-                "saved state '" + name + "' has shape " + entry.shape.text() + ", not one number",
-                "the checkpoint belongs to another configuration");
+                "saved state '" + name + "' has shape " + entry.shape.text() + ", but a scalar was expected",
+                "resume with the config that the checkpoint was saved with");
   }
   return values[0];
 }
@@ -101,12 +101,12 @@ const StateEntry& StateReader::get(std::string_view key, Dtype dtype) const {
   const std::string name = join(prefix_, key);
   const auto found = map_->entries.find(name);
   if (found == map_->entries.end()) {
-    throw Error(Fault::checkpoint, "saved state lacks '" + name + "'", kForeign);
+    throw Error(Fault::checkpoint, "saved state is missing '" + name + "'", kForeign);
   }
   if (found->second.dtype != dtype) {
     throw Error(Fault::checkpoint,
-                "saved state '" + name + "' holds " + std::string(name_of(found->second.dtype)) + ", not " +
-                    std::string(name_of(dtype)),
+                "saved state '" + name + "' has type " + std::string(name_of(found->second.dtype)) +
+                    ", not " + std::string(name_of(dtype)),
                 kForeign);
   }
   return found->second;

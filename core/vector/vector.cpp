@@ -23,7 +23,7 @@ std::string text_of(FlatSpan span) {
 
 void require(bool right, const char* operation, std::initializer_list<FlatSpan> spans) {
   if (right) return;
-  std::string what = std::string("vector::") + operation + " cannot work on";
+  std::string what = std::string("vector::") + operation + " does not support";
   for (const char* separator = " "; const FlatSpan& span : spans) {
     what += separator + text_of(span);
     separator = " and ";

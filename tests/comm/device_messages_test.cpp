@@ -57,9 +57,9 @@ TEST(MessagesText, names_the_path) {
     const Options options = Options::of(transports().row("mpi").settings, {{"gpu_messages", wanted}});
     return gpu_messages_text("mpi", options, Claiming(takes));
   };
-  EXPECT_EQ(text(true, "auto"), "MPI, directly");
-  EXPECT_EQ(text(true, "staged"), "MPI through page-locked memory");
-  EXPECT_EQ(text(false, "auto"), "MPI through page-locked memory");
+  EXPECT_EQ(text(true, "auto"), "CUDA-aware MPI");
+  EXPECT_EQ(text(true, "staged"), "MPI through pinned host memory");
+  EXPECT_EQ(text(false, "auto"), "MPI through pinned host memory");
   EXPECT_THROW(static_cast<void>(text(false, "direct")), Error);
   EXPECT_EQ(gpu_messages_text("mpi", Options(), *make_self_world()), "") << "nobody to send to";
 }

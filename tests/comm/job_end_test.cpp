@@ -43,9 +43,9 @@ TEST(JobEnd, others_miss_a_killed_rank_where_the_launcher_leaves_them_alone) {
                                      "OMPI_MCA_orte_enable_recovery=1 PRTE_MCA_prte_enable_recovery=1");
     const std::string last = std::to_string(ranks - 1);
     EXPECT_LT(ending.seconds, kSeconds);
-    EXPECT_TRUE(ending.says("rank 0: communication error: rank " + last + " is gone: its process "))
+    EXPECT_TRUE(ending.says("rank 0: communication error: rank " + last + " was lost: its process "))
         << ending.output;
-    EXPECT_TRUE(ending.says(" on " + lockstep::this_host() + " has ended without a word")) << ending.output;
+    EXPECT_TRUE(ending.says(" on " + lockstep::this_host() + " terminated unexpectedly")) << ending.output;
   }
 }
 
@@ -61,7 +61,7 @@ TEST(JobEnd, stopped_rank_is_named_once_as_not_answering) {
   EXPECT_EQ(ending.exit_code, 4) << ending.output;
   EXPECT_LT(ending.seconds, kSeconds);
   EXPECT_TRUE(ending.says("ring all-reduce (sequence 6, bucket 0, 400000 bytes) waited 3.")) << ending.output;
-  EXPECT_TRUE(ending.says("for rank 2: rank 2 did not answer")) << ending.output;
+  EXPECT_TRUE(ending.says("for rank 2: rank 2 did not respond")) << ending.output;
   EXPECT_TRUE(ending.says("raise run.deadline_s")) << ending.output;
   EXPECT_EQ(ending.count("communication error"), 1) << ending.output;
 }
@@ -73,7 +73,7 @@ TEST(JobEnd, late_rank_is_named_with_its_place) {
     EXPECT_EQ(ending.exit_code, 4) << ending.output;
     EXPECT_LT(ending.seconds, kSeconds);
     EXPECT_TRUE(ending.says("for rank " + last + ": rank " + last +
-                            " has not come on from sequence 5 in ring all-reduce"))
+                            " has not advanced beyond sequence 5 in ring all-reduce"))
         << ending.output;
     EXPECT_EQ(ending.count("communication error"), 1) << ending.output;
   }
@@ -103,7 +103,7 @@ TEST(JobEnd, rank_that_never_starts_does_not_hold_the_others) {
   const Ending ending = run(3, "unborn", "60");
   EXPECT_EQ(ending.exit_code, 4) << ending.output;
   EXPECT_LT(ending.seconds, kSeconds);
-  EXPECT_EQ(ending.count("MPI has not brought the ranks together within 2 s"), 1) << ending.output;
+  EXPECT_EQ(ending.count("MPI has not connected all ranks within 2 s"), 1) << ending.output;
   EXPECT_TRUE(ending.says("rank 0: the job did not start within 4 s")) << ending.output;
 }
 
@@ -111,7 +111,7 @@ TEST(JobEnd, rank_that_never_comes_to_the_end_does_not_hold_the_others) {
   const Ending ending = run(2, "linger", "3");
   EXPECT_NE(ending.exit_code, 0) << ending.output;
   EXPECT_LT(ending.seconds, kSeconds);
-  EXPECT_TRUE(ending.says("rank 1: not all ranks came to the end within 3 s")) << ending.output;
+  EXPECT_TRUE(ending.says("rank 1: not all ranks reached shutdown within 3 s")) << ending.output;
 }
 
 TEST(JobEnd, ranks_at_the_end_leave_the_word_to_one_that_fails) {
@@ -119,7 +119,7 @@ TEST(JobEnd, ranks_at_the_end_leave_the_word_to_one_that_fails) {
   EXPECT_EQ(ending.exit_code, 2) << ending.output;
   EXPECT_TRUE(ending.says("rank 0: config error: no such setting")) << ending.output;
   EXPECT_EQ(ending.count("error:"), 1) << ending.output;
-  EXPECT_FALSE(ending.says("came to the end")) << ending.output;
+  EXPECT_FALSE(ending.says("reached shutdown")) << ending.output;
 }
 
 TEST(JobEnd, lone_rank_ends_with_its_code_and_no_banner) {

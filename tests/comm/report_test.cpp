@@ -26,8 +26,7 @@ TEST(Report, silent_rank_is_named) {
   EXPECT_EQ(missing_ranks(expired), std::vector<int>{2});
   EXPECT_STREQ(DeadlineExpired(expired).what(),
                "ring all-reduce (sequence 12, bucket 3, 4096 bytes) waited 30.0 s on rank 0 for rank 2: rank "
-               "2 did not "
-               "answer");
+               "2 did not respond");
 }
 
 /// Ranks 0 and 2 sum; rank 2 is behind, because it waits for rank 3 in another group.
@@ -38,7 +37,7 @@ TEST(Report, silent_rank_of_another_group_is_named_too) {
   const Expired expired{
       0, mine, 3, {2}, {{}, at("ring all-reduce", 9, true), at("ring all-reduce", 11, false), {}}};
   EXPECT_EQ(missing_ranks(expired), (std::vector<int>{2, 3}));
-  EXPECT_NE(std::string(DeadlineExpired(expired).what()).find("; rank 3 did not answer"), std::string::npos);
+  EXPECT_NE(std::string(DeadlineExpired(expired).what()).find("; rank 3 did not respond"), std::string::npos);
 }
 
 TEST(Report, rank_behind_is_told_with_its_place) {
@@ -46,15 +45,16 @@ TEST(Report, rank_behind_is_told_with_its_place) {
   EXPECT_EQ(missing_ranks(expired), (std::vector<int>{1, 2}));
   const std::string what = DeadlineExpired(expired).what();
   EXPECT_NE(
-      what.find("for ranks 1 and 2: rank 1 is still at sequence 10 in broadcast; rank 2 has not come on from "
-                "sequence 11 in gather"),
+      what.find(
+          "for ranks 1 and 2: rank 1 is still at sequence 10 in broadcast; rank 2 has not advanced beyond "
+          "sequence 11 in gather"),
       std::string::npos)
       << what;
 }
 
 TEST(Report, rank_that_began_nothing_is_told) {
   const Expired expired{0, kMine, 1, {1}, {{}, Position{}}};
-  EXPECT_NE(std::string(DeadlineExpired(expired).what()).find("rank 1 has not begun any operation"),
+  EXPECT_NE(std::string(DeadlineExpired(expired).what()).find("rank 1 has not started any operation"),
             std::string::npos);
 }
 

@@ -98,7 +98,7 @@ TEST(Deadline, late_rank_is_named_with_operation_sequence_bucket_bytes_and_secon
     EXPECT_NE(what.find("ring all-reduce (sequence 2, bucket 8, 4000 bytes)"), std::string::npos) << what;
     EXPECT_NE(what.find("waited 1."), std::string::npos) << what;
     EXPECT_NE(what.find("for rank " + std::to_string(ranks - 1) + ": rank " + std::to_string(ranks - 1) +
-                        " has not come on from sequence 1 in ring all-reduce"),
+                        " has not advanced beyond sequence 1 in ring all-reduce"),
               std::string::npos)
         << what;
     EXPECT_LT(seconds_since(begin), 20);
@@ -190,7 +190,7 @@ TEST(Failure, rank_that_returned_early_is_named_at_once) {
     if (world.rank() == 0) transport->transfer({}, {&receive, 1}, {.name = "wait"}, *stream);
     stream->synchronize();
   });
-  EXPECT_NE(std::string(error.what()).find("rank 1 has ended"), std::string::npos) << error.what();
+  EXPECT_NE(std::string(error.what()).find("rank 1 exited"), std::string::npos) << error.what();
   EXPECT_LT(seconds_since(begin), 10);
 }
 

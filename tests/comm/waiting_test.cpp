@@ -95,7 +95,7 @@ INSTANTIATE_TEST_SUITE_P(Collectives, DeadlineOf, testing::ValuesIn(waitings()),
 TEST_P(DeadlineOf, names_the_operation_and_the_rank_that_stayed_away) {
   const std::string what = told(GetParam().schedule, GetParam().work);
   EXPECT_EQ(what.find(GetParam().report), 0U) << what;
-  EXPECT_NE(what.find("for rank 1: rank 1 has not come on from sequence 1"), std::string::npos) << what;
+  EXPECT_NE(what.find("for rank 1: rank 1 has not advanced beyond sequence 1"), std::string::npos) << what;
 }
 
 TEST(DeadlineReport, names_every_rank_that_is_missing) {
@@ -108,7 +108,8 @@ TEST(DeadlineReport, names_every_rank_that_is_missing) {
   EXPECT_EQ(missing.size(), 17U);
   const std::string what = DeadlineExpired(expired).what();
   EXPECT_NE(
-      what.find("for ranks 1, 2, 4, 5, 6, 7, 8, 9 and 9 more: rank 1 did not answer; rank 2 did not answer"),
+      what.find(
+          "for ranks 1, 2, 4, 5, 6, 7, 8, 9 and 9 more: rank 1 did not respond; rank 2 did not respond"),
       std::string::npos)
       << what;
   EXPECT_EQ(what.find("rank 10 did"), std::string::npos) << "only the first eight are told";
@@ -118,14 +119,14 @@ TEST(DeadlineReport, operation_without_bucket_does_not_name_one) {
   const Expired expired{2, {.name = "barrier", .sequence = 1, .bytes = 2}, 0.04, {0}, {}};
   EXPECT_STREQ(DeadlineExpired(expired).what(),
                "barrier (sequence 1, 2 bytes) waited 0.0 s on rank 2 for rank 0: "
-               "rank 0 did not answer");
+               "rank 0 did not respond");
 }
 
 TEST(DeadlineReport, rank_past_its_part_and_rank_inside_are_told_apart) {
   const Operation mine{.name = "sum", .sequence = 4, .bytes = 8};
   const Expired expired{0, mine, 1, {1, 2}, {{}, position_in(mine, true), position_in(mine, false)}};
   const std::string what = DeadlineExpired(expired).what();
-  EXPECT_NE(what.find("rank 1 is in the same operation; rank 2 is past its part of the same operation"),
+  EXPECT_NE(what.find("rank 1 is in the same operation; rank 2 is done with its part of the same operation"),
             std::string::npos)
       << what;
 }

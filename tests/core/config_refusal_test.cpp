@@ -1,6 +1,7 @@
 // A config that is wrong: every refusal names file and line, the key, and the cure.
 #include <gtest/gtest.h>
 
+#include <array>
 #include <fstream>
 #include <string>
 #include <vector>
@@ -47,14 +48,44 @@ TEST(ConfigRefusal, unknown_key_names_line_and_nearest_key) {
 }
 
 TEST(ConfigRefusal, wrong_type_and_bad_choice_name_line_and_value) {
-  expect_refused({"train:\n  steps: many\n", "toy.yaml:2: 'train.steps' takes a whole number, not many",
-                  "optimizer steps"});
+  expect_refused({"train:\n  steps: many\n", "toy.yaml:2: 'train.steps' takes an integer, not many",
+                  "set train.steps to an integer >= 1"});
   expect_refused({"train: {steps: 0}\n", "toy.yaml:1: 'train.steps' must be in [1,inf), not 0", ""});
   expect_refused({below_train("  batch:\n    tail: padd\n"),
                   "toy.yaml:4: 'train.batch.tail' must be one of pad|drop, not 'padd'", "'pad'"});
   expect_refused({below_train("  milestones: many\n"),
-                  "toy.yaml:3: 'train.milestones' takes a list of whole numbers, not many", "milestones: ["});
-  expect_refused({below_train("  seed:\n"), "toy.yaml:3: 'train.seed' takes a whole number, not ~", ""});
+                  "toy.yaml:3: 'train.milestones' takes a list of integers, not many",
+                  "set train.milestones to a list of integers"});
+  expect_refused({below_train("  seed:\n"), "toy.yaml:3: 'train.seed' takes an integer, not ~", ""});
+}
+
+/// The hint for a config whose only setting, the required `a.b`, has this type and these choices.
+std::string hint_for(SettingType type, const char* choices, const std::string& yaml) {
+  const std::array<Setting, 1> settings = {{{"b", type, nullptr, "the description", choices}}};
+  try {
+    (void)Config::parse(yaml, "toy.yaml", {}, Schema{{{"a", settings}}, {}});
+  } catch (const Error& error) {
+    return error.hint();
+  }
+  return "accepted";
+}
+
+TEST(ConfigRefusal, hint_states_the_accepted_values_instead_of_the_description) {
+  using Type = SettingType;
+  for (const char* yaml : {"a.b: 65", "a.b: many", "a.b.c: 1", ""}) {
+    EXPECT_EQ(hint_for(Type::integer, "[1,64]", yaml), "set a.b to an integer from 1 to 64") << yaml;
+  }
+  EXPECT_EQ(hint_for(Type::integer, "18|34", "a.b: 20"), "set a.b to one of 18, 34");
+  EXPECT_EQ(hint_for(Type::real, "(0,inf)", "a.b: 0"), "set a.b to a number > 0");
+  EXPECT_EQ(hint_for(Type::real, "[0,1)", "a.b: 1"), "set a.b to a number >= 0 and < 1");
+  EXPECT_EQ(hint_for(Type::real, "(-inf,1]", "a.b: 2"), "set a.b to a number <= 1");
+  EXPECT_EQ(hint_for(Type::boolean, "", "a.b: 2"), "set a.b to true or false");
+  EXPECT_EQ(hint_for(Type::text, "pad|drop", "a.b: something_else"), "set a.b to one of pad, drop");
+  EXPECT_EQ(hint_for(Type::text, "path", ""), "set a.b to a path");
+  EXPECT_EQ(hint_for(Type::integers, "[1,inf)", "a.b: [1, 0]"),
+            "set a.b to a list of integers >= 1, written as [..., ...]");
+  EXPECT_EQ(hint_for(Type::texts, "crop|flip", "a.b: [something_else]"),
+            "set a.b to a list with any of crop, flip, written as [..., ...]");
 }
 
 TEST(ConfigRefusal, keys_of_unselected_parts_are_still_checked) {
@@ -72,18 +103,18 @@ TEST(ConfigRefusal, unknown_part_names_the_known_ones) {
 }
 
 TEST(ConfigRefusal, section_with_a_value_and_value_with_keys_are_told_apart) {
-  expect_refused({"train: 5\n", "toy.yaml:1: 'train' is a section, it takes no value", ""});
+  expect_refused({"train: 5\n", "toy.yaml:1: 'train' is a section and cannot have a value", ""});
   expect_refused(
-      {"train: {steps: {first: 5}}\n", "toy.yaml:1: 'train.steps' takes a whole number, so there is no", ""});
+      {"train: {steps: {first: 5}}\n", "toy.yaml:1: 'train.steps' takes an integer, so there is no", ""});
   expect_refused(
       {below_train("optimizer: {name: {sgd: 1}}\n"), "toy.yaml:3: 'optimizer.name' takes a name", ""});
 }
 
 TEST(ConfigRefusal, missing_required_keys_are_named) {
   expect_refused(
-      {"optimizer: sgd\n", "toy.yaml: 'train.steps' must be given", "optimizer steps (a whole number)"});
-  expect_refused(
-      {below_train("data: reader\n"), "toy.yaml: 'data.reader.path' must be given", "the file to read"});
+      {"optimizer: sgd\n", "toy.yaml: 'train.steps' must be given", "set train.steps to an integer >= 1"});
+  expect_refused({below_train("data: reader\n"), "toy.yaml: 'data.reader.path' must be given",
+                  "set data.reader.path to a string"});
   Schema schema = toy::schema();
   schema.kinds[0].fallback = "";
   try {
@@ -106,12 +137,13 @@ TEST(ConfigRefusal, syntax_errors_name_the_line) {
   expect_refused({below_train("\tseed: 1\n"), "toy.yaml:3: a tab in the indentation", "spaces"});
   expect_refused({below_train("  milestones: [1, 2\n"), "toy.yaml:", ""});
   expect_refused({below_train("  seed 1\n"), "toy.yaml:", ""});
-  expect_refused({"- a\n- b\n", "toy.yaml:1: a config is a map", ""});
-  expect_refused({"just words\n", "toy.yaml:1: a config is a map", ""});
+  expect_refused({"- a\n- b\n", "toy.yaml:1: a config must be a map", ""});
+  expect_refused({"just words\n", "toy.yaml:1: a config must be a map", ""});
   expect_refused({below_train("---\ntrain: {}\n"), "toy.yaml:4: more than one YAML document", ""});
   expect_refused({",1\n", "toy.yaml:1: a comma outside of a list", "quotes"});
-  expect_refused({below_train("  milestones: [[1]]\n"), "toy.yaml:3: a list may hold plain values only", ""});
-  expect_refused({"? [a, b]\n: c\n", "toy.yaml:1: a key must be a word", ""});
+  expect_refused(
+      {below_train("  milestones: [[1]]\n"), "toy.yaml:3: a list may contain only scalar values", ""});
+  expect_refused({"? [a, b]\n: c\n", "toy.yaml:1: a key must be a non-empty string", ""});
   expect_refused({"a: &loop\n  b: *loop\n", "toy.yaml:", ""});
   expect_refused(
       {below_train("  milestones: [${HOME}/a]\n"), "toy.yaml:3: not valid YAML", "put quotes around"});
@@ -131,10 +163,10 @@ std::string multiplying(int levels) {
 }
 
 TEST(ConfigRefusal, aliases_that_multiply_are_refused_before_they_fill_memory) {
-  expect_refused({multiplying(12), "toy.yaml:", "write values out"});
+  expect_refused({multiplying(12), "toy.yaml:", "replace the aliases"});
   std::string list = "train:\n  title: &a " + std::string(100'000, 'x') + "\n  milestones: [*a";
   for (int i = 0; i < 10'000; ++i) list += ", *a";
-  expect_refused({list + "]\n", "toy.yaml:3: aliases (*name) make it grow", ""});
+  expect_refused({list + "]\n", "toy.yaml:3: aliases (*name) expand to more than", ""});
   expect_refused({"train: " + std::string(20'000, '[') + "\n", "toy.yaml:", ""});
   expect_refused({"train: &x {a: *x, b: *x, c: *x}\n", "toy.yaml:1: ", ""});
 }
@@ -143,17 +175,18 @@ TEST(ConfigRefusal, long_keys_and_values_are_quoted_in_part) {
   const std::string most(100, 'k'), all(50'000, 'k');
   expect_refused({"? " + all + "\n: 1\n", "toy.yaml:1: unknown key '" + most + "...'", ""});
   expect_refused({below_train("  seed: " + all + "\n"),
-                  "toy.yaml:3: 'train.seed' takes a whole number, not " + most + "...", ""});
+                  "toy.yaml:3: 'train.seed' takes an integer, not " + most + "...", ""});
   expect_refused({below_train(""), "--set: unknown key '" + most + "...'", ""}, {all + "=1"});
 }
 
 TEST(ConfigRefusal, overrides_are_checked_like_the_file) {
   const std::string text = below_train("");
   expect_refused({text, "--set: unknown key 'train.sed'", "'train.seed'"}, {"train.sed=1"});
-  expect_refused({text, "--set: 'train.seed' takes a whole number, not one", ""}, {"train.seed=one"});
-  expect_refused({text, "--set: 'train.seed' takes a whole number, not \"\"", ""}, {"train.seed="});
-  expect_refused({text, "--set 'train.seed' does not say key=value", "train.steps=100"}, {"train.seed"});
-  expect_refused({text, "--set '=3' does not say key=value", ""}, {"=3"});
+  expect_refused({text, "--set: 'train.seed' takes an integer, not one", ""}, {"train.seed=one"});
+  expect_refused({text, "--set: 'train.seed' takes an integer, not \"\"", ""}, {"train.seed="});
+  expect_refused({text, "--set 'train.seed' is not of the form key=value", "train.steps=100"},
+                 {"train.seed"});
+  expect_refused({text, "--set '=3' is not of the form key=value", ""}, {"=3"});
   expect_refused({text, "--set train.milestones: not valid YAML", ""}, {"train.milestones=[1,"});
   expect_refused({text, "--set: unknown optimizer 'sdg'", "'sgd'"}, {"optimizer=sdg"});
   expect_refused({text, "--set train.seed: a comma outside of a list", "quotes"}, {"train.seed=,1"});

@@ -136,7 +136,7 @@ TEST(ConfigScope, nearest_key_is_looked_for_among_siblings_first) {
   EXPECT_EQ(hint("train.batch.globl"), "did you mean 'train.batch.global'?");
   EXPECT_EQ(hint("batch.global"), "did you mean 'train.batch.global'?");
   EXPECT_EQ(hint("momentum"), "did you mean 'optimizer.sgd.momentum'?");
-  EXPECT_EQ(hint("completely.unrelated.words.entirely").find("no key is named like this"), 0U);
+  EXPECT_EQ(hint("completely.unrelated.words.entirely").find("remove the key or check its spelling"), 0U);
 }
 
 }  // namespace

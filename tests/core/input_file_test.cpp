@@ -48,7 +48,7 @@ TEST_F(InputFile, small_files_are_read_whole) {
 TEST_F(InputFile, what_is_no_file_is_refused_at_once_by_name) {
   std::filesystem::create_directory(place("folder"));
   ASSERT_EQ(mkfifo(place("pipe").c_str(), 0600), 0);
-  expect_refused(place("folder"), "it is a folder");
+  expect_refused(place("folder"), "it is a directory");
   expect_refused(place("pipe"), "it is a pipe");
   expect_refused("/dev/zero", "it is a device");
   expect_refused(place("nothing"), "No such file");
@@ -58,10 +58,10 @@ TEST_F(InputFile, what_is_too_large_is_refused_before_it_is_read) {
   std::ofstream(place("most")) << std::string(kNotes.most_bytes, 'x');
   std::ofstream(place("more")) << std::string(kNotes.most_bytes + 1, 'x');
   EXPECT_EQ(read_file(place("most"), kNotes).size(), kNotes.most_bytes);
-  expect_refused(place("more"), "more than 1 MiB");
+  expect_refused(place("more"), "larger than 1 MiB");
   std::ofstream(place("sparse")) << "";
   std::filesystem::resize_file(place("sparse"), std::uintmax_t{1} << 40);
-  expect_refused(place("sparse"), "more than 1 MiB");
+  expect_refused(place("sparse"), "larger than 1 MiB");
 }
 
 TEST_F(InputFile, a_pipe_that_somebody_writes_to_is_read_to_its_end) {

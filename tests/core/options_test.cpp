@@ -93,16 +93,16 @@ TEST(Options, where_names_path_and_origin) {
   EXPECT_EQ(sgd.real("rate"), 0.5);
 }
 
-TEST(Options, missing_value_without_fallback_is_refused_with_its_meaning) {
+TEST(Options, missing_value_without_fallback_is_refused_with_a_hint) {
   expect_refused([] { (void)options().text("path"); }, Fault::config,
-                 "'path' must be given | the file to read");
+                 "'path' must be given | set path to a string");
 }
 
 TEST(Options, undeclared_key_or_type_is_our_own_mistake) {
   expect_refused([] { (void)options().text("colour"); }, Fault::internal, "colour");
   expect_refused([] { (void)options().real("steps"); }, Fault::internal, "steps");
   expect_refused([] { (void)options().given("colour"); }, Fault::internal, "colour");
-  expect_refused([] { (void)options().integer("broken"); }, Fault::internal, "fallback");
+  expect_refused([] { (void)options().integer("broken"); }, Fault::internal, "the default of");
 }
 
 TEST(Options, unknown_key_is_refused_with_the_nearest) {

@@ -40,8 +40,11 @@ TEST_F(OutputPlace, files_links_to_files_and_nothing_may_be_replaced) {
 }
 
 TEST_F(OutputPlace, folders_pipes_and_devices_are_refused_by_name_with_the_fault_of_who_asks) {
-  for (const auto& [name, kind] : std::vector<std::pair<std::string, std::string>>{
-           {"folder", "folder"}, {"link-to-folder", "folder"}, {"pipe", "pipe"}, {"link-to-pipe", "pipe"}}) {
+  for (const auto& [name, kind] :
+       std::vector<std::pair<std::string, std::string>>{{"folder", "directory"},
+                                                        {"link-to-folder", "directory"},
+                                                        {"pipe", "pipe"},
+                                                        {"link-to-pipe", "pipe"}}) {
     for (const Fault fault : {Fault::data, Fault::checkpoint, Fault::config})
       expect_error(fault, {place(name), kind}, [&] { check_replaceable(place(name), fault); });
   }

@@ -81,7 +81,7 @@ TEST(SlotLayout, repeated_name_is_refused_by_name) {
     FAIL() << "must throw";
   } catch (const Error& error) {
     EXPECT_EQ(error.fault(), Fault::internal);
-    EXPECT_STREQ(error.what(), "two slots are named 'w'");
+    EXPECT_STREQ(error.what(), "two parameters are named 'w'");
   }
 }
 
@@ -196,7 +196,7 @@ TEST(ParameterStore, wrong_names_and_sizes_are_refused) {
     FAIL() << "must throw";
   } catch (const Error& error) {
     EXPECT_EQ(error.fault(), Fault::checkpoint);
-    EXPECT_STREQ(error.what(), "slot 'a' has shape [2, 3], but 7 numbers were given");
+    EXPECT_STREQ(error.what(), "parameter 'a' has shape [2, 3], but 7 values were given");
   }
   EXPECT_EQ(store.read("a"), numbers(6, 1));
 }

@@ -161,13 +161,13 @@ TEST(SetOption, nothing_after_the_sign_is_empty_text_and_further_signs_belong_to
 }
 
 TEST(SetOption, what_is_no_assignment_or_no_yaml_is_refused_with_the_key) {
-  EXPECT_EQ(told("a"), "refused: --set 'a' does not say key=value");
-  EXPECT_EQ(told("=1"), "refused: --set '=1' does not say key=value");
-  EXPECT_EQ(told(""), "refused: --set '' does not say key=value");
+  EXPECT_EQ(told("a"), "refused: --set 'a' is not of the form key=value");
+  EXPECT_EQ(told("=1"), "refused: --set '=1' is not of the form key=value");
+  EXPECT_EQ(told(""), "refused: --set '' is not of the form key=value");
   for (const char* bad : {"a.b=[1", "a.b={x: 1", "a.b='open", "a.b=a: b: c"}) {
     EXPECT_TRUE(told(bad).starts_with("refused: --set a.b: not valid YAML")) << told(bad);
   }
-  EXPECT_TRUE(told("a.b=[[1], 2]").find("plain values only") != std::string::npos);
+  EXPECT_TRUE(told("a.b=[[1], 2]").find("only scalar values") != std::string::npos);
   EXPECT_TRUE(told("a={b: 1, b: 2}").find("'a.b' is given twice") != std::string::npos);
 }
 

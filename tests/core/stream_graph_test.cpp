@@ -246,7 +246,7 @@ TEST(StreamGraph, work_may_throw_from_any_depth_and_the_next_stream_is_unharmed)
       throw std::runtime_error("odd");
     });
     const std::string what = failure_of(*bad);
-    EXPECT_EQ(what, i % 2 == 0 ? "loss is nan" : "unexpected exception in stream work: odd");
+    EXPECT_EQ(what, i % 2 == 0 ? "loss is nan" : "unexpected exception in a stream task: odd");
     const auto good = make_stream(Device{});
     int ran = 0;
     good->host([&ran] { ++ran; });

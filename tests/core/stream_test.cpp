@@ -117,7 +117,7 @@ TEST(Stream, captured_values_are_released_when_the_work_has_run) {
 TEST(Stream, synchronize_from_its_own_work_is_refused) {
   const auto stream = host_stream("own");
   stream->host([own = stream.get()] { own->synchronize(); });
-  EXPECT_EQ(synchronize_error(*stream), "stream 'own' was synchronized from its own work");
+  EXPECT_EQ(synchronize_error(*stream), "stream 'own' was synchronised from one of its own tasks");
 }
 
 TEST(Stream, default_event_is_complete_and_may_be_waited_for) {
@@ -222,13 +222,13 @@ TEST(Stream, failed_stream_still_waits_for_the_others) {
 TEST(Stream, foreign_exceptions_become_errors) {
   const auto logic = host_stream();
   logic->host([] { throw std::runtime_error("boom"); });
-  EXPECT_EQ(synchronize_error(*logic), "unexpected exception in stream work: boom");
+  EXPECT_EQ(synchronize_error(*logic), "unexpected exception in a stream task: boom");
   const auto memory = host_stream();
   memory->host([] { throw std::bad_alloc(); });
-  EXPECT_EQ(synchronize_error(*memory), "out of host memory in stream work");
+  EXPECT_EQ(synchronize_error(*memory), "out of host memory in a stream task");
   const auto number = host_stream();
   number->host([] { throw 7; });
-  EXPECT_EQ(synchronize_error(*number), "unknown exception in stream work");
+  EXPECT_EQ(synchronize_error(*number), "unknown exception in a stream task");
 }
 
 TEST(Stream, failed_stream_may_die_without_synchronize) {

@@ -255,7 +255,7 @@ TEST_F(Vector, arguments_that_do_not_fit_are_refused_at_the_call) {
   try {
     vector::add(span_of(x), span_of(y), *stream_);
   } catch (const Error& error) {
-    EXPECT_STREQ(error.what(), "vector::sum cannot work on 4 f32 on cpu and 5 f32 on cpu and 5 f32 on cpu");
+    EXPECT_STREQ(error.what(), "vector::sum does not support 4 f32 on cpu and 5 f32 on cpu and 5 f32 on cpu");
   }
 }
 

@@ -269,11 +269,12 @@ void check(const AveragingBench& options) {
   check_sweep(options.common);
   if (options.common.dtype != Dtype::f32)
     throw Error(Fault::config,
-                "compressors do not average arrays of " + std::string(name_of(options.common.dtype)),
+                "compressors do not support arrays of " + std::string(name_of(options.common.dtype)),
                 "use f32");
   for (const std::string& text : options.compressors) {
     if (part_called(compressors(), text).first == "auto")
-      throw Error(Fault::config, "compressor 'auto' chooses one of the others", "name those to measure");
+      throw Error(Fault::config, "compressor 'auto' cannot be benchmarked: it selects one of the others",
+                  "list the compressors to measure");
   }
 }
 

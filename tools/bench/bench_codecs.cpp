@@ -91,8 +91,9 @@ CodecRow measure(const NamedCodec& named, Arrays& arrays, int rounds, Stream& st
 std::vector<CodecRow> bench_codecs(std::int64_t values, int rounds, Device device) {
   if (values < 1 || rounds < 1)
     throw Error(Fault::config,
-                std::to_string(rounds) + " rounds of " + std::to_string(values) + " values measure nothing",
-                "give at least one of both; --values 0 leaves the codecs out");
+                std::to_string(rounds) + " rounds of " + std::to_string(values) +
+                    " values are too few for a benchmark",
+                "use at least 1 round and 1 value; --values 0 skips the codecs");
   const auto stream = make_stream(device, {.name = "bench"});
   Arrays arrays(values, device);
   std::vector<CodecRow> rows;

@@ -152,7 +152,7 @@ SlotLayout gradient_layout(const std::string& name) {
   const double factor = name.ends_with('M') ? 1e6 : name.ends_with('K') ? 1e3 : 1;
   const double number = read_real(name.substr(0, name.size() - (factor > 1 ? 1 : 0))).value_or(0);
   if (number * factor < 1 || number * factor > kMost) {
-    throw Error(Fault::config, "no gradients are called '" + name + "'",
+    throw Error(Fault::config, "unknown gradient set '" + name + "'",
                 "use vgg16, gpt, or a number of elements such as 16M");
   }
   const auto side = std::max<std::int64_t>(1, std::llround(std::sqrt(number * factor)));
@@ -161,8 +161,8 @@ SlotLayout gradient_layout(const std::string& name) {
 
 void check_bench(const CompressBench& options) {
   if (options.iterations < 1 || options.warmup < 0)
-    throw Error(Fault::config, std::to_string(options.iterations) + " iterations measure nothing",
-                "give at least one");
+    throw Error(Fault::config, std::to_string(options.iterations) + " iterations are too few for a benchmark",
+                "use at least 1 iteration");
   static_cast<void>(gradient_layout(options.gradients));
   for (const std::string& compressor : wanted(options))
     static_cast<void>(part_called(compressors(), compressor));

@@ -135,17 +135,16 @@ double ceiling_of(const FamilyTime& family, const StepBench& bench) {
 std::string table_of_pieces(const StepBench& bench) {
   const StepPieces& pieces = bench.pieces;
   if (pieces.families.empty()) return "";
-  std::string text = fmt::format("\n{:<40} {:>7} {:>9} {:>9} {:>6}\n", "family of kernels, in one piece",
-                                 "kernels", "ms", "least ms", "%");
+  std::string text = fmt::format("\n{:<40} {:>7} {:>9} {:>9} {:>6}\n", "kernel family, run back to back",
+                                 "kernels", "ms", "bound ms", "%");
   for (const FamilyTime& family : pieces.families) {
     const double least = ceiling_of(family, bench);
     text += fmt::format("{:<40} {:7} {:9.3f} {:9.3f} {:6.1f}\n", family.operations, family.kernels,
                         family.seconds * 1e3, least * 1e3, least / family.seconds * 100);
   }
-  text +=
-      fmt::format("products and attention in one piece {:.3f} ms, all kernels {:.3f} ms, update {:.3f} ms\n",
-                  pieces.products_s * 1e3, pieces.kernels_s * 1e3, pieces.update_s * 1e3);
-  text += fmt::format("a copy moves {:.0f} GB/s, read and written; floor of the step {:.3f} ms\n",
+  text += fmt::format("GEMMs and attention back to back {:.3f} ms, all kernels {:.3f} ms, update {:.3f} ms\n",
+                      pieces.products_s * 1e3, pieces.kernels_s * 1e3, pieces.update_s * 1e3);
+  text += fmt::format("copy bandwidth {:.0f} GB/s (read + write); lower bound of the step {:.3f} ms\n",
                       pieces.copy_bytes_per_s * 1e-9, floor_of(pieces) * 1e3);
   return text;
 }

@@ -120,9 +120,9 @@ double measure_peak(Backend& backend, const StepBenchOptions& options) {
 
 void check(const Graph& graph, const StepBenchOptions& options) {
   if (graph.loss() < 0)
-    throw Error(Fault::config, "a training step needs a loss", "choose loss.name, or a task with labels");
+    throw Error(Fault::config, "a training step needs a loss", "set loss.name, or use a task with labels");
   if (options.rounds < 1 || options.repetitions < 1)
-    throw Error(Fault::config, "0 rounds measure nothing", "give at least one");
+    throw Error(Fault::config, "cannot benchmark with 0 rounds", "use at least 1 round");
 }
 
 /// What is measured, on up to three executors.

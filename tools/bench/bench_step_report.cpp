@@ -69,16 +69,14 @@ std::string table_of(const StepBench& bench) {
       "\nstep {:.3f} ms (forward {:.3f}, backward {:.3f}, update {:.3f}; {:.3f} to {:.3f} over rounds)\n",
       bench.step_s * 1e3, bench.forward_s * 1e3, bench.backward_s * 1e3, bench.update_s * 1e3,
       bench.step_min_s * 1e3, bench.step_max_s * 1e3);
-  text += fmt::format("kernels alone {:.3f} ms\n", kernels_alone_s(bench) * 1e3);
-  text +=
-      fmt::format("convolutions {:.3f} ms, matrix products {:.3f} ms, norms {:.3f} ms, alone and unfused\n",
-                  bench.convolutions_s * 1e3, bench.products_s * 1e3, bench.norms_s * 1e3);
-  text += fmt::format("step / (convolutions + products + norms) = {:.3f}, median over rounds\n", bench.ratio);
+  text += fmt::format("kernels in isolation {:.3f} ms\n", kernels_alone_s(bench) * 1e3);
+  text += fmt::format("convolutions {:.3f} ms, GEMMs {:.3f} ms, norms {:.3f} ms, in isolation and unfused\n",
+                      bench.convolutions_s * 1e3, bench.products_s * 1e3, bench.norms_s * 1e3);
+  text += fmt::format("step / (convolutions + GEMMs + norms) = {:.3f}, median over rounds\n", bench.ratio);
   text += fmt::format("activations and workspace {}\n", bytes_text(bench.arena_bytes));
-  text +=
-      fmt::format("achieved {:.1f} GFLOP/s, {:.0f} % of the measured matrix-product peak of {:.1f} GFLOP/s\n",
-                  bench.flops_per_s() * 1e-9, bench.flops_per_s() / bench.peak_flops_per_s * 100,
-                  bench.peak_flops_per_s * 1e-9);
+  text += fmt::format("achieved {:.1f} GFLOP/s, {:.0f} % of the measured GEMM peak of {:.1f} GFLOP/s\n",
+                      bench.flops_per_s() * 1e-9, bench.flops_per_s() / bench.peak_flops_per_s * 100,
+                      bench.peak_flops_per_s * 1e-9);
   return text + table_of_pieces(bench);
 }
 

@@ -10,8 +10,8 @@ namespace lockstep::comm {
 
 std::string codec_table(const std::vector<CodecRow>& rows, Device device) {
   std::string text = fmt::format(
-      "# codecs on {}: GB/s over the fewest bytes each must read and write; part of what a copy of memory\n"
-      "# reaches in the same rounds\n",
+      "# codecs on {}: throughput in GB/s, counting the minimum bytes read and written, and relative to\n"
+      "# the memory copy bandwidth measured in the same rounds\n",
       device.kind == DeviceKind::cpu ? "one core" : name_of(device));
   text += fmt::format("#{:<17} {:>10} {:>10} {:>6}  {:>7} {:>5}  {:>9} {:>5}  {:>7} {:>5}  {:>7}\n", "codec",
                       "values", "payload", "ratio", "encode", "part", "+residual", "part", "decode", "part",
@@ -32,10 +32,10 @@ std::string compress_table(const World& world, const CompressBench& options,
       fmt::format("# exchange of {} gradients on {}: {} ranks, {}, rank 0 on {}\n", options.gradients,
                   name_of(options.device), world.size(), world.description(), world.host());
   text +=
-      "# time: median over iterations of the slowest rank; encode, wire and decode of rank 0's last one (not "
-      "known on GPUs)\n";
+      "# time: median over iterations of the slowest rank; encode, wire, decode: last iteration on rank 0 "
+      "(not available on GPUs)\n";
   text += fmt::format("#{:<24} {:<20} {:>12} {:>7} {:>10} {:>7} {:>8} {:>9} {:>9} {:>9}\n", "compressor",
-                      "schedule", "wire bytes", "ratio", "time ms", "spread", "speed-up", "encode ms",
+                      "algorithm", "wire bytes", "ratio", "time ms", "spread", "speed-up", "encode ms",
                       "wire ms", "decode ms");
   for (const CompressRow& row : rows) {
     const double exact = 2.0 * (world.size() - 1) / world.size() * static_cast<double>(row.dense_bytes);
@@ -86,11 +86,12 @@ std::string averaging_table(const World& world, const std::vector<AveragingRow>&
   std::string text = fmt::format("# compressed average of f32: {} ranks, {}, rank 0 on {}\n", world.size(),
                                  world.description(), world.host());
   text +=
-      "# time: median over iterations of the slowest rank, spread: (p75 - p25) / median; x exact: of the "
-      "exact sum's speed\n"
-      "# wire: sent by the busiest rank; error and cosine: of the first exchange, against the true mean\n"
-      "# wrong: elements that are not the mean of what was sent; -: no residual tells what was sent\n";
-  text += fmt::format(kHead, "size", "count", "schedule", "compressor", "time", "min", "spread", "algbw",
+      "# time: median over iterations of the slowest rank, spread: (p75 - p25) / median; x exact: speed-up "
+      "over the uncompressed all-reduce\n"
+      "# wire: bytes sent by the busiest rank; error, cosine: first exchange compared with the true mean\n"
+      "# wrong: elements that differ from the mean of the sent values; -: cannot be checked without a "
+      "residual\n";
+  text += fmt::format(kHead, "size", "count", "algorithm", "compressor", "time", "min", "spread", "algbw",
                       "x exact", "wire", "ratio", "encode", "decode", "error", "cosine", "#wrong");
   text += fmt::format(kHead, "(B)", "(elements)", "", "", "(us)", "(us)", "(%)", "(GB/s)", "", "(B)", "",
                       "(us)", "(us)", "", "", "");

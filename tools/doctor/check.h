@@ -1,6 +1,6 @@
-// `lockstep doctor` looks at the place where a job would run: a table of checks, each with one finding. A
-// check measures on every rank, gathers, and judges; the judgement is a pure function, tested on measured
-// values. A new check is a function in the file of its group and a row in registry.cpp.
+// `lockstep doctor` checks the environment of a job. Each check measures on every rank, gathers the results
+// and evaluates them into one finding; the evaluation is a pure function, tested on measured values. To add a
+// check, write a function in the file of its group and list it in registry.cpp.
 #pragma once
 
 #include <cstdint>
@@ -30,13 +30,13 @@ enum class State : std::uint8_t {
 struct Finding {
   State state = State::ok;
   std::string value;                      ///< what was found, with ranks and hosts
-  std::string limit = {};                 ///< what it was held to
-  std::string cure = {};                  ///< what the reader can do; empty when all is well
-  std::vector<std::string> avoid = {};    ///< nodes that other jobs should leave out too
-  std::vector<std::string> details = {};  ///< single measurements, for --json
+  std::string limit = {};                 ///< the requirement
+  std::string cure = {};                  ///< the hint; empty if the check passed
+  std::vector<std::string> avoid = {};    ///< nodes that other jobs should exclude too
+  std::vector<std::string> details = {};  ///< individual measurements, for --json
 };
 
-/// Where ranks are.
+/// The placement of ranks on nodes.
 struct Places {
   comm::Topology nodes = 1;
   std::vector<std::string> hosts;  ///< by rank
@@ -44,7 +44,7 @@ struct Places {
   [[nodiscard]] int ranks() const { return nodes.ranks(); }
   [[nodiscard]] const std::string& host(int rank) const { return hosts[static_cast<std::size_t>(rank)]; }
   [[nodiscard]] const std::string& host_of_node(int node) const { return host(nodes.ranks_of(node).front()); }
-  /// The first rank of its node speaks for it.
+  /// Whether `rank` is the first on its node, which reports for the node.
   [[nodiscard]] bool speaks(int rank) const { return nodes.ranks_of(nodes.node_of(rank)).front() == rank; }
   /// "rank 3 on n2"
   [[nodiscard]] std::string name(int rank) const {
@@ -52,18 +52,18 @@ struct Places {
   }
 };
 
-/// Signals that this process was started with.
+/// The signal mask and dispositions that this process inherited.
 struct Signals {
   std::uint64_t blocked = 0;  ///< bit N - 1: signal N
   std::uint64_t ignored = 0;
 };
 
-/// What is to run, and where.
+/// The job being checked.
 struct Job {
   comm::World& world;
   comm::Control& control;
   const Config& config;
-  bool recipe = false;  ///< the config is somebody's, so its data should be there
+  bool recipe = false;  ///< the user gave a config, so its data should exist
   Launch launch;
   Signals signals;
   std::string run_directory, scratch;
@@ -74,10 +74,10 @@ struct Check {
   std::string_view name;
   Finding (*run)(Job& job);  ///< collective
 };
-/// In the order in which they run: cheap ones, and those that explain others, first.
+/// In execution order: cheap checks, and those that explain other failures, come first.
 [[nodiscard]] std::span<const Check> checks();
 
-/// Collective. Everyone's facts, by rank.
+/// Collective. All-gathers `mine`; the result is indexed by rank.
 template <class Facts>
 [[nodiscard]] std::vector<Facts> gather(comm::Control& control, const Facts& mine) {
   std::string bytes(sizeof(Facts), '\0');
@@ -91,16 +91,17 @@ template <class Facts>
   return all;
 }
 
-/// What a rank found by itself, or why it found nothing.
+/// One rank's measurement or error.
 template <class Facts>
 struct Answer {
   Facts facts = {};
-  bool late = false;       ///< it took too long
-  std::string error = {};  ///< empty: the facts hold
+  bool late = false;       ///< timed out
+  std::string error = {};  ///< empty: `facts` is valid
 };
 
-/// Collective. Every rank, or with `Whom::nodes` the first one of each node, does `work` by itself, for
-/// kOwnWork_s at most; the answers by rank. `work` must own what it uses: one that is late goes on.
+/// Collective. Runs `work` locally on every rank (with `nodes`: on the first rank of each node) with a
+/// timeout of kOwnWork_s, and returns the results by rank. `work` must own its data: it keeps running after a
+/// timeout.
 enum class Whom : std::uint8_t { ranks, nodes };
 template <class Work>
 [[nodiscard]] auto ask(Job& job, Whom whom, const Work& work) {

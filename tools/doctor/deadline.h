@@ -1,4 +1,4 @@
-// Deadlines for what a process does by itself: calls into file systems and drivers may never return.
+// Timeouts for local work: calls into file systems and drivers may never return.
 #pragma once
 
 #include <atomic>
@@ -12,18 +12,18 @@
 
 namespace lockstep::doctor {
 
-/// How many calls of within() were given up. While there are any the process must end by std::_Exit().
+/// Number of calls that timed out. If it is not zero, the process must exit with std::_Exit().
 inline std::atomic<int> given_up{0};
 
-/// What took too long.
+/// Thrown on a timeout.
 class Late : public Error {
  public:
   explicit Late(double seconds)
-      : Error(Fault::device, "no answer within " + std::to_string(static_cast<int>(seconds)) + " s") {}
+      : Error(Fault::device, "timed out after " + std::to_string(static_cast<int>(seconds)) + " s") {}
 };
 
-/// Does `work` on a thread of its own, and returns or throws what it does. Throws Late when it takes longer;
-/// then it goes on, so it must own what it uses.
+/// Runs `work` on its own thread and forwards its result or exception. Throws the error above after
+/// `seconds`; `work` then keeps running, so it must own its data.
 template <class Work>
 auto within(double seconds, Work work) {
   std::packaged_task<decltype(work())()> task(std::move(work));

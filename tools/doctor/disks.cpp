@@ -35,7 +35,7 @@ fs::path existing(const std::string& folder) {
 Disk room(const std::string& path) {
   struct statvfs found = {};
   if (::statvfs(path.c_str(), &found) != 0)
-    throw Error(Fault::data, "cannot look at '" + path + "': " + std::strerror(errno));
+    throw Error(Fault::data, "cannot access '" + path + "': " + std::strerror(errno));
   const auto unit = static_cast<std::int64_t>(found.f_frsize);
   return {.size = unit * static_cast<std::int64_t>(found.f_blocks),
           .free = unit * static_cast<std::int64_t>(found.f_bavail)};
@@ -93,9 +93,10 @@ class Marker {
 };
 
 std::string cure_of(Folder kind) {
-  return kind == Folder::run ? "choose another with --run-dir, or free some space; a quota counts too"
-                             : "choose another with --scratch or TMPDIR, or clean it up; if only one node "
-                               "has this, leave it out";
+  return kind == Folder::run
+             ? "choose another directory with --run-dir, or free some space; also check your quota"
+             : "choose another directory with --scratch or TMPDIR, or free some space; if only one node is "
+               "affected, exclude it";
 }
 
 }  // namespace
@@ -135,8 +136,8 @@ Finding judge_disks(Folder kind, const std::string& folder, const std::vector<An
       tell(State::bad, host + ": " + error, cure_of(kind));
     } else if (kind == Folder::run && !disk.shared) {
       tell(State::bad, host + " does not see what " + places.host_of_node(0) + " writes in '" + folder + "'",
-           "choose a folder on the shared file system with --run-dir: a job that is requeued may begin "
-           "elsewhere");
+           "choose a directory on the shared file system with --run-dir: a requeued job may start on other "
+           "nodes");
     } else if (disk.free < kFreeSpace) {
       tell(State::note, host + ": " + room_text + " in '" + folder + "'", cure_of(kind));
     }
@@ -148,7 +149,7 @@ Finding judge_disks(Folder kind, const std::string& folder, const std::vector<An
 }
 
 Finding judge_shared_memory(const std::vector<Answer<Disk>>& memory, const Places& places) {
-  Finding found{.limit = gib(kSharedMemoryPerRank) + " free for each rank of a node"};
+  Finding found{.limit = gib(kSharedMemoryPerRank) + " free per rank on the node"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
     const std::vector<int> ranks = places.nodes.ranks_of(node);
     const auto& [disk, late, error] = memory[static_cast<std::size_t>(ranks.front())];
@@ -161,7 +162,8 @@ Finding judge_shared_memory(const std::vector<Answer<Disk>>& memory, const Place
     found.state = State::bad;
     found.value = told;
     found.cure =
-        "give the container more (--shm-size=1g, or --ipc=host), or delete what ended jobs left in /dev/shm";
+        "give the container more shared memory (--shm-size=1g or --ipc=host), or delete files that earlier "
+        "jobs left in /dev/shm";
   }
   return found;
 }

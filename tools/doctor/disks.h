@@ -1,5 +1,4 @@
-// Whether files can be written where a job will write them, on every node: a test write, its speed, and the
-// room that is left.
+// Checks the job's output directories on every node: write access, write throughput and free space.
 #pragma once
 
 #include <cstdint>
@@ -11,15 +10,15 @@
 namespace lockstep::doctor {
 
 struct Disk {
-  std::int64_t size = 0, free = 0;  ///< bytes; what is free is free for this user
+  std::int64_t size = 0, free = 0;  ///< bytes; `free` is what this user can use
   double bytes_per_s = 0;           ///< of the test write, flushed to the disk
-  bool shared = true;               ///< the first node's files are seen here
+  bool shared = true;               ///< files written by the first node are visible here
 };
-/// Writes kTestWrite bytes in `folder`, or in the nearest folder above it that exists, and leaves nothing
-/// there. Throws Fault::data when that fails.
+/// Writes and removes kTestWrite bytes in `folder` or its nearest existing parent. Throws Fault::data on
+/// failure.
 [[nodiscard]] Disk test_write(const std::string& folder);
 
-/// `disks` by rank, of which the first of each node speaks. The folder of a run must be the same everywhere.
+/// `disks` is indexed by rank; only each node's first rank counts. The run directory must be shared.
 enum class Folder : std::uint8_t { run, scratch };
 [[nodiscard]] Finding judge_disks(Folder kind, const std::string& folder,
                                   const std::vector<Answer<Disk>>& disks, const Places& places);

@@ -38,8 +38,8 @@ std::string trimmed(const std::string& word) {
 std::string complaint(const std::string& identity, const std::vector<GpuHealth>& health) {
   const auto known = std::ranges::find(health, identity, &GpuHealth::identity);
   if (known == health.end()) return {};
-  if (!known->errors.empty()) return known->errors + " memory errors that ECC could not correct";
-  return known->throttled ? "throttled: too hot, or short of power" : "";
+  if (!known->errors.empty()) return known->errors + " uncorrectable ECC memory errors";
+  return known->throttled ? "throttled by a thermal or power limit" : "";
 }
 
 /// The first rank before this one that has the same GPU of the same node, or -1.
@@ -84,8 +84,8 @@ std::vector<GpuHealth> read_gpu_health(std::string_view lines) {
 
 Finding judge_gpus(const std::vector<std::string>& identities,
                    const std::vector<std::vector<GpuHealth>>& health, const Places& places, bool share) {
-  Finding found{.value = "every rank has a GPU of its own",
-                .limit = "one rank a GPU, no ECC errors, not throttled"};
+  Finding found{.value = "every rank has its own GPU",
+                .limit = "one rank per GPU, no ECC errors, no throttling"};
   const auto refuse = [&](const std::string& value, const std::string& cure) {
     if (found.state != State::bad) found.value = value, found.cure = cure;
     found.state = State::bad;
@@ -95,27 +95,27 @@ Finding judge_gpus(const std::vector<std::string>& identities,
     const std::string& own = identities[static_cast<std::size_t>(rank)];
     if (own.empty()) {
       refuse(places.name(rank) + " sees no GPU",
-             "check --gpus-per-node, CUDA_VISIBLE_DEVICES and nvidia-smi there");
+             "check --gpus-per-node, CUDA_VISIBLE_DEVICES and nvidia-smi on that node");
       continue;
     }
     if (const int other = share ? -1 : sharing_rank(rank, identities, places); other >= 0)
-      refuse("ranks " + std::to_string(other) + " and " + std::to_string(rank) + " share " + own + " of " +
+      refuse("ranks " + std::to_string(other) + " and " + std::to_string(rank) + " share " + own + " on " +
                  places.host(rank),
-             "start as many ranks a node as it has GPUs; ask for --gpus-per-node, not --gpus-per-task, and "
-             "leave CUDA_VISIBLE_DEVICES alone");
+             "start one rank per GPU; request --gpus-per-node, not --gpus-per-task, and do not override "
+             "CUDA_VISIBLE_DEVICES");
     const std::string wrong = complaint(own, health[static_cast<std::size_t>(places.nodes.node_of(rank))]);
     if (wrong.empty()) continue;
     refuse(own + " of " + places.name(rank) + ": " + wrong,
-           "leave this node out, and tell its administrators");
+           "exclude this node and report it to the administrators");
     found.avoid.push_back(places.host(rank));
   }
   return found;
 }
 
 Finding check_gpus(Job& job) {
-  if (!is_built(DeviceKind::cuda)) return {.value = "not looked at: this build computes on CPUs alone"};
+  if (!is_built(DeviceKind::cuda)) return {.value = "not checked: this is a CPU-only build"};
   const std::string named = job.config.part_name("device");
-  if (named != "auto" && named != "cuda") return {.value = "not looked at: the recipe says device: " + named};
+  if (named != "auto" && named != "cuda") return {.value = "not checked: the config sets device: " + named};
   std::string why;
   const int visible = visible_devices(DeviceKind::cuda, why);
   const Device own = own_device(job);

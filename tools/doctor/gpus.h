@@ -1,4 +1,4 @@
-// Whether every rank has a GPU of its own, and whether the GPUs are sound.
+// Checks that every rank has its own GPU and that the GPUs are healthy.
 #pragma once
 
 #include <string>
@@ -9,21 +9,19 @@
 
 namespace lockstep::doctor {
 
-/// Where this rank would compute: on the host, the only GPU that it sees, or the one of its place on the
-/// node.
+/// The device this rank would use: the CPU, the only visible GPU, or the GPU of its local rank.
 [[nodiscard]] Device own_device(const Job& job);
 
-/// What nvidia-smi says of a GPU.
+/// GPU status reported by nvidia-smi.
 struct GpuHealth {
   std::string identity;    ///< as Backend::identity names it: "GPU-" and 32 digits
-  std::string errors;      ///< "3": memory errors that could not be corrected; empty: none, or not counted
-  bool throttled = false;  ///< too hot, or short of power
+  std::string errors;      ///< uncorrectable ECC errors, e.g. "3"; empty: none, or not counted
+  bool throttled = false;  ///< by a thermal or power limit
 };
-/// The lines of `nvidia-smi --query-gpu=... --format=csv,noheader` with the fields that check_gpus() asks
-/// for.
+/// Parses `nvidia-smi --query-gpu=... --format=csv,noheader` with the fields that check_gpus() requests.
 [[nodiscard]] std::vector<GpuHealth> read_gpu_health(std::string_view lines);
 
-/// `identities` by rank, empty for one without a GPU; `health` by node; `share`: the recipe lets ranks share.
+/// `identities` by rank, empty without a GPU; `health` by node; `share`: the config allows sharing GPUs.
 [[nodiscard]] Finding judge_gpus(const std::vector<std::string>& identities,
                                  const std::vector<std::vector<GpuHealth>>& health, const Places& places,
                                  bool share = false);

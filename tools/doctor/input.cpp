@@ -91,7 +91,7 @@ Finding judge_files(const std::vector<Answer<Files>>& files, const Places& place
   const Files first = files.front().facts;
   Finding found{
       .value = fmt::format("{} file(s), {}", first.count, bytes_text(static_cast<std::size_t>(first.bytes))),
-      .limit = "readable on every node, the same everywhere"};
+      .limit = "the same files readable on every node"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
     const auto& [own, late, error] = files[static_cast<std::size_t>(places.nodes.ranks_of(node).front())];
     const std::string told =
@@ -102,15 +102,15 @@ Finding judge_files(const std::vector<Answer<Files>>& files, const Places& place
       continue;
     found.state = State::bad;
     found.value = error.empty() ? told + ", but " + found.details.front() : told;
-    found.cure = late
-                     ? "the file system hangs there: leave the node out, and tell its administrators"
-                     : "name a path on the shared file system in data.files, or copy the files to every node";
+    found.cure =
+        late ? "the file system hangs on that node: exclude the node and report it to the administrators"
+             : "set data.files to a path on the shared file system, or copy the files to every node";
   }
   return found;
 }
 
 Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places) {
-  Finding found{.limit = "as many as a rank computes"};
+  Finding found{.limit = "loading at least as fast as compute"};
   std::optional<Feed> scarcest;
   for (int rank = 0; rank < places.ranks(); ++rank) {
     const auto& [feed, late, error] = feeds[static_cast<std::size_t>(rank)];
@@ -119,9 +119,8 @@ Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places)
       return {.state = late ? State::note : State::bad,
               .value = places.name(rank) + ": " + error,
               .limit = found.limit,
-              .cure = late
-                          ? "see whether the data lies on a slow file system: copy it to each node's own disk"
-                          : "`lockstep train RECIPE --dry-run` tells more"};
+              .cure = late ? "if the data is on a slow file system, copy it to each node's local disk"
+                           : "run `lockstep train CONFIG --dry-run` for details"};
     }
     found.details.push_back(fmt::format("{}: {:.1f} microbatches/s loaded, {:.1f} computed",
                                         places.name(rank), feed.loaded, feed.computed));
@@ -130,17 +129,17 @@ Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places)
     scarcest = feed;
     found.value = found.details.back();
   }
-  if (scarcest->computed == 0) found.limit = "not compared: a step takes longer than this examination has";
+  if (scarcest->computed == 0) found.limit = "unknown, because a step takes too long to measure here";
   if (scarcest->loaded >= scarcest->computed) return found;
   found.state = State::note;
   found.cure =
-      "training waits for data: raise data.threads, give ranks more cores, or copy the files to each node's "
-      "own disk";
+      "data loading is the bottleneck: raise data.threads, give each rank more cores, or copy the files to "
+      "each node's local disk";
   return found;
 }
 
 Finding check_recipe(Job& job) {
-  if (!job.recipe) return {.value = "not checked: no recipe was named"};
+  if (!job.recipe) return {.value = "not checked: no config was given"};
   const trainer::RunPlan plan = trainer::plan_run(
       job.config, {job.world.size(), own_device(job).kind, trainer::on_one_node(job.world)});
   if (plan.conflicts.empty()) return {.value = fmt::format("valid on {} rank(s)", job.world.size())};
@@ -154,7 +153,7 @@ Finding check_recipe(Job& job) {
 }
 
 Finding check_data(Job& job) {
-  if (!job.recipe) return {.value = "not looked at: no recipe was named"};
+  if (!job.recipe) return {.value = "not checked: no config was given"};
   const std::string generated = pending_file(job);
   std::vector<std::string> files;
   for (const trainer::InputSetting& setting : trainer::input_settings(job.config))
@@ -165,7 +164,7 @@ Finding check_data(Job& job) {
 }
 
 Finding check_loader(Job& job) {
-  if (!job.recipe) return {.value = "not looked at: no recipe was named"};
+  if (!job.recipe) return {.value = "not checked: no config was given"};
   if (!pending_file(job).empty()) return {.value = "not measured: the data is not generated yet"};
   const int rank = job.world.rank(), ranks = job.world.size();
   const Device device = own_device(job);

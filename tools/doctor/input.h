@@ -1,4 +1,4 @@
-// Whether the recipe's data is there on every node, and comes as fast as it is used up.
+// Checks that the dataset is available on every node and loads as fast as training consumes it.
 #pragma once
 
 #include <cstdint>
@@ -17,10 +17,10 @@ struct Files {
 /// that fails.
 [[nodiscard]] Files read_files(const std::vector<std::string>& files);
 
-/// `files` by rank, of which the first of each node speaks.
+/// `files` is indexed by rank; only each node's first rank counts.
 [[nodiscard]] Finding judge_files(const std::vector<Answer<Files>>& files, const Places& places);
 
-/// Microbatches a second of a rank.
+/// One rank's throughput in microbatches per second.
 struct Feed {
   double loaded = 0;    ///< by the loader alone, with all ranks reading
   double computed = 0;  ///< forward and backward, without an exchange

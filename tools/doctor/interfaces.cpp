@@ -107,26 +107,26 @@ std::string interface_cure(const std::vector<Interface>& all, const InterfaceCho
   std::string wrong;
   for (const Interface& each : taken(all, choice))
     if (leads_nowhere(each.name)) wrong += (wrong.empty() ? "" : ", ") + each.name;
-  return (wrong.empty() ? "MPI may have taken a wrong interface"
-                        : "MPI may take " + wrong + ", which leads to no other node") +
+  return (wrong.empty() ? "MPI may have selected the wrong interface"
+                        : "MPI may select " + wrong + ", which cannot reach other nodes") +
          ": export " + kInclude + "=" + name + " NCCL_SOCKET_IFNAME=" + name;
 }
 
 Finding judge_interfaces(const std::vector<std::vector<Interface>>& interfaces, const InterfaceChoice& choice,
                          const Places& places) {
-  if (places.nodes.nodes() == 1) return {.value = "one node: no message leaves it"};
-  Finding found{.value = "", .limit = "none of containers, virtual machines or loopback"};
+  if (places.nodes.nodes() == 1) return {.value = "one node: no network interface is used"};
+  Finding found{.value = "", .limit = "no container, virtual machine or loopback interface"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
     const auto& all = interfaces[static_cast<std::size_t>(node)];
     const std::string told = places.host_of_node(node) + ": " + text_of(taken(all, choice));
     found.details.push_back(told);
-    if (found.value.empty()) found.value = "MPI over TCP takes, on " + told;
+    if (found.value.empty()) found.value = "used by MPI over TCP on " + told;
     const bool wrong = std::ranges::any_of(taken(all, choice),
                                            [](const Interface& each) { return leads_nowhere(each.name); });
     if (!wrong || found.state != State::ok) continue;
     // Where messages pass all the same, MPI has a better network, or luck.
     found.state = State::note;
-    found.value = "MPI over TCP takes, on " + told;
+    found.value = "used by MPI over TCP on " + told;
     found.cure = interface_cure(all, choice);
   }
   return found;

@@ -1,5 +1,5 @@
-// The network interfaces that MPI would take. Open MPI takes all that are up; one of containers or virtual
-// machines has the same address on every node, and a message sent there never arrives.
+// Checks the network interfaces that MPI would use. Open MPI uses all that are up; a container or virtual
+// machine interface has the same address on every node, so messages sent to it never arrive.
 #pragma once
 
 #include <string>
@@ -9,30 +9,30 @@
 
 namespace lockstep::doctor {
 
-/// One that is up and has an IPv4 address.
+/// An interface that is up and has an IPv4 address.
 struct Interface {
   std::string name;     ///< "eth0"
   std::string address;  ///< "10.77.0.1"
 };
 [[nodiscard]] std::vector<Interface> own_interfaces();
 
-/// True for loopback, and for bridges and ends of containers and virtual machines.
+/// True for loopback, and for bridges and endpoints of containers and virtual machines.
 [[nodiscard]] bool leads_nowhere(const std::string& interface);
 
-/// What Open MPI was told: names and networks ("10.77.0.0/24") to take, or not to take.
+/// Open MPI's include and exclude lists of interface names and subnets ("10.77.0.0/24").
 struct InterfaceChoice {
   std::string include;
   std::string exclude = "127.0.0.1/8,sppp";  ///< Open MPI's own default
 };
 [[nodiscard]] InterfaceChoice own_choice(const Variables& variable = environment_variable);
-/// Those of `all` that Open MPI takes then.
+/// The interfaces in `all` that Open MPI uses with these lists.
 [[nodiscard]] std::vector<Interface> taken(const std::vector<Interface>& all, const InterfaceChoice& choice);
 
 /// `interfaces` by node.
 [[nodiscard]] Finding judge_interfaces(const std::vector<std::vector<Interface>>& interfaces,
                                        const InterfaceChoice& choice, const Places& places);
 
-/// What to set where ranks of several nodes do not find each other.
+/// The hint for ranks on different nodes that cannot connect.
 [[nodiscard]] std::string interface_cure(const std::vector<Interface>& all, const InterfaceChoice& choice);
 
 [[nodiscard]] Finding check_interfaces(Job& job);

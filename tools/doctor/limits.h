@@ -1,4 +1,4 @@
-// What `lockstep doctor` holds a place to: all limits stand here, and in the table of docs/doctor.md.
+// All thresholds of `lockstep doctor`. They are also listed in docs/doctor.md.
 #pragma once
 
 #include <cstdint>
@@ -6,37 +6,36 @@
 namespace lockstep::doctor {
 
 // Time.
-/// The whole examination, unless --time-limit says otherwise: a job may afford a minute.
+/// Default of --time-limit, for all checks together: a job can afford a minute.
 inline constexpr double kExamination_s = 55;
-/// What one rank does by itself for one check: a file system or a driver that takes longer hangs.
+/// Timeout for one rank's local work in one check: a slower file system or driver counts as hung.
 inline constexpr double kOwnWork_s = 8;
-/// Waits between ranks; above kOwnWork_s, for a rank may come late by as much.
+/// Timeout for waits between ranks; above kOwnWork_s, because a rank may be that late.
 inline constexpr double kPeers_s = 15;
 
-// Speed, against the other ranks or pairs of nodes.
-/// Clocks and neighbours make equal ranks differ by a tenth or two; a throttled or shared one loses half.
+// Throughput, relative to the other ranks or node pairs.
+/// Identical ranks differ by 10 to 20 % (clock rates, other load); a throttled or shared core loses half.
 inline constexpr double kSlowRank = 0.6;
-/// Of its core that a rank gets where little else runs. On a busier machine ranks differ more, and more is
-/// forgiven.
+/// Fraction of its core that a rank gets on an idle machine. On a busier one ranks vary more, so the
+/// tolerance is wider.
 inline constexpr double kOwnShare = 0.8;
-/// A cable that fell back to the next lower rate has at most 0.4 of it.
+/// A link that fell back to the next lower rate has at most 40 % of its bandwidth.
 inline constexpr double kSlowLink = 0.5;
 /// 1 Gbit/s: below it the exchange of gradients takes longer than most steps.
 inline constexpr double kLinkMbPerS = 100;
 
-// Room.
-/// For each rank of a node: Open MPI's segments in /dev/shm, 4 MiB each, and room for gradients to share.
+// Space.
+/// Per rank: Open MPI's segments in /dev/shm, 4 MiB each, plus shared gradient buffers.
 inline constexpr std::int64_t kSharedMemoryPerRank = 16 << 20;
 /// A few checkpoints of a model of 50 million parameters.
 inline constexpr std::int64_t kFreeSpace = std::int64_t{1} << 30;
-/// The test file: more than a disk's own cache hides.
+/// Size of the test file, large enough to exceed a disk's own cache.
 inline constexpr std::int64_t kTestWrite = 32 << 20;
 
-// Time left in the allocation: start-up and a first checkpoint take a minute, and it should hold so many
-// saves.
+// Required time left in the allocation: a minute for start-up and a first checkpoint, plus kSaves saves.
 inline constexpr double kStart_s = 60;
 inline constexpr double kSaves = 10;
-/// Where no save was measured yet.
+/// Assumed save time if none was measured yet.
 inline constexpr double kUnknownSave_s = 10;
 
 }  // namespace lockstep::doctor

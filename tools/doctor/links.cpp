@@ -145,7 +145,7 @@ Finding judge_links(const std::vector<Link>& links, const Places& places) {
   if (links.empty()) return {.value = "one node: there is no pair to measure"};
   const double most = usual(links);
   std::vector<Link> slow;
-  Finding found{.limit = fmt::format("{:.0f} % of the usual rate", 100 * kSlowLink)};
+  Finding found{.limit = fmt::format("{:.0f} % of the typical bandwidth", 100 * kSlowLink)};
   for (const Link& link : links) {
     found.details.push_back(text_of(link, places));
     if (link.bytes_per_s < kSlowLink * most) slow.push_back(link);
@@ -160,7 +160,7 @@ Finding judge_links(const std::vector<Link>& links, const Places& places) {
     found.value = text_of(slowest, places) + "; " + all;
     found.avoid = cover(slow, places);
     found.cure =
-        "the slowest link sets the pace of all: leave out " + fmt::format("{}", fmt::join(found.avoid, ", "));
+        "the slowest link limits the whole job: exclude " + fmt::format("{}", fmt::join(found.avoid, ", "));
     return found;
   }
   found.value = all + ", slowest " + text_of(slowest, places);

@@ -62,7 +62,7 @@ NodeCores cores_of(const std::vector<Answer<Cores>>& cores, const Places& places
       all.starved = places.name(rank) + " may use " + std::to_string(comm::count(mine.own)) +
                     " core(s) for " + std::to_string(mine.threads) + " threads";
     if (all.sharing.empty() && comm::count(both(mine.own, all.used)) > 0)
-      all.sharing = places.name(rank) + " shares cores with a rank before it";
+      all.sharing = places.name(rank) + " shares cores with a lower rank";
     add(mine.own, all.used);
     add(mine.usable, all.usable);
     all.threads += mine.threads;
@@ -96,20 +96,20 @@ Finding judge_ranks(const Launch& launch, const Places& places) {
   found.state = State::bad;
   found.value = "MPI sees " + std::to_string(ranks) + " rank(s)";
   found.cure = launch.launcher == Launcher::srun
-                   ? "start the program with 'srun --mpi=pmix' or with 'mpirun'; alone in a job with 'srun "
-                     "-n 1'"
-                   : "use the mpirun of the MPI library that `lockstep --version` names";
+                   ? "start the program with 'srun --mpi=pmix' or with 'mpirun'; for a single rank in a "
+                     "Slurm job use 'srun -n 1'"
+                   : "use the mpirun of the MPI library that `lockstep --version` prints";
   return found;
 }
 
 Finding judge_cores(const std::vector<Answer<Cores>>& cores, const Places& places) {
-  Finding found{.limit = "a core for each computing thread"};
+  Finding found{.limit = "one core per compute thread"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
     const NodeCores all = cores_of(cores, places, node);
     const int used = comm::count(all.used), usable = comm::count(all.usable);
     const std::string& host = places.host_of_node(node);
     const std::string summary = std::to_string(places.nodes.ranks_of(node).size()) + " rank(s) use " +
-                                std::to_string(used) + " of " + std::to_string(usable) + " cores of " + host;
+                                std::to_string(used) + " of " + std::to_string(usable) + " cores on " + host;
     if (found.value.empty()) found.value = summary;
     found.details.push_back(summary);
     const bool crowded = all.threads > used;
@@ -118,15 +118,15 @@ Finding judge_cores(const std::vector<Answer<Cores>>& cores, const Places& place
     // Where every core is in use already, ranks are merely many; else the launcher bound them wrongly.
     found.state = idle ? State::bad : State::note;
     found.value = (all.starved.empty() ? all.sharing : all.starved) + "; " + summary;
-    found.cure = idle ? "mpirun --map-by slot:PE=CORES or --bind-to none; srun --cpus-per-task=CORES "
+    found.cure = idle ? "use mpirun --map-by slot:PE=CORES or --bind-to none, or srun --cpus-per-task=CORES "
                         "--cpu-bind=cores"
-                      : "start fewer ranks, or set device.cpu.threads to less";
+                      : "start fewer ranks, or lower device.cpu.threads";
   }
   return found;
 }
 
 Finding judge_signals(const std::vector<Answer<Signals>>& signals, const Places& places) {
-  Finding found{.value = "SIGTERM, SIGUSR1 and SIGUSR2 reach every rank", .limit = "not blocked"};
+  Finding found{.value = "SIGTERM, SIGUSR1 and SIGUSR2 reach every rank", .limit = "unblocked signals"};
   for (int rank = 0; rank < places.ranks(); ++rank) {
     const Signals& own = signals[static_cast<std::size_t>(rank)].facts;
     if (own.blocked != 0) {
@@ -134,16 +134,16 @@ Finding judge_signals(const std::vector<Answer<Signals>>& signals, const Places&
               .value = places.name(rank) + " was started with " + names_of(own.blocked) + " blocked",
               .limit = found.limit,
               .cure =
-                  "no checkpoint would be saved at the time limit: unblock them in what starts the job "
-                  "(a wrapper, a scheduler's prolog)"};
+                  "unblock the signals in the wrapper or scheduler prolog that starts the job; otherwise no "
+                  "checkpoint is saved at the time limit"};
     }
     // Training listens nevertheless; a shell between it and the launcher does not.
     if (own.ignored != 0 && found.state == State::ok) {
       found.state = State::note;
       found.value = places.name(rank) + " was started with " + names_of(own.ignored) + " ignored";
       found.cure =
-          "training listens all the same; take `trap '' ...` or nohup out of the job's script where "
-          "the script should hear them too";
+          "training still handles these signals; if the job script should receive them too, remove `trap '' "
+          "...` or nohup from it";
     }
   }
   return found;

@@ -1,4 +1,4 @@
-// Whether the processes were started right: as many ranks as asked for, cores of their own, signals heard.
+// Checks the launch: number of ranks, core binding and signal delivery.
 #pragma once
 
 #include <vector>
@@ -8,16 +8,16 @@
 
 namespace lockstep::doctor {
 
-/// What this process was started with. Read it before MPI starts.
+/// The inherited signal state. Read it before MPI is initialised.
 [[nodiscard]] Signals own_signals();
 
 [[nodiscard]] Finding judge_ranks(const Launch& launch, const Places& places);
 
 /// The cores of a rank.
 struct Cores {
-  comm::ProcessorSet own = {};     ///< it may run on these
-  comm::ProcessorSet usable = {};  ///< it could have been given these
-  int threads = 1;                 ///< that compute
+  comm::ProcessorSet own = {};     ///< its affinity mask
+  comm::ProcessorSet usable = {};  ///< cores that it could have been bound to
+  int threads = 1;                 ///< compute threads
 };
 [[nodiscard]] Finding judge_cores(const std::vector<Answer<Cores>>& cores, const Places& places);
 

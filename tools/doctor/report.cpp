@@ -21,7 +21,7 @@ const char* name_of(State state) {
 std::string text_of(const Line& line) {
   const Finding& found = line.finding;
   std::string text = fmt::format("{:<5} {:<11} {}", name_of(found.state), line.check, readable(found.value));
-  if (!found.limit.empty()) text += " (limit: " + found.limit + ")";
+  if (!found.limit.empty()) text += " (needs: " + found.limit + ")";
   if (!found.cure.empty()) text += fmt::format("\n{:<17} hint: {}", "", found.cure);
   return text + "\n";
 }

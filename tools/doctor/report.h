@@ -1,4 +1,4 @@
-// What was found, for people and for programs.
+// Formats findings as text and JSON.
 #pragma once
 
 #include <string>
@@ -9,7 +9,7 @@
 
 namespace lockstep::doctor {
 
-/// Exit code when the job should not start here; RequeueExit and the like may name it.
+/// Exit code when the job should not start here; suitable for Slurm's RequeueExit.
 inline constexpr int kUnfitExitCode = 77;
 
 struct Line {
@@ -17,12 +17,12 @@ struct Line {
   Finding finding;
 };
 
-/// "bad   links       n2-n4 11 MB/s ... (limit: ...)", and the cure on a line of its own.
+/// "bad   links       n2-n4 11 MB/s ... (needs: ...)", with the hint on a separate line.
 [[nodiscard]] std::string text_of(const Line& line);
 
 [[nodiscard]] bool fit(const std::vector<Line>& lines);
 
-/// A node that another job should leave out, and why.
+/// A node that later jobs should exclude, and why.
 struct Avoided {
   std::string host, reason;
 };

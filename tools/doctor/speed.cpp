@@ -83,9 +83,9 @@ Speed usual(const std::vector<Answer<Speed>>& speeds) {
 bool disturbed(const Speed& speed) { return speed.share < kOwnShare; }
 
 std::string cure_of(const Speed& speed, bool crowded) {
-  if (crowded) return "there are more ranks than cores: start fewer";
-  if (disturbed(speed)) return "other processes take its core: end them, or leave the node out";
-  return "the processor is throttled or broken: leave the node out, and tell its administrators";
+  if (crowded) return "there are more ranks than cores: start fewer ranks";
+  if (disturbed(speed)) return "other processes are using the rank's core: stop them, or exclude the node";
+  return "the processor is throttled or faulty: exclude the node and report it to the administrators";
 }
 
 }  // namespace
@@ -95,9 +95,9 @@ Finding judge_speed(const std::vector<Answer<Speed>>& speeds, const Places& plac
   // Where the median rank gets half of its core, chance alone makes others twice as slow.
   const double least = kSlowRank * std::min(1.0, most.share / kOwnShare) * most.flops_per_s;
   Finding found{.state = disturbed(most) ? State::note : State::ok,
-                .value = fmt::format("{:.3g} GFLOP/s a rank in a matrix product, with {:.0f} % of its core",
+                .value = fmt::format("{:.3g} GFLOP/s per rank in a GEMM, with {:.0f} % of its core",
                                      most.flops_per_s * 1e-9, 100 * most.share),
-                .limit = fmt::format("{:.3g} GFLOP/s, by the median", least * 1e-9),
+                .limit = fmt::format("{:.3g} GFLOP/s, based on the median", least * 1e-9),
                 .cure = disturbed(most) ? cure_of(most, crowded) : ""};
   for (int rank = 0; rank < places.ranks(); ++rank) {
     const auto& [speed, late, error] = speeds[static_cast<std::size_t>(rank)];
@@ -106,7 +106,7 @@ Finding judge_speed(const std::vector<Answer<Speed>>& speeds, const Places& plac
     found.details.push_back(places.name(rank) + ": " + (error.empty() ? reached : error));
     if (error.empty() && (speed.flops_per_s >= least || crowded)) continue;
     if (found.state != State::bad) {
-      found.value = found.details.back() + fmt::format(", the median {:.3g}", most.flops_per_s * 1e-9);
+      found.value = found.details.back() + fmt::format("; the median is {:.3g}", most.flops_per_s * 1e-9);
       found.cure = cure_of(speed, crowded);
     }
     found.state = State::bad;

@@ -1,4 +1,4 @@
-// Whether every rank computes as fast as the others: one matrix product, again and again.
+// Detects stragglers by timing a repeated GEMM on every rank.
 #pragma once
 
 #include <vector>
@@ -9,7 +9,7 @@ namespace lockstep::doctor {
 
 struct Speed {
   double flops_per_s = 0;
-  double share = 1;  ///< of its core that the rank got; the rest went to other processes
+  double share = 1;  ///< fraction of its core that the rank got; the rest went to other processes
 };
 /// `crowded`: there are more ranks than cores, which are not expected to be equally fast.
 [[nodiscard]] Finding judge_speed(const std::vector<Answer<Speed>>& speeds, const Places& places,

@@ -43,15 +43,15 @@ std::optional<double> save_seconds(const std::string& run_directory) {
 }
 
 Finding judge_time(std::optional<double> left_s, std::optional<double> save_s) {
-  if (!left_s) return {.value = "no batch system limits the time"};
+  if (!left_s) return {.value = "no job time limit"};
   const double needed = kStart_s + kSaves * save_s.value_or(kUnknownSave_s);
-  Finding found{.value = fmt::format(
-                    "{:.0f} s left, {}", *left_s,
-                    save_s ? fmt::format("a save takes {:.1f} s", *save_s) : "no save was measured yet"),
-                .limit = fmt::format("{:.0f} s: start-up and {:.0f} saves", needed, kSaves)};
+  Finding found{.value = fmt::format("{:.0f} s left, {}", *left_s,
+                                     save_s ? fmt::format("saving a checkpoint takes {:.1f} s", *save_s)
+                                            : "checkpoint save time not measured yet"),
+                .limit = fmt::format("{:.0f} s for start-up and {:.0f} checkpoints", needed, kSaves)};
   if (*left_s >= needed) return found;
   found.state = State::bad;
-  found.cure = "ask for more time (--time): the job would end before it got anywhere";
+  found.cure = "request more time (--time): the job would reach its time limit before making useful progress";
   return found;
 }
 

@@ -1,4 +1,4 @@
-// Whether the job has time enough to come to a checkpoint and to save it.
+// Checks that the job has enough time left to reach and save a checkpoint.
 #pragma once
 
 #include <optional>
@@ -8,10 +8,10 @@
 
 namespace lockstep::doctor {
 
-/// Seconds that the run in this folder took for its newest checkpoint, as its log tells; empty without one.
+/// Duration in seconds of the run's latest checkpoint save, from its log; empty if there is none.
 [[nodiscard]] std::optional<double> save_seconds(const std::string& run_directory);
 
-/// `left_s`: until the batch system ends the job; empty: nobody says so.
+/// `left_s`: seconds until the job's time limit; empty if none is known.
 [[nodiscard]] Finding judge_time(std::optional<double> left_s, std::optional<double> save_s);
 
 [[nodiscard]] Finding check_time(Job& job);

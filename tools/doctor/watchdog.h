@@ -1,4 +1,4 @@
-// Ends what takes too long: a hang in MPI, a driver or a file system cannot be ended from within.
+// Enforces the overall time limit: a thread that hangs in MPI, a driver or a file system cannot stop itself.
 #pragma once
 
 #include <chrono>
@@ -16,8 +16,8 @@ namespace lockstep::doctor {
 
 class Watchdog {
  public:
-  /// `end` is called by another thread when `limit_s` have passed, with the check at work and what to say of
-  /// it. It should not return.
+  /// `end` is called from another thread after `limit_s`, with the running check and the finding to report.
+  /// It should not return.
   using End = std::function<void(const std::string& check, const Finding& finding)>;
   Watchdog(double limit_s, End end)
       : at_(Clock::now() +
@@ -34,13 +34,13 @@ class Watchdog {
     changed_.notify_one();
     thread_.join();
   }
-  /// From here on `check` is at work; what to say when it does not end.
-  void expect(std::string_view check, std::string hang = "did not end", std::string cure = {}) {
+  /// Marks `check` as running and sets the message and hint to report if it hangs.
+  void expect(std::string_view check, std::string hang = "did not finish", std::string cure = {}) {
     const std::lock_guard lock(mutex_);
     check_ = check;
     finding_ = {.state = State::bad,
                 .value = std::move(hang) + " in time",
-                .limit = "--time-limit",
+                .limit = "completion within --time-limit",
                 .cure = std::move(cure)};
   }
 
@@ -58,7 +58,7 @@ class Watchdog {
   bool done_ = false;
   std::string check_;
   Finding finding_;
-  std::thread thread_;  ///< begins when all else is there
+  std::thread thread_;  ///< last, so that it starts after all other members are initialised
 };
 
 }  // namespace lockstep::doctor

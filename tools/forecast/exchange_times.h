@@ -1,4 +1,4 @@
-// How long exchanges take at one number of ranks; each size is computed once.
+// Simulated gradient exchange times for one number of ranks, cached by size.
 #pragma once
 
 #include <map>
@@ -15,12 +15,12 @@ class ExchangeTimes {
  public:
   explicit ExchangeTimes(comm::VirtualNetwork network);
 
-  /// Seconds of an exchange whose exact part `schedule` sums. `name` tells schedules apart.
+  /// Duration of an exchange that uses `schedule` for its all-reduce. `name` is the algorithm's cache key.
   [[nodiscard]] double seconds(const std::string& name, const comm::Schedule& schedule,
                                const comm::WireShares& wire);
-  /// A bound below that: what single ranks send through their ports.
+  /// A lower bound on seconds(), from the bytes that individual ranks send.
   [[nodiscard]] double least_s(const comm::Schedule& schedule, const comm::WireShares& wire) const;
-  /// Whether the plan of the exchange's exact part fits into memory.
+  /// Whether the plan of the all-reduce fits in memory.
   [[nodiscard]] bool holds(const comm::Schedule& schedule, const comm::WireShares& wire) const;
 
  private:

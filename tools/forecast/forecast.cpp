@@ -94,8 +94,9 @@ std::vector<Candidate> in_order_of_bounds(const StepLoad& load, const Compute& c
   }
   std::ranges::stable_sort(all, {}, &Candidate::least_s);
   if (!all.empty()) return all;
-  throw Error(Fault::config, "the plans of these schedules do not fit into memory at so many ranks",
-              "choose ring or halving_doubling, or leave the choice open");
+  throw Error(Fault::config,
+              "simulating these all-reduce algorithms at this many ranks needs too much memory",
+              "choose ring or halving_doubling, or let the forecast select the algorithm");
 }
 
 }  // namespace

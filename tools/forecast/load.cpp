@@ -68,7 +68,7 @@ StepLoad::Sum agreement_of(const Replica& replica) {
 StepLoad load_of(const Config& config, const GivenSamples& given) {
   const RunPlan plan = plan_run(config, {});
   if (!plan.sync.traits.rhythm) {
-    throw Error(Fault::config, "no forecast knows what '" + plan.sync.name + "' sends",
+    throw Error(Fault::config, "cannot forecast the traffic of synchronisation rule '" + plan.sync.name + "'",
                 "choose bulk, delayed, local_sgd, slowmo, easgd or diloco: --set sync.name=bulk");
   }
   const PlannedSamples samples = planned_samples(config, given);

@@ -1,5 +1,5 @@
-// What a step of a recipe exchanges, and when: the model's gradients in the buckets of training, each with
-// the part of backward after which it is complete. Nothing is computed; the model is planned, not made.
+// The communication of one step: the gradient buckets, each with the fraction of the backward pass after
+// which it is ready. The model is only planned, not allocated or run.
 #pragma once
 
 #include <cstdint>
@@ -15,16 +15,16 @@ namespace lockstep::trainer {
 
 struct StepLoad {
   struct Sum {
-    double ready = 0;  ///< part of backward that is done by then
+    double ready = 0;  ///< fraction of the backward pass done when it can start
     comm::WireShares wire;
   };
   std::vector<Sum> sums;  ///< in the order in which they start
   std::int64_t parameters = 0;
-  double forward = 0;             ///< part of the compute time of a microbatch
-  std::int64_t microbatches = 1;  ///< of a rank in a step
+  double forward = 0;             ///< forward pass as a fraction of a microbatch's compute time
+  std::int64_t microbatches = 1;  ///< per rank and step
   Rhythm rhythm;
-  std::string note;  ///< what was assumed of the samples; empty: nothing
-  /// Why `train` would reject the config. A forecast may ask what such a training would cost.
+  std::string note;  ///< assumptions about the samples, if any
+  /// Reasons why `train` would reject the config. It can still be forecast.
   std::vector<std::string> conflicts;
 };
 

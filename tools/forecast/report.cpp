@@ -26,12 +26,12 @@ std::string counted(std::size_t count, std::string_view what) {
 
 std::string head(const StepLoad& load, const Machine& machine) {
   std::string text =
-      fmt::format("# {} parameters in {}; {} scaling; {:.4g} ms of computing a step\n", load.parameters,
+      fmt::format("# {} parameters in {}; {} scaling; {:.4g} ms of compute per step\n", load.parameters,
                   counted(load.sums.size() - 1, "bucket"), name_of(machine.scaling), machine.compute_s * 1e3);
-  text += fmt::format("# {} a node, link of a node {}",
+  text += fmt::format("# {} per node, inter-node link {}",
                       counted(static_cast<std::size_t>(machine.ranks_per_node), "rank"),
                       link_text(machine.across));
-  if (machine.ranks_per_node > 1) text += ", inside " + link_text(machine.inside);
+  if (machine.ranks_per_node > 1) text += ", intra-node link " + link_text(machine.inside);
   text += ", fabric " + machine.fabric + "\n";
   if (!load.note.empty()) text += "# " + load.note + "\n";
   for (const std::string& conflict : load.conflicts)
@@ -40,7 +40,7 @@ std::string head(const StepLoad& load, const Machine& machine) {
 }
 
 std::string links_table(const std::vector<Sensitivity>& links) {
-  std::string text = "\n# efficiency (%) with another link of a node\n# ranks";
+  std::string text = "\n# efficiency (%) at multiples of the inter-node bandwidth\n# ranks";
   for (const double factor : kLinkFactors) text += fmt::format(" {:>9}", fmt::format("{} x", factor));
   text += fmt::format(" {:>11}\n", "no latency");
   for (const Sensitivity& each : links) {
@@ -88,7 +88,7 @@ Sensitivity sensitivity(const StepLoad& load, const Machine& machine, int ranks,
 
 std::string forecast_table(const StepLoad& load, const Machine& machine, const Forecast& forecast) {
   std::string text = head(load, machine);
-  text += fmt::format("#{:>6}  {:<26} {:>10} {:>10} {:>10} {:>10} {:>11}\n", "ranks", "schedule", "step",
+  text += fmt::format("#{:>6}  {:<26} {:>10} {:>10} {:>10} {:>10} {:>11}\n", "ranks", "algorithm", "step",
                       "compute", "exposed", "speed-up", "efficiency");
   text += fmt::format("#{:>6}  {:<26} {:>10} {:>10} {:>10} {:>10} {:>11}\n", "", "", "(ms)", "(ms)", "(ms)",
                       "", "(%)");

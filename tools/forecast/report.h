@@ -1,4 +1,4 @@
-// A forecast as a table for people and as JSON.
+// Formats a forecast as a table or as JSON.
 #pragma once
 
 #include <string>
@@ -8,23 +8,23 @@
 
 namespace lockstep::trainer {
 
-/// Efficiencies at one number of ranks when the link of a node is another.
+/// Scaling efficiency at one number of ranks with different inter-node links.
 struct Sensitivity {
   int ranks = 1;
   std::vector<double> faster;  ///< by kLinkFactors
   double no_latency = 1;
 };
 
-/// How many times as fast the link is.
+/// Bandwidth multipliers.
 inline constexpr double kLinkFactors[] = {0.25, 0.5, 1, 2, 4};
 
-/// The fastest schedule is chosen for each link.
+/// Uses the fastest all-reduce algorithm for each link.
 [[nodiscard]] Sensitivity sensitivity(const StepLoad& load, const Machine& machine, int ranks,
                                       const ScheduleChoice& choice);
 
 struct Forecast {
   std::vector<ForecastRow> rows;
-  std::vector<Sensitivity> links;  ///< empty: nobody asked
+  std::vector<Sensitivity> links;  ///< empty if not requested
 };
 
 [[nodiscard]] std::string forecast_table(const StepLoad& load, const Machine& machine,

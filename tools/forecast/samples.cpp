@@ -48,7 +48,7 @@ data::LoaderSpec spec_of(const GivenSamples& samples, const std::string& model) 
 }
 
 std::string text_of(const GivenSamples& samples) {
-  const std::string shape = "samples of " + samples.input.text();
+  const std::string shape = "samples of shape " + samples.input.text();
   return samples.classes > 0 ? shape + ", " + std::to_string(samples.classes) + " classes" : shape;
 }
 
@@ -61,7 +61,7 @@ PlannedSamples planned_samples(const Config& config, const GivenSamples& given) 
   GivenSamples samples = usual_samples(config);
   if (given.input.rank() > 0) samples.input = given.input;
   if (given.classes > 0) samples.classes = given.classes;
-  const std::string why = open ? "no data set, so it assumes " : "it takes ";
+  const std::string why = open ? "no dataset found; assuming " : "using ";
   return {spec_of(samples, config.part_name("model")), why + text_of(samples)};
 }
 

@@ -1,5 +1,5 @@
-// What a model is fed: as the data set says or, where there is none, as the caller does or as is usual for
-// the model. Only the shapes matter, which decide the parameters.
+// The sample shapes, which determine the model's parameters. They come from the dataset, the caller or the
+// model's defaults.
 #pragma once
 
 #include <cstdint>
@@ -11,18 +11,18 @@
 
 namespace lockstep::trainer {
 
-/// What the user says of samples.
+/// Shapes specified by the user.
 struct GivenSamples {
-  Shape input;               ///< [3, 224, 224]; [] leaves it open
-  std::int64_t classes = 0;  ///< labels, or words of the vocabulary; 0 leaves it open
+  Shape input;               ///< [3, 224, 224]; []: unspecified
+  std::int64_t classes = 0;  ///< number of classes or vocabulary size; 0: unspecified
 };
 
 struct PlannedSamples {
   data::LoaderSpec spec;
-  std::string note;  ///< what was assumed; empty when the data set told everything
+  std::string note;  ///< assumptions made; empty if everything came from the dataset
 };
 
-/// Opens the data set when `given` leaves everything open and the files are there.
+/// Opens the dataset if `given` specifies nothing and the files exist.
 [[nodiscard]] PlannedSamples planned_samples(const Config& config, const GivenSamples& given);
 
 }  // namespace lockstep::trainer

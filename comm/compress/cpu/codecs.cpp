@@ -25,7 +25,7 @@ std::unique_ptr<Codec> make_cpu_codec(const CodecSpec& spec) {
     case CodecKind::ternary:
       return make_block_codec(ternary_loops, format);
   }
-  throw Error(Fault::internal, "an unknown codec");
+  throw Error(Fault::internal, "unknown codec");
 }
 
 }  // namespace lockstep::comm

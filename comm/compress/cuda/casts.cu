@@ -196,7 +196,7 @@ void reduce_chunk(const Owner& turn, FlatSpan values, FlatSpan nonfinite, Stream
   reduce_chunk_kernel<Code>
       <<<link_blocks_for(values.count / kOct, stream.device()), kBlockThreads, 0, native(stream)>>>(
           turn, floats_of(values), values.count, counter_of(nonfinite));
-  check_launch("sum by its owner");
+  check_launch("reduce own chunk");
 }
 
 template <class Code>

@@ -15,7 +15,7 @@ CudaOwner<Wire> owner_of(const ChunkReduction& turn, Place place) {
                        .share = turn.share,
                        .factor = turn.factor};
   if (turn.wires.size() > std::size(made.wires))
-    throw Error(Fault::internal, "more ranks than one pass over a chunk takes");
+    throw Error(Fault::internal, "too many ranks for a single-pass reduction");
   for (std::size_t rank = 0; rank < turn.wires.size(); ++rank) made.wires[rank] = place(turn.wires[rank]);
   for (const FlatSpan& target : turn.targets) made.targets[made.wanted++] = place(target);
   return made;
@@ -106,7 +106,7 @@ const CudaBlockLoops& block_loops(CodecKind kind) {
     case CodecKind::ternary:
       return cuda_ternary_loops;
     default:
-      throw Error(Fault::internal, "an unknown codec");
+      throw Error(Fault::internal, "unknown codec");
   }
 }
 

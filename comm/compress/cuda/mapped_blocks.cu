@@ -106,7 +106,7 @@ void reduce_chunk_int8(const CudaOwner<BlockShape::Places>& turn, FlatSpan value
                        FlatSpan nonfinite, Stream& stream) {
   reduce_chunk_kernel<<<link_grid_for(values.count, stream.device()), kBlockThreads, 0, native(stream)>>>(
       turn, floats_of(values), values.count, format, counter_of(nonfinite));
-  check_launch("sum of integers by their owner");
+  check_launch("reduce own chunk of integers");
 }
 
 }  // namespace lockstep::comm

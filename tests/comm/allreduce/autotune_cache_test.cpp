@@ -103,7 +103,7 @@ TEST_F(AutotuneCache, what_is_kept_is_taken_and_not_measured_anew) {
   EXPECT_TRUE(kept.from_cache);
   EXPECT_EQ(kept.schedule, "bruck");
   EXPECT_EQ(kept.bucket_bytes, 12344);
-  EXPECT_NE(report_of(kept).find("(as before on these hosts)"), std::string::npos);
+  EXPECT_NE(report_of(kept).find("(cached for these hosts)"), std::string::npos);
 }
 
 TEST_F(AutotuneCache, damaged_or_foreign_file_is_measured_again_and_replaced) {

@@ -35,14 +35,14 @@ TEST_P(PeerJobEnd, stopped_rank_is_named_as_not_answering) {
   EXPECT_LT(ending.seconds, kSeconds);
   EXPECT_TRUE(ending.says("peer all-reduce (sequence 6, bucket 0, ")) << ending.output;
   EXPECT_TRUE(ending.says(" bytes) waited 3.")) << ending.output;
-  EXPECT_TRUE(ending.says("for rank 1: rank 1 did not answer")) << ending.output;
+  EXPECT_TRUE(ending.says("for rank 1: rank 1 did not respond")) << ending.output;
 }
 
 TEST_P(PeerJobEnd, late_rank_is_named_with_its_place) {
   const Ending ending = run("late");
   EXPECT_EQ(ending.exit_code, 4) << ending.output;
   EXPECT_LT(ending.seconds, kSeconds);
-  EXPECT_TRUE(ending.says("rank 1 has not come on from sequence 5 in peer all-reduce")) << ending.output;
+  EXPECT_TRUE(ending.says("rank 1 has not advanced beyond sequence 5 in peer all-reduce")) << ending.output;
 }
 
 TEST_P(PeerJobEnd, killed_rank_ends_the_job) {

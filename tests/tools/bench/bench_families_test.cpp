@@ -104,8 +104,8 @@ TEST(StepPieces, floor_takes_products_as_they_ran_and_the_rest_at_the_rate_of_a_
 TEST(StepPieces, table_and_json_tell_them) {
   const StepBench bench = made_up();
   const std::string table = table_of(bench);
-  for (const char* part : {"layer_norm", "60.0", "50.0", "in one piece 3.900 ms, all kernels 9.000 ms",
-                           "a copy moves 1000 GB/s", "floor of the step 7.900 ms"})
+  for (const char* part : {"layer_norm", "60.0", "50.0", "back to back 3.900 ms, all kernels 9.000 ms",
+                           "copy bandwidth 1000 GB/s", "lower bound of the step 7.900 ms"})
     EXPECT_NE(table.find(part), std::string::npos) << part << " in\n" << table;
   const auto pieces = nlohmann::json::parse(json_of(bench)).at("pieces");
   EXPECT_DOUBLE_EQ(pieces.at("floor_ms").get<double>(), 7.9);

@@ -47,7 +47,7 @@ TEST(BenchTable, columns_carry_the_numbers_in_their_units) {
   const auto world = make_self_world();
   const auto lines = words_by_line(bench_table(*world, {row(), row("double_tree:segment=4096")}));
   ASSERT_EQ(lines.size(), 6U);
-  EXPECT_EQ(lines[2], (Words{"#", "size", "count", "type", "schedule", "time", "min", "spread", "algbw",
+  EXPECT_EQ(lines[2], (Words{"#", "size", "count", "type", "algorithm", "time", "min", "spread", "algbw",
                              "busbw", "#wrong"}));
   EXPECT_EQ(lines[3], (Words{"#", "(B)", "(elements)", "(us)", "(us)", "(%)", "(GB/s)", "(GB/s)"}));
   EXPECT_EQ(lines[4], (Words{"4096", "1024", "f32", "ring", "12.5", "10.0", "25.0", "2.500", "3.750", "7"}));
@@ -72,7 +72,8 @@ TEST(BenchTable, head_names_ranks_transport_and_host) {
   run_ranks_as_threads(3, [](World& world) {
     const std::string text = bench_table(world, {});
     const std::string head = "# all-reduce: 3 ranks, threads, rank 0 on " + this_host() +
-                             ", where 3 may run on " + std::to_string(world.processors()) + " processors\n";
+                             ", where 3 rank(s) share " + std::to_string(world.processors()) +
+                             " processors\n";
     EXPECT_EQ(text.find(head), 0U) << text;
     EXPECT_EQ(words_by_line(text).size(), 4U);
   });
@@ -178,7 +179,7 @@ TEST(BenchSweep, sums_that_the_type_cannot_hold_exactly_are_refused) {
     return what;
   };
   EXPECT_EQ(refuse(2), "");
-  EXPECT_EQ(refuse(129), "sums over 129 ranks are not exact in bf16");
+  EXPECT_EQ(refuse(129), "all-reduce results over 129 ranks are not exact in bf16");
 }
 
 TEST(BenchNames, settings_are_separated_by_commas_and_each_needs_a_value) {

@@ -50,7 +50,7 @@ TEST(JudgeInterfaces, one_of_containers_is_named_with_the_settings_that_avoid_it
   const Finding wrong = judge_interfaces(docker, {}, two);
   EXPECT_EQ(wrong.state, State::note);
   EXPECT_PRED2(holds, wrong.value, "on n2: docker0=172.17.0.1");
-  EXPECT_PRED2(holds, wrong.cure, "MPI may take docker0");
+  EXPECT_PRED2(holds, wrong.cure, "MPI may select docker0");
   EXPECT_PRED2(holds, wrong.cure, "OMPI_MCA_btl_tcp_if_include=eth0 NCCL_SOCKET_IFNAME=eth0");
   EXPECT_EQ(judge_interfaces(docker, {.include = "eth0"}, two).state, State::ok);
   EXPECT_EQ(judge_interfaces({{kDocker}}, {}, places_of({"n1", "n1"})).state, State::ok)

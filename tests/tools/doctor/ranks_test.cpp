@@ -109,7 +109,7 @@ TEST(JudgeGpus, a_duplicate_mask_names_both_ranks) {
       << "equal names on other nodes are other GPUs";
   const Finding shared = judge_gpus({"GPU-1", "GPU-2", "GPU-3", "GPU-3"}, unknown, kTwoNodes);
   EXPECT_EQ(shared.state, State::bad);
-  EXPECT_EQ(shared.value, "ranks 2 and 3 share GPU-3 of n2");
+  EXPECT_EQ(shared.value, "ranks 2 and 3 share GPU-3 on n2");
   EXPECT_TRUE(shared.avoid.empty()) << "the node is not to blame";
   EXPECT_EQ(judge_gpus({"GPU-1", "GPU-2", "GPU-3", "GPU-3"}, unknown, kTwoNodes, true).state, State::ok);
 }
@@ -120,7 +120,7 @@ TEST(JudgeGpus, missing_faulty_and_hot_gpus_are_named) {
   EXPECT_EQ(judge_gpus({kGood, kGood}, health, two).state, State::ok);
   EXPECT_PRED2(holds, judge_gpus({kGood, ""}, health, two).value, "rank 1 on n2 sees no GPU");
   const Finding faulty = judge_gpus({kGood, kFaulty}, health, two);
-  EXPECT_PRED2(holds, faulty.value, "3 memory errors");
+  EXPECT_PRED2(holds, faulty.value, "3 uncorrectable ECC memory errors");
   EXPECT_EQ(faulty.avoid, std::vector<std::string>{"n2"});
   EXPECT_PRED2(holds, judge_gpus({kHot, kGood}, health, two).value, "throttled");
 }
@@ -131,7 +131,7 @@ TEST(JudgeSpeed, equal_ranks_are_fine_and_a_throttled_one_is_named) {
             State::ok);
   const Finding slow = judge_speed(answers_of<Speed>({{1e11}, {1e11}, {0.5e11}, {1e11}}), four, false);
   EXPECT_EQ(slow.state, State::bad);
-  EXPECT_PRED2(holds, slow.value, "rank 2 on n3: 50 GFLOP/s with 100 % of its core, the median 100");
+  EXPECT_PRED2(holds, slow.value, "rank 2 on n3: 50 GFLOP/s with 100 % of its core; the median is 100");
   EXPECT_PRED2(holds, slow.cure, "throttled");
   EXPECT_EQ(slow.avoid, std::vector<std::string>{"n3"});
 }

@@ -63,7 +63,7 @@ TEST_F(Doctor, what_hangs_is_ended_and_named) {
   const Ran ran =
       shell("mkfifo pipe; $L doctor " + file("recipe.yaml") + " --set data.files=[pipe] --time-limit 7");
   EXPECT_EQ(ran.code, 77);
-  EXPECT_PRED2(holds, ran.output, "bad   data        did not end in time");
+  EXPECT_PRED2(holds, ran.output, "bad   data        did not finish in time");
   EXPECT_PRED2(holds, ran.output, "ok    ranks") << "what was found before is told";
   EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(20));
 }
@@ -89,7 +89,7 @@ TEST_F(Doctor, a_throttled_rank_is_named) {
   if (holds(ran.output, "note  speed")) GTEST_SKIP() << "the other core is busy too\n" << ran.output;
   EXPECT_EQ(ran.code, 77);
   EXPECT_PRED2(holds, ran.output, "bad   speed       rank 1 on ");
-  EXPECT_PRED2(holds, ran.output, "other processes take its core");
+  EXPECT_PRED2(holds, ran.output, "other processes are using the rank's core");
 }
 
 TEST_F(Doctor, words_that_make_no_sense_are_errors_of_the_command_line) {

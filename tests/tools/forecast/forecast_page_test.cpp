@@ -59,7 +59,8 @@ double forecast_of(const Published& each) {
 
 std::string table() {
   std::string text =
-      "\n| training | GPUs | compute (ms) | link of a node | schedule | published (%) | forecast (%) | error "
+      "\n| training | GPUs | compute (ms) | inter-node link | algorithm | published (%) | forecast (%) | "
+      "error "
       "|\n"
       "|---|---|---|---|---|---|---|---|\n";
   for (const Published& each : kPublished) {
