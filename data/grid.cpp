@@ -168,7 +168,7 @@ Grid grid_from_text(const std::string& text, const std::string& origin) {
     if (is_consistent(grid)) return grid;
   } catch (const nlohmann::json::exception&) {  // reported below
   }
-  throw Error(Fault::data, "the stored coordinates of " + origin + " are damaged", "import the data again");
+  throw Error(Fault::data, "the stored coordinates of " + origin + " are corrupt", "import the data again");
 }
 
 }  // namespace lockstep::data

@@ -1,5 +1,5 @@
-// The grid of a tensor: the names of the axes of a sample and the coordinates of its elements, as the
-// coordinate variables of NetCDF files (CF conventions) state them.
+// The grid of a tensor: the axis names of a sample and the coordinates of its elements, as given by the
+// coordinate variables of NetCDF files (CF conventions).
 #pragma once
 
 #include <cstddef>
@@ -16,8 +16,8 @@ struct Coordinate {
   std::string name;  ///< as in the file: "lat"
   /// Identifies it across files: "latitude", "longitude", "grid_latitude", "level", "time", or else the name.
   std::string role;
-  std::string units;              ///< of times; kTextUnits for hashed strings; otherwise empty
-  std::vector<std::size_t> axes;  ///< of the grid, in the order of `values`; none for a scalar
+  std::string units;              ///< time units; kTextUnits for hashed strings; otherwise empty
+  std::vector<std::size_t> axes;  ///< grid axes, in the order of `values`; none for a scalar
   std::vector<double> values;     ///< angles in degrees, pressures in hPa, dates in seconds
 };
 inline constexpr std::string_view kTextUnits = "text";
@@ -43,8 +43,9 @@ struct Grid {
                                               const std::vector<std::size_t>& axes) const;
 };
 
-/// The cosine of the latitude of each element, from the first axis that it depends on: the weights repeat
-/// along earlier axes. Empty without latitudes. Throws Fault::data if they are not fixed, or no angles.
+/// The cosine of the latitude of each element, starting at the first axis that it depends on: the weights
+/// repeat along earlier axes. Empty without latitudes. Throws Fault::data if they are not fixed or out of
+/// range.
 [[nodiscard]] std::vector<double> area_weights(const Grid& grid);
 
 /// The attribute in which an imported dataset stores its grid.

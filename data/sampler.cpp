@@ -61,7 +61,7 @@ Shard shard_of(int rank, int ranks, std::int64_t microbatches_per_step) {
   }
   if (microbatches_per_step < ranks) {
     throw Error(Fault::config,
-                fmt::format("{} ranks cannot share {} microbatches a step", ranks, microbatches_per_step),
+                fmt::format("{} ranks cannot share {} microbatches per step", ranks, microbatches_per_step),
                 "use fewer ranks, a larger global batch, or a smaller microbatch");
   }
   const std::int64_t each = microbatches_per_step / ranks;
@@ -83,14 +83,14 @@ std::int64_t Sampler::per_step() const noexcept {
 
 Sampler::Sampler(const SamplerOptions& options) : options_(options) {
   if (options.microbatch < 1 || options.shard.count < 1) {
-    throw Error(Fault::config, fmt::format("a shard of {} microbatches of {} samples", options.shard.count,
-                                           options.microbatch));
+    throw Error(Fault::config, fmt::format("invalid shard of {} microbatches of {} samples",
+                                           options.shard.count, options.microbatch));
   }
   const Tail tail = options.train ? options.tail : Tail::wrap;
   steps_ = options.steps > 0 ? options.steps : steps_of(options.samples, per_step(), tail);
   if (steps_ < 1 || options.samples < 1) {
     throw Error(Fault::config,
-                fmt::format("a step takes {} samples, but there are only {}", per_step(), options.samples),
+                fmt::format("a step needs {} samples, but there are only {}", per_step(), options.samples),
                 "use fewer ranks, a smaller batch, or `data.tail: wrap`");
   }
 }
@@ -123,12 +123,13 @@ std::string Sampler::tail_note() const {
   if (!options_.train) return {};
   const std::int64_t dealt = steps_ * per_step();
   if (dealt < options_.samples) {
-    return fmt::format("{} of {} samples, {} each epoch, are left out because they fill no step",
+    return fmt::format("dropping the last partial batch of each epoch ({} of {} samples{})",
                        options_.samples - dealt, options_.samples,
-                       options_.shuffle ? "other ones" : "the same ones");
+                       options_.shuffle ? "" : ", always the same ones");
   }
   if (dealt > options_.samples) {
-    return fmt::format("{} samples are seen twice an epoch to fill the last step", dealt - options_.samples);
+    return fmt::format("padding the last partial batch of each epoch with {} repeated samples",
+                       dealt - options_.samples);
   }
   return {};
 }

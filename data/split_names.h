@@ -1,5 +1,5 @@
-// What people call the splits of a data set: "Train", "val", "test_set", and tensors that carry the split in
-// their name, such as "x_train". Folders of pictures and groups of HDF5 files are known by the same words.
+// Recognises common split names ("Train", "val", "test_set") and tensor names that include a split
+// ("x_train"). Used for both image directories and HDF5 groups.
 #pragma once
 
 #include <string>
@@ -9,16 +9,16 @@ namespace lockstep::data {
 
 enum class SplitKind { none, train, validation, test };
 
-/// The split that a folder or a group of this name holds, in any letter case; `none` for other names.
+/// The split that a directory or group name denotes, ignoring case; `none` for other names.
 [[nodiscard]] SplitKind split_kind(std::string_view name);
 
 /// "train", "validation" or "test"; empty for `none`.
 [[nodiscard]] std::string_view split_name(SplitKind kind);
 
-/// The name of a tensor taken apart: "X_train", "trainSetX" and "x-train" are `train` and "x".
+/// A parsed tensor name: "X_train", "trainSetX" and "x-train" give `train` and "x".
 struct SplitTensorName {
   SplitKind kind = SplitKind::none;
-  std::string tensor;  ///< the rest in lower case; the whole name where it has no split
+  std::string tensor;  ///< the remainder in lower case; the full name if it includes no split
 };
 [[nodiscard]] SplitTensorName take_apart(std::string_view name);
 

@@ -1,5 +1,4 @@
-// What people call the tensors of a data set: "image", "X", "data" feed a model, "label", "y", "mask" are
-// what it predicts.
+// Common tensor names: "image", "X" and "data" for inputs; "label", "y" and "mask" for targets.
 #pragma once
 
 #include <span>
@@ -11,13 +10,13 @@ namespace lockstep::data {
 /// Names of inputs and targets, the likeliest first.
 [[nodiscard]] std::span<const char* const> input_names();
 [[nodiscard]] std::span<const char* const> target_names();
-/// Of the field that super-resolution refines.
+/// Names of the target field for super-resolution.
 [[nodiscard]] std::span<const char* const> field_names();
 
-/// Whether a name, in any letter case, is one of these.
+/// Whether a name is one of the above, ignoring case.
 [[nodiscard]] bool is_sample_name(std::string_view name);
 [[nodiscard]] bool is_target_name(std::string_view name);
-/// Whether such a tensor holds classes, whatever the type of its numbers: "label" and "mask", not "target".
+/// Whether the name implies class labels, regardless of dtype: "label" and "mask" do, "target" does not.
 [[nodiscard]] bool is_class_name(std::string_view name);
 
 }  // namespace lockstep::data

@@ -1,4 +1,4 @@
-// What an importer tells about its files: each sentence once, with the first file that it is true of.
+// Collects an importer's notes on its input files. Each is reported once, with the first file it applies to.
 #pragma once
 
 #include <map>

@@ -19,10 +19,11 @@ std::vector<std::string> expand(const std::string& pattern) {
   std::vector<std::string> paths(matches.gl_pathv, matches.gl_pathv + (status == 0 ? matches.gl_pathc : 0));
   ::globfree(&matches);
   if (paths.empty()) {
-    throw Error(Fault::data, fmt::format("no file '{}'", pattern),
-                pattern.find(',') != std::string::npos
-                    ? "write several files as a list, in quotes for the shell: '[" + pattern + "]'"
-                    : "check the path; `lockstep data import` and `lockstep data generate` make data files");
+    throw Error(
+        Fault::data, fmt::format("there is no file '{}'", pattern),
+        pattern.find(',') != std::string::npos
+            ? "pass several files as a list, quoted for the shell: '[" + pattern + "]'"
+            : "check the path; `lockstep data import` and `lockstep data generate` create data files");
   }
   return paths;
 }

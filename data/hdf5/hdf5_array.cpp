@@ -115,13 +115,13 @@ void check_rows(const Hdf5Array& dataset, std::int64_t first, std::int64_t count
   const auto& shape = dataset.storage().shape;
   const std::int64_t rows = shape.rank() == 0 ? 1 : shape[0];
   if (first < 0 || count < 0 || first + count > rows) {
-    throw Error(Fault::data, fmt::format("rows [{}, {}) asked of {}, which has {}", first, first + count,
-                                         dataset.where(), rows));
+    throw Error(Fault::data, fmt::format("rows [{}, {}) requested from {}, which has {}", first,
+                                         first + count, dataset.where(), rows));
   }
   const std::int64_t elements = rows == 0 ? 0 : shape.count() / rows * count;
   if (elements != into.count) {
-    throw Error(Fault::internal,
-                fmt::format("{}: {} elements read into room for {}", dataset.where(), elements, into.count));
+    throw Error(Fault::internal, fmt::format("{}: {} elements read into a buffer for {}", dataset.where(),
+                                             elements, into.count));
   }
 }
 
@@ -132,7 +132,7 @@ std::string impossible_extent(hid_t dataset, const Hdf5Storage& storage) {
   for (const std::int64_t extent : storage.shape.extents()) {
     if (extent < 0 || __builtin_mul_overflow(stated, std::max<std::int64_t>(1, extent), &stated) ||
         stated > std::numeric_limits<std::int64_t>::max() / 8)  // readers widen elements
-      return "which nothing can hold";
+      return "which is invalid or too large";
   }
   if (stated <= kMostUnwritten || storage.shape.count() == 0 || storage.layout == Hdf5Layout::other)
     return {};
@@ -176,8 +176,8 @@ std::string Hdf5Array::where() const { return fmt::format("'{}:{}'", state_->fil
 void Hdf5Array::read_rows(std::int64_t first, std::int64_t count, FlatSpan into) const {
   if (!storage().dtype) {
     throw Error(Fault::data,
-                fmt::format("{} holds elements of type {}, not numbers", where(), storage().type),
-                "choose another dataset");
+                fmt::format("{} has elements of type {}, which is not numeric", where(), storage().type),
+                "choose another HDF5 dataset");
   }
   check_rows(*this, first, count, into);
   if (into.count == 0) return;
@@ -193,7 +193,7 @@ void Hdf5Array::read_rows(std::int64_t first, std::int64_t count, FlatSpan into)
     require_filters(*this);
     throw Error(Fault::data,
                 fmt::format("cannot read rows [{}, {}) of {}: {}", first, first + count, where(), reason),
-                "the file is truncated or damaged: copy or make it again");
+                "the file is truncated or corrupt: copy or create it again");
   }
 }
 
@@ -212,7 +212,7 @@ std::vector<std::byte> Hdf5Array::read_raw_chunk(std::int64_t row, std::uint32_t
   if (read_chunk(H5Dread_chunk, id, corner.data(), &skipped_filters, chunk) < 0) {
     throw Error(Fault::data,
                 fmt::format("cannot read the chunk at row {} of {}: {}", row, where(), hdf5_reason()),
-                "the file is truncated or damaged: copy or make it again");
+                "the file is truncated or corrupt: copy or create it again");
   }
   return chunk;
 }
@@ -232,7 +232,7 @@ void Hdf5Array::write_rows(std::int64_t first, std::int64_t count, FlatSpan from
   if (H5Dwrite(id, hdf5_type(from.dtype), scalar ? H5S_ALL : memory_space.id(),
                scalar ? H5S_ALL : file_space.id(), H5P_DEFAULT, from.data) < 0) {
     throw Error(Fault::data, fmt::format("cannot write to {}: {}", where(), hdf5_reason()),
-                "check the free space of the disk");
+                "check the free space on the disk");
   }
 }
 

@@ -23,13 +23,13 @@ namespace {
 Error cannot(const std::string& verb, const std::string& path, const std::string& object) {
   const std::string part = object == "/" ? "" : fmt::format("'{}' in ", object);
   return {Fault::data, fmt::format("cannot {} {}'{}': {}", verb, part, path, hdf5_reason()),
-          "check free space and that the file is not damaged"};
+          "check the free space on the disk and that the file is not corrupt"};
 }
 
 /// What the system itself thinks of reading the file tells more than HDF5's answer.
 constexpr InputKind kHdf5Input{
     .what = "the HDF5 file",
-    .hint = "check the path; `lockstep data import` and `lockstep data generate` make data files"};
+    .hint = "check the path; `lockstep data import` and `lockstep data generate` create data files"};
 
 herr_t collect_name(hid_t, const char* name, const H5L_info_t*, void* into) {
   static_cast<std::vector<std::string>*>(into)->emplace_back(name);
@@ -69,7 +69,7 @@ std::vector<std::string> children(const Hdf5File::State& file, const std::string
 void reject_newer_format(const std::string& object, const std::string& reason) {
   if (reason.find("version") == std::string::npos) return;
   throw Error(Fault::data,
-              fmt::format("{} has a newer format than HDF5 {}.{}.{} can read, or is damaged: {}", object,
+              fmt::format("{} has a newer format than HDF5 {}.{}.{} can read, or is corrupt: {}", object,
                           H5_VERS_MAJOR, H5_VERS_MINOR, H5_VERS_RELEASE, reason),
               "write the file without libver='latest', or build Lockstep with a newer HDF5");
 }
@@ -95,7 +95,7 @@ std::string link_target(hid_t file, const std::string& name) {
                 "restore the target of the link, or remove the link");
   if (H5Lexists(file.id(), name.c_str(), H5P_DEFAULT) > 0)
     reject_newer_format(fmt::format("'{}:{}'", file.path, name), reason);
-  throw Error(Fault::data, what + ": " + reason, "`lockstep data info` lists what is in a file");
+  throw Error(Fault::data, what + ": " + reason, "run `lockstep data info` to list the contents of the file");
 }
 
 Hdf5Handle creation_properties(const Shape& shape, const Hdf5Creation& how) {
@@ -192,8 +192,8 @@ Hdf5File Hdf5File::open_as(const std::string& path, Access access) {
       edited ? owned(H5Fopen(path.c_str(), H5F_ACC_RDWR, H5P_DEFAULT), H5Fclose) : open_to_read(path);
   if (!handle.valid()) {
     reject_newer_format("'" + path + "'", hdf5_reason());
-    throw Error(Fault::data, fmt::format("'{}' is a damaged or truncated HDF5 file: {}", path, hdf5_reason()),
-                "copy or make the file again and compare sizes");
+    throw Error(Fault::data, fmt::format("'{}' is a corrupt or truncated HDF5 file: {}", path, hdf5_reason()),
+                "copy or create the file again and compare the file sizes");
   }
   return Hdf5File(std::make_shared<State>(path, std::move(handle), edited));
 }
@@ -202,7 +202,7 @@ Hdf5File Hdf5File::create(const std::string& path) {
   const int descriptor = ::open(path.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
   if (descriptor < 0) {
     throw Error(Fault::data, fmt::format("cannot create '{}': {}", path, std::strerror(errno)),
-                "choose a folder that exists and is writable");
+                "choose a directory that exists and is writable");
   }
   ::close(descriptor);
   const Hdf5Guard guard;
@@ -242,8 +242,8 @@ Hdf5Array Hdf5File::dataset(const std::string& name) const {
   const std::string why = impossible_extent(id, array.storage());
   if (why.empty()) return array;
   throw Error(Fault::data,
-              fmt::format("{} states the shape {}, {}", array.where(), array.storage().shape.text(), why),
-              "the file is damaged or was never filled: copy or make it again");
+              fmt::format("{} declares the shape {}, {}", array.where(), array.storage().shape.text(), why),
+              "the file is corrupt or its data was never written: copy or create it again");
 }
 
 std::vector<std::string> Hdf5File::attributes(const std::string& object) const {
@@ -274,7 +274,7 @@ void Hdf5File::make_group(const std::string& name) {
   const Hdf5Guard guard;
   const auto group =
       owned(H5Gcreate2(state_->id(), name.c_str(), H5P_DEFAULT, H5P_DEFAULT, H5P_DEFAULT), H5Gclose);
-  if (!group.valid()) throw cannot("make group", path(), name);
+  if (!group.valid()) throw cannot("create group", path(), name);
 }
 
 Hdf5Array Hdf5File::make_dataset(const std::string& name, Dtype dtype, const Shape& shape,
@@ -285,7 +285,7 @@ Hdf5Array Hdf5File::make_dataset(const std::string& name, Dtype dtype, const Sha
   auto made = owned(H5Dcreate2(state_->id(), name.c_str(), hdf5_type(dtype), space.id(), H5P_DEFAULT,
                                properties.id(), H5P_DEFAULT),
                     H5Dclose);
-  if (!made.valid()) throw cannot("make dataset", path(), name);
+  if (!made.valid()) throw cannot("create dataset", path(), name);
   return opened(state_, name, std::move(made));
 }
 

@@ -14,7 +14,7 @@ namespace lockstep::data {
 /// Whether decompress_chunk() supports the filter with this registered HDF5 identifier.
 [[nodiscard]] bool can_decompress(int filter);
 
-/// The decoded chunk; empty if it is damaged or larger than `max_bytes`. Thread-safe.
+/// The decoded chunk; empty if it is corrupt or larger than `max_bytes`. Thread-safe.
 [[nodiscard]] std::vector<std::byte> decompress_chunk(int filter, std::span<const std::byte> stored,
                                                       std::size_t max_bytes);
 

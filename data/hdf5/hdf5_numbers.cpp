@@ -60,7 +60,7 @@ std::optional<Hdf5Numbers> Hdf5File::numbers(const std::string& object, const st
   text.resize(std::min({text.size(), text.find('\n'), kQuoted}));
   throw Error(Fault::data,
               fmt::format("'{}:{}': attribute {} is '{}', not a number", path(), object, key, text),
-              fmt::format("correct it, for example by `ncatted -a {},{},o,d,1 {}`, or remove it", key,
+              fmt::format("correct it, for example with `ncatted -a {},{},o,d,1 {}`, or remove it", key,
                           object.substr(object.rfind('/') + 1), path()));
 }
 

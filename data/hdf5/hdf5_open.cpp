@@ -74,8 +74,8 @@ hid_t Hdf5File::State::id() const {
   files.remove(this);
   if (!handle.valid() && identity_of_file(path) == identity_) handle = open_to_read(path);
   if (!handle.valid())
-    throw Error(Fault::data, fmt::format("'{}' was changed or taken away while it was read", path),
-                "let data lie as it is until the command is done");
+    throw Error(Fault::data, fmt::format("'{}' was modified or removed while it was being read", path),
+                "do not modify data files until the command has finished");
   files.push_front(this);
   while (files.size() > max_open_hdf5_files()) {
     files.back()->put_away();

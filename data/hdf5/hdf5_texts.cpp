@@ -61,9 +61,9 @@ std::vector<std::string> Hdf5Array::read_texts(std::int64_t first, std::int64_t 
   const auto type = owned(H5Dget_type(id), H5Tclose);
   if (H5Tget_class(type.id()) != H5T_STRING || shape.rank() == 0 || shape.count() != shape[0]) {
     throw Error(Fault::data,
-                fmt::format("{} of type {} and shape {} does not hold one string a row", where(),
+                fmt::format("{} of type {} and shape {} does not contain one string per row", where(),
                             storage().type, shape.text()),
-                "choose another dataset");
+                "choose another HDF5 dataset");
   }
   if (count == 0) return {};
   const auto rows = select(id, shape, first, count);
@@ -72,7 +72,7 @@ std::vector<std::string> Hdf5Array::read_texts(std::int64_t first, std::int64_t 
                                                  : fixed_texts(id, type.id(), rows, size);
   if (!texts.empty()) return texts;
   throw Error(Fault::data, fmt::format("cannot read the strings of {}: {}", where(), hdf5_reason()),
-              "copy or make the file again");
+              "copy or create the file again");
 }
 
 void Hdf5File::write_texts(const std::string& name, const std::vector<std::string>& texts) {
@@ -89,7 +89,7 @@ void Hdf5File::write_texts(const std::string& name, const std::vector<std::strin
   for (const std::string& text : texts) lent.push_back(text.c_str());
   if (made.valid() && H5Dwrite(made.id(), type.id(), H5S_ALL, H5S_ALL, H5P_DEFAULT, lent.data()) >= 0) return;
   throw Error(Fault::data, fmt::format("cannot write '{}:{}': {}", path(), name, hdf5_reason()),
-              "check the free space of the disk");
+              "check the free space on the disk");
 }
 
 std::map<std::int64_t, std::string> Hdf5Array::enumeration() const {

@@ -220,7 +220,7 @@ AttributeText attribute_text(hid_t attribute) {
   const auto points = H5Sget_simple_extent_npoints(space.id());
   if (!type.valid() || points < 0) return unreadable_attribute();
   if (const auto bytes = H5Aget_storage_size(attribute); bytes > kMostAttributeBytes)
-    return {{}, fmt::format("unreadable: it states {} bytes", bytes)};
+    return {{}, fmt::format("unreadable: it declares {} bytes", bytes)};
   const auto count = static_cast<std::size_t>(points);
   switch (H5Tget_class(type.id())) {
     case H5T_STRING:

@@ -1,5 +1,5 @@
-// Calls that versions of HDF5 declare differently. Overloads for each form of the library's function choose
-// by its type, so no version is asked for. For data/hdf5_*.cpp only.
+// Wrappers for functions whose signature differs between HDF5 versions. Overload resolution on the function
+// type replaces version checks. Internal to data/hdf5/.
 #pragma once
 
 #include <cstddef>
@@ -11,12 +11,12 @@
 
 namespace lockstep::data {
 
-/// read_chunk(H5Dread_chunk, ...): the stored bytes of the chunk at `corner`, as many as `into` has room for.
+/// read_chunk(H5Dread_chunk, ...) reads the raw chunk at `corner`; `into` must have its stored size.
 inline herr_t read_chunk(herr_t (*read)(hid_t, hid_t, const hsize_t*, std::uint32_t*, void*), hid_t dataset,
                          const hsize_t* corner, std::uint32_t* skipped_filters, std::span<std::byte> into) {
   return read(dataset, H5P_DEFAULT, corner, skipped_filters, into.data());
 }
-/// Since 2.0 the function is told how much room there is.
+/// Since HDF5 2.0 the function takes the buffer size.
 inline herr_t read_chunk(herr_t (*read)(hid_t, hid_t, const hsize_t*, std::uint32_t*, void*, std::size_t*),
                          hid_t dataset, const hsize_t* corner, std::uint32_t* skipped_filters,
                          std::span<std::byte> into) {
@@ -24,7 +24,7 @@ inline herr_t read_chunk(herr_t (*read)(hid_t, hid_t, const hsize_t*, std::uint3
   return read(dataset, H5P_DEFAULT, corner, skipped_filters, into.data(), &room);
 }
 
-/// identity_of(H5Oget_info, object): equal for two handles when they are of one object of one file.
+/// identity_of(H5Oget_info, object) is equal for two handles to the same object in the same file.
 template <class Info>
 std::string identity_of(const Info& info) {
   const auto bytes = [](const auto& value) {
@@ -41,7 +41,7 @@ std::string identity_of(herr_t (*get)(hid_t, Info*), hid_t object) {
   Info info{};
   return get(object, &info) < 0 ? std::string() : identity_of(info);
 }
-/// Since 1.12 the function is told what to find out.
+/// Since HDF5 1.12 the function takes a mask of the fields to retrieve.
 template <class Info>
 std::string identity_of(herr_t (*get)(hid_t, Info*, unsigned), hid_t object) {
   Info info{};

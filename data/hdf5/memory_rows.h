@@ -1,4 +1,4 @@
-// Rows that lie in memory: targets whose stored form has no rows of its own.
+// In-memory rows, for targets that cannot be read row by row from the file.
 #pragma once
 
 #include <cstddef>

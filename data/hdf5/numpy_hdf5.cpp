@@ -106,7 +106,7 @@ NumpyCopy::NumpyCopy(const std::string& folder) : path_(folder + "/lockstep-nump
     throw Error(Fault::data,
                 fmt::format("cannot create a temporary copy of the NumPy arrays in '{}': {}", folder,
                             std::strerror(errno)),
-                "convert them once with `lockstep data import numpy`, into a writable folder");
+                "convert them once with `lockstep data import numpy`, into a writable directory");
   }
   ::close(descriptor);
 }

@@ -28,7 +28,7 @@ class NumpyCopy {
   ~NumpyCopy();
 
   [[nodiscard]] const std::string& path() const noexcept { return path_; }
-  /// One sentence for each skipped array.
+  /// One note per skipped array.
   [[nodiscard]] const std::vector<std::string>& notes() const noexcept { return notes_; }
 
  private:

@@ -117,11 +117,12 @@ void check_output(const std::string& path, Fault fault) {
   struct stat found {};
   if (::stat(path.c_str(), &found) != 0) return;
   if (inputs().contains({found.st_dev, found.st_ino}))
-    throw Error(fault, fmt::format("'{}' is read by this command, and its result would take its place", path),
-                "name another file");
+    throw Error(fault,
+                fmt::format("'{}' is an input of this command and would be overwritten by its output", path),
+                "choose another output file");
   if (!is_own(path))
-    throw Error(fault, fmt::format("'{}' was not written by Lockstep, and would be lost", path),
-                "name another file, or remove this one first");
+    throw Error(fault, fmt::format("'{}' was not written by Lockstep and would be overwritten", path),
+                "choose another output file, or remove this one first");
 }
 
 void check_ending(const std::string& path, const std::string& written,
@@ -129,9 +130,10 @@ void check_ending(const std::string& path, const std::string& written,
   const std::string ending = ending_of(path);
   if (std::ranges::find(endings, ending) != endings.end()) return;
   if (std::ranges::find(kOtherFormats, ending) == kOtherFormats.end()) return;
-  throw Error(Fault::config,
-              fmt::format("'{}' would hold {}, not what '{}' stands for", path, written, ending),
-              fmt::format("let the name end in {}", fmt::join(endings, " or ")));
+  throw Error(
+      Fault::config,
+      fmt::format("'{}' would contain {}, which does not match the extension '{}'", path, written, ending),
+      fmt::format("use the extension {}", fmt::join(endings, " or ")));
 }
 
 }  // namespace lockstep::data

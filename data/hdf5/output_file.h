@@ -1,5 +1,6 @@
-// Places where results go. A finished file takes the place of what stands there, so that must be a file of
-// our own, as after running the same command before: never an input, and nothing that another program wrote.
+// Checks of output paths. An output replaces any existing file, so that file must have been written by
+// Lockstep, for example by an earlier run of the command. Inputs and files of other programs are never
+// overwritten.
 #pragma once
 
 #include <string>
@@ -9,18 +10,16 @@
 
 namespace lockstep::data {
 
-/// Tells which files the running command reads (paths or globs): no output takes the place of one, whatever
-/// path or link names it. Commands call it once, before they work; another call
-/// replaces the list. What does not exist is passed over.
+/// Registers the inputs of the running command (paths or globs), so that no output overwrites one through any
+/// path or link. Commands call it once at startup; another call replaces the list. Ignores missing files.
 void protect_inputs(const std::vector<std::string>& paths);
 
-/// Throws `fault` when something stands at `path` that must not be lost: a folder, a pipe or a device, a
-/// protected input, or a file that is neither empty nor Lockstep's. Looks only.
+/// Throws `fault` if `path` must not be overwritten: a directory, a pipe, a device, a protected input, or a
+/// non-empty file that Lockstep did not write. Modifies nothing.
 void check_output(const std::string& path, Fault fault);
 
-/// Throws Fault::config when a name ends as those of another format do ("model.onnx"): who opens the file by
-/// its name would not understand it. `written` says what is written, `endings` which are its own; other names
-/// are free.
+/// Throws Fault::config if the path has the extension of another known format ("model.onnx"). `written`
+/// describes the actual format and `endings` lists its extensions. Unknown extensions are allowed.
 void check_ending(const std::string& path, const std::string& written,
                   const std::vector<std::string>& endings);
 inline const std::vector<std::string> kHdf5Endings = {".h5", ".hdf5"};

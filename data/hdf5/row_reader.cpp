@@ -36,7 +36,7 @@ class ContiguousReader final : public RowReader {
     const auto& storage = array_.storage();
     const auto bytes = static_cast<std::uintmax_t>(storage.shape[0]) * row_bytes_;
     if (static_cast<std::uintmax_t>(storage.offset) + bytes > std::filesystem::file_size(path)) {
-      throw failure("the file ends before its data");
+      throw failure("the file is truncated");
     }
   }
 
@@ -49,7 +49,7 @@ class ContiguousReader final : public RowReader {
  private:
   [[nodiscard]] Error failure(const std::string& reason) const {
     return {Fault::data, fmt::format("cannot read {}: {}", array_.where(), reason),
-            "copy or make the file again"};
+            "copy or create the file again"};
   }
   Hdf5Array array_;
   std::size_t row_bytes_;
@@ -139,8 +139,8 @@ class ChunkReader final : public BlockReader {
   [[nodiscard]] Error damaged(std::int64_t number) const {
     return {
         Fault::data,
-        fmt::format("the compressed chunk at row {} of {} is damaged", number * block_rows_, array_.where()),
-        "copy or make the file again"};
+        fmt::format("the compressed chunk at row {} of {} is corrupt", number * block_rows_, array_.where()),
+        "copy or create the file again"};
   }
 };
 
@@ -208,15 +208,15 @@ std::unique_ptr<RowReader> make_row_reader(const Hdf5File& file, const std::stri
   const auto& storage = array.storage();
   if (!storage.dtype || storage.shape.rank() == 0) {
     throw Error(Fault::data,
-                fmt::format("{} cannot be a tensor of samples: type {}, shape {}", array.where(),
-                            storage.type, storage.shape.text()),
-                "samples are numbers, one row each along the first axis");
+                fmt::format("{} cannot be read as samples: type {}, shape {}", array.where(), storage.type,
+                            storage.shape.text()),
+                "store samples as a numeric array with one sample per index of the first axis");
   }
   if (row_bytes(storage) > kLargestRow) {
     throw Error(Fault::data,
-                fmt::format("{} would have samples of {} bytes, shape {}", array.where(), row_bytes(storage),
-                            storage.shape.text()),
-                "the file is damaged: copy or make it again");
+                fmt::format("{} has samples that are too large: {} bytes each, shape {}", array.where(),
+                            row_bytes(storage), storage.shape.text()),
+                "the file is corrupt: copy or create it again");
   }
   if (storage.exact && storage.offset >= 0) {
     return std::make_unique<ContiguousReader>(file.path(), std::move(array));

@@ -1,5 +1,5 @@
-// Appends rows to a chunked dataset, whole chunks at a time: a chunk that is written in pieces is packed anew
-// for each of them, unless it fits into HDF5's cache of 1 MB.
+// Appends rows to a chunked HDF5 dataset in complete chunks, because HDF5 recompresses a chunk on every
+// partial write unless it fits into the 1 MB chunk cache.
 #pragma once
 
 #include <cstddef>
@@ -13,12 +13,12 @@ namespace lockstep::data {
 
 class RowWriter {
  public:
-  /// `array` is empty, and has chunks of `chunk_rows` rows of `tensor`.
+  /// `array` must be empty, with chunks of `chunk_rows` rows of `tensor`.
   RowWriter(Hdf5Array array, const TensorSpec& tensor, std::int64_t chunk_rows);
 
-  /// Keeps what fills no chunk. Throws Fault::data when the disk refuses.
+  /// Buffers rows that do not fill a chunk. Throws Fault::data if a write fails.
   void append(const std::byte* rows, std::int64_t count);
-  /// Writes what was kept; nothing may be appended afterwards.
+  /// Flushes the buffered rows; nothing may be appended afterwards.
   void finish();
 
  private:

@@ -1,12 +1,12 @@
-// Whether a copy of an HDF5 file is as good as the file: one may show what lies in others.
+// Checks whether an HDF5 file is self-contained, so that it can be copied on its own.
 #pragma once
 
 #include <string>
 
 namespace lockstep::data {
 
-/// "/train/image": the first object whose data lies in another file, behind an external link, in external
-/// storage or as a virtual dataset; empty when there is none. Throws Fault::data as Hdf5File::open() does.
+/// The path ("/train/image") of the first object whose data is in another file (external link, external
+/// storage or virtual dataset); empty if there is none. Throws Fault::data like Hdf5File::open().
 [[nodiscard]] std::string object_elsewhere(const std::string& path);
 
 }  // namespace lockstep::data

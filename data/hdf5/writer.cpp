@@ -236,14 +236,14 @@ Written SetWriter::finish() {
     if (failure) {
       throw Error(Fault::data,
                   fmt::format("cannot rename '{}' to '{}': {}", aside(path), path, failure.message()),
-                  "clear that place, or name another as output");
+                  "remove what is at that path, or choose another output path");
     }
   }
   state_->finished = true;
   for (const auto& [split, files] : state_->left_over())
     note(
-        fmt::format("{} file(s) of split '{}' beside this set are no part of it: remove them, or a pattern "
-                    "joins them: '{}'{}",
+        fmt::format("{} file(s) of split '{}' in the output directory do not belong to this dataset; remove "
+                    "them, or a glob pattern will include them: '{}'{}",
                     files.size(), split, std::ranges::min(files), files.size() > 1 ? ", ..." : ""));
   return state_->written;
 }

@@ -61,8 +61,8 @@ KnownSamples::KnownSamples(const std::string& text, const std::string& origin) {
     for (const auto& [key, value] : stored.at("facts").items()) facts_[key] = value.get<std::string>();
     files_ = {{stored.at("file").get<std::string>(), 0, size_}};
   } catch (const std::exception&) {
-    throw Error(Fault::data, "'" + origin + "' does not describe samples",
-                "name the recipe and its data instead");
+    throw Error(Fault::data, "'" + origin + "' is not a valid description of the training data",
+                "pass the config and its data instead");
   }
 }
 
@@ -77,11 +77,12 @@ std::string KnownSamples::to_text() const {
 
 const TensorSpec& KnownSamples::input() const {
   if (!is_text()) return tensors_[static_cast<std::size_t>(input_)];
-  throw Error(Fault::config, "the model learned from a text", "`lockstep generate` continues texts");
+  throw Error(Fault::config, "the model is a language model, trained on text",
+              "use `lockstep generate` to generate text");
 }
 
 void KnownSamples::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
-  if (!asked_) throw Error(Fault::internal, "no samples are at hand, only what is known of them");
+  if (!asked_) throw Error(Fault::internal, "no samples are loaded, only their schema");
   for (std::size_t i = 0; i < tensors_.size(); ++i) {
     std::byte* place = into.tensors[i];
     if (place == nullptr) continue;

@@ -1,5 +1,5 @@
-// What a trained model must know of its data to work without it: the form of a sample, the classes, how
-// inputs were normalised, how texts and tables were read. A run keeps it beside its checkpoints.
+// The metadata needed for inference without the training data: sample shapes, classes, input normalisation,
+// tokenizer and table encoding. A run stores it next to its checkpoints.
 #pragma once
 
 #include <cstdint>
@@ -16,26 +16,26 @@ namespace lockstep::data {
 
 class KnownSamples final : public Dataset {
  public:
-  /// `settings` are those of section "data" that it was opened with.
+  /// `settings` is the "data" section that `trained` was opened with.
   KnownSamples(const Dataset& trained, const Options& settings);
-  /// From to_text(). Throws Fault::data for other text, naming `origin`.
+  /// Parses the output of to_text(). Throws Fault::data, naming `origin`, for invalid text.
   KnownSamples(const std::string& text, const std::string& origin);
   [[nodiscard]] std::string to_text() const;
 
-  /// Puts these in the place of the samples that were trained on; targets read as zeros.
+  /// Sets the samples to run inference on; their targets read as zeros.
   void ask(std::shared_ptr<const NewSamples> samples) { asked_ = std::move(samples); }
-  /// The model learned from a text.
+  /// Whether the model was trained on text.
   [[nodiscard]] bool is_text() const noexcept { return input_ < 0; }
-  /// The tensor that new samples have to fill; of fields that a model refines it is the whole field. Throws
-  /// Fault::config for texts.
+  /// The tensor that inference samples must provide; for super-resolution, the full-resolution field. Throws
+  /// Fault::config for text models.
   [[nodiscard]] const TensorSpec& input() const;
-  /// Of the new samples, as they tell.
+  /// Forwarded to the inference samples.
   [[nodiscard]] Origin origin(std::int64_t index) const { return asked_->origin(index); }
   [[nodiscard]] std::string_view numbered_by() const noexcept { return asked_->numbered_by(); }
 
   [[nodiscard]] std::int64_t size() const noexcept override { return asked_ ? asked_->size() : size_; }
   [[nodiscard]] std::span<const TensorSpec> sample() const noexcept override { return tensors_; }
-  /// Without new samples there is nothing to read, which is Fault::internal.
+  /// Throws Fault::internal if no inference samples are set.
   void read(std::span<const std::int64_t> indices, SampleBuffers& into) const override;
   [[nodiscard]] std::string fact(std::string_view key) const override;
   [[nodiscard]] std::int64_t classes() const override { return classes_; }
@@ -44,10 +44,10 @@ class KnownSamples final : public Dataset {
 
  private:
   std::vector<TensorSpec> tensors_;
-  int input_ = -1;  ///< among them; -1: a text
+  int input_ = -1;  ///< index into tensors_; -1 for text
   std::int64_t size_ = 0, classes_ = 0;
   std::map<std::string, std::string, std::less<>> facts_;
-  std::vector<FileRange> files_;  ///< the first of the set, to be named in errors
+  std::vector<FileRange> files_;  ///< the first file of the dataset, for error messages
   std::shared_ptr<const NewSamples> asked_;
 };
 

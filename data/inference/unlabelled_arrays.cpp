@@ -126,10 +126,11 @@ class Arrays final : public NewSamples {
                                ? kMissing<double>
                                : element_as<double>(stored.data(), spec.dtype, place) / unit;
       if (keep(value, asked_.dtype, into + i * size_of(asked_.dtype))) continue;
-      throw Error(Fault::data,
-                  fmt::format("'{}', sample {}: {} is no {}, and the model learned from {}", part.path,
-                              index - part.first, value, name_of(asked_.dtype), name_of(asked_.dtype)),
-                  "scale the numbers as those of the training data are");
+      throw Error(
+          Fault::data,
+          fmt::format("'{}', sample {}: {} cannot be represented as {}, and the model was trained on {}",
+                      part.path, index - part.first, value, name_of(asked_.dtype), name_of(asked_.dtype)),
+          "scale the values in the same way as the training data");
     }
   }
 
@@ -163,10 +164,11 @@ class Arrays final : public NewSamples {
     if (found < 0) found = find_named(names, "", input_names());
     if (found < 0 && names.size() == 1) found = 0;
     if (found >= 0) return static_cast<std::size_t>(found);
-    throw Error(Fault::data,
-                fmt::format("'{}' has no '{}', which the model learned from, but {}", path, asked_.name,
-                            names.empty() ? "no arrays" : fmt::format("{}", fmt::join(names, ", "))),
-                "give the array that name");
+    throw Error(
+        Fault::data,
+        fmt::format("'{}' has no array '{}', which the model was trained on; it has {}", path, asked_.name,
+                    names.empty() ? "no arrays" : fmt::format("{}", fmt::join(names, ", "))),
+        "rename the input array to match the training data");
   }
 
   /// A model may be applied to another region, so other coordinates are only reported.
@@ -201,16 +203,17 @@ class Arrays final : public NewSamples {
     const bool coarse = factor_ > 1 && bare(tensor.spec.shape) == bare(coarse_shape(asked_.shape, factor_));
     if (!coarse && bare(tensor.spec.shape) != bare(asked_.shape))
       throw Error(Fault::data,
-                  fmt::format("samples of {} are {}, but the model learned from {}", tensor.where,
+                  fmt::format("samples of {} have shape {}, but the model was trained on {}", tensor.where,
                               tensor.spec.shape.text(), asked_.shape.text()),
-                  "bring them into that shape");
+                  "reshape or resize the samples to the training shape");
     if (const std::string note = other_units(tensor.where, tensor.spec.units, asked_.units); !note.empty())
       notes_.push_back(note);
     if (tensor.spec.dtype == Dtype::u8 && byte_unit_ > 1)
-      notes_.push_back(fmt::format("{} holds 8-bit numbers, the model learned from floats: 255 is fed as 1",
-                                   tensor.where));
+      notes_.push_back(
+          fmt::format("{} contains 8-bit integers, but the model was trained on floats: 255 is scaled to 1",
+                      tensor.where));
     std::ranges::move(tensor.notes, std::back_inserter(notes_));
-    if (split.name != "/") notes_.push_back(fmt::format("'{}': split '{}' is read", path, split.name));
+    if (split.name != "/") notes_.push_back(fmt::format("'{}': reading split '{}'", path, split.name));
     const std::int64_t rows = tensor.rows;
     parts_.push_back({path, std::move(tensor), size_, coarse});
     size_ += rows;

@@ -46,7 +46,7 @@ class Pictures final : public NewSamples {
       });
     }
     for (const auto& [kind, count] : left_out)
-      notes_.push_back(fmt::format("{} file(s) that are no pictures are left out: {}", count, kind));
+      notes_.push_back(fmt::format("skipped {} file(s) that are not images: {}", count, kind));
     const ImageDepth depth = survey_depth(files_, kComparedImages);
     if ((dtype_ == Dtype::u8 ? depth.needed : depth.widest) != dtype_)
       notes_.push_back(fmt::format(
@@ -84,9 +84,9 @@ std::shared_ptr<const NewSamples> new_pictures(const std::vector<std::string>& p
   if (is_square_picture(known)) return std::make_shared<Pictures>(paths, known);
   throw Error(
       Fault::data,
-      fmt::format("'{}' is no HDF5 file, and the model learned from '{}' {} {}, not from square pictures",
+      fmt::format("'{}' is not an HDF5 file, and the model was trained on '{}' {} {}, not on square images",
                   paths.front(), input.name, name_of(input.dtype), input.shape.text()),
-      "put such arrays into an HDF5 or NumPy file");
+      "store the inputs as arrays in an HDF5 or NumPy file");
 }
 
 }  // namespace lockstep::data

@@ -24,14 +24,14 @@ std::shared_ptr<const NewSamples> open_new_samples(const std::vector<std::string
   std::error_code unknown;
   for (const std::string& path : paths) {
     if (!std::filesystem::exists(path, unknown))
-      throw Error(Fault::data, "there is no file '" + path + "'", "check its name and the working directory");
+      throw Error(Fault::data, "there is no file '" + path + "'", "check the path and the working directory");
   }
   const auto open = is_hdf5(paths.front()) || is_numpy_file(paths.front()) ? new_arrays
                     : known.fact("table").empty()                          ? new_pictures
                                                                            : new_rows;
   auto samples = open(paths, known, form);
   if (samples->size() > 0) return samples;
-  throw Error(Fault::data, "'" + paths.front() + "' holds no samples", "check that it is the right file");
+  throw Error(Fault::data, "'" + paths.front() + "' contains no samples", "check that it is the right file");
 }
 
 }  // namespace lockstep::data

@@ -1,5 +1,5 @@
-// Samples that a trained model is asked about: pictures, rows of tables, arrays, all without a target. They
-// are read into the form in which the training data stores its own.
+// Inputs for inference: images, table rows or arrays without targets. They are converted to the storage
+// format of the training samples.
 #pragma once
 
 #include <cstddef>
@@ -16,42 +16,44 @@ namespace lockstep::data {
 
 class KnownSamples;
 
-/// Where a sample lies.
+/// The location of a sample.
 struct Origin {
   std::string file;
-  std::int64_t number = -1;  ///< in its file, as numbered_by() counts; -1: the file is the sample
+  std::int64_t number = -1;  ///< position in the file (see numbered_by()); -1: the file is the sample
 };
 
 class NewSamples {
  public:
   virtual ~NewSamples() = default;
   [[nodiscard]] virtual std::int64_t size() const noexcept = 0;
-  /// Writes one input as KnownSamples::input() says. Thread-safe. Throws Fault::data naming it.
+  /// Writes one input in the format of KnownSamples::input(). Thread-safe. Throws Fault::data naming the
+  /// sample.
   virtual void read(std::int64_t index, std::byte* into) const = 0;
   [[nodiscard]] virtual Origin origin(std::int64_t index) const = 0;
-  /// "row" of a table, from 1, names included; "sample" of an array, from 0; empty: a file each.
+  /// "row" for tables (from 1, counting the header); "sample" for arrays (from 0); empty for one file per
+  /// sample.
   [[nodiscard]] virtual std::string_view numbered_by() const noexcept = 0;
-  /// Sentences on what was changed or assumed.
+  /// Notes on conversions and assumptions.
   [[nodiscard]] virtual std::vector<std::string> notes() const { return {}; }
 };
 
-/// What the user says about the files.
+/// User options for reading the files.
 struct NewSamplesForm {
-  Options settings;                ///< section "data" of the training
-  std::string split = "test";      ///< of HDF5 files that have splits
-  std::string encoding = "auto";   ///< of tables, as TextFile takes it
-  std::string delimiter = "auto";  ///< as TableForm
-  std::string decimal = "auto";    ///< as TableForm
+  Options settings;                ///< "data" section of the training config
+  std::string split = "test";      ///< for HDF5 files that have splits
+  std::string encoding = "auto";   ///< for tables; see TextFile
+  std::string delimiter = "auto";  ///< see TableForm
+  std::string decimal = "auto";    ///< see TableForm
 };
 
-/// Opens files and folders, at least one, of one kind: tables where the model learned from one, else
-/// pictures; HDF5 files anywhere. Throws Fault::data naming the file that does not fit what the model learned
-/// from.
+/// Opens one or more files or directories of the same kind: tables if the model was trained on a table,
+/// otherwise images. HDF5 files are always accepted. Throws Fault::data naming a file that does not match the
+/// training data.
 [[nodiscard]] std::shared_ptr<const NewSamples> open_new_samples(const std::vector<std::string>& paths,
                                                                  const KnownSamples& known,
                                                                  const NewSamplesForm& form);
 
-/// The kinds, each in its own file.
+/// One reader per input format, each in its own source file.
 [[nodiscard]] std::shared_ptr<const NewSamples> new_pictures(const std::vector<std::string>& paths,
                                                              const KnownSamples& known,
                                                              const NewSamplesForm& form);

@@ -75,7 +75,8 @@ void convert(const std::byte* from, std::size_t count, float* into) {
 void expect_own_mean(const Dataset& dataset, const std::string& name) {
   const std::string measured = dataset.fact("mean_of");
   if (measured.empty() || measured == name) return;
-  throw Error(Fault::config, fmt::format("the stored mean is that of '{}', not of '{}'", measured, name),
+  throw Error(Fault::config,
+              fmt::format("the stored mean was computed for '{}', not for '{}'", measured, name),
               fmt::format("set data.mean and data.deviation, or import with --tensors '[field=/{}]'", name));
 }
 
@@ -103,8 +104,8 @@ std::int64_t classes_of(const Dataset& dataset, const Options& settings) {
   const std::int64_t classes = given > 0 ? given : dataset.classes();
   if (classes <= std::numeric_limits<std::int32_t>::max()) return classes;
   throw Error(Fault::data,
-              fmt::format("'{}' states {} classes, more than labels can count", dataset.files().front().path,
-                          classes),
+              fmt::format("'{}' declares {} classes, too many for 32-bit labels",
+                          dataset.files().front().path, classes),
               "set data.classes, or import the data again");
 }
 
@@ -120,8 +121,8 @@ int choose_tensor(const Dataset& dataset, const std::string& given, const std::s
   for (const auto& tensor : dataset.sample()) names.push_back(tensor.name);
   const int index = find_named(names, given, candidates);
   if (index >= 0 || given.empty()) return index;
-  throw Error(Fault::config, fmt::format("{}: the data set has no tensor '{}'", where, given),
-              "it has: " + tensor_list(dataset));
+  throw Error(Fault::config, fmt::format("{}: the dataset has no tensor '{}'", where, given),
+              "choose one of: " + tensor_list(dataset));
 }
 
 Normalisation normalisation_of(const Dataset& dataset, const Options& settings, const std::string& name,
@@ -136,7 +137,8 @@ Normalisation normalisation_of(const Dataset& dataset, const Options& settings, 
   for (std::size_t channel = 0; channel < mean.size(); ++channel) {
     if (!(deviation[channel] > 0) || !std::isfinite(deviation[channel])) {
       throw Error(Fault::config,
-                  fmt::format("deviation of channel {} is {}, not positive", channel, deviation[channel]),
+                  fmt::format("standard deviation of channel {} is {}, but must be positive and finite",
+                              channel, deviation[channel]),
                   "set data.deviation, or import the data again");
     }
     if (!std::isfinite(mean[channel])) {
@@ -144,10 +146,12 @@ Normalisation normalisation_of(const Dataset& dataset, const Options& settings, 
                   "set data.mean, or import the data again");
     }
     if (unit > 1 && mean[channel] > 1) {
-      throw Error(Fault::config,
-                  fmt::format("mean of channel {} is {}, but the values of 8-bit images count in [0, 1]",
-                              channel, mean[channel]),
-                  fmt::format("did you mean {:.3g}? divide mean and deviation by 255", mean[channel] / unit));
+      throw Error(
+          Fault::config,
+          fmt::format("mean of channel {} is {}, but 8-bit images are scaled to [0, 1] before normalisation",
+                      channel, mean[channel]),
+          fmt::format("did you mean {:.3g}? divide the mean and the standard deviation by 255",
+                      mean[channel] / unit));
     }
     normalisation.scale.push_back(static_cast<float>(1 / (unit * deviation[channel])));
     normalisation.offset.push_back(static_cast<float>(-mean[channel] / deviation[channel]));

@@ -22,12 +22,13 @@ class FieldPairs final : public Assembler {
     if (tensor_ < 0) tensor_ = 0;
     const auto& spec = dataset.sample()[static_cast<std::size_t>(tensor_)];
     const int rank = spec.shape.rank();
-    if (rank != 2 && rank != 3) throw misfit(spec, "is no field: it needs [height, width] or channels first");
+    if (rank != 2 && rank != 3)
+      throw misfit(spec, "is not a 2-D field: expected [height, width] or [channels, height, width]");
     channels_ = rank == 3 ? spec.shape[0] : 1;
     height_ = spec.shape[rank - 2];
     width_ = spec.shape[rank - 1];
     if (height_ % factor_ != 0 || width_ % factor_ != 0) {
-      throw misfit(spec, fmt::format("does not divide into squares of {}", factor_));
+      throw misfit(spec, fmt::format("has a height or width that is not divisible by {}", factor_));
     }
     if (upsample_ == "bilinear") {
       bilinear_.emplace(PlaneSize{height_ / factor_, width_ / factor_}, PlaneSize{height_, width_});

@@ -28,9 +28,9 @@ AugmentOptions augment_options(const Options& settings, const AssemblerOptions& 
   if (area.size() != 2 || ratio.size() != 2 || !(area[0] > 0 && area[0] <= area[1] && area[1] <= 1) ||
       !(ratio[0] > 0 && ratio[0] <= ratio[1])) {
     throw Error(Fault::config,
-                fmt::format("{} and {} take two numbers, smaller first", settings.where("crop_scale"),
+                fmt::format("{} and {} must each be a valid range [min, max]", settings.where("crop_scale"),
                             settings.where("crop_ratio")),
-                "for example [0.08, 1] and [0.75, 1.3333]");
+                "use, for example, [0.08, 1] and [0.75, 1.3333]");
   }
   return {.crop = crop == "padded"    ? Crop::padded
                   : crop == "resized" ? Crop::resized
@@ -60,7 +60,7 @@ class SamplesWithTargets final : public Assembler {
     classes_ = labels ? classes_of(dataset, settings) : 0;
     if (labels && classes_ < 1) {
       throw Error(Fault::config,
-                  fmt::format("'{}' does not state the number of classes of '{}'",
+                  fmt::format("'{}' does not specify the number of classes of '{}'",
                               dataset.files().front().path, target().name),
                   "set data.classes");
     }
@@ -159,10 +159,11 @@ class SamplesWithTargets final : public Assembler {
     if (input_ >= 0 && target_ >= 0) return;
     std::string names;
     for (const auto& each : dataset_.sample()) names += (names.empty() ? "" : ", ") + each.name;
-    throw Error(Fault::config,
-                fmt::format("'{}' does not say which tensor is the {}; it has: {}",
-                            dataset_.files().front().path, input_ < 0 ? "input" : "target", names),
-                "set data.input and data.target; to train super-resolution of one field set data.downsample");
+    throw Error(
+        Fault::config,
+        fmt::format("'{}' does not specify which tensor is the {}; it has: {}", dataset_.files().front().path,
+                    input_ < 0 ? "input" : "target", names),
+        "set data.input and data.target; to train super-resolution on a single field, set data.downsample");
   }
 
   /// [height, width] becomes one channel.

@@ -25,13 +25,13 @@ class TokenWindows final : public Assembler {
     classes_ = classes_of(dataset, settings);
     if (dataset.size() < context_ + 1) {
       throw Error(Fault::config,
-                  fmt::format("'{}' has {} tokens, too few for a window of {} and the next",
+                  fmt::format("'{}' has {} tokens, too few for a context of {} plus one target token",
                               dataset.files().front().path, dataset.size(), context_),
-                  "set data.context to less");
+                  "reduce data.context");
     }
     if (classes_ < 1) {
       throw Error(Fault::config,
-                  fmt::format("'{}' does not state its vocabulary size", dataset.files().front().path),
+                  fmt::format("'{}' does not specify its vocabulary size", dataset.files().front().path),
                   "set data.classes to the number of tokens in the vocabulary");
     }
   }
@@ -83,10 +83,10 @@ class TokenWindows final : public Assembler {
   }
 
   [[nodiscard]] Error bad_token(std::int64_t index, std::int64_t token) const {
-    return {
-        Fault::data,
-        fmt::format("{}: token {} is outside the vocabulary of {}", dataset_.where(index), token, classes_),
-        "import the text again with its tokenizer, or set data.classes"};
+    return {Fault::data,
+            fmt::format("{}: token {} is outside the vocabulary of {} tokens", dataset_.where(index), token,
+                        classes_),
+            "import the text again with its tokenizer, or set data.classes"};
   }
 
   const Dataset& dataset_;

@@ -44,13 +44,13 @@ Augment::Augment(const AugmentOptions& options, PlaneSize stored, PlaneSize outp
     throw Error(Fault::config,
                 fmt::format("data.size {} x {} is larger than the stored images of {} x {}", output.height,
                             output.width, stored.height, stored.width),
-                "set data.size to less, data.crop to resized, or import larger images");
+                "reduce data.size, set data.crop to resized, or import larger images");
   }
   if (room > 0 && options.reflect && options.padding >= std::min(stored.height, stored.width)) {
     throw Error(Fault::config,
-                fmt::format("data.crop_padding {} reflects more than images of {} x {} have", options.padding,
-                            stored.height, stored.width),
-                "set it to less, or data.crop_border to zeros");
+                fmt::format("data.crop_padding {} is too large for reflection padding of {} x {} images",
+                            options.padding, stored.height, stored.width),
+                "reduce data.crop_padding, or set data.crop_border to zeros");
   }
 }
 

@@ -238,10 +238,10 @@ std::int64_t steps_of_files(const Dataset& dataset, std::int64_t samples, std::i
   const auto files = static_cast<std::int64_t>(dataset.files().size());
   if (files < shard.ranks || samples != dataset.size()) {
     throw Error(Fault::config,
-                samples != dataset.size()
-                    ? "data.sharding: files deals whole samples, not windows of tokens"
-                    : fmt::format("{} ranks cannot each keep to files of their own: there are {}",
-                                  shard.ranks, files),
+                samples != dataset.size() ? "data.sharding: files does not support token datasets"
+                                          : fmt::format("data.sharding: files needs at least one file per "
+                                                        "rank, but there are {} ranks and {} file(s)",
+                                                        shard.ranks, files),
                 "use data.sharding: global, or import into more files");
   }
   std::vector<std::int64_t> steps;
@@ -251,7 +251,7 @@ std::int64_t steps_of_files(const Dataset& dataset, std::int64_t samples, std::i
   }
   const auto [fewest, most] = std::ranges::minmax(steps);
   if (const std::int64_t all = tail == Tail::drop ? fewest : most; all > 0) return all;
-  throw Error(Fault::config, "the files of a rank have fewer samples than it takes a step",
+  throw Error(Fault::config, "the files of one rank contain fewer samples than its batch size",
               "use fewer ranks, a smaller batch, or `data.tail: wrap`");
 }
 

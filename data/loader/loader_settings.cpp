@@ -7,91 +7,105 @@ namespace lockstep::data {
 namespace {
 
 constexpr std::array kSettings{
-    Setting{
-        "input", SettingType::text, "",
-        "tensor that feeds the model; empty: image, x, data and other usual names, or the only candidate"},
+    Setting{"input", SettingType::text, "",
+            "name of the input tensor; empty: a common name such as image, x or data, or the only candidate"},
     Setting{"target", SettingType::text, "",
-            "tensor to predict; empty: label, y, mask and other usual names, or the field itself when "
-            "down-sampled"},
+            "name of the target tensor; empty: a common name such as label, y or mask, or the field itself "
+            "with data.downsample"},
     Setting{"classes", SettingType::integer, "0",
-            "number of classes; 0: what the files state, or else what the training labels show",
+            "number of classes; 0: read from the files, or else inferred from the training labels",
             "[0,2147483647]"},
-    Setting{"first_label", SettingType::integer, "0", "number of the first class; 1 for labels from 1 on"},
+    Setting{"first_label", SettingType::integer, "0", "label of the first class; 1 for one-based labels"},
     Setting{"ignore_label", SettingType::integer, "-100",
-            "label that neither loss nor metric counts, such as 255 in masks"},
+            "label that the loss and the metrics ignore (PyTorch's ignore_index), such as 255 in "
+            "segmentation masks"},
     Setting{"layout", SettingType::text, "auto",
-            "order of the axes of images; auto: names of the axes or their extents tell, and the log says it",
+            "axis order of the stored images (CHW or HWC); auto: inferred from the axis names or sizes, and "
+            "logged",
             "auto|channels_first|channels_last"},
     Setting{"shape", SettingType::integers, "[]",
             "shape of an input sample stored as a flat row, such as [1, 28, 28]; empty: as stored"},
-    Setting{
-        "normalise", SettingType::boolean, "true",
-        "subtract the mean and divide by the deviation per channel; 8-bit images are scaled to [0,1] first"},
-    Setting{"mean", SettingType::reals, "[]", "per channel; empty: what the files state"},
-    Setting{"deviation", SettingType::reals, "[]", "per channel; empty: what the files state"},
-    Setting{
-        "normalise_target", SettingType::boolean, "false",
-        "train on targets less their mean, divided by their deviation, as measured on the training split; "
-        "predictions stay in the units of the data, errors too if all channels have one deviation. Sets of "
-        "`import hdf5` ask for it unless it is given"},
-    Setting{
-        "missing", SettingType::text, "refuse",
-        "elements without a value: refused; masked: no loss counts such targets, such inputs are fed as the "
-        "mean; or the mean for both",
-        "refuse|mask|mean"},
+    Setting{"normalise", SettingType::boolean, "true",
+            "subtract the mean and divide by the standard deviation per channel; 8-bit images are scaled to "
+            "[0,1] first"},
+    Setting{"mean", SettingType::reals, "[]",
+            "mean per channel for input normalisation; empty: read from the files"},
+    Setting{"deviation", SettingType::reals, "[]",
+            "standard deviation per channel for input normalisation; empty: read from the files"},
+    Setting{"normalise_target", SettingType::boolean, "false",
+            "standardise regression targets with the mean and standard deviation of the training split; "
+            "predictions stay in the original units, and so do errors if all channels have the same standard "
+            "deviation. Datasets from `import hdf5` enable it unless it is set explicitly"},
+    Setting{"missing", SettingType::text, "refuse",
+            "handling of missing values; refuse: an error; mask: the loss ignores missing targets, and "
+            "missing inputs are replaced by the mean; mean: both are replaced by the mean",
+            "refuse|mask|mean"},
     Setting{"unwritten", SettingType::text, "refuse",
-            "parts of HDF5 datasets that were never written: an error, or read as the fill value",
+            "handling of regions of HDF5 datasets that were never written; refuse: an error; fill: read as "
+            "the fill value",
             "refuse|fill"},
     Setting{"grid_mismatch", SettingType::text, "refuse",
-            "input and target files at different positions, or files with different levels or channels: an "
-            "error, or allowed",
+            "handling of input and target files with different coordinates, and of files with different "
+            "levels or channels; refuse: an error; allow: accepted",
             "refuse|allow"},
     Setting{"shuffle", SettingType::boolean, "true",
-            "another order every epoch when training; false: as stored, every epoch"},
+            "reshuffle the training samples every epoch; false: always use the stored order"},
     Setting{"crop", SettingType::text, "none",
-            "random crop when training: of the padded image, or of random size and shape",
+            "random crop augmentation; padded: crop of the padded image (RandomCrop); resized: random area "
+            "and aspect ratio (RandomResizedCrop)",
             "none|padded|resized"},
-    Setting{"crop_padding", SettingType::integer, "4", "pixels added on each side by crop: padded",
+    Setting{"crop_padding", SettingType::integer, "4", "padding on each side for crop: padded, in pixels",
             "[0,inf)"},
     Setting{"crop_border", SettingType::text, "zeros",
-            "what these pixels are: zeros, or the image mirrored at its border", "zeros|reflect"},
+            "padding mode for crop: padded; zeros, or reflection at the image border", "zeros|reflect"},
     Setting{"crop_scale", SettingType::reals, "[0.08, 1]",
-            "least and largest part of the area that crop: "
-            "resized takes"},
+            "minimum and maximum fraction of the image area for crop: resized"},
     Setting{"crop_ratio", SettingType::reals, "[0.75, 1.3333333]",
-            "least and largest ratio of width to height that crop: resized takes"},
+            "minimum and maximum aspect ratio (width / height) for crop: resized"},
     Setting{"size", SettingType::integer, "0",
-            "side of the square image fed to the model, cropped from the centre at evaluation; 0: as stored",
+            "side length of the square input image in pixels; evaluation uses a centre crop; 0: as stored",
             "[0,inf)"},
-    Setting{"flip", SettingType::boolean, "false", "mirror half of the images when training"},
+    Setting{"flip", SettingType::boolean, "false",
+            "horizontal flip augmentation: flip half of the training images"},
     Setting{"flip_order", SettingType::text, "random",
-            "which half: drawn anew for every image, or alternating: each in every other epoch, so that two "
-            "epochs show it both ways",
+            "which images are flipped; random: each with probability 0.5; alternating: each in every other "
+            "epoch, so that two epochs cover both orientations",
             "random|alternating"},
     Setting{"cutout", SettingType::integer, "0",
-            "side of a square at a random place of each image that is blanked when training; 0: none",
+            "cutout augmentation: side length in pixels of a square erased at a random position of each "
+            "training image; 0: off",
             "[0,inf)"},
-    Setting{"context", SettingType::integer, "256", "tokens in a window of a token set", "[1,inf)"},
+    Setting{"context", SettingType::integer, "256",
+            "context length (sequence length) for token datasets, in tokens", "[1,inf)"},
     Setting{"windows", SettingType::text, "tiled",
-            "windows of a token set when training: tiled (each token once an epoch) or at random offsets",
+            "how training sequences are cut from a token dataset; tiled: without overlap, each token once "
+            "per epoch; random: at random offsets",
             "tiled|random"},
     Setting{"downsample", SettingType::integer, "1",
-            "super-resolution: the input is the target field averaged over squares of this side", "[1,inf)"},
-    Setting{"upsample", SettingType::text, "none", "brings the down-sampled input back to the target's size",
+            "downsampling factor for super-resolution: the input is the target field, average-pooled by this "
+            "factor",
+            "[1,inf)"},
+    Setting{"upsample", SettingType::text, "none",
+            "interpolation that resizes the downsampled input to the size of the target",
             "none|nearest|bilinear"},
     Setting{"tail", SettingType::text, "drop",
-            "samples that fill no step: dropped (others each epoch), or wrap: filled from the epoch's start",
+            "last partial batch of an epoch; drop: dropped (PyTorch's drop_last; different samples each "
+            "epoch if shuffled); wrap: padded with samples from the start of the epoch",
             "drop|wrap"},
     Setting{"sharding", SettingType::text, "global",
-            "global: one order over all samples, the same for any number of ranks; files: each rank keeps to "
-            "its files and shuffles within them",
+            "how samples are distributed over ranks; global: one order of all samples, independent of the "
+            "number of ranks; files: each rank reads and shuffles only its own files",
             "global|files"},
-    Setting{"threads", SettingType::integer, "1", "threads that read and decode ahead", "[1,64]"},
+    Setting{"threads", SettingType::integer, "1",
+            "data loader threads per rank that prefetch and decode samples (like PyTorch's num_workers)",
+            "[1,64]"},
     Setting{"device_mb", SettingType::integer, "512",
-            "most MB of GPU memory for the 8-bit images of a set, which the GPU then crops, mirrors and "
-            "normalises; for training and its evaluations each; larger sets are left to the host",
+            "GPU memory limit in MB for keeping a dataset of 8-bit images on the GPU, which then crops, "
+            "flips and normalises them; applies separately to training and evaluation; larger datasets are "
+            "processed on the CPU",
             "[0,1048576]"},
-    Setting{"cache_mb", SettingType::integer, "512", "decoded data kept in memory by a rank, MB", "[0,inf)"},
+    Setting{"cache_mb", SettingType::integer, "512",
+            "size of the in-memory cache of decoded data, in MB per rank", "[0,inf)"},
 };
 
 }  // namespace

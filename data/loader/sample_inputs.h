@@ -1,4 +1,4 @@
-// A look at a data set before training begins.
+// Reads a subset of the inputs before training starts.
 #pragma once
 
 #include <cstdint>
@@ -9,9 +9,8 @@
 
 namespace lockstep::data {
 
-/// The inputs of `count` samples (or all), as many numbers each, which lie evenly among all: as an evaluation
-/// feeds them, normalised and not augmented. For inputs of numbers. Throws Fault::data naming file and
-/// sample.
+/// The inputs of up to `count` evenly spaced samples, concatenated and preprocessed as for evaluation:
+/// normalised, not augmented. For numeric inputs only. Throws Fault::data naming the file and sample.
 [[nodiscard]] std::vector<float> spread_inputs(const Dataset& dataset, const Options& settings,
                                                std::int64_t count);
 

@@ -1,4 +1,4 @@
-// Puts the images of a small set into a device's memory; its loader then deals views of them.
+// Keeps the images of a small dataset in device memory; the loader then returns views of them.
 #pragma once
 
 #include <cstdint>
@@ -11,13 +11,13 @@
 
 namespace lockstep::data {
 
-/// Bytes that store_images() takes. 0: none, and the host cuts the images, because this is the CPU, they have
-/// other than 8 bits, are resized, take more than `device_mb`, or lie in files that ranks share out.
+/// The bytes that store_images() allocates. 0 if the host preprocesses the images instead: the device is the
+/// CPU, or the images are not 8-bit, are resized, exceed `device_mb`, or are sharded by file.
 [[nodiscard]] std::int64_t stored_image_bytes(const Dataset& dataset, const Options& settings, bool train,
                                               Device device);
 
-/// For LoaderOptions::images; null where the host cuts them, also when the device has no room. Reads the
-/// whole set. `settings` are the loader's.
+/// Creates LoaderOptions::images; null if the host preprocesses the images or the device is out of memory.
+/// Reads the entire dataset. `settings` are the loader settings.
 [[nodiscard]] std::shared_ptr<const StoredImages> store_images(const Dataset& dataset,
                                                                const Options& settings, bool train,
                                                                Device device);

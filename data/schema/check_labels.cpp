@@ -62,10 +62,10 @@ LabelRange range_of(const Dataset& dataset, int target, std::int64_t ignored) {
 
 std::string hint_for(const LabelRange& range, std::int64_t label, std::int64_t classes, bool mask) {
   if (range.least == 1 && range.most == classes)
-    return fmt::format("the labels run from 1 to {}: set data.first_label to 1", classes);
+    return fmt::format("the labels range from 1 to {}: set data.first_label to 1", classes);
   if (mask || label == kVoid || label == -1)
     return fmt::format(
-        "if {} marks what does not count, set data.ignore_label to {}; else correct the labels, or set "
+        "if label {} should be ignored, set data.ignore_label to {}; otherwise correct the labels, or set "
         "data.classes",
         label, label);
   return "correct the labels, or set data.classes";
@@ -84,22 +84,23 @@ Error bad_label(const Dataset& dataset, std::int64_t sample, const TensorSpec& t
 std::int64_t count_classes(const Dataset& dataset, int target, std::int64_t ignored) {
   const LabelRange range = range_of(dataset, target, ignored);
   const auto& spec = dataset.sample()[static_cast<std::size_t>(target)];
-  const std::string asked = fmt::format("'{}' does not state the number of classes of '{}'",
+  const std::string asked = fmt::format("'{}' does not specify the number of classes of '{}'",
                                         dataset.files().front().path, spec.name);
   if (range.most == kVoid && range.below_void < kVoid - 1) {
-    throw Error(
-        Fault::config, fmt::format("{}; its labels are up to {}, and 255", asked, range.below_void),
-        fmt::format(
-            "if 255 marks what does not count, set data.ignore_label to 255; else set data.classes to "
-            "how many there are"));
+    throw Error(Fault::config,
+                fmt::format("{}; its labels range up to {}, plus 255", asked, range.below_void),
+                fmt::format("if label 255 should be ignored, set data.ignore_label to 255; otherwise set "
+                            "data.classes to the number of classes"));
   }
   if (range.least == 1 && ignored != 0 && range.whole) {
-    throw Error(Fault::config, fmt::format("{}; its labels run from 1 to {}", asked, range.most),
-                fmt::format("if 1 is the first class, set data.first_label to 1; else set data.classes to {}",
-                            range.most + 1));
+    throw Error(
+        Fault::config, fmt::format("{}; its labels range from 1 to {}", asked, range.most),
+        fmt::format("if 1 is the first class, set data.first_label to 1; otherwise set data.classes to {}",
+                    range.most + 1));
   }
   if (!range.whole)
-    throw Error(Fault::config, fmt::format("{}; of those read, labels run to {}", asked, range.most),
+    throw Error(Fault::config,
+                fmt::format("{}; only some labels were read, and the largest was {}", asked, range.most),
                 "set data.classes");
   return range.most + 1;
 }

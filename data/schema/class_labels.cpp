@@ -55,8 +55,8 @@ class ClassReader final : public RowReader {
     if (spec_.dtype == Dtype::i64) return element_as<std::int64_t>(stored, spec_.dtype, index);
     const auto value = element_as<double>(stored, spec_.dtype, index);
     if (std::nearbyint(value) == value && std::abs(value) < 1e18) return static_cast<std::int64_t>(value);
-    throw bad(row, fmt::format("holds {}, which is not the whole number of a class", value),
-              "store whole numbers from 0 on; to predict numbers set loss.name to mse");
+    throw bad(row, fmt::format("contains {}, which is not an integer class index", value),
+              "store labels as integers starting at 0; for regression, set loss.name to mse");
   }
 
   /// The place of the 1 among the numbers that tell label `each` of a row whose elements begin at `begin`.
@@ -75,10 +75,10 @@ class ClassReader final : public RowReader {
   }
 
   [[noreturn]] std::int64_t refuse_soft(std::int64_t row) const {
-    throw bad(
-        row, fmt::format("is not one-hot: of its {} numbers one must be 1 and the others 0", form_.one_hot),
-        "soft labels and several classes a sample are not trained on; store the number of one class, or "
-        "set loss.name to mse to predict the numbers themselves");
+    throw bad(row,
+              fmt::format("is not one-hot: one of its {} values must be 1 and the others 0", form_.one_hot),
+              "store one class index per sample (soft labels and multi-label classification are not "
+              "supported), or set loss.name to mse for regression on these values");
   }
 
   [[nodiscard]] std::int32_t class_of(std::int64_t number, std::int64_t row) const {
@@ -90,20 +90,21 @@ class ClassReader final : public RowReader {
     }
     if (number != form_.ignored && label >= 0 && label == form_.ignored_as) throw merged(number, label, row);
     if (std::in_range<std::int32_t>(label)) return static_cast<std::int32_t>(label);
-    throw bad(row, fmt::format("holds {}, which is no class", number), "correct the labels");
+    throw bad(row, fmt::format("contains {}, which is not a valid class index", number),
+              "correct the labels");
   }
 
   [[nodiscard]] Error merged(std::int64_t number, std::int64_t label, std::int64_t row) const {
-    return bad(row, fmt::format("holds {}, whose class {} is also data.ignore_label", number, label),
-               "set data.first_label to 0, or store another number for what does not count");
+    return bad(row, fmt::format("contains {}, whose class index {} equals data.ignore_label", number, label),
+               "set data.first_label to 0, or store a different value for ignored labels");
   }
 
   [[nodiscard]] Error unknown_class(std::int64_t number, std::int64_t row) const {
     const auto name = names_.find(number);
     return bad(row,
-               fmt::format("holds {}, which is no class that the training data names",
+               fmt::format("contains {}, which is not a class of the training data",
                            name == names_.end() ? std::to_string(number) : "'" + name->second + "'"),
-               "correct the label, or give training samples of that class");
+               "correct the label, or add training samples of that class");
   }
 
   std::unique_ptr<RowReader> stored_;

@@ -1,5 +1,5 @@
-// Class numbers out of the forms in which people store labels: whole numbers in floats, one-hot rows, numbers
-// that start at 1 or that mean another class in each file.
+// Converts common label encodings to class indices: integers stored as floats, one-hot rows, one-based
+// labels, and numberings that differ between files.
 #pragma once
 
 #include <cstdint>
@@ -11,34 +11,34 @@
 
 namespace lockstep::data {
 
-/// Stands for a class that the model does not know.
+/// Marks a class that the model was not trained on.
 inline constexpr std::int64_t kNoClass = -1;
 
-/// What `data.ignore_label` becomes when classes count from `data.first_label`: 0 beside classes from 1 on
-/// would become the number of the first class.
+/// The value of `data.ignore_label` after labels are shifted by `data.first_label`. With one-based labels, an
+/// ignored 0 would otherwise collide with the first class.
 [[nodiscard]] constexpr std::int64_t ignored_class(std::int64_t first_label, std::int64_t ignore_label) {
   return ignore_label >= 0 && ignore_label < first_label ? kIgnoredTarget : ignore_label;
 }
 
-/// How stored numbers become class numbers.
+/// The mapping from stored labels to class indices.
 struct LabelForm {
-  Shape shape;                  ///< of a sample's labels: [] or [height, width]
-  std::int64_t one_hot = 0;     ///< so many numbers, of which one is 1, tell a class; 0: one number does
-  std::int64_t stride = 1;      ///< between these numbers
-  std::int64_t first = 0;       ///< the number of the first class
-  std::int64_t ignored = 0;     ///< stored number that does not count
-  std::int64_t ignored_as = 0;  ///< what it becomes
-  std::map<std::int64_t, std::int64_t> numbers;  ///< stored number to class; empty: they are the same
+  Shape shape;                                   ///< label shape per sample: [] or [height, width]
+  std::int64_t one_hot = 0;                      ///< length of a one-hot vector; 0: not one-hot
+  std::int64_t stride = 1;                       ///< between the elements of a one-hot vector
+  std::int64_t first = 0;                        ///< stored label of the first class
+  std::int64_t ignored = 0;                      ///< stored label to ignore
+  std::int64_t ignored_as = 0;                   ///< the value that it maps to
+  std::map<std::int64_t, std::int64_t> numbers;  ///< stored label to class index; empty: identity
 };
 
-/// Makes the tensor one of i32 class numbers, where what is missing stays missing. Reading throws
-/// Fault::data, naming dataset and row, for what is no class: 0.5, or a row with two ones.
+/// Converts the tensor to i32 class indices, preserving missing values. Reading throws Fault::data, naming
+/// the HDF5 dataset and row, for an invalid label such as 0.5 or a one-hot row with two ones.
 void read_as_classes(StoredTensor& tensor, const LabelForm& form);
 
-/// Makes whole numbers f32, for models that predict numbers.
+/// Converts integer targets to f32 for regression.
 void read_as_numbers(StoredTensor& tensor);
 
-/// Whether the first samples hold whole numbers only, or one 1 each among zeros.
+/// Whether the first samples contain only integers, or only one-hot vectors.
 [[nodiscard]] bool looks_whole(const StoredTensor& tensor);
 [[nodiscard]] bool looks_one_hot(const StoredTensor& tensor);
 

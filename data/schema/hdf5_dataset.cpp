@@ -23,8 +23,8 @@ Error no_split(const Hdf5File& file, const std::string& split, const std::string
           "'{}' has no split '{}'; its groups are: {}", file.path(), split,
           splits.empty() || splits.front() == "/" ? "none" : fmt::format("{}", fmt::join(splits, ", "))),
       splits.empty() || splits.front() == "/"
-          ? fmt::format("if the samples lie at the top of the file, set {} to '/'; `lockstep data import "
-                        "hdf5` makes a data set of any HDF5 file",
+          ? fmt::format("if the samples are in the root group, set {} to '/'; otherwise convert the file "
+                        "with `lockstep data import hdf5`",
                         key)
           : fmt::format("set {} to one of its groups, or import the file with `lockstep data import`", key)};
 }
@@ -42,16 +42,16 @@ std::int64_t class_count(const std::string& text, const std::string& path) {
   const auto [next, failure] = std::from_chars(text.data(), end, number);
   if (failure == std::errc{} && next == end) return number;
   throw Error(Fault::data,
-              fmt::format("the attribute 'classes' of '{}' is '{}', not a whole number", path, excerpt(text)),
-              "set data.classes, or write the attribute as a number");
+              fmt::format("the attribute 'classes' of '{}' is '{}', not an integer", path, excerpt(text)),
+              "set data.classes, or write the attribute as an integer");
 }
 
 SplitPart open_part(const Hdf5File& file, const SplitPlace& place, const std::string& split,
                     const WantedTensors& wanted, BlockCache& cache) {
   SplitTensors found = open_tensors(file, place, wanted, cache);
   if (found.tensors.empty()) {
-    throw Error(Fault::data, fmt::format("split '{}' of '{}' has no datasets", split, file.path()),
-                "`lockstep data info` lists what is in a file");
+    throw Error(Fault::data, fmt::format("split '{}' of '{}' has no HDF5 datasets", split, file.path()),
+                "run `lockstep data info` to list the contents of the file");
   }
   SplitPart part{file, place.group, std::move(found.tensors), std::move(found.beside), {}};
   // The file is open: with thousands of them, each is opened again for what is asked later.
@@ -89,7 +89,7 @@ std::vector<SplitPart> open_parts(const std::vector<std::string>& patterns, cons
   }
   if (parts.empty() && without) throw no_split(*without, split, split_key);
   if (parts.empty()) {
-    throw Error(Fault::data, "no data file was named", "give `data.files` one or more HDF5 files");
+    throw Error(Fault::data, "no data file was specified", "set `data.files` to one or more HDF5 files");
   }
   return parts;
 }
@@ -127,12 +127,11 @@ std::string Hdf5Samples::where(std::int64_t index) const {
 
 void Hdf5Samples::add(const SplitPart& part) {
   if (!same_tensors(tensors_, part.tensors)) {
-    throw Error(
-        Fault::data,
-        fmt::format("'{}' and '{}' hold different tensors in split '{}'", parts_.front().file.path(),
-                    part.file.path(), split_),
-        "files of one data set have the same tensors, types and shapes; inputs and targets may lie in "
-        "two files that data.files names one after the other");
+    throw Error(Fault::data,
+                fmt::format("'{}' and '{}' contain different tensors in split '{}'",
+                            parts_.front().file.path(), part.file.path(), split_),
+                "use the same tensors, dtypes and shapes in all files of a dataset; if inputs and targets "
+                "are in separate files, list each pair consecutively in data.files");
   }
   if (!ranges_.empty()) join_conventions(tensors_, part.tensors, part.file.path());
   const std::int64_t rows = part.tensors.front().rows;
@@ -142,7 +141,7 @@ void Hdf5Samples::add(const SplitPart& part) {
 
 std::size_t Hdf5Samples::part_of(std::int64_t index) const {
   if (index < 0 || index >= size_) {
-    throw Error(Fault::internal, fmt::format("sample {} asked of a set of {}", index, size_));
+    throw Error(Fault::internal, fmt::format("sample {} requested from a dataset of size {}", index, size_));
   }
   const auto after = std::ranges::upper_bound(ranges_, index, {}, &FileRange::first);
   return static_cast<std::size_t>(after - ranges_.begin()) - 1;

@@ -1,5 +1,5 @@
-// A split of one or many HDF5 files as one data set. Opened first, then put into the form that models take,
-// then joined.
+// A split of one or more HDF5 files as a single dataset. The files are opened, converted to the model's input
+// format, then concatenated.
 #pragma once
 
 #include <map>
@@ -14,10 +14,10 @@ namespace lockstep::data {
 /// One file's part of a split.
 struct SplitPart {
   Hdf5File file;
-  std::string group;  ///< whose attributes are facts of the split
+  std::string group;  ///< its attributes are the metadata of the split
   std::vector<StoredTensor> tensors;
-  std::vector<std::string> beside;           ///< datasets that are left out
-  std::map<std::string, std::string> known;  ///< facts that are asked of every part
+  std::vector<std::string> beside;           ///< names of the unused HDF5 datasets
+  std::map<std::string, std::string> known;  ///< cached metadata that is queried for every part
 
   /// An attribute of the split, or else of the file; empty when absent.
   [[nodiscard]] std::string fact(const std::string& key) const;
@@ -29,15 +29,15 @@ struct SplitPart {
                                                 const std::string& split, const std::string& split_key,
                                                 const WantedTensors& wanted, BlockCache& cache);
 
-/// The samples of all parts, one after the other.
+/// The concatenated samples of all parts.
 class Hdf5Samples final : public Dataset {
  public:
   /// Throws Fault::data when the parts hold different tensors.
   Hdf5Samples(std::string split, std::unique_ptr<BlockCache> cache, std::vector<SplitPart> parts);
 
-  /// What was found out wins over what the files state.
+  /// Sets inferred metadata, which overrides that of the files.
   void state(const std::string& key, const std::string& text) { found_[key] = text; }
-  /// Keeps a sentence for notes(), once; an empty one is none.
+  /// Adds to notes(), ignoring duplicates and empty strings.
   void note(const std::string& sentence);
 
   [[nodiscard]] std::int64_t size() const noexcept override { return size_; }
@@ -64,8 +64,8 @@ class Hdf5Samples final : public Dataset {
   std::vector<std::string> notes_;
 };
 
-/// The number of classes that the file `path` states by `classes` or `class_names`; 0: none. Throws
-/// Fault::data when `classes` is no number.
+/// The number of classes according to the attribute `classes` or `class_names` of the file `path`; 0 if
+/// unspecified. Throws Fault::data if `classes` is not an integer.
 [[nodiscard]] std::int64_t stated_classes(const std::string& classes, const std::string& class_names,
                                           const std::string& path);
 

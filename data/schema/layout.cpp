@@ -83,7 +83,7 @@ int named_channels(const std::string& names) {
 }
 
 std::string settable(const std::string& other) {
-  return fmt::format("; data.layout: {} reads it otherwise", other);
+  return fmt::format("; set data.layout: {} to override", other);
 }
 
 /// What shape and names tell, with the reason where nothing decides it.
@@ -118,8 +118,8 @@ void order_axes(StoredTensor& tensor, const std::string& layout) {
     grid = std::make_shared<Grid>(grid->fitted(stored).transposed({axes.begin(), axes.end()}));
   shape = Shape{stored[axes[0]], stored[axes[1]], stored[axes[2]]};
   tensor.notes.push_back(
-      fmt::format("'{}' {} has its {}: it is read as {}{}", tensor.spec.name, stored.text(),
-                  axes == kLast ? "channels last" : "rows and columns exchanged, as MATLAB stores them",
+      fmt::format("'{}' {} is stored with {}: it is read as {}{}", tensor.spec.name, stored.text(),
+                  axes == kLast ? "channels last" : "rows and columns transposed (MATLAB order)",
                   shape.text(), layout == "auto" ? settable("channels_first") : ""));
 }
 

@@ -1,5 +1,5 @@
-// The order of a picture's axes. Models take [channels, height, width]; Keras, PIL and h5py files mostly hold
-// [height, width, channels], MATLAB [channels, width, height]. A reader around the reader puts them in order.
+// The axis order of images. Models take [channels, height, width]; Keras, PIL and h5py files mostly store
+// [height, width, channels], and MATLAB [channels, width, height]. A wrapping reader transposes them.
 #pragma once
 
 #include <string>
@@ -8,9 +8,9 @@
 
 namespace lockstep::data {
 
-/// Puts the channels of a tensor of three axes first. `layout` is "channels_first", "channels_last" or
-/// "auto": then names of the axes or the shape tell. Leaves other tensors as they are. Adds a note where it
-/// changes or assumes something.
+/// Converts a 3-D tensor to channels first; other tensors are unchanged. `layout` is "channels_first",
+/// "channels_last" or "auto", which infers it from the axis names or the shape. Adds a note on any conversion
+/// or assumption.
 void order_axes(StoredTensor& tensor, const std::string& layout);
 
 }  // namespace lockstep::data

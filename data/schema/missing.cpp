@@ -91,24 +91,23 @@ class Treated final : public Assembler {
     return {
         Fault::data,
         fmt::format("{}: {} of {} elements of the {} are missing", dataset_.where(sample), gaps, all, what),
-        fmt::format("set {} to mask (no loss counts missing targets, missing inputs become the mean) or to "
-                    "mean",
+        fmt::format("set {} to mask (the loss ignores missing targets, and missing inputs are replaced by "
+                    "the mean) or to mean",
                     where_)};
   }
 
   [[nodiscard]] Error no_mean(std::int64_t sample) const {
     return {Fault::config,
-            fmt::format("{}: input elements are missing, and no mean is known that could take their place",
+            fmt::format("{}: input elements are missing, and there is no mean to replace them with",
                         dataset_.where(sample)),
-            "set data.mean and data.deviation and leave data.normalise on, or import the data, which states "
-            "them"};
+            "set data.mean and data.deviation and keep data.normalise enabled, or import the data, which "
+            "computes both"};
   }
   [[nodiscard]] Error unfilled(std::int64_t sample) const {
-    return {
-        Fault::config,
-        fmt::format("{}: target elements are missing, and targets have no mean that could take their place",
-                    dataset_.where(sample)),
-        fmt::format("set {} to mask: no loss counts them", where_)};
+    return {Fault::config,
+            fmt::format("{}: target elements are missing, and there is no target mean to replace them with",
+                        dataset_.where(sample)),
+            fmt::format("set {} to mask, so that the loss ignores them", where_)};
   }
 
   std::unique_ptr<Assembler> assembler_;

@@ -76,7 +76,7 @@ void join_halves(std::vector<SplitPart>& parts, std::vector<std::string>& notes)
       joined.push_back(std::move(next));
       continue;
     }
-    notes.push_back(fmt::format("'{}' and '{}' hold different tensors of the same samples",
+    notes.push_back(fmt::format("'{}' and '{}' contain different tensors of the same samples",
                                 joined.back().file.path(), next.file.path()));
     std::ranges::move(next.tensors, std::back_inserter(joined.back().tensors));
   }
@@ -141,21 +141,22 @@ std::vector<std::string> notes_of(const std::vector<SplitPart>& parts) {
       notes.insert(notes.end(), tensor.notes.begin(), tensor.notes.end());
     for (const char* key : {"mean", "deviation"}) {
       if (part.fact(key) != parts.front().fact(key))
-        notes.push_back(fmt::format("files state different values of '{}': those of '{}' hold for all", key,
-                                    parts.front().file.path()));
+        notes.push_back(
+            fmt::format("the files specify different values of '{}': using those of '{}' for all files", key,
+                        parts.front().file.path()));
     }
   }
   const auto states_other = [&](const SplitPart& part) {
     return part.fact("classes") != parts.front().fact("classes") && part.fact("class_names").empty();
   };
   if (std::ranges::any_of(parts, states_other))
-    notes.push_back(
-        fmt::format("files state different numbers of classes: {} hold for all", stated_by(parts)));
+    notes.push_back(fmt::format("the files specify different numbers of classes: using {} for all files",
+                                stated_by(parts)));
   const auto& beside = parts.front().beside;
   if (beside.empty()) return notes;
   const std::vector<std::string> named(
       beside.begin(), beside.begin() + static_cast<std::ptrdiff_t>(std::min(kNamedBeside, beside.size())));
-  notes.push_back(fmt::format("{} other dataset(s) beside the samples are not used: {}{}", beside.size(),
+  notes.push_back(fmt::format("ignoring {} other HDF5 dataset(s): {}{}", beside.size(),
                               fmt::join(named, ", "), named.size() < beside.size() ? ", ..." : ""));
   return notes;
 }
@@ -177,8 +178,8 @@ void decide_classes(Hdf5Samples& set, const TargetAnswer& answer, int target, co
   if (settings.integer("classes") > 0) classes = settings.integer("classes");
   if (classes == 0) {
     classes = count_classes(set, target, ignored);
-    set.note(fmt::format("the number of classes is not stated: {}, by the largest label of '{}'", classes,
-                         set.sample()[static_cast<std::size_t>(target)].name));
+    set.note(fmt::format("the number of classes is not specified: inferred {} from the largest label of '{}'",
+                         classes, set.sample()[static_cast<std::size_t>(target)].name));
   }
   set.state("classes", std::to_string(classes));
   if (!answer.names.empty()) set.state("class_names", fmt::format("{}", fmt::join(answer.names, "\n")));
@@ -198,8 +199,8 @@ std::string order_note(const std::vector<SplitPart>& parts, const Options& setti
       all += part.tensors.empty() ? 0 : static_cast<std::size_t>(part.tensors.front().rows) * sample;
     if (block < kLarge || block < kMany * sample || all <= cache_bytes_of(settings)) continue;
     return fmt::format(
-        "a shuffled order unpacks {} MB of '{}' for each sample, as the file is stored: "
-        "`lockstep data import hdf5` makes one that reads fast",
+        "shuffled reading decompresses {} MB of '{}' per sample because the file has large chunks: convert "
+        "it with `lockstep data import hdf5` for faster loading",
         block / 1'000'000, tensor.spec.name);
   }
   return {};

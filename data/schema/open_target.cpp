@@ -32,7 +32,8 @@ StoredTensor open_texts(const Hdf5File& file, const std::string& path, const std
     number = static_cast<std::int32_t>(tensor.names.size());
     tensor.names[number] = text;
   }
-  tensor.notes.push_back(fmt::format("'{}' holds names: they are classes in sorted order", name));
+  tensor.notes.push_back(
+      fmt::format("'{}' contains strings: using them as class names, in sorted order", name));
   std::vector<std::byte> labels(static_cast<std::size_t>(array.storage().shape[0]) * sizeof(std::int32_t));
   auto* next = reinterpret_cast<std::int32_t*>(labels.data());
   each_text(array, [&](const std::string& text) { *next++ = numbers[text]; });

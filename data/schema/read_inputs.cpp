@@ -16,9 +16,9 @@ void read_inputs(StoredTensor& input, const Options& settings) {
         shape.count() != input.spec.shape.count()) {
       throw Error(
           Fault::config,
-          fmt::format("{} {} does not hold the {} numbers of a sample of '{}'", settings.where("shape"),
+          fmt::format("{} {} does not match the {} elements per sample of '{}'", settings.where("shape"),
                       shape.text(), input.spec.shape.count(), input.spec.name),
-          "for example [3, 32, 32] for rows of 3072");
+          "use a shape with that many elements, for example [3, 32, 32] for rows of 3072");
     }
     input.spec.shape = shape;
   }

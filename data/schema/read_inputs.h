@@ -1,4 +1,4 @@
-// Brings the tensor that feeds a model into the form that models take.
+// Converts the input tensor to the shape and layout that models expect.
 #pragma once
 
 #include "core/config/options.h"
@@ -6,8 +6,8 @@
 
 namespace lockstep::data {
 
-/// Gives flat rows the shape of `data.shape`, and puts channels first as `data.layout` says. Throws
-/// Fault::config when the shape has other numbers of elements.
+/// Reshapes flat rows to `data.shape` and converts to channels first according to `data.layout`. Throws
+/// Fault::config if the shape has a different number of elements.
 void read_inputs(StoredTensor& input, const Options& settings);
 
 }  // namespace lockstep::data

@@ -27,9 +27,10 @@ bool are_classes(const StoredTensor& target, const TargetQuestion& question) {
   if (!looks_whole(target)) return false;
   throw Error(
       Fault::config,
-      fmt::format("{} holds whole numbers as floats: are they classes, or numbers to predict?", target.where),
-      "for classes set data.classes to how many there are; for numbers set loss.name to mse; when importing, "
-      "add --task classes or --task numbers");
+      fmt::format("{} contains integers stored as floats, which could be class labels or regression targets",
+                  target.where),
+      "for classification, set data.classes to the number of classes; for regression, set loss.name to mse; "
+      "when importing, add --task classes or --task numbers");
 }
 
 Names names_of(const StoredTensor& file) {
@@ -104,8 +105,8 @@ void check_matchable(std::span<StoredTensor* const> files) {
     if (!names.empty() && std::set(names.begin(), names.end()).size() == names.size()) continue;
     throw Error(Fault::data,
                 fmt::format("class names differ between files, and those of {} {}", file->where,
-                            names.empty() ? "are missing" : "repeat themselves"),
-                "give every file the attribute class_names, one name a line in the order of its labels");
+                            names.empty() ? "are missing" : "contain duplicates"),
+                "give every file the attribute class_names, with one name per line in label order");
   }
 }
 
@@ -131,7 +132,8 @@ bool map_white(std::span<StoredTensor* const> files, const TargetQuestion& quest
     return false;
   const std::int64_t white = white_of_masks(files);
   if (white == 0 || files.front()->names.contains(white)) return false;
-  const std::string found = fmt::format("the masks '{}' hold only 0 and {}", files.front()->spec.name, white);
+  const std::string found =
+      fmt::format("the masks '{}' contain only 0 and {}", files.front()->spec.name, white);
   if (white == question.ignored) {
     answer.note = found + ", which is ignored: only one class is left";
     if (classes > 0) return false;
@@ -151,8 +153,8 @@ bool map_white(std::span<StoredTensor* const> files, const TargetQuestion& quest
 void read_all_as_numbers(std::span<StoredTensor* const> files) {
   for (StoredTensor* file : files) {
     if (!file->names.empty())
-      throw Error(Fault::config, fmt::format("{} holds names, not numbers to predict", file->where),
-                  "set loss.name to softmax_cross_entropy to predict classes");
+      throw Error(Fault::config, fmt::format("{} contains class names, not regression targets", file->where),
+                  "set loss.name to softmax_cross_entropy for classification");
     if (!is_float(file->spec.dtype)) read_as_numbers(*file);
   }
 }

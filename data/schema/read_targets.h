@@ -1,5 +1,5 @@
-// Decides what the targets of a split are: classes, by number or by name, masks of classes, or numbers to
-// predict. The same for all files of a data set, so that a number means one class everywhere.
+// Determines the target type of a split: class indices, class names, segmentation masks or regression
+// targets. It applies to all files of a dataset, so that an index means the same class everywhere.
 #pragma once
 
 #include <cstdint>
@@ -15,24 +15,24 @@ namespace lockstep::data {
 /// What is known before the targets are read.
 struct TargetQuestion {
   Targets kind = Targets::any;
-  std::int64_t classes = 0;          ///< that settings or files state; 0: neither
-  std::int64_t ignored = 0;          ///< the label that does not count
-  std::int64_t first = 0;            ///< the number of the first class
-  Shape input;                       ///< of a sample, channels first: masks have its height and width
-  std::vector<std::string> names;    ///< of the classes that a model was trained on; empty: these are they
-  std::int64_t trained_classes = 0;  ///< how many that model has; 0 for training data
+  std::int64_t classes = 0;          ///< from the settings or the files; 0: unspecified
+  std::int64_t ignored = 0;          ///< stored label to ignore
+  std::int64_t first = 0;            ///< stored label of the first class
+  Shape input;                       ///< input shape, channels first; masks have its height and width
+  std::vector<std::string> names;    ///< class names of the trained model; empty: use those of the files
+  std::int64_t trained_classes = 0;  ///< class count of the trained model; 0 for training data
 };
 
 struct TargetAnswer {
-  bool classes = false;            ///< the targets are class numbers now
-  std::int64_t count = 0;          ///< of classes, where the form of the targets tells it
-  std::int64_t first = 0;          ///< the number that the files give the first class
-  std::vector<std::string> names;  ///< of the classes in order; empty: they have none
+  bool classes = false;            ///< the targets are now class indices
+  std::int64_t count = 0;          ///< number of classes, if the encoding implies it
+  std::int64_t first = 0;          ///< stored label of the first class
+  std::vector<std::string> names;  ///< class names in order; empty if unnamed
   std::string note;
 };
 
-/// Puts readers around those of `files`, one tensor a file, so that they give what the question asks for.
-/// Throws Fault::config, asking what is meant, for whole numbers in floats that may be either.
+/// Wraps the readers of `files` (one tensor per file) to produce the requested target type. Throws
+/// Fault::config if integers stored as floats could be either class labels or regression targets.
 [[nodiscard]] TargetAnswer read_targets(std::span<StoredTensor* const> files, const TargetQuestion& question);
 
 }  // namespace lockstep::data

@@ -77,8 +77,8 @@ std::string range_note(const Dataset& set, int input) {
   }
   if (most < 128) return {};
   return fmt::format(
-      "'{}' holds numbers from 0 to 255 as {} and nothing scales them: store them as u8, or set data.mean "
-      "and data.deviation, such as 127.5",
+      "'{}' contains values from 0 to 255 as {} and is not normalised: store them as u8, or set data.mean "
+      "and data.deviation, for example to 127.5",
       spec.name, name_of(spec.dtype));
 }
 
@@ -100,11 +100,13 @@ void note_input_scale(Hdf5Samples& set, int input, const Options& settings) {
   if (const std::string note = range_note(set, input); !note.empty()) return set.note(note);
   const auto scale = far_scale(set, input);
   if (!scale) return;
-  const std::string cure = scale->mean.size() > kMostNamed
-                               ? "`lockstep data import hdf5` makes a file that states mean and deviation"
-                               : fmt::format("set data.mean to {} and data.deviation to {}",
-                                             list_of(scale->mean), list_of(scale->deviation));
-  set.note(fmt::format("nothing normalises '{}', whose numbers are far from 1: {}", spec.name, cure));
+  const std::string cure =
+      scale->mean.size() > kMostNamed
+          ? "convert the file with `lockstep data import hdf5`, which stores the mean and standard deviation"
+          : fmt::format("set data.mean to {} and data.deviation to {}", list_of(scale->mean),
+                        list_of(scale->deviation));
+  set.note(
+      fmt::format("'{}' is not normalised, and its values are far from unit scale: {}", spec.name, cure));
 }
 
 void scale_targets(Hdf5Samples& set, int target, const Options& settings) {
@@ -117,10 +119,10 @@ void scale_targets(Hdf5Samples& set, int target, const Options& settings) {
   if (!scale || (!wanted && settings.given(kNormaliseTarget))) return;
   const std::string& name = set.sample()[static_cast<std::size_t>(target)].name;
   if (!wanted) {
-    return set.note(
-        fmt::format("the targets '{}' are far from 1 (mean {}, deviation {}), which trains badly: set "
-                    "data.normalise_target to true; errors and predictions stay in the units of the data",
-                    name, list_of(scale->mean), list_of(scale->deviation)));
+    return set.note(fmt::format(
+        "the targets '{}' are far from unit scale (mean {}, standard deviation {}), which hurts convergence: "
+        "set data.normalise_target to true; errors and predictions stay in the original units",
+        name, list_of(scale->mean), list_of(scale->deviation)));
   }
   set.state(kNormaliseTarget, "1");
   set.state("target_mean", fmt::format("{}", fmt::join(scale->mean, ", ")));

@@ -1,5 +1,5 @@
-// Numbers in physical units, such as 285 K, lie far from what models learn well. This tells of them, and
-// measures what brings targets there.
+// Values in physical units, such as 285 K, are too far from unit scale to train well. These functions warn
+// about them and compute the statistics that standardise targets.
 #pragma once
 
 #include "core/config/options.h"
@@ -7,18 +7,19 @@
 
 namespace lockstep::data {
 
-/// The fact that says that targets are stored in their units and fed as (x - target_mean) / target_deviation.
-/// Without it a stated target_mean tells that stored targets are standardised already.
+/// Metadata key: targets are stored in their original units and loaded as (x - target_mean) /
+/// target_deviation. Without this key, a target_mean means that the stored targets are already standardised.
 inline constexpr const char* kNormaliseTarget = "normalise_target";
 
-/// A float tensor called as targets usually are.
+/// Whether this is a float tensor with a common target name.
 [[nodiscard]] bool are_numbers_to_predict(const TensorSpec& tensor);
 
-/// Notes pictures of 0 to 255 and inputs far from 1 that nothing normalises, with the settings that do.
+/// Adds a note, with suggested settings, on unnormalised inputs that range from 0 to 255 or are far from unit
+/// scale.
 void note_input_scale(Hdf5Samples& set, int input, const Options& settings);
 
-/// For a training split whose tensor `target` holds numbers to predict: states their mean and deviation where
-/// settings or files ask to normalise them, else notes numbers far from 1.
+/// For the regression targets of a training split: records their mean and standard deviation if the settings
+/// or files request normalisation; otherwise adds a note if they are far from unit scale.
 void scale_targets(Hdf5Samples& set, int target, const Options& settings);
 
 }  // namespace lockstep::data

@@ -87,8 +87,8 @@ std::string other_tokens(const StatedFact& file, const StatedFact& learned) {
   for (std::int32_t token = 0; token < common; ++token) {
     const std::string own = here->decode({&token, 1}), known = there->decode({&token, 1});
     if (own != known)
-      return fmt::format("'{}' is in other tokens than '{}': {} is '{}', not '{}'", file.path, learned.path,
-                         token, excerpt(own), excerpt(known));
+      return fmt::format("'{}' uses a different vocabulary from '{}': token {} is '{}', not '{}'", file.path,
+                         learned.path, token, excerpt(own), excerpt(known));
   }
   return {};
 }
@@ -100,8 +100,8 @@ std::string other_columns(const StatedFact& file, const StatedFact& learned) {
   there.resize(here.size(), "nothing");
   const auto [own, known] = std::ranges::mismatch(here, there);
   if (own == here.end()) return {};
-  return fmt::format("'{}' encodes its table otherwise than '{}': number {} of a row is {}, not {}",
-                     file.path, learned.path, own - here.begin() + 1, *own, *known);
+  return fmt::format("'{}' encodes its columns differently from '{}': feature {} is {}, not {}", file.path,
+                     learned.path, own - here.begin() + 1, *own, *known);
 }
 
 std::string other_classes(const StatedFact& file, const StatedFact& learned) {
@@ -109,8 +109,8 @@ std::string other_classes(const StatedFact& file, const StatedFact& learned) {
   const std::vector<std::string> here = lines_of(file.text), there = lines_of(learned.text);
   const auto [own, known] = std::ranges::mismatch(here, there);
   if (here.size() != there.size() || own == here.end()) return {};
-  return fmt::format("'{}' has other classes than '{}': {} is '{}', not '{}'", file.path, learned.path,
-                     own - here.begin(), excerpt(*own), excerpt(*known));
+  return fmt::format("'{}' has different classes from '{}': class {} is '{}', not '{}'", file.path,
+                     learned.path, own - here.begin(), excerpt(*own), excerpt(*known));
 }
 
 void require_same_tokens(const StatedFact& file, const StatedFact& learned) {
@@ -118,25 +118,25 @@ void require_same_tokens(const StatedFact& file, const StatedFact& learned) {
   if (difference.empty()) return;
   const std::string kind(tokenizer_from_text(learned.text)->kind());
   throw Error(Fault::data, difference,
-              kind == "characters"
-                  ? "characters are numbered by the text that they come from: import both texts at once, "
-                    "this one as --validation"
-                  : fmt::format("import the text with the same tokenizer, '{}'", kind));
+              kind == "characters" ? "import both texts in one command, this one as --validation, because "
+                                     "the character vocabulary is built from the imported text"
+                                   : fmt::format("import the text with the same tokenizer, '{}'", kind));
 }
 
 void require_same_columns(const StatedFact& file, const StatedFact& learned) {
   const std::string difference = other_columns(file, learned);
   if (difference.empty()) return;
   throw Error(Fault::data, difference,
-              "`lockstep predict` reads new CSV files as the first one was read; to train on several, import "
-              "them as one");
+              "for inference, pass the CSV file to `lockstep predict`, which reuses the training encoding; "
+              "to train on several CSV files, import them together");
 }
 
 std::string other_units(const std::string& where, const std::string& units, const std::string& learned) {
   if (units.empty() || learned.empty() || are_same_units(units, learned)) return {};
   return fmt::format(
-      "{} is in '{}', but the model learned from '{}': convert the values, unless both mean the same", where,
-      units, learned);
+      "{} has units '{}', but the model was trained on '{}': convert the values unless the units are "
+      "equivalent",
+      where, units, learned);
 }
 
 }  // namespace lockstep::data

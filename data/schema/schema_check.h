@@ -1,31 +1,31 @@
-// Whether the numbers of a file mean what those mean that a model learned from: tokens, columns of tables,
-// classes, units.
+// Checks that a file is encoded like the training data: vocabulary, table columns, classes and units.
 #pragma once
 
 #include <string>
 
 namespace lockstep::data {
 
-/// A fact of a file, as text; empty: it states none.
+/// A metadata value of a file, as text; empty if absent.
 struct StatedFact {
   std::string path, text;
 };
 
-/// Each compares a fact of a file with that of what a model learned from: "tokenizer", "table" (how columns
-/// became numbers) or "class_names". A sentence that names both and the first number that means something
-/// else; empty where none does, and where one states nothing. Other numbers of classes are another model's.
+/// Each compares one metadata value with that of the training data: "tokenizer", "table" (the column
+/// encoding) or "class_names". Returns a message with both files and the first index that differs; empty if
+/// they match or either value is absent. A different class count implies a different model and is not
+/// reported.
 [[nodiscard]] std::string other_tokens(const StatedFact& file, const StatedFact& learned);
 [[nodiscard]] std::string other_columns(const StatedFact& file, const StatedFact& learned);
 [[nodiscard]] std::string other_classes(const StatedFact& file, const StatedFact& learned);
 
-/// Throw that sentence as Fault::data.
+/// Throw that message as Fault::data.
 void require_same_tokens(const StatedFact& file, const StatedFact& learned);
 void require_same_columns(const StatedFact& file, const StatedFact& learned);
 
-/// Whether two texts spell one unit: "m s-1", "m s**-1" and "m/s", or "K" and "kelvin".
+/// Whether two strings denote the same unit: "m s-1", "m s**-1" and "m/s", or "K" and "kelvin".
 [[nodiscard]] bool are_same_units(const std::string& one, const std::string& other);
 
-/// A sentence when both units are stated and differ; else empty. `where` names the numbers.
+/// A message if both units are specified and differ; otherwise empty. `where` identifies the tensor.
 [[nodiscard]] std::string other_units(const std::string& where, const std::string& units,
                                       const std::string& learned);
 

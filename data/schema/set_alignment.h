@@ -1,4 +1,4 @@
-// Puts all files of a data set on one grid: that of the training data, or else of the first file that has
+// Aligns all files of a dataset to one grid: that of the training data, or else of the first file that has
 // coordinates. Only that grid stays in memory, however many files there are.
 #pragma once
 
@@ -20,7 +20,7 @@ class SetAlignment {
   /// that conflicts, unless data.grid_mismatch allows it. The first tolerated difference becomes a note.
   void add(StoredTensor& input, StoredTensor& target);
   void add(StoredTensor& tensor);
-  /// Gives the tensors of a part the grids of the whole set.
+  /// Assigns the grids of the dataset to the tensors of a part.
   void describe(SplitPart& part) const;
 
  private:

@@ -20,10 +20,12 @@ std::vector<std::string> names_of(const SplitPlace& place) {
 bool can_be_samples(const Hdf5Storage& storage) { return storage.dtype && storage.shape.rank() > 0; }
 
 Error unlike_rows(const StoredTensor& tensor, std::int64_t samples) {
-  return {Fault::data,
-          fmt::format("{} has {} rows, but there are {} samples", tensor.where, tensor.rows, samples),
-          tensor.matlab ? "MATLAB stores axes in reverse order: let the last one count samples, as in x = x'"
-                        : "every tensor of a split has one row per sample: make the file again"};
+  return {
+      Fault::data,
+      fmt::format("{} has {} rows, but there are {} samples", tensor.where, tensor.rows, samples),
+      tensor.matlab
+          ? "put the samples along the last axis, as in x = x', because MATLAB stores axes in reverse order"
+          : "create the file again with one row per sample in every tensor of the split"};
 }
 
 /// Where input and target are known, what has other rows than they only lies beside them.

@@ -1,5 +1,5 @@
-// Which datasets of a split are tensors of its samples, and which only lie beside them: names of files,
-// means, tables of other lengths.
+// Separates the sample tensors of a split from auxiliary HDF5 datasets such as file names, means and tables
+// of other lengths.
 #pragma once
 
 #include <span>
@@ -11,22 +11,22 @@
 
 namespace lockstep::data {
 
-/// Names of the two tensors that count; empty: by their usual names.
+/// Names of the input and target tensors; empty: search the common names.
 struct WantedTensors {
   std::string input, target;
 };
 
-/// Position of the tensor that `given` names, or else of the first usual name; -1: there is none.
+/// Index of the tensor named `given`, or else of the first common name; -1 if there is none.
 [[nodiscard]] int find_named(std::span<const std::string> names, const std::string& given,
                              std::span<const char* const> usual);
 
 struct SplitTensors {
-  std::vector<StoredTensor> tensors;  ///< each with one row a sample
-  std::vector<std::string> beside;    ///< names of the datasets that are left out
+  std::vector<StoredTensor> tensors;  ///< each with one row per sample
+  std::vector<std::string> beside;    ///< names of the unused HDF5 datasets
 };
 
-/// Opens the tensors of a split. Throws Fault::data when input and target have unlike numbers of rows, or
-/// when nothing there can be samples. `cache` must outlive the tensors.
+/// Opens the tensors of a split. Throws Fault::data if input and target have different row counts, or if no
+/// HDF5 dataset can be read as samples. `cache` must outlive the tensors.
 [[nodiscard]] SplitTensors open_tensors(const Hdf5File& file, const SplitPlace& place,
                                         const WantedTensors& wanted, BlockCache& cache);
 

@@ -14,8 +14,8 @@ namespace {
 Shape planes_of(const TensorSpec& spec) {
   if (spec.shape.rank() == 2) return Shape{1, spec.shape[0], spec.shape[1]};
   if (spec.shape.rank() == 3) return spec.shape;
-  throw Error(Fault::data, fmt::format("samples {} of '{}' are no planes", spec.shape.text(), spec.name),
-              "only fields of [height, width] or [channels, height, width] can be channels of one tensor");
+  throw Error(Fault::data, fmt::format("samples {} of '{}' are not 2-D fields", spec.shape.text(), spec.name),
+              "stack only fields of shape [height, width] or [channels, height, width] as channels");
 }
 
 class StackedReader final : public RowReader {
@@ -51,10 +51,10 @@ void check_alike(const StoredTensor& first, const StoredTensor& part, const std:
     return;
   }
   throw Error(Fault::data,
-              fmt::format("channel {} of '{}' has {} rows of {} {}, the first has {} of {} {}", dataset,
+              fmt::format("channel {} of '{}' has {} rows of {} {}, but the first has {} of {} {}", dataset,
                           part.spec.name, part.rows, name_of(part.spec.dtype), part.spec.shape.text(),
                           first.rows, name_of(first.spec.dtype), first.spec.shape.text()),
-              "channels of one tensor have the same rows, planes and types");
+              "use the same number of rows, height, width and dtype for all channels of a tensor");
 }
 
 }  // namespace

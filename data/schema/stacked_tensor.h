@@ -1,4 +1,4 @@
-// Several datasets as one tensor: their planes become its channels, in the order given.
+// Concatenates several HDF5 datasets along the channel axis, in the given order.
 #pragma once
 
 #include <vector>
@@ -7,7 +7,8 @@
 
 namespace lockstep::data {
 
-/// Samples [height, width] count as one channel. Throws Fault::data when planes, rows or types differ.
+/// A [height, width] sample is one channel. Throws Fault::data if heights, widths, row counts or dtypes
+/// differ.
 [[nodiscard]] StoredTensor stack_tensors(std::vector<StoredTensor> parts);
 
 }  // namespace lockstep::data

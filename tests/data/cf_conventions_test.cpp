@@ -180,7 +180,7 @@ TEST_F(CfVariables, a_model_is_asked_in_the_units_that_it_learned_from) {
   };
   EXPECT_EQ(ask("K"), "");
   EXPECT_EQ(ask(nullptr), "");
-  EXPECT_NE(ask("degC").find("in 'degC', but the model learned from 'K'"), std::string::npos);
+  EXPECT_NE(ask("degC").find("has units 'degC', but the model was trained on 'K'"), std::string::npos);
 }
 
 TEST_F(CfVariables, bytes_are_fractions_to_a_model_that_learned_from_floats_unless_these_were_bytes_too) {

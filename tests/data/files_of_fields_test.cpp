@@ -18,7 +18,7 @@ TEST_F(FilesOfFields, files_of_other_days_are_not_joined) {
     put_scales(*raw_, "label", {"time"});
     return open_all({"a.h5", "b.h5"});
   };
-  EXPECT_TRUE(has_note(*join(0), "hold different tensors of the same samples"));
+  EXPECT_TRUE(has_note(*join(0), "contain different tensors of the same samples"));
   const auto error = error_of([&] { (void)join(365); });
   EXPECT_TRUE(mentions(error, "the coordinate 'time'")) << error.what();
 }
@@ -42,7 +42,8 @@ TEST_F(FilesOfFields, latitudes_as_samples_are_told_of) {
     for (const auto& axis : axes) raw_->put_numbers(axis, H5T_IEEE_F32LE, {2}, {0, 1});
     put_text_attribute(*raw_, "lat", "units", "degrees_north");
     put_scales(*raw_, "t", axes);
-    return has_note(*open(), "has a sample for each 'lat', not for each 'time': `ncpdq -a time,lat,lon ");
+    return has_note(
+        *open(), "has one sample per 'lat', not per 'time': reorder the axes with `ncpdq -a time,lat,lon ");
   };
   EXPECT_TRUE(told({"lat", "lon", "time"}));
   EXPECT_FALSE(told({"time", "lat", "lon"}));

@@ -171,7 +171,8 @@ TEST(ForeignHdf5Files, elements_that_are_not_numbers_are_refused_as_tensors_by_n
   if (foreign_files().empty()) GTEST_SKIP() << "no shared hdf5-files";
   const auto error = error_of([&] { (void)open_hdf5({path}, "/"); });
   EXPECT_EQ(error.fault(), Fault::data);
-  EXPECT_TRUE(mentions(error, "references.hdf5") && mentions(error, "cannot be a tensor")) << error.what();
+  EXPECT_TRUE(mentions(error, "references.hdf5") && mentions(error, "cannot be read as samples"))
+      << error.what();
 }
 
 }  // namespace

@@ -51,7 +51,7 @@ TEST_F(Hdf5Filters, damaged_chunks_stay_within_their_size) {
       EXPECT_LE(decompress_chunk(filter, std::as_bytes(std::span(stored)), 64).size(), 64U);
     }
     const auto file = with_chunk(filter, {0xff, 1, 2});
-    expect_error(Fault::data, {"damaged"}, [&] { (void)rows_by_reader(file, "x", 0, 4); });
+    expect_error(Fault::data, {"corrupt"}, [&] { (void)rows_by_reader(file, "x", 0, 4); });
   }
 }
 

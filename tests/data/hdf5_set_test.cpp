@@ -139,7 +139,7 @@ TEST(HdfSet, sample_outside_the_set_is_our_own_mistake) {
   for (const std::int64_t index : {-1, 4}) {
     const auto error = error_of([&] { (void)values_of(*set, {index}); });
     EXPECT_EQ(error.fault(), Fault::internal);
-    EXPECT_TRUE(mentions(error, "of a set of 4")) << error.what();
+    EXPECT_TRUE(mentions(error, "from a dataset of size 4")) << error.what();
   }
   EXPECT_EQ(error_of([&] { (void)set->where(4); }).fault(), Fault::internal);
   EXPECT_TRUE(values_of(*set, {}).empty());
@@ -162,7 +162,7 @@ TEST(HdfSet, group_without_datasets_is_refused_by_name) {
   }
   const auto error = error_of([&] { (void)open_hdf5({folder.file("a.h5")}, "train"); });
   EXPECT_EQ(error.fault(), Fault::data);
-  EXPECT_TRUE(mentions(error, "split 'train' of") && mentions(error, "no datasets")) << error.what();
+  EXPECT_TRUE(mentions(error, "split 'train' of") && mentions(error, "no HDF5 datasets")) << error.what();
 }
 
 TEST(HdfSet, dataset_where_a_group_is_expected_is_no_split) {
@@ -233,10 +233,10 @@ TEST(HdfFile, what_exists_already_or_has_no_parent_cannot_be_made) {
   auto file = Hdf5File::create(folder.file("a.h5"));
   file.make_group("/g");
   (void)file.make_dataset("/x", Dtype::f32, Shape{1});
-  EXPECT_TRUE(mentions(error_of([&] { file.make_group("/g"); }), "make group '/g'"));
+  EXPECT_TRUE(mentions(error_of([&] { file.make_group("/g"); }), "create group '/g'"));
   EXPECT_TRUE(mentions(error_of([&] { file.make_group("/no/such"); }), "'/no/such'"));
-  EXPECT_TRUE(
-      mentions(error_of([&] { (void)file.make_dataset("/x", Dtype::f32, Shape{1}); }), "make dataset '/x'"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)file.make_dataset("/x", Dtype::f32, Shape{1}); }),
+                       "create dataset '/x'"));
   EXPECT_TRUE(
       mentions(error_of([&] { file.set_attribute("/absent", "key", std::int64_t{1}); }), "/absent/key"));
 }

@@ -140,10 +140,10 @@ TEST(ForeignType, what_is_no_number_is_named_and_refused) {
     EXPECT_EQ(array.storage().type, text);
     EXPECT_FALSE(array.storage().dtype) << text;
     const auto read = error_of([&] { array.read(flat(std::span<double>(room))); });
-    EXPECT_TRUE(mentions(read, std::string("of type ") + text + ", not numbers")) << read.what();
+    EXPECT_TRUE(mentions(read, std::string("of type ") + text + ", which is not numeric")) << read.what();
     const auto tensor = error_of([&, &text = text] { (void)make_row_reader(file, text, cache); });
     EXPECT_EQ(tensor.fault(), Fault::data);
-    EXPECT_TRUE(mentions(tensor, "cannot be a tensor") && mentions(tensor, text)) << tensor.what();
+    EXPECT_TRUE(mentions(tensor, "cannot be read as samples") && mentions(tensor, text)) << tensor.what();
   }
 }
 
@@ -161,7 +161,8 @@ TEST(ForeignType, scalars_and_empty_spaces_are_no_tensors) {
   const auto file = raw.reopen();
   BlockCache cache(100);
   for (const char* name : {"scalar", "null"}) {
-    EXPECT_TRUE(mentions(error_of([&] { (void)make_row_reader(file, name, cache); }), "cannot be a tensor"))
+    EXPECT_TRUE(
+        mentions(error_of([&] { (void)make_row_reader(file, name, cache); }), "cannot be read as samples"))
         << name;
   }
   EXPECT_FALSE(file.dataset("null").storage().dtype);

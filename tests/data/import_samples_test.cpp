@@ -98,7 +98,7 @@ TEST_F(ImportSamples, mean_is_that_of_the_input_or_tells_whose_it_is) {
     return make_assembler(*imported(), settings, {.train = true})->spec().samples;
   };
   EXPECT_EQ(field("msl"), 1);
-  EXPECT_TRUE(mentions(error_of([&] { (void)field("t2m"); }), "the stored mean is that of 'msl'"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)field("t2m"); }), "the stored mean was computed for 'msl'"));
   EXPECT_EQ(std::stod(mean_beside("target", "t2m")), 281.5);
   EXPECT_EQ(std::stod(mean_beside("t2m", "input")), 281.5);
 }

@@ -59,7 +59,7 @@ TEST_F(Masks, pixels_of_255_are_asked_about_and_one_key_answers) {
   EXPECT_TRUE(mentions(error, "sample 1") && mentions(error, "'mask' is 255")) << error.what();
   EXPECT_NE(error.hint().find("data.ignore_label to 255"), std::string::npos) << error.hint();
   error = refused();
-  EXPECT_TRUE(mentions(error, "labels are up to 1, and 255")) << error.what();
+  EXPECT_TRUE(mentions(error, "labels range up to 1, plus 255")) << error.what();
   const Given given{{"ignore_label", "255"}};
   EXPECT_EQ(feed(*open(given), given).labels[33], 255);
 }
@@ -89,7 +89,7 @@ TEST_F(Masks, pixels_of_0_beside_classes_from_1_on_do_not_count) {
   EXPECT_EQ(labels[33], kIgnoredTarget);
   EXPECT_EQ(std::ranges::count(labels, 0), 153) << "class 1 counts";
   const auto error = refused({{"first_label", "1"}, {"ignore_label", "1"}, {"classes", "2"}});
-  EXPECT_TRUE(mentions(error, "holds 2, whose class 1 is also data.ignore_label")) << error.what();
+  EXPECT_TRUE(mentions(error, "contains 2, whose class index 1 equals data.ignore_label")) << error.what();
 }
 
 TEST_F(Masks, label_that_the_loss_ignores_is_known_to_the_loader) {

@@ -88,13 +88,13 @@ TEST_F(MissingElements, pairs_feed_the_mean_and_mask_the_target) {
   EXPECT_EQ(got.input[2], 1.0F);
   EXPECT_TRUE(std::isnan(got.target[0]));
   EXPECT_EQ(got.target[2], 12.0F);
-  EXPECT_TRUE(mentions(error_of([&] { (void)fed({{"missing", "mean"}}); }), "targets have no mean"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)fed({{"missing", "mean"}}); }), "there is no target mean"));
 }
 
 TEST_F(MissingElements, without_a_known_mean_are_not_made_up) {
   const auto error = error_of([&] { (void)fed({{"missing", "mask"}, {"normalise", "false"}}); });
   EXPECT_EQ(error.fault(), Fault::config);
-  EXPECT_TRUE(mentions(error, "no mean is known")) << error.what();
+  EXPECT_TRUE(mentions(error, "there is no mean")) << error.what();
 }
 
 TEST(MissingInputs, that_no_attribute_declares_are_refused_where_no_gradient_tells) {

@@ -39,7 +39,7 @@ TEST_F(OpenSamples, images_of_any_order_feed_the_same_numbers_and_say_so) {
   EXPECT_EQ(plain.spec.input, (Shape{3, 5, 6}));
   EXPECT_EQ(fed({1, 2, 0}, {}, "channels last").images, plain.images);
   EXPECT_EQ(fed({1, 2, 0}, {{"layout", "channels_last"}}, "channels last").images, plain.images);
-  EXPECT_EQ(fed({0, 2, 1}, {}, "as MATLAB stores them").images, plain.images);
+  EXPECT_EQ(fed({0, 2, 1}, {}, "transposed (MATLAB order)").images, plain.images);
   // Negative control: told that channels come first, the same file gives other pictures.
   EXPECT_EQ(fed({1, 2, 0}, {{"layout", "channels_first"}}, "").spec.input, (Shape{5, 6, 3}));
 }
@@ -80,7 +80,7 @@ TEST_F(OpenSamples, flat_rows_get_the_shape_that_is_given) {
   EXPECT_EQ(open()->sample()[0].shape, Shape{12});
   EXPECT_EQ(open({{"shape", "[3, 2, 2]"}})->sample()[0].shape, (Shape{3, 2, 2}));
   const auto error = refused({{"shape", "[3, 2, 3]"}});
-  EXPECT_TRUE(mentions(error, "[3, 2, 3] does not hold the 12 numbers")) << error.what();
+  EXPECT_TRUE(mentions(error, "[3, 2, 3] does not match the 12 elements")) << error.what();
 }
 
 TEST_F(OpenSamples, tables_on_their_side_are_turned) {
@@ -138,7 +138,7 @@ TEST_F(OpenSamples, labels_with_names_are_numbered_in_sorted_order) {
 TEST_F(OpenSamples, what_is_no_class_is_refused_with_its_row) {
   with_images().put_numbers("label", H5T_IEEE_F32LE, {kRows}, {0, 1, 0.5, 1, 0, 1});
   auto error = refused();
-  EXPECT_TRUE(mentions(error, "row 2 of") && mentions(error, "holds 0.5")) << error.what();
+  EXPECT_TRUE(mentions(error, "row 2 of") && mentions(error, "contains 0.5")) << error.what();
   for (const auto& row : std::vector<std::vector<double>>{{1, 1}, {0, 0}, {0.5, 0.5}}) {
     with_images().put_numbers("label", H5T_IEEE_F32LE, {kRows, 2},
                               {1, 0, 0, 1, 1, 0, row[0], row[1], 1, 0, 1, 0});
@@ -173,14 +173,14 @@ TEST_F(OpenSamples, classes_that_nobody_states_are_counted_and_told) {
   {
     const auto set = open();
     EXPECT_EQ(set->classes(), 3);
-    EXPECT_TRUE(has_note(*set, "number of classes is not stated: 3"));
+    EXPECT_TRUE(has_note(*set, "number of classes is not specified: inferred 3"));
   }
   with_images().put_numbers("label", H5T_STD_U8LE, {kRows}, {0, 1, 255, 2, 1, 0});
   const auto error = refused();
-  EXPECT_TRUE(mentions(error, "labels are up to 2, and 255")) << error.what();
+  EXPECT_TRUE(mentions(error, "labels range up to 2, plus 255")) << error.what();
   EXPECT_EQ(open({{"ignore_label", "255"}})->classes(), 3);
   with_images().put_numbers("label", H5T_STD_U8LE, {kRows}, {1, 2, 3, 3, 2, 1});
-  EXPECT_TRUE(mentions(refused(), "labels run from 1 to 3"));
+  EXPECT_TRUE(mentions(refused(), "labels range from 1 to 3"));
   EXPECT_EQ(open({{"first_label", "1"}})->classes(), 3);
   EXPECT_EQ(open({{"classes", "4"}})->classes(), 4);
 }
@@ -191,7 +191,7 @@ TEST_F(OpenSamples, whole_numbers_in_floats_are_asked_about_unless_name_loss_or_
   with_images().put_numbers("target", H5T_IEEE_F32LE, {kRows}, kLabels);
   const auto error = refused();
   EXPECT_EQ(error.fault(), Fault::config);
-  EXPECT_TRUE(mentions(error, "classes, or numbers to predict?")) << error.what();
+  EXPECT_TRUE(mentions(error, "class labels or regression targets")) << error.what();
   EXPECT_EQ(feed(*open({{"classes", "3"}}), {{"classes", "3"}}).spec.target_dtype, Dtype::i32);
   EXPECT_EQ(open({}, "/", nullptr, Targets::numbers)->sample()[1].dtype, Dtype::f32);
   with_images().put_numbers("target", H5T_IEEE_F32LE, {kRows}, {0, 0.5, 1, 2, 3, 4});
@@ -235,9 +235,9 @@ TEST_F(OpenSamples, inputs_in_kelvin_are_told_of_unless_something_normalises_the
     fresh().put_numbers("image", H5T_IEEE_F32LE, {kRows, 1, 2, 2}, values);
     raw_->put_numbers("label", H5T_STD_I32LE, {kRows}, kLabels);
     const auto set = open(given);
-    EXPECT_EQ(has_note(*set, "nothing normalises"),
+    EXPECT_EQ(has_note(*set, "is not normalised, and"),
               has_note(*set, "set data.mean to [284.5] and data.deviation to [10]"));
-    return has_note(*set, "nothing normalises");
+    return has_note(*set, "is not normalised, and");
   };
   EXPECT_TRUE(told({}));
   EXPECT_FALSE(told({{"mean", "[284.5]"}, {"deviation", "[10]"}}));
@@ -255,7 +255,7 @@ TEST(StoredOrder, chunks_of_many_fields_are_told_of_unless_they_are_kept_or_read
   file.close();
   const auto told = [&](const Given& given) {
     const auto set = open_samples({folder.file("a.h5")}, "/", {.settings = loader_options(given)});
-    return has_note(*set, "a shuffled order unpacks 9 MB of 'x' for each sample");
+    return has_note(*set, "shuffled reading decompresses 9 MB of 'x' per sample");
   };
   EXPECT_TRUE(told({{"cache_mb", "8"}}));
   EXPECT_FALSE(told({{"cache_mb", "9"}}));

@@ -83,7 +83,7 @@ TEST_F(OutputFile, inputs_are_kept_by_whatever_path_or_link) {
   std::filesystem::create_hard_link(place("in.h5"), place("hard.h5"));
   protect_inputs({place("i*.h5"), place("nothing"), ""});
   for (const char* name : {"in.h5", "link.h5", "hard.h5", "./in.h5"})
-    expect_kept(place(name), "is read by this command");
+    expect_kept(place(name), "is an input of this command");
   EXPECT_NO_THROW(check_output(place("other.h5"), Fault::data));
   protect_inputs({});
   EXPECT_NO_THROW(check_output(place("in.h5"), Fault::data));

@@ -85,8 +85,8 @@ TEST(DamagedData, file_that_shrinks_while_it_is_open_is_an_error_not_zeros) {
   std::vector<std::byte> rows(static_cast<std::size_t>(2 * kRow * 4));
   EXPECT_NO_THROW(reader->read(18, 2, rows.data()));
   const auto late = error_of([&] { reader->read(19, 2, rows.data()); });
-  EXPECT_TRUE(mentions(late, "ends before its data") && mentions(late, "a.h5:x")) << late.what();
-  EXPECT_TRUE(mentions(error_of([&] { (void)make_row_reader(file, "x", cache); }), "ends before its data"));
+  EXPECT_TRUE(mentions(late, "the file is truncated") && mentions(late, "a.h5:x")) << late.what();
+  EXPECT_TRUE(mentions(error_of([&] { (void)make_row_reader(file, "x", cache); }), "the file is truncated"));
 }
 
 TEST(DamagedData, rows_beyond_the_dataset_are_refused_with_both_numbers) {
@@ -116,7 +116,7 @@ TEST(DamagedData, shape_beyond_all_reason_is_refused_before_memory_is_asked_for)
   BlockCache cache(100);
   const auto uncountable = error_of([&] { (void)file.dataset("uncountable"); });
   EXPECT_EQ(uncountable.fault(), Fault::data);
-  EXPECT_TRUE(mentions(uncountable, "shape [1099511627776, 1099511627776], which nothing can hold"))
+  EXPECT_TRUE(mentions(uncountable, "shape [1099511627776, 1099511627776], which is invalid or too large"))
       << uncountable.what();
   for (const char* name : {"wide", "long"}) {
     const auto error = error_of([&] { (void)make_row_reader(file, name, cache); });

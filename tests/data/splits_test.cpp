@@ -100,7 +100,7 @@ TEST_F(SplitChoice, what_lies_beside_the_samples_is_left_out_and_counted) {
   {
     const auto set = open();
     EXPECT_EQ(set->sample().size(), 2U);
-    EXPECT_TRUE(has_note(*set, "3 other dataset(s)") && has_note(*set, "file_names"));
+    EXPECT_TRUE(has_note(*set, "3 other HDF5 dataset(s)") && has_note(*set, "file_names"));
   }
   put_images(fresh(), "data");
   raw_->put_numbers("label", H5T_STD_U8LE, {5}, {0, 1, 2, 0, 1});
@@ -127,7 +127,7 @@ TEST_F(SplitChoice, joined_files_are_matched_by_class_name) {
   EXPECT_FALSE(has_note(*open_all({"a.h5", "b.h5"}), "class names"));
   write("b.h5", "dog\ndog", {0, 1, 0, 1, 0, 1});
   const auto error = error_of([&] { (void)open_all({"a.h5", "b.h5"}); });
-  EXPECT_TRUE(mentions(error, "b.h5") && mentions(error, "repeat themselves")) << error.what();
+  EXPECT_TRUE(mentions(error, "b.h5") && mentions(error, "contain duplicates")) << error.what();
 }
 
 TEST_F(SplitChoice, names_mean_the_same_numbers_in_evaluation_as_in_training) {

@@ -1,5 +1,5 @@
-// Figures as SVG inside a page: readable in print, on a phone and by colour-blind people. Lines differ in
-// colour (Okabe and Ito's), dashes and marks, and neighbouring parts of bars in brightness.
+// Inline SVG charts that are readable in print, on a phone and with colour blindness. Lines differ in colour
+// (Okabe-Ito palette), dash pattern and marker; adjacent bar segments differ in brightness.
 #pragma once
 
 #include <string>
@@ -11,30 +11,30 @@ namespace lockstep::scaling {
 
 struct Mark {
   double x = 0;
-  Estimate y;  ///< its interval is drawn where it is known
+  Estimate y;  ///< drawn with an error bar if its interval is known
 };
 
 struct Line {
   std::string name;
   std::vector<Mark> marks;
-  bool ideal = false;  ///< a thin grey line to compare with
-  bool dots = true;    ///< marks at each value
+  bool ideal = false;  ///< a thin grey reference line
+  bool dots = true;    ///< draw a marker at each value
 };
 
 struct LineChart {
   std::string title, x_label, y_label;
   std::vector<Line> lines;
-  bool from_zero = true;             ///< the y axis
-  std::vector<double> x_ticks = {};  ///< these alone, on a logarithmic axis; empty: round numbers
+  bool from_zero = true;             ///< start the y axis at 0
+  std::vector<double> x_ticks = {};  ///< explicit ticks on a logarithmic axis; empty: automatic
 };
-/// Empty when no line has a finite mark.
+/// Empty if no line has a finite point.
 [[nodiscard]] std::string svg(const LineChart& chart);
 
 struct Bar {
   std::string name;
   std::vector<double> parts;
 };
-/// Horizontal bars of stacked parts; `parts` names them.
+/// Horizontal stacked bars; `parts` names the segments.
 struct BarChart {
   std::string title, unit;
   std::vector<std::string> parts;

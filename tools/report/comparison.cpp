@@ -40,7 +40,7 @@ std::set<std::string> targets_of(const Side& before, const Side& after) {
 std::string means_text(const std::vector<double>& values, const Side& side) {
   const Estimate mean = arithmetic_mean(values);
   return fmt::format("{:.4g}", mean.value) +
-         (values.size() < side.runs.size() ? fmt::format(" (of {})", values.size()) : "");
+         (values.size() < side.runs.size() ? fmt::format(" (n = {})", values.size()) : "");
 }
 
 /// "1.2 (1.1 to 1.3)"; `sign` shows the direction of a difference.
@@ -59,12 +59,12 @@ std::string verdict_of(const Estimate& estimate, double none) {
 }
 
 std::string speed_words(const Estimate& ratio, const Side& before, const Side& after) {
-  const std::string times = fmt::format("{} processes {} times as many samples a second as {}", after.name,
+  const std::string times = fmt::format("{} has {} times the throughput of {}", after.name,
                                         interval_text(ratio, false), before.name);
-  if (!std::isfinite(ratio.low)) return times + ". These runs do not tell whether that is chance.";
+  if (!std::isfinite(ratio.low)) return times + ". These runs are not enough to test for significance.";
   if (ratio.low > 1) return times + ": it is faster.";
   if (ratio.high < 1) return times + ": it is slower.";
-  return times + ": the difference may be chance.";
+  return times + ": the difference is not statistically significant.";
 }
 
 std::string value_words(const std::string& name, const Estimate& difference, const Side& before,
@@ -72,10 +72,10 @@ std::string value_words(const std::string& name, const Estimate& difference, con
   if (difference.value == 0) return fmt::format("{} of {} equals that of {}.", name, after.name, before.name);
   const std::string text = fmt::format("{} of {} differs from that of {} by {}", name, after.name,
                                        before.name, interval_text(difference, true));
-  if (!std::isfinite(difference.low)) return text + ". These runs do not tell whether that is chance.";
+  if (!std::isfinite(difference.low)) return text + ". These runs are not enough to test for significance.";
   return text + (difference.low > 0    ? ": it is higher."
                  : difference.high < 0 ? ": it is lower."
-                                       : ": that may be chance.");
+                                       : ": the difference is not statistically significant.");
 }
 
 void add(const Figure& figure, const Side& before, const Side& after, Comparison& all) {
@@ -83,7 +83,7 @@ void add(const Figure& figure, const Side& before, const Side& after, Comparison
   const Estimate change =
       speed ? ratio_of_means(figure.before, figure.after) : difference_of_means(figure.before, figure.after);
   all.table.rows.push_back({figure.name, means_text(figure.before, before), means_text(figure.after, after),
-                            speed ? "times " + interval_text(change, false) : interval_text(change, true),
+                            speed ? "ratio " + interval_text(change, false) : interval_text(change, true),
                             verdict_of(change, speed ? 1 : 0)});
   all.words.push_back(speed ? speed_words(change, before, after)
                             : value_words(figure.name, change, before, after));
@@ -96,9 +96,10 @@ void warn_of_copies(const Side& side, Comparison& all) {
     if (const auto seed = run.settings.find("run.seed"); seed != run.settings.end())
       seeds.insert(seed->second);
   if (side.runs.size() > 1 && seeds.size() == 1)
-    all.words.push_back(fmt::format(
-        "All runs of {} have one seed, so what they learn does not show how much chance does. Set run.seed.",
-        side.name));
+    all.words.push_back(
+        fmt::format("All runs of {} use the same seed, so their metrics do not show the variation between "
+                    "seeds. Vary run.seed.",
+                    side.name));
 }
 
 /// What a run had learned halfway is no result of its settings; its speed is.
@@ -112,7 +113,7 @@ Side without_halfway_results(Side side, Comparison& all) {
   }
   if (!others.empty())
     all.words.push_back(
-        fmt::format("Runs of {} that are not done count for speed alone: {}.", side.name, others));
+        fmt::format("Unfinished runs of {} count only towards throughput: {}.", side.name, others));
   return side;
 }
 
@@ -152,9 +153,9 @@ Comparison compared(const Side& all_before, const Side& all_after) {
   compare_like_speeds(before, after);
   for (const std::string& until : targets_of(before, after)) leave_out_missed(until, before, after, all);
   all.table = {
-      .title = after.name + " against " + before.name,
+      .title = after.name + " compared with " + before.name,
       .headers = {"", fmt::format("{}, mean of {}", before.name, before.runs.size()),
-                  fmt::format("{}, mean of {}", after.name, after.runs.size()), "difference", "certain"}};
+                  fmt::format("{}, mean of {}", after.name, after.runs.size()), "difference", "significant"}};
   std::set<std::string> names;
   for (const Side* side : {&before, &after})
     for (const RunRecord& run : side->runs)

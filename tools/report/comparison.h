@@ -1,5 +1,5 @@
-// Whether one thing is faster or better than another, from repeated runs of both. Welch's test: the sides may
-// vary by different amounts.
+// Compares the throughput and metrics of two groups of repeated runs with Welch's t-test, which allows
+// unequal variances.
 #pragma once
 
 #include <string>
@@ -10,19 +10,19 @@
 
 namespace lockstep::scaling {
 
-/// Repeated runs that differ by chance alone, such as their seed.
+/// Repeated runs that differ only in random factors such as the seed.
 struct Side {
   std::string name;
   std::vector<RunRecord> runs;
 };
 
 struct Comparison {
-  Table table;                     ///< a row for each figure that both sides have
-  std::vector<std::string> words;  ///< a sentence for each, and what weakens them
+  Table table;                     ///< one row per metric that both groups have
+  std::vector<std::string> words;  ///< one sentence per metric, plus caveats
 };
 
-/// How `after` differs from `before`, with 95 % confidence intervals where both have two runs or more. Runs
-/// that are not done count for their speed alone, and are named.
+/// How `after` differs from `before`, with 95 % confidence intervals if both have at least two runs.
+/// Unfinished runs are listed and count only towards throughput.
 [[nodiscard]] Comparison compared(const Side& before, const Side& after);
 
 }  // namespace lockstep::scaling

@@ -1,4 +1,4 @@
-// Text of people (names of classes, paths, notes) in documents: whatever it holds, it stays text.
+// Escapes user-supplied text (class names, paths, notes) for documents, and renders tables.
 #pragma once
 
 #include <string>
@@ -7,18 +7,18 @@
 
 namespace lockstep::scaling {
 
-/// In HTML and SVG, also inside a quoted attribute.
+/// Escapes for HTML and SVG, including quoted attributes.
 [[nodiscard]] std::string html_text(std::string_view text);
-/// In a table of Markdown.
+/// Escapes for a Markdown table cell.
 [[nodiscard]] std::string markdown_cell(std::string_view text);
 
-/// Headers and cells as people read them.
+/// Headers and cells as unescaped text.
 struct Table {
   std::string title;
   std::vector<std::string> headers;
   std::vector<std::vector<std::string>> rows;
 };
-/// Columns in line, for a terminal.
+/// Aligned columns for a terminal.
 [[nodiscard]] std::string terminal_table(const Table& table);
 [[nodiscard]] std::string markdown_table(const Table& table);
 [[nodiscard]] std::string html_table(const Table& table);

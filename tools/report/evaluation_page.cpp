@@ -64,8 +64,8 @@ std::string class_table(const EvaluationRecord& record) {
   std::string rows;
   for (const ClassResult& each : results) rows += class_row(each);
   return "<p class=\"title\">" + title +
-         "</p><div class=\"table\"><table><tr><th>class</th><th>samples</th><th>right</th><th></th><th "
-         "class=\"words\">most often taken for</th></tr>\n" +
+         "</p><div class=\"table\"><table><tr><th>class</th><th>samples</th><th>accuracy</th><th></th><th "
+         "class=\"words\">most often confused with</th></tr>\n" +
          rows + "</table></div>\n";
 }
 
@@ -125,7 +125,7 @@ std::string sample_text(const ShownSample& sample) {
 std::string sample_figure(const ShownSample& sample) {
   std::string words;
   if (!sample.said.empty()) words = "<strong>" + html_text(sample.said) + "</strong><br>";
-  if (sample.wrong) words += "✗ it is " + html_text(sample.target) + "<br>";
+  if (sample.wrong) words += "✗ true: " + html_text(sample.target) + "<br>";
   if (!sample.wrong && !sample.said.empty()) words += "true: " + html_text(sample.target) + "<br>";
   return "<figure>" + sample_text(sample) + "<figcaption>" + words +
          fmt::format("<small>loss {:.2g} · {}</small></figcaption></figure>\n", sample.loss,
@@ -155,7 +155,7 @@ std::string samples_of(const EvaluationRecord& record, bool hardest, const std::
                                         [](const ShownSample& sample) { return sample.pictures.size() > 1; });
   if (!figures.empty())
     figures = std::string("<div class=\"samples") + (wide ? " wide" : "") + "\">" + figures + "</div>\n";
-  if (!texts.empty()) texts += "<p>The darker a token, the less the model expected it.</p>\n";
+  if (!texts.empty()) texts += "<p>Darker tokens have a higher loss.</p>\n";
   return figures.empty() && texts.empty() ? "" : "<p class=\"title\">" + title + "</p>" + figures + texts;
 }
 
@@ -191,8 +191,8 @@ std::string evaluation_part(const EvaluationRecord& record, const std::string& r
   if (!record.classes.empty()) text += class_table(record);
   if (const std::string matrix = confusion_svg(record); !matrix.empty())
     text += "<p class=\"title\">Confusion matrix</p><div class=\"table\"><figure class=\"matrix\">" + matrix +
-            "<figcaption>Rows are true classes, columns what the model said; percent of the row.</figcaption>"
-            "</figure></div>\n";
+            "<figcaption>Rows are true classes and columns are predicted classes, in percent of each "
+            "row.</figcaption></figure></div>\n";
   return text + samples_of(record, false, "Samples") +
          samples_of(record, true, "Samples with the largest losses");
 }

@@ -7,10 +7,10 @@
 
 namespace lockstep::scaling {
 
-/// HTML; empty where the run left nothing of the kind. `run` goes into the headings where it is not empty.
+/// HTML; empty if the run saved no evaluation details. A non-empty `run` is added to the headings.
 [[nodiscard]] std::string evaluation_part(const EvaluationRecord& record, const std::string& run);
 
-/// The confusion matrix as SVG, in shares of each class; empty for more classes than a page can show.
+/// The row-normalised confusion matrix as SVG; empty if there are too many classes to display.
 [[nodiscard]] std::string confusion_svg(const EvaluationRecord& record);
 
 }  // namespace lockstep::scaling

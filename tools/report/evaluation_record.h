@@ -1,5 +1,5 @@
-// evaluation.json of a run directory (docs/run-files.md): which classes the model took for which, and a few
-// samples with its answers.
+// Reads evaluation.json from a run directory (docs/run-files.md): the confusion matrix and a few samples with
+// their predictions.
 #pragma once
 
 #include <string>
@@ -13,26 +13,26 @@ struct ShownSample {
   double loss = 0;
   bool wrong = false, hardest = false;
   std::vector<std::pair<std::string, std::string>> pictures;  ///< names, and PNG files in base64
-  std::vector<std::pair<std::string, std::string>> fields;    ///< of a table's row
+  std::vector<std::pair<std::string, std::string>> fields;    ///< columns of a table row
   std::vector<std::pair<std::string, double>> tokens;         ///< with their losses
 };
 
 struct EvaluationRecord {
   std::string weights;                         ///< what was evaluated: "step-500"
   std::vector<std::string> classes;            ///< empty: no confusion matrix
-  std::vector<std::vector<double>> confusion;  ///< [label][said], how often
+  std::vector<std::vector<double>> confusion;  ///< counts, indexed by [label][prediction]
   std::vector<ShownSample> samples;
 };
 
-/// What is there and fits together; nothing where there is no such file, as in older runs.
+/// Returns the parts that are present and consistent; empty if the file is missing, as in older runs.
 [[nodiscard]] EvaluationRecord read_evaluation(const std::string& file);
 
-/// How one class fared.
+/// The results for one class.
 struct ClassResult {
   std::string name;
   double samples = 0, right = 0;
-  std::string taken_for;  ///< the class that it was most often taken for wrongly; empty: none
-  double taken = 0;       ///< how often
+  std::string taken_for;  ///< the most frequent wrong prediction; empty if there is none
+  double taken = 0;       ///< its count
 };
 [[nodiscard]] std::vector<ClassResult> class_results(const EvaluationRecord& record);
 

@@ -1,4 +1,4 @@
-// Reports as one HTML file that needs no other: it can be mailed, printed and read on a phone.
+// Reports as self-contained HTML files that can be mailed, printed and read on a phone.
 #pragma once
 
 #include <string>
@@ -8,12 +8,12 @@
 
 namespace lockstep::scaling {
 
-/// The whole document around `body`, which is HTML.
+/// Wraps the HTML `body` in a complete document.
 [[nodiscard]] std::string html_page(const std::string& title, const std::string& body);
-/// Text that opens on a click, such as a config.
+/// A collapsible block of text, such as a config.
 [[nodiscard]] std::string html_details(const std::string& title, const std::string& text);
 [[nodiscard]] std::string html_list(const std::vector<std::string>& sentences);
-/// A figure from an SVG; empty for none.
+/// A captioned figure; empty if `svg` is empty.
 [[nodiscard]] std::string html_figure(const std::string& svg, const std::string& caption);
 
 [[nodiscard]] std::string study_page(const Study& study, const std::vector<Row>& rows,

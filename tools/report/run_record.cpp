@@ -113,7 +113,7 @@ void add_results(const Json& summary, RunRecord& run) {
   for (const auto& [name, key] : std::vector<std::pair<std::string, std::string>>{
            {"steps", "steps"}, {"ranks", "ranks"}, {"model", "model"}, {"parameters", "parameters"}})
     add_fact(name, text(at(summary, key)), run);
-  add_fact("train loss of the last step", text(at(summary, "final_train_loss")), run);
+  add_fact("final training loss", text(at(summary, "final_train_loss")), run);
   const std::set<std::string> counts{"correct", "samples", "tokens"};  // which say nothing of quality
   const Json values = at(summary, "eval");
   for (const auto& [name, value] : values.items()) {
@@ -126,15 +126,16 @@ void add_results(const Json& summary, RunRecord& run) {
   if (summary.contains("mean_samples_per_s")) run.median_speed = real(summary, "samples_per_s");
   const Json times = at(summary, "step_ms");
   add_fact(kSpeed, text(at(summary, speed)), run);
-  add_fact("step ms, median", text(at(times, "median")), run);
-  add_fact("step ms, 95 of 100 below", text(at(times, "p95")), run);
-  add_fact("of a step waiting for sums, ms", text(at(summary, "exposed_comm_ms")), run);
+  add_fact("median step time, ms", text(at(times, "median")), run);
+  add_fact("p95 step time, ms", text(at(times, "p95")), run);
+  add_fact("all-reduce wait per step, ms", text(at(summary, "exposed_comm_ms")), run);
   const double bytes = real(summary, "wire_bytes_per_step");
-  add_fact("rank 0 sends MB a step", std::isfinite(bytes) ? fmt::format("{:.3g}", bytes / 1e6) : "", run);
+  add_fact("sent by rank 0 per step, MB", std::isfinite(bytes) ? fmt::format("{:.3g}", bytes / 1e6) : "",
+           run);
   add_fact("seconds", text(at(summary, "seconds")), run);
   add_target(at(summary, "target"), run);
   if (const double joules = real(summary, "energy_j"); std::isfinite(joules))
-    add_fact("energy of the devices, kJ", fmt::format("{:.4g}", joules / 1e3), run);
+    add_fact("device energy, kJ", fmt::format("{:.4g}", joules / 1e3), run);
   if (const std::string noise = text(at(summary, "noise_scale")); !noise.empty())
     add_fact("gradient noise scale, samples", noise, run);
 }
@@ -166,8 +167,9 @@ RunRecord read_run(const std::string& directory) {
   const bool logged = fs::exists(directory + "/metrics.jsonl", unknown);
   const Json summary = json_in(directory + "/summary.json"), outcome = json_in(directory + "/outcome.json");
   if (!logged && summary.empty())
-    throw Error(Fault::config, "'" + directory + "' holds no run: no metrics.jsonl and no summary.json",
-                "name what `lockstep train` calls its run directory, or the folder of a scaling study");
+    throw Error(Fault::config,
+                "'" + directory + "' is not a run directory: it has no metrics.jsonl and no summary.json",
+                "pass the run directory printed by `lockstep train`, or the directory of a scaling study");
   RunRecord run;
   fs::path path = fs::absolute(directory).lexically_normal();
   if (!path.has_filename()) path = path.parent_path();

@@ -1,5 +1,5 @@
-// What a run directory tells (docs/run-files.md), as far as a report shows it. A run that was killed lacks
-// some files, and foreign lines are passed over.
+// Reads the data for a report from a run directory (docs/run-files.md). Tolerates missing files, as after a
+// killed run, and skips unrecognised lines.
 #pragma once
 
 #include <map>
@@ -12,11 +12,11 @@
 
 namespace lockstep::scaling {
 
-/// How far a run had come.
+/// The progress of a run at one point in time.
 struct RunPlace {
   double epoch = kUnknown;
   double samples = kUnknown;
-  double seconds = kUnknown;  ///< of the whole run; of older ones only those of its steps
+  double seconds = kUnknown;  ///< total elapsed time; older runs record only the time spent in steps
 };
 
 /// A logged step; NaN where a number is missing or was not finite.
@@ -28,7 +28,7 @@ struct LoggedStep {
 
 struct LoggedEvaluation {
   RunPlace at;
-  std::string metric;  ///< its first value, by which the best one is chosen
+  std::string metric;  ///< the primary metric, which selects the best checkpoint
   double value = kUnknown;
 };
 
@@ -40,25 +40,25 @@ struct LoggedNoise {
 };
 
 struct RunRecord {
-  std::string name;                                        ///< what the run is called beside others
-  std::string status;                                      ///< "done", "stopped", ...; empty: nobody told
-  std::map<std::string, std::string> settings;             ///< in force: "train.steps", "15"
-  std::vector<std::pair<std::string, std::string>> facts;  ///< "ranks", "2": what came of it
-  /// Numbers to compare: kSpeed, the last evaluation, steps and seconds to the target where it was reached.
+  std::string name;                                        ///< display name
+  std::string status;                                      ///< "done", "stopped", ...; empty: unknown
+  std::map<std::string, std::string> settings;             ///< resolved: "train.steps", "15"
+  std::vector<std::pair<std::string, std::string>> facts;  ///< rows of the results table: "ranks", "2"
+  /// Values to compare: kSpeed, the last evaluation, and steps and seconds to the target if it was reached.
   std::map<std::string, double> results;
-  std::string target;              ///< of train.until, reached or not; empty: none
-  double median_speed = kUnknown;  ///< where results hold the mean one; older runs tell the median alone
+  std::string target;              ///< from train.until, reached or not; empty: none
+  double median_speed = kUnknown;  ///< set if `results` has the mean; older runs record only the median
   std::vector<LoggedStep> steps;
   std::vector<LoggedEvaluation> evaluations;
   std::vector<LoggedNoise> noise;
-  EvaluationRecord last;  ///< evaluation, in detail
+  EvaluationRecord last;  ///< details of the last evaluation
   std::vector<std::string> notes;
 };
 
-/// The keys and values of a resolved config (Config::resolved()), also of another version.
+/// The keys and values of a resolved config (Config::resolved()), which may come from another version.
 [[nodiscard]] std::map<std::string, std::string> settings_in(const std::string& resolved);
 
-/// Throws Fault::config when `directory` holds no run.
+/// Throws Fault::config if `directory` is not a run directory.
 [[nodiscard]] RunRecord read_run(const std::string& directory);
 
 }  // namespace lockstep::scaling

@@ -75,19 +75,20 @@ std::string loss_figure(const std::vector<RunRecord>& runs, const Against& again
   LineChart chart{.title = "Training loss", .x_label = against.label, .y_label = "loss", .from_zero = false};
   for (const RunRecord& run : runs)
     chart.lines.push_back(curve(run.name, run.steps, &LoggedStep::loss, against));
-  return html_figure(svg(chart), "Of single steps; medians of neighbours where there are many.");
+  return html_figure(svg(chart),
+                     "Loss per logged step; long runs are smoothed with the median of neighbouring steps.");
 }
 
 /// The first logged step allocates and warms caches.
 std::string time_figure(const std::vector<RunRecord>& runs, const Against& against) {
-  LineChart chart{.title = "Time of a step", .x_label = against.label, .y_label = "ms"};
+  LineChart chart{.title = "Step time", .x_label = against.label, .y_label = "ms"};
   for (const RunRecord& run : runs) {
     const std::size_t cold = std::min<std::size_t>(1, run.steps.size());
     const std::vector<LoggedStep> warm(run.steps.begin() + static_cast<std::ptrdiff_t>(cold),
                                        run.steps.end());
     chart.lines.push_back(curve(run.name, warm, &LoggedStep::ms, against));
   }
-  return html_figure(svg(chart), "Of logged steps, without the first.");
+  return html_figure(svg(chart), "Time per logged step, excluding the first.");
 }
 
 std::string metric_figure(const std::vector<RunRecord>& runs, const std::string& metric,
@@ -101,7 +102,7 @@ std::string metric_figure(const std::vector<RunRecord>& runs, const std::string&
         line.marks.push_back({x, {.value = each.value}});
     if (!line.marks.empty()) chart.lines.push_back(line);
   }
-  return html_figure(svg(chart), "Of data that training does not see.");
+  return html_figure(svg(chart), "Measured on the evaluation split.");
 }
 
 std::string noise_figure(const std::vector<RunRecord>& runs, const Against& against) {
@@ -113,7 +114,9 @@ std::string noise_figure(const std::vector<RunRecord>& runs, const Against& agai
         line.marks.push_back({x, {.value = each.samples}});
     if (!line.marks.empty()) chart.lines.push_back(line);
   }
-  return html_figure(svg(chart), "Batches far below it waste steps, batches far above it waste samples.");
+  return html_figure(svg(chart),
+                     "Estimates the critical batch size: much smaller batches need more steps, much larger "
+                     "ones need more samples.");
 }
 
 /// Against samples on the left, against time on the right. Runs may have different metrics.
@@ -177,8 +180,8 @@ std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comp
   body += "<div class=\"figures\">\n" + figures_of(runs) + "</div>\n";
   for (const RunRecord& run : runs) body += evaluation_part(run.last, runs.size() > 1 ? run.name : "");
   for (const RunRecord& run : runs) {
-    if (!run.notes.empty()) body += "<h2>Notes of " + html_text(run.name) + "</h2>\n" + html_list(run.notes);
-    if (!run.settings.empty()) body += html_details("every setting of " + run.name, settings_text_of(run));
+    if (!run.notes.empty()) body += "<h2>Notes for " + html_text(run.name) + "</h2>\n" + html_list(run.notes);
+    if (!run.settings.empty()) body += html_details("all settings of " + run.name, settings_text_of(run));
   }
   return html_page(runs.size() == 1 ? "Training run " + runs.front().name : "Training runs", body);
 }

@@ -1,4 +1,4 @@
-// One HTML page about training runs, beside each other.
+// An HTML report that shows training runs side by side.
 #pragma once
 
 #include <string>
@@ -10,12 +10,12 @@
 
 namespace lockstep::scaling {
 
-/// What came of them: a row for each fact that any run has, a column for each run.
+/// One row per result that any run has, and one column per run.
 [[nodiscard]] Table results_table(const std::vector<RunRecord>& runs);
-/// Settings that are not the same in all of them.
+/// The settings that differ between the runs.
 [[nodiscard]] Table differences_table(const std::vector<RunRecord>& runs);
 
-/// `comparison`: of two sides of these runs, shown first.
+/// `comparison` compares two groups of these runs and is shown first.
 [[nodiscard]] std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comparison = {});
 
 }  // namespace lockstep::scaling

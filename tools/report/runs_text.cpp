@@ -45,7 +45,8 @@ std::string weakest_classes(const EvaluationRecord& record) {
   std::ranges::stable_sort(results, {}, [](const ClassResult& each) { return each.right / each.samples; });
   if (results.size() > kWeakest) results.resize(kWeakest);
   if (results.empty()) return "";
-  Table table{.title = "Weakest classes", .headers = {"", "right", "most often taken for"}};
+  Table table{.title = "Classes with the lowest accuracy",
+              .headers = {"", "accuracy", "most often confused with"}};
   for (const ClassResult& each : results)
     table.rows.push_back({each.name, fmt::format("{:.1f} %", 100 * each.right / each.samples),
                           each.taken_for.empty() ? "-" : each.taken_for});
@@ -59,7 +60,8 @@ std::string curves_of(const RunRecord& run) {
   for (const LoggedEvaluation& each : run.evaluations)
     if (std::isfinite(each.value)) values.push_back(each.value);
   const std::string text = plotted("training loss", losses);
-  return text + plotted("first value of evaluations", values);
+  const std::string metric = run.evaluations.empty() ? "" : run.evaluations.back().metric;
+  return text + plotted(metric.empty() ? std::string("evaluation metric") : "evaluation " + metric, values);
 }
 
 }  // namespace

@@ -1,4 +1,4 @@
-// Training runs for a terminal, as on a login node without a browser.
+// A plain-text report of training runs, for example for a login node without a browser.
 #pragma once
 
 #include <string>
@@ -8,7 +8,7 @@
 
 namespace lockstep::scaling {
 
-/// What came of each run in a few lines: results, curves, the weakest classes.
+/// A short summary of each run: results, curves and the classes with the lowest accuracy.
 [[nodiscard]] std::string runs_text(const std::vector<RunRecord>& runs);
 
 }  // namespace lockstep::scaling

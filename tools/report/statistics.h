@@ -1,5 +1,5 @@
-// Statistics of timings. Times are compared by ratios, so means and intervals are those of logarithms: a
-// launch that took twice as long weighs as much as one that took half.
+// Statistics of timings. Times are compared as ratios, so means and intervals are computed on logarithms: a
+// launch that took twice as long has the same weight as one that took half as long.
 #pragma once
 
 #include <cstddef>
@@ -11,55 +11,56 @@ namespace lockstep::scaling {
 
 inline constexpr double kUnknown = std::numeric_limits<double>::quiet_NaN();
 
-/// A value with its 95 % confidence interval; the ends are NaN where one or two measurements say too little
-/// of spread.
+/// A value with its 95 % confidence interval. The bounds are NaN if one or two measurements are too few to
+/// estimate the variance.
 struct Estimate {
   double value = kUnknown;
   double low = kUnknown;
   double high = kUnknown;
-  /// The same times `factor` > 0.
+  /// Scales the estimate by `factor` > 0.
   [[nodiscard]] Estimate times(double factor) const { return {value * factor, low * factor, high * factor}; }
 };
 
-/// The value below which `part` of the samples lie; 0 for none.
+/// The quantile at the fraction `part`; 0 if there are no samples.
 [[nodiscard]] double quantile(std::span<const double> samples, double part);
 [[nodiscard]] inline double median(std::span<const double> samples) { return quantile(samples, 0.5); }
 
-/// The chance that |T| exceeds `t` for Student's distribution with `freedom` >= 1.
+/// P(
+/// T
+///  > t) for Student's t-distribution with `freedom` >= 1 degrees of freedom.
 [[nodiscard]] double student_tail(double t, double freedom);
-/// The t that |T| exceeds with chance 0.05.
+/// The two-sided critical value of t at significance level 0.05.
 [[nodiscard]] double student_limit(double freedom);
 
-/// Geometric mean of positive values with Student's interval. For a ratio of two configurations give the
-/// ratios of launches that were neighbours in time: what slows both cancels.
+/// Geometric mean of positive values with a t-interval. To compare two configurations, pass the ratios of
+/// launches that ran close together in time, so that common slowdowns cancel.
 [[nodiscard]] Estimate geometric_mean(std::span<const double> values);
 
-/// The mean, with Student's interval, of differences, which may be negative.
+/// Arithmetic mean with a t-interval, for values that may be negative, such as differences.
 [[nodiscard]] Estimate arithmetic_mean(std::span<const double> values);
 
-/// The mean of `after` less that of `before` with Welch's interval, for which each needs two values that
-/// differ.
+/// mean(after) - mean(before) with Welch's interval, which needs two distinct values in each group.
 [[nodiscard]] Estimate difference_of_means(std::span<const double> before, std::span<const double> after);
-/// The same of positive values as a ratio: of geometric means, `after` / `before`.
+/// The same for the ratio of geometric means of positive values, `after` / `before`.
 [[nodiscard]] Estimate ratio_of_means(std::span<const double> before, std::span<const double> after);
 
 /// The serial fraction that a speed-up on `ranks` times as many ranks implies (Karp and Flatt, 1990). NaN for
 /// one rank.
 [[nodiscard]] double serial_fraction(double speedup, double ranks);
 
-/// How many steps at the start are left out: at least 10, then in blocks of 10 until a block's median is
-/// within 1 %, or within its own noise, of the steps after it. At most half of them.
+/// The number of warm-up steps to exclude: at least 10, then blocks of 10 until a block's median is within 1
+/// %, or within its own noise, of the remaining steps. At most half of all steps.
 [[nodiscard]] std::size_t warm_up(std::span<const double> steps);
 
-/// Positions of values so far from the median that chance hardly explains them: by more than 5 %, and by five
-/// standard deviations as the median deviation tells them. Needs four values.
+/// Indices of values that differ from the median by more than 5 % and by five standard deviations, estimated
+/// from the median absolute deviation. Needs at least four values.
 [[nodiscard]] std::vector<std::size_t> outliers(std::span<const double> values);
 
-/// Whether a machine grew slower or faster while it was measured. `series` holds the values of each
+/// Whether the machine became slower or faster during the measurement. `series` contains the values of each
 /// configuration by round; each is compared with its own mean.
 struct Drift {
   double change = 0;  ///< from the first to the last round: 0.1 is 10 % slower
-  double chance = 1;  ///< that a steady machine shows as much
+  double chance = 1;  ///< p-value for the hypothesis of no drift
 };
 [[nodiscard]] Drift drift(const std::vector<std::vector<double>>& series);
 

@@ -1,7 +1,8 @@
-// What a study says: speed-up and efficiency with their confidence, and the factors that efficiency is made
-// of, in the words of the POP centre of excellence (https://pop-coe.eu): parallel efficiency = load balance x
-// communication efficiency; global efficiency = parallel x computation efficiency. Waiting for samples is a
-// factor of its own here. Parallel efficiency is the share of a step in which the average rank works.
+// Analysis of a scaling study: speed-up and efficiency with confidence intervals, and the efficiency factors
+// defined by the POP centre of excellence (https://pop-coe.eu): parallel efficiency = load balance x
+// communication efficiency; global efficiency = parallel x computation efficiency. Waiting for data is an
+// additional factor here. Parallel efficiency is the fraction of a step that the average rank spends
+// computing.
 #pragma once
 
 #include <string>
@@ -12,15 +13,15 @@
 
 namespace lockstep::scaling {
 
-/// Below this a factor needs a look.
+/// Factors below this threshold are flagged.
 inline constexpr double kGoodEfficiency = 0.8;
 
-/// Each between 0 and 1, but computation, which caches can raise above 1. NaN: nothing was traced.
+/// Each is between 0 and 1, except that cache effects can raise computation above 1. NaN without traces.
 struct Factors {
-  double communication = kUnknown;  ///< time until the last rank came to the sums / step
-  double load_balance = kUnknown;   ///< time until the average rank came / until the last one
-  double data_supply = kUnknown;    ///< what the average rank works of that time
-  double computation = kUnknown;    ///< work of a sample at the reference / here
+  double communication = kUnknown;  ///< time until the last rank reaches the all-reduce / step time
+  double load_balance = kUnknown;   ///< mean arrival time at the all-reduce / latest arrival time
+  double data_supply = kUnknown;    ///< mean compute time / mean arrival time
+  double computation = kUnknown;    ///< compute time per sample at the reference / at this point
   [[nodiscard]] double parallel() const { return load_balance * communication * data_supply; }
   [[nodiscard]] double global() const { return parallel() * computation; }
 };
@@ -29,28 +30,29 @@ struct Row {
   const Curve* curve = nullptr;
   const Point* point = nullptr;
   bool reference = false;
-  /// Ranks do not leave each step together, as under all rules of synchronisation but `bulk`: traces tell no
-  /// waits and no factors.
+  /// Ranks do not finish each step together (any synchronisation rule except `bulk`), so traces yield no wait
+  /// times or efficiency factors.
   bool apart = false;
   double ratio = 1;          ///< ranks / ranks of the reference
   Estimate step_ms;          ///< over launches
   double p95_ms = 0;         ///< mean over launches
-  double samples_per_s = 0;  ///< by step_ms
-  Estimate speedup;          ///< samples a second against the reference
+  double samples_per_s = 0;  ///< derived from step_ms
+  Estimate speedup;          ///< throughput relative to the reference
   Estimate efficiency;       ///< speedup / ratio
-  Estimate serial_fraction;  ///< Karp and Flatt's
-  Estimate exposed_ms;       ///< what sending gradients costs a step; see Launch
+  Estimate serial_fraction;  ///< Karp-Flatt metric
+  Estimate exposed_ms;       ///< exposed communication time per step; see Launch
   Factors factors;
-  Waits waits;  ///< mean over launches, as what follows
+  Waits waits;  ///< this and the following fields are means over launches
   Phases phases;
   double traced_ms = 0;
   double least_work_ms = 0;
-  double other_cores = 0, idle_cores = 0;  ///< of the machine: see Launch
-  double extra_work_ms = 0;  ///< the average rank works so much longer than its samples took at the reference
+  double other_cores = 0, idle_cores = 0;  ///< see Launch
+  double extra_work_ms =
+      0;  ///< extra compute time of the average rank over the same samples at the reference
 };
 
-/// A row for each point with launches, curve by curve. Lends the study. A curve without its reference has no
-/// rows.
+/// One row per point with launches, curve by curve. The rows point into `study`. A curve whose reference was
+/// not measured has no rows.
 [[nodiscard]] std::vector<Row> rows_of(const Study& study);
 
 /// Means over the launches; empty: nothing was traced.

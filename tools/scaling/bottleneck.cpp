@@ -26,8 +26,7 @@ double work_ms(const Row& row) { return row.traced_ms - row.waits.all(); }
 
 /// "12.3 ms of a step of 60 ms (21 %)".
 std::string part_text(const Row& row, double ms) {
-  return fmt::format("{:.3g} ms of a step of {:.3g} ms ({:.0f} %)", ms, row.traced_ms,
-                     100 * ms / row.traced_ms);
+  return fmt::format("{:.3g} ms of a {:.3g} ms step ({:.0f} %)", ms, row.traced_ms, 100 * ms / row.traced_ms);
 }
 
 /// What the last rank waits for its samples.
@@ -41,8 +40,8 @@ bool starved(const Row& first, const Row& row) {
 
 std::string slow_loader(const Row& row) {
   return fmt::format(
-      "a slow loader. Ranks wait for samples, {}. Try more readers (data.threads=4), a larger "
-      "data.cache_mb, or a copy on each node's disk (data.stage_in).",
+      "slow data loading. Ranks wait for data for {}. Try more loader threads (data.threads=4), a larger "
+      "data.cache_mb, or a copy on each node's local disk (data.stage_in).",
       part_text(row, late_samples_ms(row)));
 }
 
@@ -50,9 +49,9 @@ std::string uneven_samples(const Row& row) {
   const std::vector<RankWork> ranks = ranks_of(*row.point);
   const auto late = std::ranges::max_element(ranks, {}, &RankWork::samples_ms);
   return fmt::format(
-      "uneven samples. Some take longer to load than others, and all ranks wait for the one that loads them: "
-      "{}. Rank {} waits longest for its samples, {:.3g} ms a step. Store all samples alike, or deal them "
-      "anew each epoch (data.sharding=global).",
+      "uneven data loading. Some samples take longer to load than others, and all ranks wait for the rank "
+      "that loads them: {}. Rank {} waits longest for data, {:.3g} ms per step. Store all samples in the "
+      "same format, or reshuffle them across ranks each epoch (data.sharding=global).",
       part_text(row, row.waits.uneven_samples), late - ranks.begin(), late->samples_ms);
 }
 
@@ -63,8 +62,8 @@ bool crowded(const Row& row) {
 
 std::string other_programs(const Row& row, const std::string& cost) {
   return fmt::format(
-      "other programs. They kept {:.1f} cores of the machine busy, and {:.1f} were left for {}. {}. Measure "
-      "again when they are done.",
+      "other programs. They kept {:.1f} cores of the machine busy, leaving {:.1f} for {}. {}. Measure again "
+      "when they have finished.",
       row.other_cores, row.idle_cores, ranks_text(row.point->ranks), cost);
 }
 
@@ -77,58 +76,57 @@ std::string slow_rank(const Row& row) {
   const std::string cost = part_text(row, lateness_ms(row));
   if (late->last >= kMostly)
     return fmt::format(
-        "a slow rank. Rank {} comes last in {:.0f} % of the steps, and the others wait for it, up to {}. "
-        "Look at "
-        "its node with `lockstep doctor`.",
+        "a straggler. Rank {} is the slowest in {:.0f} % of the steps, and the others wait for it for up to "
+        "{}. Check its node with `lockstep doctor`.",
         late - ranks.begin(), 100 * late->last, cost);
-  const std::string late_in_turn = "Ranks are late in turn, each in other steps, and wait up to " + cost;
+  const std::string late_in_turn =
+      "The slowest rank changes between steps, and the others wait for up to " + cost;
   if (crowded(row)) return other_programs(row, late_in_turn);
-  return "work that varies from step to step. " + late_in_turn +
+  return "compute time that varies from step to step. " + late_in_turn +
          ". Look for other programs on the cores of some ranks.";
 }
 
 std::string small_batch(const Row& row, double cost) {
   return fmt::format(
-      "a batch too small. With {:g} samples a rank computes for {:.3g} ms a step, and loses {:.3g} ms to "
-      "messages, barriers and the update, which cost as much however small the batch is. Try a larger "
-      "batch.global, with a rate to match.",
+      "the batch is too small. With {:g} samples, each rank computes for {:.3g} ms per step and spends "
+      "{:.3g} ms on fixed overhead (message latency, barriers and the optimizer step). Try a larger "
+      "batch.global, and scale the learning rate to match.",
       samples_a_rank(row), work_ms(row), cost);
 }
 
 std::string slow_sums(const Row& row) {
-  std::string text = "slow communication. Ranks wait for sums, " + part_text(row, row.waits.communication);
+  std::string text = "slow communication. The all-reduce wait is " + part_text(row, row.waits.communication);
   if (std::isfinite(row.exposed_ms.value))
-    text += "; without sending gradients a step is " + estimate_text(row.exposed_ms) + " ms shorter";
+    text += "; without gradient communication, a step is " + estimate_text(row.exposed_ms) + " ms shorter";
   const double wire = row.point->launches.front().wire_bytes;
   if (wire > 0 && row.phases.communication > 0)
     text += fmt::format(". Rank 0 sends {:.3g} MB in {:.3g} ms", wire / 1e6, row.phases.communication);
   return text +
-         ". Measure the link with `lockstep doctor`. Try larger batches, other schedules "
-         "(--sweep allreduce.name=ring,halving_doubling), a compressor (compress.name=int8) or fewer "
-         "exchanges "
-         "(sync.name=local_sgd).";
+         ". Measure the network with `lockstep doctor`. Try larger batches, other all-reduce algorithms "
+         "(--sweep allreduce.name=ring,halving_doubling), gradient compression (compress.name=int8) or less "
+         "frequent synchronisation (sync.name=local_sgd).";
 }
 
 /// One rank sends nothing: what it waits for are its own threads.
 std::string few_cores(const Row& row) {
-  const std::string cost =
-      "One rank sends nothing, yet it waits for its own threads, " + part_text(row, row.waits.communication);
+  const std::string cost = "A single rank does not communicate, but it waits for its own threads for " +
+                           part_text(row, row.waits.communication);
   if (crowded(row)) return other_programs(row, cost);
-  return "threads that wait for a core. " + cost + ". Give each rank another core.";
+  return "too few cores for the threads. " + cost + ". Give each rank another core.";
 }
 
 std::string slow_work(const Row& first, const Row& row) {
   const std::string cost =
-      fmt::format("The samples of a rank take {:.3g} ms longer than on {} (+{:.0f} %)", row.extra_work_ms,
-                  ranks_text(first.point->ranks), 100 * (1 / row.factors.computation - 1));
+      fmt::format("Each rank takes {:.3g} ms longer to compute its samples than on {} (+{:.0f} %)",
+                  row.extra_work_ms, ranks_text(first.point->ranks), 100 * (1 / row.factors.computation - 1));
   if (crowded(row)) return other_programs(row, cost);
   if (samples_a_rank(row) < samples_a_rank(first))
     return fmt::format(
-        "slower computing. {}: its batch is smaller, {:g} samples instead of {:g}, or ranks share cores and "
-        "memory. Weak scaling tells which (--mode both).",
+        "slower computation. {}: either the smaller batch per rank ({:g} samples instead of {:g}) is less "
+        "efficient, or ranks compete for cores and memory. Add weak scaling to find out which (--mode both).",
         cost, samples_a_rank(row), samples_a_rank(first));
-  return "ranks that share cores, caches or memory. " + cost +
-         ". Try fewer ranks a node, or bind each to cores of its own.";
+  return "contention for cores, caches or memory bandwidth. " + cost +
+         ". Try fewer ranks per node, or bind each rank to its own cores.";
 }
 
 }  // namespace
@@ -136,15 +134,16 @@ std::string slow_work(const Row& first, const Row& row) {
 std::string likely_cause(const Row& first, const Row& row) {
   const std::string where =
       fmt::format("{} ({} scaling): ", ranks_text(row.point->ranks), mode_name(row.curve->mode));
-  if (!(row.traced_ms > 0)) return "No traces tell what limits " + where + "the launches left none.";
+  if (!(row.traced_ms > 0))
+    return "Cannot identify the bottleneck on " + where + "the launches wrote no traces.";
   // The work that the quickest rank has, all have.
   const double common = row.extra_work_ms - (work_ms(row) - row.least_work_ms);
   const std::array costs = {row.waits.samples, row.waits.uneven_samples, lateness_ms(row),
                             row.waits.communication, common};
   const auto most = std::ranges::max_element(costs);
   if (*most < kWorthwhile * row.traced_ms)
-    return "Nothing limits " + where + "the largest loss is " + part_text(row, *most) + ".";
-  const std::string start = "Likely cause of lost speed on " + where;
+    return "No bottleneck on " + where + "the largest overhead is " + part_text(row, *most) + ".";
+  const std::string start = "Likely bottleneck on " + where;
   const auto cause = most - costs.begin();
   if (cause == 0 || starved(first, row)) return start + slow_loader(row);
   if (cause == 1) return start + uneven_samples(row);

@@ -1,4 +1,4 @@
-// Why a number of ranks is not as fast as it could be, from what its ranks waited for.
+// Identifies the scaling bottleneck from the wait times of the ranks.
 #pragma once
 
 #include <string>
@@ -7,11 +7,11 @@
 
 namespace lockstep::scaling {
 
-/// Less than this of other programs is what every machine has.
+/// CPU use by other programs below this many cores is normal background load.
 inline constexpr double kFewCores = 0.1;
 
-/// A few sentences: the cause that costs a step the most, the figures that say so, and what to try. `first`
-/// is the reference of `row`, and may be `row` itself.
+/// Describes the largest overhead per step, the evidence for it and what to try. `first` is the reference of
+/// `row`, and may be `row` itself.
 [[nodiscard]] std::string likely_cause(const Row& first, const Row& row);
 
 }  // namespace lockstep::scaling

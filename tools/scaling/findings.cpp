@@ -22,9 +22,9 @@ std::string curve_name(const Curve& curve) {
 }
 
 std::string verdict(const Row& first, const Row& last) {
-  return fmt::format("{}: {} ranks process {} times as many samples a second as {}; efficiency {}.",
+  return fmt::format("{}: {} ranks reach {} times the throughput of {}; efficiency {}.",
                      curve_name(*last.curve), last.point->ranks, estimate_text(last.speedup),
-                     first.point->ranks, estimate_text(last.efficiency));
+                     ranks_text(first.point->ranks), estimate_text(last.efficiency));
 }
 
 /// How much faster `other` is than `base` in the rounds that have both.
@@ -44,13 +44,14 @@ std::string best_setting(const std::vector<const Row*>& last) {
   const std::string where =
       fmt::format("at {} ranks ({} scaling)", base.point->ranks, mode_name(base.curve->mode));
   if (&best == &base)
-    return fmt::format("Of {} settings none beats {} {}.", last.size(), settings_text(base.curve->settings),
-                       where);
+    return fmt::format("None of the {} settings is faster than {} {}.", last.size(),
+                       settings_text(base.curve->settings), where);
   const Estimate faster = gain(*base.point, *best.point);
   const std::string both =
       settings_text(best.curve->settings) + " and " + settings_text(base.curve->settings);
   if (!(faster.low > 1))
-    return fmt::format("{} do not differ for certain {}; more launches may tell.", both, where);
+    return fmt::format("{} do not differ significantly {}; more launches may show a difference.", both,
+                       where);
   return fmt::format("Best of {} settings {}: {}, {} times as fast as {}.", last.size(), where,
                      settings_text(best.curve->settings), estimate_text(faster),
                      settings_text(base.curve->settings));
@@ -82,13 +83,14 @@ void add_drift(const Study& study, const std::vector<std::vector<double>>& serie
   const bool apart = spans_calls(study);
   const Drift change = drift(series);
   if (change.chance < 0.05 && std::abs(change.change) > 0.05)
-    findings.push_back(fmt::format("The machine grew {:.0f} % {} during the study.{}",
-                                   100 * std::abs(change.change), change.change > 0 ? "slower" : "faster",
-                                   apart ? "" : " Speed-ups compare neighbouring launches, so they hold."));
+    findings.push_back(
+        fmt::format("The machine became {:.0f} % {} during the study.{}", 100 * std::abs(change.change),
+                    change.change > 0 ? "slower" : "faster",
+                    apart ? "" : " Speed-ups compare neighbouring launches, so they remain valid."));
   if (apart)
     findings.emplace_back(
-        "Some speed-ups compare launches of several calls of `lockstep scale`, between which the machine may "
-        "have changed. A new folder (--output) measures all of them together.");
+        "Some speed-ups compare launches from different invocations of `lockstep scale`, and the machine may "
+        "have changed in between. Use a new directory (--output) to measure all of them together.");
 }
 
 void add_measurement(const Study& study, std::vector<std::string>& findings) {
@@ -101,14 +103,15 @@ void add_measurement(const Study& study, std::vector<std::string>& findings) {
       others.push_back(launch.other_cores);
     }
     for (const std::size_t odd : outliers(series.back()))
-      findings.push_back(fmt::format("Launch {} on {} was disturbed: {:.3g} ms a step against {:.3g}.",
-                                     point.launches[odd].round + 1, ranks_text(point.ranks),
-                                     series.back()[odd], median(series.back())));
+      findings.push_back(fmt::format(
+          "Launch {} on {} is an outlier: {:.3g} ms per step, compared with a median of {:.3g}.",
+          point.launches[odd].round + 1, ranks_text(point.ranks), series.back()[odd], median(series.back())));
   }
   if (const double cores = arithmetic_mean(others).value; cores > kFewCores)
-    findings.push_back(fmt::format(
-        "Other programs kept {:.1f} cores of the machine busy between launches, and slowed these down.",
-        cores));
+    findings.push_back(
+        fmt::format("Other programs kept {:.1f} cores of the machine busy between launches, which slowed the "
+                    "measured runs.",
+                    cores));
   add_drift(study, series, findings);
   findings.insert(findings.end(), study.notes.begin(), study.notes.end());
 }
@@ -131,8 +134,9 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
   }
   if (std::ranges::any_of(rows, &Row::apart))
     causes.emplace_back(
-        "Only sync.name=bulk has factors of efficiency and a likely cause: under other rules ranks do "
-        "not leave each step together, so traces do not tell who waits for whom.");
+        "Efficiency factors and the likely bottleneck are reported only for sync.name=bulk: with other "
+        "synchronisation rules, ranks do not finish each step together, so traces cannot attribute waiting "
+        "time.");
   add_measurement(study, findings);
   std::ranges::move(causes, std::back_inserter(findings));
   std::ranges::move(words_of(study.outlook), std::back_inserter(findings));

@@ -1,4 +1,4 @@
-// The study in words: how well it scales, what limits it, and which setting to try.
+// The text summary of a study: scaling efficiency, bottlenecks and settings to try.
 #pragma once
 
 #include <string>
@@ -8,9 +8,8 @@
 
 namespace lockstep::scaling {
 
-/// Sentences: how well each setting scales, which one is best, what readers should know of the measurement
-/// (drift, disturbed launches, notes), then for each mode the likely cause of what is lost, and last what
-/// the forecast says of more ranks.
+/// In order: how well each setting scales, the best setting, measurement caveats (drift, outliers, notes),
+/// the likely bottleneck of each mode, and the forecast for more ranks.
 [[nodiscard]] std::vector<std::string> findings_of(const Study& study, const std::vector<Row>& rows);
 
 }  // namespace lockstep::scaling

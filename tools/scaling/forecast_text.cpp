@@ -18,21 +18,21 @@ constexpr double kFelt = 0.05;
 std::string limit_of(const Predicted& point) {
   const double sums = point.step_ms - point.compute_ms, slowest = point.compute_ms - point.even_ms;
   const double most = std::max(sums, slowest);
-  if (most < kFelt * point.step_ms) return "Nothing would limit it";
-  return fmt::format("{} would limit it: {} ms of a step of {} ms ({:.0f} %)",
-                     sums >= slowest ? "Communication" : "The slowest rank, for which all others wait,",
-                     estimate_text({most}), estimate_text({point.step_ms}), 100 * most / point.step_ms);
+  if (most < kFelt * point.step_ms) return "No bottleneck is expected";
+  return fmt::format("{} would be the bottleneck: {} ms of a {} ms step ({:.0f} %)",
+                     sums >= slowest ? "Communication" : "Waiting for stragglers", estimate_text({most}),
+                     estimate_text({point.step_ms}), 100 * most / point.step_ms);
 }
 
 std::string advice_of(const Outlook& outlook, Mode mode) {
   const auto best = std::ranges::find(outlook.alternatives, mode, &Alternative::mode);
   if (best == outlook.alternatives.end()) return "";
   if (best->gain < kWorthTrying)
-    return fmt::format(" No setting is expected to bring 5 % or more; the best of {} is {}.",
+    return fmt::format(" No setting is expected to gain 5 % or more; the best of {} is {}.",
                        std::ranges::count(outlook.alternatives, mode, &Alternative::mode), best->settings);
   return fmt::format(
-      " The setting expected to help most is {}: {:.2f} times as many samples a second. Compare what both "
-      "learn.",
+      " The setting expected to help most is {}: {:.2f} times the throughput. Check its effect on "
+      "convergence.",
       best->settings, best->gain);
 }
 
@@ -41,16 +41,16 @@ std::string advice_of(const Outlook& outlook, Mode mode) {
 std::vector<Table> outlook_tables(const Outlook& outlook) {
   if (outlook.points.empty()) return {};
   Table table{.title = "Forecast, not measured: " + outlook.machine,
-              .headers = {"scaling", "ranks", "batch", "step ms", "samples/s", "speed-up against 1 rank",
-                          "efficiency against 1 rank", "waiting for sums ms", "schedule"}};
+              .headers = {"scaling", "ranks", "batch", "step ms", "samples/s", "speed-up vs 1 rank",
+                          "efficiency vs 1 rank", "all-reduce wait ms", "algorithm"}};
   for (const Predicted& point : outlook.points)
     table.rows.push_back({mode_name(point.mode), fmt::format("{}", point.ranks),
                           fmt::format("{}", point.batch), estimate_text({point.step_ms}),
                           fmt::format("{:.0f}", 1e3 * static_cast<double>(point.batch) / point.step_ms),
                           fmt::format("{:.1f}", point.speedup), fmt::format("{:.2f}", point.efficiency()),
                           estimate_text({point.step_ms - point.compute_ms}), point.schedule});
-  Table others{.title = "What other settings are expected to bring on the most ranks",
-               .headers = {"setting", "scaling", "times as many samples/s"}};
+  Table others{.title = "Expected effect of other settings at the largest number of ranks",
+               .headers = {"setting", "scaling", "relative throughput"}};
   for (const Alternative& each : outlook.alternatives)
     others.rows.push_back({each.settings, mode_name(each.mode), fmt::format("{:.2f}", each.gain)});
   return {table, others};
@@ -62,9 +62,9 @@ std::vector<std::string> words_of(const Outlook& outlook) {
     const auto last = std::find_if(outlook.points.rbegin(), outlook.points.rend(),
                                    [&](const Predicted& point) { return point.mode == mode; });
     if (last == outlook.points.rend()) continue;
-    words.push_back(fmt::format("Forecast for {} ranks ({} scaling): efficiency {:.2f} against 1 rank. {}.{}",
-                                last->ranks, mode_name(mode), last->efficiency(), limit_of(*last),
-                                advice_of(outlook, mode)));
+    words.push_back(fmt::format(
+        "Forecast for {} ranks ({} scaling): efficiency {:.2f} relative to 1 rank. {}.{}", last->ranks,
+        mode_name(mode), last->efficiency(), limit_of(*last), advice_of(outlook, mode)));
   }
   return words;
 }

@@ -9,10 +9,9 @@
 
 namespace lockstep::scaling {
 
-/// Predicted points, and what other settings would bring at the last one. No tables for an empty outlook.
+/// The predicted points, and the expected gain of other settings at the last one. Empty without a forecast.
 [[nodiscard]] std::vector<Table> outlook_tables(const Outlook& outlook);
-/// Sentences: what would limit the last point of each mode, and what the best alternative is expected to
-/// bring.
+/// Describes the expected bottleneck at the last point of each mode and the gain of the best alternative.
 [[nodiscard]] std::vector<std::string> words_of(const Outlook& outlook);
 
 }  // namespace lockstep::scaling

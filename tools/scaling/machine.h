@@ -1,4 +1,4 @@
-// What a study was measured on, in words.
+// Describes the machine that a study runs on.
 #pragma once
 
 #include <string>
@@ -8,7 +8,7 @@ namespace lockstep::scaling {
 
 /// This host: name, processors, memory.
 [[nodiscard]] std::vector<std::string> host_facts();
-/// Cores of this host at the moment; blocks for a third of a second to see.
+/// Current CPU use of this host, in cores. Measuring it blocks for a third of a second.
 struct CoreUse {
   double busy = 0, idle = 0;
 };

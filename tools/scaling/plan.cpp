@@ -92,8 +92,9 @@ void check_period(const Config& config, std::int64_t period, int steps) {
   if (period == 1 || 2 * period <= steps) return;
   throw Error(
       Fault::config,
-      fmt::format("sync.name '{}' exchanges every {} steps, but a launch times {}", rule, period, steps),
-      fmt::format("time two exchanges with --steps {}, or lower sync.period", 2 * period));
+      fmt::format("sync.name '{}' synchronises every {} steps, but each launch measures only {} steps", rule,
+                  period, steps),
+      fmt::format("use --steps {} to cover two synchronisations, or reduce sync.period", 2 * period));
 }
 
 std::vector<std::string> point_settings(const Config& config, const Point& point) {

@@ -1,4 +1,4 @@
-// What a study measures: its points, and how a launch is set up to be timed.
+// Plans a study: its points and the config overrides for timed launches.
 #pragma once
 
 #include <cstdint>
@@ -10,34 +10,34 @@
 
 namespace lockstep::scaling {
 
-/// Behind the timed steps of a launch some are traced, and others measure what sending gradients costs.
+/// The timed steps of a launch are followed by traced steps and by steps that measure exposed communication.
 inline constexpr int kTracedSteps = 12;
-inline constexpr int kComparedSteps = 42;  ///< seven turns: see trainer/run/no_sync_steps.h
+inline constexpr int kComparedSteps = 42;  ///< seven blocks: see trainer/run/no_sync_steps.h
 inline constexpr int kFewestSteps = 30;
 
 struct Wanted {
-  std::vector<int> ranks;  ///< growing; the first is the reference
+  std::vector<int> ranks;  ///< ascending; the first is the reference
   std::vector<Mode> modes;
-  std::int64_t batch = 0;                               ///< global, of the reference
-  std::vector<std::vector<std::string>> settings = {};  ///< of a sweep, a curve each; empty: one curve
+  std::int64_t batch = 0;                               ///< global batch size of the reference
+  std::vector<std::vector<std::string>> settings = {};  ///< sweep settings per curve; empty: one curve
 };
-/// Curves and points without launches. A point that several curves share is measured once: strong and weak
-/// scaling share the reference, and one rank alone does not depend on how ranks communicate.
+/// Curves and points without launches. A point shared by several curves is measured once: strong and weak
+/// scaling share the reference, and a single rank does not depend on communication settings.
 [[nodiscard]] Study plan_study(const Wanted& wanted);
 
-/// Takes over the launches that `before` has of the points that `study` wants; other points of `before` are
-/// kept behind them.
+/// Copies the launches of matching points from `before` into `study`, and appends the other points of
+/// `before`.
 void take_launches(const Study& before, Study& study);
 
-/// Overrides for a launch of `steps` timed steps: each is logged, none is evaluated or saved in between,
-/// rules and compressors work without a warm-up, and the learning rate is that of the recipe's first steps.
+/// Overrides for a launch of `steps` timed steps: log every step, disable intermediate evaluation and
+/// checkpoints, skip the warm-up of synchronisation rules and compressors, and use the learning rate of the
+/// config's first steps.
 [[nodiscard]] std::vector<std::string> timing_settings(const Config& recipe, int steps);
-/// And for one point: its own settings, its samples, and the comparison with steps that send nothing where
-/// `config`, which has the overrides above, says that gradients are sent in each.
+/// Further overrides for one point: its sweep settings and batch size. Adds comparison steps without
+/// communication if `config`, which includes the overrides above, all-reduces gradients in every step.
 [[nodiscard]] std::vector<std::string> point_settings(const Config& config, const Point& point);
 
-/// Throws Fault::config where ranks exchange every `period` steps, too rarely for `steps` timed steps to hold
-/// two exchanges.
+/// Throws Fault::config if `steps` timed steps do not cover two synchronisation periods of `period` steps.
 void check_period(const Config& config, std::int64_t period, int steps);
 
 }  // namespace lockstep::scaling

@@ -115,7 +115,7 @@ Launch read_launch_times(const std::string& directory, int ranks, int timed) {
   steps.resize(std::min(steps.size(), static_cast<std::size_t>(timed)));
   if (steps.empty())
     throw Error(Fault::internal, "the launch in '" + directory + "' logged no steps",
-                "look at launch.log there");
+                "see launch.log in that directory");
   Launch launch = launch_of_steps(steps);
   launch.exposed_ms = exposed_ms;
   std::vector<std::vector<Span>> traces;

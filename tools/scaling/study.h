@@ -1,7 +1,7 @@
-// A scaling study: how long steps took in several launches of each point. scaling.json holds it as one value.
+// A scaling study: step times from several launches of each point, stored in scaling.json.
 //
-// A point is a number of ranks, a global batch and settings; a launch is one start of the program on it, a
-// round a launch of every point. Strong and weak scaling are two selections of points.
+// A point is a rank count, a global batch size and settings. A launch is one run of the program at a point,
+// and a round is one launch of every point. Strong and weak scaling are two selections of points.
 #pragma once
 
 #include <cstdint>
@@ -12,52 +12,51 @@
 
 namespace lockstep::scaling {
 
-/// Where the time of a step goes, in ms on the average rank.
+/// Step time breakdown in ms, averaged over ranks.
 struct Phases {
-  double data = 0;  ///< compute had nothing to do because samples were late
+  double data = 0;  ///< waiting for the data loader
   double forward = 0;
   double backward = 0;
   double update = 0;
-  double exposed = 0;        ///< compute waited for sums
-  double other = 0;          ///< the rest: gaps between kernels, the host
-  double encoding = 0;       ///< by compressors, both ways; beside the others
-  double communication = 0;  ///< the whole of it, hidden or not; beside the others
+  double exposed = 0;        ///< waiting for the all-reduce
+  double other = 0;          ///< the remainder: gaps between kernels, host overhead
+  double encoding = 0;       ///< compression and decompression; overlaps the phases above
+  double communication = 0;  ///< total, hidden or exposed; overlaps the phases above
 };
 
-/// What keeps the average rank from working in a step, in ms. Together with its work they are the step. The
-/// rank that comes last to the sums waits for no other, so what it still waits for them is communication, and
-/// what the others wait longer than it is its lateness.
+/// Idle time of the average rank per step, in ms; idle time + compute time = step time. The last rank to
+/// reach the all-reduce waits for no other rank, so its wait is pure communication. Any additional wait of
+/// the other ranks is attributed to that straggler.
 struct Waits {
   double communication = 0;
-  double samples = 0;         ///< that every rank waited for
-  double uneven_samples = 0;  ///< the last rank waited longer for its samples than others
-  double uneven_work = 0;     ///< the last rank worked longer than the average
+  double samples = 0;         ///< data wait common to all ranks
+  double uneven_samples = 0;  ///< extra data wait of the last rank
+  double uneven_work = 0;     ///< compute time of the last rank above the average
   [[nodiscard]] double all() const { return communication + samples + uneven_samples + uneven_work; }
 };
 
 /// One rank in the traced steps.
 struct RankWork {
-  double busy_ms = 0;     ///< a step, without waits
-  double samples_ms = 0;  ///< it waited for samples
-  double last = 0;        ///< share of the steps in which it came last to the sums
+  double busy_ms = 0;     ///< compute time per step, excluding waits
+  double samples_ms = 0;  ///< data wait
+  double last = 0;        ///< fraction of steps in which it reached the all-reduce last
 };
 
 struct Launch {
   int round = 0;
-  int call = 0;  ///< of `lockstep scale`, counted from 1: those of one follow each other; 0: nobody told
-  /// Of the machine just before, where all ranks are on this one: cores that other programs used, and the
-  /// rest.
+  int call = 0;  ///< invocation of `lockstep scale` (its launches are consecutive), from 1; 0: unknown
+  /// Cores used by other programs and idle cores just before the launch, if all ranks run on this host.
   double other_cores = 0, idle_cores = 0;
-  double step_ms = 0;  ///< median after warm-up; with exchanges every few steps the mean over whole periods
+  double step_ms = 0;  ///< median after warm-up; with periodic synchronisation, the mean over full periods
   double p95_ms = 0;
-  std::int64_t steps = 0;     ///< that were timed
-  std::int64_t left_out = 0;  ///< of the warm-up
-  double wire_bytes = 0;      ///< a step, by rank 0; -1: nobody counts
-  /// What a step takes longer than one that sends no gradients, both measured in turn; NaN: not compared.
+  std::int64_t steps = 0;     ///< timed steps
+  std::int64_t left_out = 0;  ///< excluded warm-up steps
+  double wire_bytes = 0;      ///< sent by rank 0 per step; -1: not counted
+  /// Extra time per step compared with interleaved steps that send no gradients; NaN if not measured.
   double exposed_ms = kUnknown;
-  double traced_ms = 0;         ///< a step while it was traced; 0: no trace
-  std::vector<RankWork> ranks;  ///< of the same steps
-  double least_work_ms = 0;     ///< of the rank that worked least in each
+  double traced_ms = 0;         ///< step time during tracing; 0: no trace
+  std::vector<RankWork> ranks;  ///< from the traced steps
+  double least_work_ms = 0;     ///< compute time of the fastest rank in each step
   Waits waits;
   Phases phases;
 };
@@ -65,7 +64,7 @@ struct Launch {
 struct Point {
   int ranks = 1;
   std::int64_t batch = 0;             ///< global
-  std::vector<std::string> settings;  ///< of a sweep: "allreduce.name=ring"
+  std::vector<std::string> settings;  ///< sweep settings: "allreduce.name=ring"
   std::vector<Launch> launches;
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
@@ -75,63 +74,62 @@ struct Point {
 enum class Mode { strong, weak };
 [[nodiscard]] const char* mode_name(Mode mode);
 
-/// The points of one line of a figure, by growing ranks; the first is the reference.
+/// The points of one line in a chart, by ascending rank count; the first is the reference.
 struct Curve {
   Mode mode = Mode::strong;
   std::vector<std::string> settings;
-  std::vector<std::size_t> points;  ///< positions in the study
+  std::vector<std::size_t> points;  ///< indices into Study::points
 };
 
-/// A point that nobody measured.
+/// A forecast point.
 struct Predicted {
   Mode mode = Mode::strong;
   int ranks = 1;
   std::int64_t batch = 0;  ///< global
-  std::string schedule;    ///< the fastest
+  std::string schedule;    ///< the fastest all-reduce algorithm
   double step_ms = 0;
   double compute_ms = 0;  ///< of the slowest rank
   double even_ms = 0;     ///< of the average rank
-  double speedup = 1;     ///< against one rank
+  double speedup = 1;     ///< relative to one rank
   [[nodiscard]] double efficiency() const { return speedup / ranks; }
 };
 
-/// The same point as the last of a mode, with other settings.
+/// The last point of a mode with different settings.
 struct Alternative {
   Mode mode = Mode::strong;
   std::string settings;
-  double gain = 1;  ///< times as many samples a second
+  double gain = 1;  ///< relative throughput
 };
 
 struct Outlook {
-  std::string machine;  ///< the link and nodes that it assumes
+  std::string machine;  ///< the assumed network and nodes
   std::vector<Predicted> points;
   std::vector<Alternative> alternatives;  ///< the best first
-  std::vector<std::string> notes;         ///< what it is for, and what could not be forecast
+  std::vector<std::string> notes;         ///< scope and limitations of the forecast
 };
 
 struct Study {
-  std::string recipe;                ///< its name
-  std::string config;                ///< every setting in force
-  std::string launcher;              ///< what started the ranks, with its options; empty: nobody told
-  std::vector<std::string> machine;  ///< host, build and what the launches said of themselves, a line each
-  std::vector<std::string> notes;    ///< sentences on how it was measured that readers should know
+  std::string recipe;                ///< config name
+  std::string config;                ///< the resolved config
+  std::string launcher;              ///< launcher command with its options; empty: unknown
+  std::vector<std::string> machine;  ///< host, build and details reported by the launches, one per line
+  std::vector<std::string> notes;    ///< caveats about the measurement
   std::vector<Curve> curves;
   std::vector<Point> points;
-  Outlook outlook;  ///< empty: nobody asked for a forecast
-  /// Adds to `machine` what it does not say yet: launches on other hosts have other facts.
+  Outlook outlook;  ///< empty if no forecast was requested
+  /// Appends new lines to `machine`; launches on other hosts report different details.
   void add_facts(const std::vector<std::string>& facts);
-  void add_note(const std::string& note);  ///< once; nothing for an empty one
+  void add_note(const std::string& note);  ///< ignores duplicates and empty strings
 };
 
-/// The rule of synchronisation of a point; `recipe`: that of the recipe, which sweeps change.
+/// The synchronisation rule of a point. `recipe` is the rule in the config, which a sweep may override.
 [[nodiscard]] std::string sync_rule(const Point& point, const std::string& recipe);
 /// "1 rank", "2 ranks".
 [[nodiscard]] std::string ranks_text(int ranks);
-/// "allreduce.name=ring, compress.name=int8"; empty for the recipe as it is.
+/// "allreduce.name=ring, compress.name=int8"; empty for the unmodified config.
 [[nodiscard]] std::string settings_text(const std::vector<std::string>& settings);
 
-/// The document that scaling.json holds, and back. The reader throws Fault::config for anything else; `file`
-/// names it there.
+/// Serialise and parse scaling.json. The parser throws Fault::config, naming `file`, for invalid input.
 [[nodiscard]] std::string study_text(const Study& study);
 [[nodiscard]] Study read_study(const std::string& text, const std::string& file);
 

@@ -235,8 +235,8 @@ Study read_study(const std::string& text, const std::string& file) {
   try {
     return study_of(parse_json<Json>(text));
   } catch (const Json::exception&) {
-    throw Error(Fault::config, "'" + file + "' holds no scaling study",
-                "name the folder or the scaling.json that `lockstep scale` wrote");
+    throw Error(Fault::config, "'" + file + "' does not contain a scaling study",
+                "pass the directory or the scaling.json that `lockstep scale` wrote");
   }
 }
 

@@ -42,22 +42,22 @@ std::string speed_figures(const std::vector<Row>& rows) {
     full.marks.push_back({each, {.value = 1}});
   }
   LineChart speed{
-      .title = "Speed-up", .x_label = "ranks", .y_label = "times the reference", .x_ticks = ticks};
+      .title = "Speed-up", .x_label = "ranks", .y_label = "relative throughput", .x_ticks = ticks};
   speed.lines = lines_of(rows, [](const Row& row) { return row.speedup; });
   speed.lines.push_back(ideal);
   LineChart efficiency{
       .title = "Efficiency", .x_label = "ranks", .y_label = "speed-up / ideal", .x_ticks = ticks};
   efficiency.lines = lines_of(rows, [](const Row& row) { return row.efficiency; });
   efficiency.lines.push_back(full);
-  return html_figure(svg(speed), "Samples a second against the reference; bars: 95 % confidence.") +
-         html_figure(svg(efficiency), "1 is ideal; below 0.8 needs a look.");
+  return html_figure(svg(speed),
+                     "Throughput relative to the reference; error bars show 95 % confidence intervals.") +
+         html_figure(svg(efficiency), "1 is ideal; values below 0.8 are worth investigating.");
 }
 
 std::string phase_figure(const std::vector<Row>& rows) {
-  BarChart chart{
-      .title = "Where a step goes",
-      .unit = "ms, average rank",
-      .parts = {"forward", "backward", "update", "other work", "waiting for sums", "waiting for samples"}};
+  BarChart chart{.title = "Step time breakdown",
+                 .unit = "ms, mean over ranks",
+                 .parts = {"forward", "backward", "update", "other work", "all-reduce wait", "data wait"}};
   std::set<const Point*> shown;
   for (const Row& row : rows) {
     if (std::isnan(row.factors.load_balance) || !shown.insert(row.point).second) continue;
@@ -68,7 +68,8 @@ std::string phase_figure(const std::vector<Row>& rows) {
                      settings.empty() ? "" : " " + settings.substr(settings.find('=') + 1)),
          {phases.forward, phases.backward, phases.update, phases.other, phases.exposed, phases.data}});
   }
-  return html_figure(svg(chart), "Ranks x samples a rank, from traces of the last steps.");
+  return html_figure(
+      svg(chart), "Each bar is labelled ranks x samples per rank. Times come from traces of the last steps.");
 }
 
 std::string launches_text(const Study& study) {
@@ -77,7 +78,7 @@ std::string launches_text(const Study& study) {
     text += fmt::format("{}, batch {}{}:", ranks_text(point.ranks), point.batch,
                         point.settings.empty() ? "" : ", " + settings_text(point.settings));
     for (const Launch& launch : point.launches)
-      text += fmt::format(" {:.4g} ms ({} steps, {} of warm-up left out);", launch.step_ms, launch.steps,
+      text += fmt::format(" {:.4g} ms ({} steps, {} warm-up steps excluded);", launch.step_ms, launch.steps,
                           launch.left_out);
     text += '\n';
   }
@@ -85,13 +86,15 @@ std::string launches_text(const Study& study) {
 }
 
 constexpr auto kMethod = R"(<h2>How it was measured</h2>
-<ul><li>Brackets hold the 95 % confidence interval over launches. Each round starts every point once, in alternating order; ratios compare
-launches of one round.</li>
-<li>A launch counts as its median step after the warm-up.</li>
-<li>Exposed ms is exposed communication: how much longer steps take than others of the same launch that send no gradients.</li>
-<li>Global efficiency is parallel x computation efficiency; parallel efficiency, the share of a step in which the average rank works, is
-load balance x communication x data supply.</li>
-<li>The serial fraction is Karp and Flatt's. Where it grows with the ranks, overhead grows.</li></ul>
+<ul><li>Parentheses show 95 % confidence intervals over launches. Each round launches every configuration
+once, in alternating order; ratios compare launches of the same round.</li>
+<li>The result of a launch is its median step time after warm-up.</li>
+<li>Exposed comm is the communication time that does not overlap with computation. It is measured against
+steps of the same launch that send no gradients.</li>
+<li>Global efficiency = parallel efficiency x computation efficiency. Parallel efficiency, the fraction of a
+step that the average rank spends computing, is load balance x communication x data supply.</li>
+<li>The serial fraction is the Karp-Flatt metric. If it grows with the number of ranks, parallel overhead is
+growing.</li></ul>
 )";
 
 }  // namespace
@@ -105,7 +108,7 @@ std::string study_page(const Study& study, const std::vector<Row>& rows,
   for (const Table& table : outlook_tables(study.outlook)) body += html_table(table);
   body += kMethod;
   body += "<h2>Machine</h2>\n" + html_list(study.machine);
-  body += html_details("every launch", launches_text(study)) + html_details("every setting", study.config);
+  body += html_details("all launches", launches_text(study)) + html_details("all settings", study.config);
   return html_page("Scaling of " + study.recipe, body);
 }
 

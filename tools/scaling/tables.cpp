@@ -18,7 +18,7 @@ bool has_settings(const std::vector<Row>& rows) {
 
 std::string named(const Row& row) {
   const std::string settings = settings_text(row.curve->settings);
-  return settings.empty() ? "as it is" : settings;
+  return settings.empty() ? "baseline" : settings;
 }
 
 std::string factor_text(double factor) {
@@ -27,10 +27,10 @@ std::string factor_text(double factor) {
 }
 
 std::string title_of(Mode mode, const std::vector<Row>& rows) {
-  if (mode == Mode::weak) return "Weak scaling: the batch of a rank stays, the global batch grows";
+  if (mode == Mode::weak) return "Weak scaling: fixed batch size per rank";
   for (const Row& row : rows)
     if (row.curve->mode == mode)
-      return fmt::format("Strong scaling: the global batch stays at {}", row.point->batch);
+      return fmt::format("Strong scaling: fixed global batch size of {}", row.point->batch);
   return "";
 }
 
@@ -81,7 +81,7 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     Table table{.title = title_of(mode, rows),
                 .headers = {"ranks", "batch", "step ms", "samples/s", "speed-up", "efficiency",
-                            "serial fraction", "exposed ms", "launches"}};
+                            "serial fraction", "exposed comm ms", "launches"}};
     if (settings) table.headers.insert(table.headers.begin(), "settings");
     for (const Row& row : rows) {
       if (row.curve->mode != mode) continue;
@@ -99,7 +99,7 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
 }
 
 Table factor_table(const std::vector<Row>& rows) {
-  Table table{.title = "Factors of efficiency (1 is best, ! needs a look)",
+  Table table{.title = "Efficiency factors (1 is ideal, ! marks values below 0.8)",
               .headers = {"scaling", "ranks", "global", "parallel", "computation", "load balance",
                           "communication", "data supply"}};
   const bool settings = has_settings(rows);
@@ -128,7 +128,7 @@ std::string markdown_text(const Study& study, const std::vector<Row>& rows,
   for (const Table& table : speed_tables(rows)) text += "\n" + markdown_table(table);
   if (const Table factors = factor_table(rows); !factors.rows.empty()) text += "\n" + markdown_table(factors);
   for (const Table& table : outlook_tables(study.outlook)) text += "\n" + markdown_table(table);
-  text += "\nIn brackets: 95 % confidence over launches. Measured on:\n\n";
+  text += "\nParentheses show 95 % confidence intervals over launches. Measured on:\n\n";
   for (const std::string& line : study.machine) text += "- " + markdown_cell(line) + "\n";
   return text;
 }

@@ -77,12 +77,12 @@ class Conventions {
     std::vector<std::string> parts;
     if (packing_.scales()) {
       parts.push_back(
-          fmt::format("stored numbers are scaled by {} and shifted by {}", packing_.scale, packing_.offset));
+          fmt::format("stored values are scaled by {} and shifted by {}", packing_.scale, packing_.offset));
     }
-    if (packing_.turn != 0) parts.emplace_back("signs follow _Unsigned");
+    if (packing_.turn != 0) parts.emplace_back("signedness follows the attribute _Unsigned");
     for (const auto& range : packing_.missing)
       parts.push_back(fmt::format("{:g} marks missing elements", range.low));
-    if (limited_) parts.emplace_back("elements outside the valid range are missing");
+    if (limited_) parts.emplace_back("elements outside the valid range are treated as missing");
     return fmt::format("'{}': {}", name, fmt::join(parts, "; "));
   }
 
@@ -93,14 +93,14 @@ class Conventions {
 
   [[nodiscard]] Error wrong(const std::string& what) const {
     return {Fault::data, fmt::format("{}: {}", array_.where(), what),
-            "correct the attribute, for example by ncatted"};
+            "correct the attribute, for example with ncatted"};
   }
 
   [[nodiscard]] std::optional<double> number(const std::string& key) const {
     const auto numbers = file_.numbers(path_, key);
     if (!numbers) return {};
     if (numbers->values.size() == 1 && std::isfinite(numbers->values[0])) return numbers->values[0];
-    throw wrong(fmt::format("{} is {}, not one finite number", key, fmt::join(numbers->values, ", ")));
+    throw wrong(fmt::format("{} is {}, not a single finite number", key, fmt::join(numbers->values, ", ")));
   }
 
   void read_signs() {
@@ -155,12 +155,13 @@ class Conventions {
       if (!numbers) continue;
       const auto& values = numbers->values;
       const bool both = std::string_view(key) == "valid_range";
-      if (values.size() != (both ? 2 : 1)) throw wrong(fmt::format("{} has {} numbers", key, values.size()));
+      if (values.size() != (both ? 2 : 1))
+        throw wrong(fmt::format("{} has the wrong number of values ({})", key, values.size()));
       if (key != std::string_view("valid_max")) narrow(true, values.front(), numbers->real);
       if (key != std::string_view("valid_min")) narrow(false, values.back(), numbers->real);
     }
     const auto [low, high] = packing_.valid;
-    if (low > high) throw wrong("no number lies in the valid range");
+    if (low > high) throw wrong("the valid range is empty");
     const bool is_signed = type_.starts_with('i') != (packing_.turn != 0);
     const double half = is_whole() ? std::ldexp(1.0, bits() - 1) : std::numeric_limits<double>::infinity();
     limited_ = low > (is_signed || is_real() ? -half : 0) || high < (is_signed ? half - 1 : 2 * half - 1);
@@ -223,9 +224,9 @@ void join_conventions(std::vector<TensorSpec>& set, const std::vector<StoredTens
     set[i].missing = set[i].missing || other.missing;
     if (set[i].units.empty() || other.units.empty() || are_same_units(set[i].units, other.units)) continue;
     throw Error(Fault::data,
-                fmt::format("'{}' of '{}' is in '{}', in the files before it in '{}'", other.name, path,
+                fmt::format("'{}' of '{}' has units '{}', but the preceding files use '{}'", other.name, path,
                             other.units, set[i].units),
-                "convert one of them: files of one data set are joined as they are");
+                "convert the files to the same units; Lockstep concatenates them without conversion");
   }
 }
 

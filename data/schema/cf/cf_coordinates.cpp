@@ -47,7 +47,7 @@ std::string time_note(const Hdf5File& file, const std::vector<std::string>& scal
   for (const std::string& scale : scales)
     if (scale != *time) order += "," + name(scale);
   return fmt::format(
-      "'{}' has a sample for each '{}', not for each '{}': `ncpdq -a {} in.nc out.nc` mends it", tensor,
+      "'{}' has one sample per '{}', not per '{}': reorder the axes with `ncpdq -a {} in.nc out.nc`", tensor,
       name(scales.front()), name(*time), order);
 }
 

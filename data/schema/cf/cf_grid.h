@@ -14,7 +14,7 @@ namespace lockstep::data {
 [[nodiscard]] std::optional<Coordinate> read_coordinate(const Hdf5File& file, const std::string& path);
 
 /// Sets tensor.spec.grid if the file describes its axes. Call it before the axes are reordered. The first
-/// `sample_axes` axes of the dataset count samples.
+/// `sample_axes` axes of the dataset index samples.
 void read_grid(StoredTensor& tensor, int sample_axes = 1);
 
 }  // namespace lockstep::data

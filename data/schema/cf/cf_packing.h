@@ -1,4 +1,4 @@
-// How the stored numbers of a CF variable become values, and the reader that does it.
+// Unpacks the stored values of a CF variable.
 #pragma once
 
 #include <cstddef>
@@ -11,7 +11,7 @@
 
 namespace lockstep::data {
 
-/// Numbers from low to high, both included. NaN lies in none.
+/// The closed interval [low, high]. Never contains NaN.
 struct NumberRange {
   double low = -std::numeric_limits<double>::infinity();
   double high = std::numeric_limits<double>::infinity();
@@ -20,7 +20,7 @@ struct NumberRange {
 /// Value = stored * scale + offset, unless the stored number is missing or not valid.
 struct Packing {
   double scale = 1, offset = 0;
-  NumberRange signs;  ///< stored numbers outside have the wrong sign: `turn` is added below, taken off above
+  NumberRange signs;  ///< corrects signedness: `turn` is added below this range and subtracted above it
   double turn = 0;
   NumberRange valid;
   std::vector<NumberRange> missing;
@@ -28,8 +28,8 @@ struct Packing {
   [[nodiscard]] bool scales() const noexcept { return scale != 1 || offset != 0; }
 };
 
-/// Gives rows of `elements` values as `into` (any but f16, bf16 and u16) of rows that `stored` gives as
-/// `from`.
+/// Wraps `stored`, whose rows have `elements` values of dtype `from`, in a reader that unpacks them to dtype
+/// `into` (any except f16, bf16 and u16).
 [[nodiscard]] std::unique_ptr<RowReader> unpack_rows(std::unique_ptr<RowReader> stored,
                                                      const Packing& packing, std::size_t elements, Dtype from,
                                                      Dtype into);

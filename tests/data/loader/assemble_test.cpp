@@ -219,9 +219,8 @@ TEST_F(AssembleFrom, nearest_repeats_and_bilinear_joins_the_coarse_field) {
 TEST_F(AssembleFrom, what_is_no_field_or_does_not_divide_is_refused_with_its_shape) {
   add("target", Shape{2, 6}, std::vector<float>(12));
   add("field", Shape{2, 6, 4}, std::vector<float>(48));
-  EXPECT_TRUE(mentions(refused({{"downsample", "2"}}), "'target' [6] is no field"));
-  EXPECT_TRUE(
-      mentions(refused({{"downsample", "4"}, {"target", "field"}}), "does not divide into squares of 4"));
+  EXPECT_TRUE(mentions(refused({{"downsample", "2"}}), "'target' [6] is not a 2-D field"));
+  EXPECT_TRUE(mentions(refused({{"downsample", "4"}, {"target", "field"}}), "is not divisible by 4"));
   EXPECT_EQ(load({{"downsample", "2"}, {"target", "field"}}).spec().input, (Shape{1, 3, 2}));
 }
 

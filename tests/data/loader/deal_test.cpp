@@ -133,7 +133,7 @@ TEST(RangeSampler, stated_steps_win_over_what_the_samples_give) {
   EXPECT_EQ(Sampler(options).steps_per_epoch(), 3);
   EXPECT_NE(Sampler(options).tail_note().find("4 of 10"), std::string::npos);
   options.steps = 7;
-  EXPECT_NE(Sampler(options).tail_note().find("4 samples are seen twice"), std::string::npos);
+  EXPECT_NE(Sampler(options).tail_note().find("with 4 repeated samples"), std::string::npos);
   EXPECT_EQ(Sampler(options).pick(7, 0).epoch, 1);
 }
 

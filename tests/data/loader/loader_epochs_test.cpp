@@ -249,7 +249,7 @@ TEST(LoaderSpecs, tail_is_told_in_the_loaders_words) {
         .tail_note;
   };
   EXPECT_NE(note(Tail::drop, true).find("5 of 25 samples"), std::string::npos);
-  EXPECT_NE(note(Tail::wrap, true).find("5 samples are seen twice"), std::string::npos);
+  EXPECT_NE(note(Tail::wrap, true).find("with 5 repeated samples"), std::string::npos);
   EXPECT_EQ(note(Tail::drop, false), "");
 }
 

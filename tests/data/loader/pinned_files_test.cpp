@@ -65,7 +65,7 @@ TEST_F(PinnedFilesTest, wrapping_shows_every_sample) {
 TEST_F(PinnedFilesTest, more_ranks_than_files_is_refused) {
   const auto error = error_of([&] { (void)make_loader(*set_, pinned_, {.shard = shard_of(0, 4, 4)}); });
   EXPECT_EQ(error.fault(), Fault::config);
-  EXPECT_TRUE(mentions(error, "4 ranks") && mentions(error, "there are 3")) << error.what();
+  EXPECT_TRUE(mentions(error, "4 ranks") && mentions(error, "and 3 file(s)")) << error.what();
 }
 
 TEST_F(PinnedFilesTest, each_epoch_is_another_order_of_the_same_file) {
@@ -170,7 +170,7 @@ TEST(PinnedTokens, windows_of_tokens_are_refused) {
     (void)make_loader(*set, loader_options({{"sharding", "files"}, {"context", "8"}}), {.microbatch = 2});
   });
   EXPECT_EQ(error.fault(), Fault::config);
-  EXPECT_TRUE(mentions(error, "not windows of tokens")) << error.what();
+  EXPECT_TRUE(mentions(error, "does not support token datasets")) << error.what();
 }
 
 }  // namespace

@@ -200,11 +200,11 @@ TEST(Sampler, no_full_step_is_refused_unless_wrapped) {
 
 TEST(Sampler, tail_note_counts_what_fills_no_step) {
   SamplerOptions options{.samples = 103, .microbatch = 5, .shard = shard_of(0, 1, 4)};
-  EXPECT_NE(Sampler(options).tail_note().find("3 of 103 samples, other ones"), std::string::npos);
+  EXPECT_NE(Sampler(options).tail_note().find("(3 of 103 samples)"), std::string::npos);
   options.shuffle = false;
-  EXPECT_NE(Sampler(options).tail_note().find("3 of 103 samples, the same ones"), std::string::npos);
+  EXPECT_NE(Sampler(options).tail_note().find("3 of 103 samples, always the same ones"), std::string::npos);
   options.tail = Tail::wrap;
-  EXPECT_NE(Sampler(options).tail_note().find("17 samples"), std::string::npos);
+  EXPECT_NE(Sampler(options).tail_note().find("17 repeated samples"), std::string::npos);
   options.samples = 100;
   EXPECT_EQ(Sampler(options).tail_note(), "");
 }

@@ -29,7 +29,7 @@ std::string words(const Comparison& comparison) {
 
 TEST(Comparison, tells_faster_and_better_where_they_are_certain) {
   const Comparison found = compared(side("old", {100, 101, 99}, 0.90), side("new", {150, 152, 148}, 0.93));
-  EXPECT_PRED2(holds, words(found), "new processes 1.500 (");
+  EXPECT_PRED2(holds, words(found), "new has 1.500 (");
   EXPECT_PRED2(holds, words(found), "it is faster");
   EXPECT_PRED2(holds, words(found), "by +0.03 (");
   EXPECT_PRED2(holds, words(found), "it is higher");
@@ -41,9 +41,10 @@ TEST(Comparison, tells_faster_and_better_where_they_are_certain) {
 TEST(Comparison, calls_noise_what_may_be_noise) {
   const std::string text =
       words(compared(side("old", {100, 130, 80}, 0.90), side("new", {105, 135, 85}, 0.9001)));
-  EXPECT_PRED2(holds, text, "the difference may be chance");
-  EXPECT_PRED2(holds, text, "that may be chance");
-  EXPECT_PRED2(holds, words(compared(side("old", {100}, 0.9), side("new", {200}, 0.9))), "do not tell");
+  EXPECT_PRED2(holds, text, "throughput of old: the difference is not statistically significant");
+  EXPECT_PRED2(holds, text, "): the difference is not statistically significant");
+  EXPECT_PRED2(holds, words(compared(side("old", {100}, 0.9), side("new", {200}, 0.9))),
+               "not enough to test for significance");
 }
 
 TEST(Comparison, takes_of_runs_that_are_not_done_their_speed_alone) {
@@ -56,10 +57,10 @@ TEST(Comparison, takes_of_runs_that_are_not_done_their_speed_alone) {
   EXPECT_EQ(found.table.headers[2], "new, mean of 5");
   ASSERT_EQ(found.table.rows.size(), 2U);
   EXPECT_EQ(found.table.rows[0][2], "150");
-  EXPECT_EQ(found.table.rows[1][2], "0.9015 (of 2)");
+  EXPECT_EQ(found.table.rows[1][2], "0.9015 (n = 2)");
   EXPECT_PRED2(holds, words(found),
-               "Runs of new that are not done count for speed alone: new3 (stopped), new4 (running).");
-  EXPECT_FALSE(holds(words(found), "Runs of old"));
+               "Unfinished runs of new count only towards throughput: new3 (stopped), new4 (running).");
+  EXPECT_FALSE(holds(words(found), "Unfinished runs of old"));
 }
 
 /// Those of five runs that reach the target soon must not hide that the others never do.
@@ -87,8 +88,8 @@ TEST(Comparison, times_to_a_target_count_where_all_runs_reached_it) {
 
 TEST(Comparison, warns_of_runs_with_one_seed) {
   const Side varied = side("old", {100, 101}, 0.9), copies = side("new", {100, 101}, 0.9, false);
-  EXPECT_PRED2(holds, words(compared(varied, copies)), "All runs of new have one seed");
-  EXPECT_FALSE(holds(words(compared(varied, varied)), "one seed"));
+  EXPECT_PRED2(holds, words(compared(varied, copies)), "All runs of new use the same seed");
+  EXPECT_FALSE(holds(words(compared(varied, varied)), "same seed"));
 }
 
 TEST(Comparison, names_stay_text_on_the_page) {

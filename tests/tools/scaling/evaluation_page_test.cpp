@@ -33,7 +33,7 @@ TEST(ClassResults, tell_what_a_class_is_taken_for) {
 TEST(EvaluationPart, shows_classes_matrix_and_samples_as_text) {
   const std::string part = evaluation_part(read_text(kSmall), "");
   for (const char* shown :
-       {"Last evaluation: step-5", "75.0 %", "Confusion matrix", "data:image/png;base64,AAAA", "it is cat"})
+       {"Last evaluation: step-5", "75.0 %", "Confusion matrix", "data:image/png;base64,AAAA", "✗ true: cat"})
     EXPECT_NE(part.find(shown), std::string::npos) << shown;
   for (const char* markup : {"<b>dog", "<i>dog", "onerror"})
     EXPECT_EQ(part.find(markup), std::string::npos) << markup;

@@ -20,19 +20,19 @@ void PrintTo(const Cause& cause, std::ostream* out) { *out << cause.name; }
 MadeMachine planted(std::function<MadeWork(int, int)> work) { return {std::move(work), 1}; }
 
 const Cause kCauses[] = {
-    {"none", "Nothing limits 4 ranks", even(80, 1)},
-    {"slow_loader", "a slow loader. Ranks wait for samples, 30 ms of a step of 111 ms (27 %)",
+    {"none", "No bottleneck on 4 ranks", even(80, 1)},
+    {"slow_loader", "slow data loading. Ranks wait for data for 30 ms of a 111 ms step (27 %)",
      planted([](int, int) { return MadeWork{.samples = 30}; })},
-    {"uneven_samples", "uneven samples.",
+    {"uneven_samples", "uneven data loading.",
      planted([](int rank, int step) { return MadeWork{.samples = rank == step % 4 ? 30.0 : 0}; })},
-    {"samples_of_one_rank", "Rank 1 waits longest for its samples, 30 ms a step",
+    {"samples_of_one_rank", "Rank 1 waits longest for data, 30 ms per step",
      planted([](int rank, int) { return MadeWork{.samples = rank == 1 ? 30.0 : 0}; })},
-    {"slow_rank", "a slow rank. Rank 2 comes last in 100 % of the steps",
+    {"slow_rank", "a straggler. Rank 2 is the slowest in 100 % of the steps",
      planted([](int rank, int) { return MadeWork{.work = rank == 2 ? 130.0 : 80}; })},
-    {"uneven_work", "Ranks are late in turn",
+    {"uneven_work", "The slowest rank changes between steps",
      planted([](int rank, int step) { return MadeWork{.work = rank == step % 4 ? 130.0 : 80}; })},
-    {"slow_link", "slow communication. Ranks wait for sums, 50 ms of a step of 130 ms (38 %)", even(80, 50)},
-    {"shared_cores", "ranks that share cores", even(120, 1)},
+    {"slow_link", "slow communication. The all-reduce wait is 50 ms of a 130 ms step (38 %)", even(80, 50)},
+    {"shared_cores", "contention for cores", even(120, 1)},
 };
 
 class Findings : public testing::TestWithParam<Cause> {};
@@ -64,7 +64,7 @@ TEST(SlowLoader, is_the_cause_where_the_reference_already_waits_for_samples) {
                        30};
   });
   const std::string last = findings_of(study, rows_of(study)).back();
-  EXPECT_NE(last.find("a slow loader. Ranks wait for samples, 100 ms"), std::string::npos) << last;
+  EXPECT_NE(last.find("slow data loading. Ranks wait for data for 100 ms"), std::string::npos) << last;
 }
 
 TEST(OtherPrograms, are_the_cause_where_they_leave_too_few_cores) {
@@ -76,7 +76,7 @@ TEST(OtherPrograms, are_the_cause_where_they_leave_too_few_cores) {
     return findings_of(study, rows_of(study)).back();
   };
   EXPECT_NE(last_words(2).find("other programs. They kept 2.0 cores"), std::string::npos) << last_words(2);
-  EXPECT_NE(last_words(60).find("ranks that share cores"), std::string::npos);
+  EXPECT_NE(last_words(60).find("contention for cores"), std::string::npos);
 }
 
 /// A batch of 8 samples that one rank computes in `work` ms, dealt to 4; sums take 1 ms.
@@ -88,11 +88,11 @@ std::string last_words_of_strong_scaling(double work) {
 }
 
 TEST(SmallBatch, is_the_cause_where_a_rank_computes_for_a_moment) {
-  EXPECT_NE(
-      last_words_of_strong_scaling(8).find("a batch too small. With 2 samples a rank computes for 2 ms"),
-      std::string::npos)
+  EXPECT_NE(last_words_of_strong_scaling(8).find(
+                "the batch is too small. With 2 samples, each rank computes for 2 ms"),
+            std::string::npos)
       << last_words_of_strong_scaling(8);
-  EXPECT_NE(last_words_of_strong_scaling(800).find("Nothing limits"), std::string::npos);
+  EXPECT_NE(last_words_of_strong_scaling(800).find("No bottleneck on"), std::string::npos);
 }
 
 /// Ranks that leave steps apart gave a communication factor above 1 and waits below 0.
@@ -105,7 +105,7 @@ TEST(RelaxedRules, have_neither_factors_nor_a_cause) {
   Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
   const std::vector<Row> rows = rows_with(study, "local_sgd");
   EXPECT_EQ(factor_table(rows).rows.size(), 1U) << "one rank alone has no rule";
-  EXPECT_PRED2(holds, findings_of(study, rows).back(), "Only sync.name=bulk has factors");
+  EXPECT_PRED2(holds, findings_of(study, rows).back(), "reported only for sync.name=bulk");
   for (const std::string& finding : findings_of(study, rows)) EXPECT_FALSE(holds(finding, "communication"));
   Study sweep = plan_study({.ranks = {1, 4},
                             .modes = {Mode::weak},
@@ -119,8 +119,9 @@ TEST(Calls, are_told_where_speed_ups_span_them) {
   Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
   measure_made(study, 3, [](const Point&, int) { return even(80); });
   const auto told = [&] {
-    return std::ranges::any_of(findings_of(study, rows_of(study)),
-                               [](const auto& finding) { return holds(finding, "of several calls"); });
+    return std::ranges::any_of(findings_of(study, rows_of(study)), [](const auto& finding) {
+      return holds(finding, "from different invocations");
+    });
   };
   EXPECT_FALSE(told()) << "nobody told the calls";
   for (Point& point : study.points)
@@ -148,8 +149,9 @@ std::string findings_of_sweep(double ring_ms, double noise) {
 
 TEST(Sweeps, the_best_setting_is_named_only_where_it_is_certain) {
   EXPECT_NE(findings_of_sweep(40, 0.01).find("Best of 2 settings"), std::string::npos);
-  EXPECT_NE(findings_of_sweep(49.9, 0.05).find("do not differ for certain"), std::string::npos);
-  EXPECT_NE(findings_of_sweep(60, 0.01).find("none beats allreduce.name=shared"), std::string::npos);
+  EXPECT_NE(findings_of_sweep(49.9, 0.05).find("do not differ significantly"), std::string::npos);
+  EXPECT_NE(findings_of_sweep(60, 0.01).find("None of the 2 settings is faster than allreduce.name=shared"),
+            std::string::npos);
 }
 
 }  // namespace

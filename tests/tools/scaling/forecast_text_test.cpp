@@ -34,17 +34,17 @@ std::string last_words(const Outlook& outlook) { return words_of(outlook).back()
 
 TEST(Outlook, names_what_limits_the_most_ranks_and_the_setting_that_helps) {
   const std::string sums = last_words(made_outlook(50, 100, 1.6));
-  EXPECT_PRED2(holds, sums,
-               "1024 ranks (weak scaling): efficiency 0.50 against 1 rank. Communication would limit it");
+  EXPECT_PRED2(
+      holds, sums,
+      "1024 ranks (weak scaling): efficiency 0.50 relative to 1 rank. Communication would be the bottleneck");
   const std::vector<std::string> headers = outlook_tables(made_outlook(50, 100, 1.6)).front().headers;
-  EXPECT_EQ(std::ranges::count(headers, "efficiency against 1 rank"), 1)
-      << "others are against the first row";
+  EXPECT_EQ(std::ranges::count(headers, "efficiency vs 1 rank"), 1) << "others are against the first row";
   EXPECT_PRED2(holds, sums, "(50 %)");
   EXPECT_PRED2(holds, sums, "compress.name=int8: 1.60 times");
-  EXPECT_PRED2(holds, last_words(made_outlook(80, 82, 1.6)), "The slowest rank");
+  EXPECT_PRED2(holds, last_words(made_outlook(80, 82, 1.6)), "Waiting for stragglers");
   const std::string none = last_words(made_outlook(50, 51, 1.02));
-  EXPECT_PRED2(holds, none, "Nothing would limit it");
-  EXPECT_PRED2(holds, none, "No setting is expected to bring 5 %");
+  EXPECT_PRED2(holds, none, "No bottleneck is expected");
+  EXPECT_PRED2(holds, none, "No setting is expected to gain 5 %");
 }
 
 TEST(Outlook, of_a_study_is_kept_in_its_file) {

@@ -91,7 +91,7 @@ TEST(RunRecord, tells_steps_and_seconds_to_the_target) {
 
 TEST(RunRecord, of_no_run_is_refused) {
   const ScratchDirectory scratch;
-  expect_error(Fault::config, {scratch.path(), "holds no run"},
+  expect_error(Fault::config, {scratch.path(), "is not a run directory"},
                [&] { static_cast<void>(read_run(scratch.path())); });
 }
 

@@ -107,7 +107,7 @@ TEST(StudyPage, needs_no_other_file_and_runs_no_text) {
   const std::string page = study_page(study, rows_of(study), {"<script>alert(1)</script>"});
   for (const char* foreign : {"<script", "<b>made", "src=", "href=", "@import", "url("})
     EXPECT_EQ(page.find(foreign), std::string::npos) << foreign;
-  for (const char* part : {"<svg", "Speed-up", "Efficiency", "Where a step goes", "Strong scaling"})
+  for (const char* part : {"<svg", "Speed-up", "Efficiency", "Step time breakdown", "Strong scaling"})
     EXPECT_NE(page.find(part), std::string::npos) << part;
 }
 
