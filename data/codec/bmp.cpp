@@ -26,7 +26,7 @@ struct BmpFile {
 
   /// A little-endian integer. Throws beyond the end of the file.
   [[nodiscard]] std::uint32_t number(std::size_t at, std::size_t size = 4) const {
-    if (at + size > bytes.size()) throw damaged_image(path, "BMP", "the file ends early");
+    if (at + size > bytes.size()) throw damaged_image(path, "BMP", "unexpected end of file");
     std::uint32_t value = 0;
     while (size > 0) value = value << 8 | std::to_integer<std::uint32_t>(bytes[at + --size]);
     return value;
@@ -101,7 +101,7 @@ std::vector<std::byte> canonical_file(const BmpFile& file) {
   const auto columns = static_cast<std::size_t>(width), lines = static_cast<std::size_t>(height);
   if (compression == kRle8 || compression == kRle4) return expand_rle(file, columns, lines);
   if (start + bmp_stride(columns, bits) * (lines - 1) + (columns * bits + 7) / 8 > file.bytes.size())
-    throw damaged_image(file.path, "BMP", "the file ends early");
+    throw damaged_image(file.path, "BMP", "unexpected end of file");
   std::vector<std::byte> plain = canonical_header(file, bits <= 8);
   const auto pixels = file.bytes.subspan(start);
   plain.insert(plain.end(), pixels.begin(), pixels.end());

@@ -69,12 +69,13 @@ Error foreign(std::span<const std::byte> bytes, const std::string& path) {
   const std::string_view format = image_format(bytes);
   const std::string text(reinterpret_cast<const char*>(bytes.data()), std::min<std::size_t>(bytes.size(), 1));
   if (!format.empty()) {
-    return {Fault::data, fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image but {}", path, format),
+    return {Fault::data,
+            fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image: its format is {}", path, format),
             kConvertImageHint};
   }
-  const char* what = bytes.empty() ? ": it is empty" : text == "<" ? " but a web page or XML" : "";
+  const char* what = bytes.empty() ? ": it is empty" : text == "<" ? ": it is a web page or XML" : "";
   return {Fault::data, fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image{}", path, what),
-          "download it again, or take it out of the folder"};
+          "download it again, or remove it from the directory"};
 }
 
 }  // namespace
@@ -88,13 +89,13 @@ void RowReceiver::typed_row(std::span<const float> pixels, Dtype dtype) {
 }
 
 Error damaged_image(const std::string& path, std::string_view format, std::string_view reason) {
-  return {Fault::data, fmt::format("'{}' is a damaged {} file: {}", path, format, reason),
-          "replace it, or take it out of the folder"};
+  return {Fault::data, fmt::format("'{}' is a corrupt {} file: {}", path, format, reason),
+          "replace it, or remove it from the directory"};
 }
 
 Error missing_codec(const std::string& path, std::string_view format, std::string_view package) {
   return {Fault::data, fmt::format("'{}' is a {} image, which this build cannot read", path, format),
-          fmt::format("install {} and build again", package)};
+          fmt::format("install {} and rebuild", package)};
 }
 
 bool flatten_rgba(std::uint8_t* row, std::int64_t width, std::uint8_t background) {
@@ -125,11 +126,11 @@ std::string_view image_format(std::span<const std::byte> bytes) {
 
 void expect_room(const std::string& path, std::int64_t height, std::int64_t width, std::int64_t bytes) {
   if (bytes <= kMostImageBytes) return;
-  throw Error(
-      Fault::data,
-      fmt::format("'{}' of {} x {} pixels takes {:.1f} GB to decode, and {:.1f} are allowed", path, width,
-                  height, static_cast<double>(bytes) / 1e9, static_cast<double>(kMostImageBytes) / 1e9),
-      "save it without interlacing or progressive coding, or cut it into tiles");
+  throw Error(Fault::data,
+              fmt::format("'{}' ({} x {} pixels) needs {:.1f} GB of memory to decode; the limit is {:.1f} GB",
+                          path, width, height, static_cast<double>(bytes) / 1e9,
+                          static_cast<double>(kMostImageBytes) / 1e9),
+              "save it without interlacing or progressive coding, or cut it into tiles");
 }
 
 ImageTraits decode_rows(std::span<const std::byte> bytes, const std::string& path, std::uint8_t background,

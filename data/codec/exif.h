@@ -1,4 +1,4 @@
-// The one field of EXIF that changes what is seen: how the camera was held.
+// Reads the EXIF orientation tag, the only EXIF field that affects how an image is displayed.
 #pragma once
 
 #include <cstddef>
@@ -6,8 +6,8 @@
 
 namespace lockstep::data {
 
-/// Of a TIFF structure, as EXIF is stored behind its "Exif\0\0": 1 to 8, and 1 when it is damaged or says
-/// nothing. JPEG files carry it in an APP1 marker, PNG files in an eXIf chunk.
+/// Returns the orientation (1 to 8), or 1 if it is missing or corrupt. `tiff` is the TIFF structure after
+/// "Exif\0\0". JPEG stores it in an APP1 marker, PNG in an eXIf chunk.
 [[nodiscard]] int exif_orientation(std::span<const std::byte> tiff);
 
 }  // namespace lockstep::data

@@ -51,7 +51,7 @@ void warn(png_structp codec, png_const_charp what) {
 
 void read(png_structp codec, png_bytep into, std::size_t count) {
   auto& rest = static_cast<Decompressor*>(png_get_io_ptr(codec))->rest;
-  if (count > rest.size()) png_error(codec, "the file ends early");
+  if (count > rest.size()) png_error(codec, "unexpected end of file");
   std::memcpy(into, rest.data(), count);
   rest = rest.subspan(count);
 }
@@ -68,7 +68,7 @@ void read_header(Decompressor& decompressor) {
   decompressor.width = png_get_image_width(codec, decompressor.info);
   const auto stored =
       static_cast<std::size_t>(decompressor.height) * png_get_rowbytes(codec, decompressor.info);
-  if (stored / kMostDeflated > decompressor.rest.size()) png_error(codec, "the file ends early");
+  if (stored / kMostDeflated > decompressor.rest.size()) png_error(codec, "unexpected end of file");
   png_set_expand(codec);
   png_set_gray_to_rgb(codec);
   png_set_add_alpha(codec, 0xffff, PNG_FILLER_AFTER);

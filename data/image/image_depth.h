@@ -12,8 +12,8 @@
 namespace lockstep::data {
 
 struct ImageDepth {
-  Dtype widest = Dtype::u8;  ///< among the files
-  Dtype needed = Dtype::u8;  ///< to store them without losing their contrast
+  Dtype widest = Dtype::u8;  ///< widest type among the files
+  Dtype needed = Dtype::u8;  ///< narrowest type that preserves their contrast
 };
 
 /// Inspects up to `most` evenly spaced files. Unreadable files are ignored.

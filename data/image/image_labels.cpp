@@ -41,10 +41,10 @@ void ImageLabels::add(const LabelList::Entry& entry) {
   const auto [known, is_new] = lines_.try_emplace(key_of(entry.file), Line{entry.label, entry.line, {}});
   if (is_new || known->second.label == entry.label) return;
   throw Error(Fault::data,
-              fmt::format("'{}' gives '{}' two classes, '{}' in line {} and '{}' in line {}", source_,
+              fmt::format("'{}' assigns '{}' to two classes, '{}' in line {} and '{}' in line {}", source_,
                           excerpt(entry.file), excerpt(known->second.label), known->second.number,
                           excerpt(entry.label), entry.line),
-              "an image has one class; keep one of the lines");
+              "remove one of the lines; an image must have exactly one class");
 }
 
 std::string ImageLabels::class_of(const std::string& path) {
@@ -60,8 +60,8 @@ std::string ImageLabels::class_of(const std::string& path) {
   if (!line.image.empty() && line.image != path) {
     throw Error(
         Fault::data,
-        fmt::format("line {} of '{}' stands for both '{}' and '{}'", line.number, source_, line.image, path),
-        "write the folder before the name, or take one of the images away");
+        fmt::format("line {} of '{}' matches both '{}' and '{}'", line.number, source_, line.image, path),
+        "add the directory to the file name in that line, or remove one of the images");
   }
   line.image = path;
   return line.label;

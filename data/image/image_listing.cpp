@@ -67,9 +67,10 @@ void refuse_kinds_of_file(const ImageTree& folder) {
   for (const auto& below : folder.folders)
     if (names_a_kind_of_file(below.name) && below.count() > 0) kinds.push_back(below.name);
   if (kinds.size() < 2) return;
-  throw Error(Fault::data,
-              fmt::format("the folders of '{}' do not look like classes: {}", folder.path, some_of(kinds)),
-              "name the one with the images as input, and say by labels where their classes are");
+  throw Error(
+      Fault::data,
+      fmt::format("the subdirectories of '{}' do not look like classes: {}", folder.path, some_of(kinds)),
+      "pass the image directory as --input and the label list as --labels");
 }
 
 Named Lister::by_folders(const ImageTree& folder) {
@@ -79,7 +80,7 @@ Named Lister::by_folders(const ImageTree& folder) {
     below.each([&](const ImageTree& here, const std::string& image) { named.add(here, image, label); });
   }
   if (!folder.folders.empty() && !folder.images.empty()) {
-    listing_.notes.push_back(fmt::format("images in '{}' but in no class folder are left out: {}",
+    listing_.notes.push_back(fmt::format("skipped images in '{}' that are not in a class directory: {}",
                                          folder.path, some_of(folder.images)));
   }
   return named;
@@ -99,7 +100,7 @@ Named Lister::by_labels(const ImageTree& folder) {
     }
   });
   if (!named.images.empty() && !unnamed.empty()) {
-    listing_.notes.push_back(fmt::format("'{}' gives {} images of '{}' no class, they are left out: {}",
+    listing_.notes.push_back(fmt::format("'{}' has no label for {} images in '{}', which are skipped: {}",
                                          source_, unnamed.size(), folder.path, some_of(unnamed)));
   }
   return named;
@@ -107,11 +108,10 @@ Named Lister::by_labels(const ImageTree& folder) {
 
 /// Test images of competitions are published without classes; others must have them.
 void Lister::note_unlabelled(const ImageTree& folder, const std::string& split) {
-  const std::string what =
-      fmt::format("'{}' has no class folders, and nothing says the classes of its {} images", folder.path,
-                  folder.count());
+  const std::string what = fmt::format("'{}' has no class directories and no labels for its {} images",
+                                       folder.path, folder.count());
   if (split == "test" && folder.count() > 0) {
-    listing_.notes.push_back(what + ": it is left out (--labels can name a list of them)");
+    listing_.notes.push_back(what + ", so it is skipped (use --labels to provide a label list)");
     listing_.has_splits = false;
     return;
   }
@@ -122,19 +122,18 @@ void Lister::note_unlabelled(const ImageTree& folder, const std::string& split) 
     if (!name.empty() && count > 1) classes.push_back(name);
   const std::string by_name =
       classes.size() < 2 ? ""
-                         : fmt::format("; or, if the names begin with the classes ({}), --labels names",
+                         : fmt::format("; if the file names start with the class ({}), use --labels names",
                                        some_of(classes, 3));
-  throw Error(
-      Fault::data, what,
-      "put each class into a folder of its own, or name a list of lines 'file name, class' by --labels" +
-          by_name);
+  throw Error(Fault::data, what,
+              "put each class in its own directory, or use --labels with a file of 'file name, class' lines" +
+                  by_name);
 }
 
 /// Folders are sorted as text, as torchvision does; numbers of a list by their value.
 void Lister::name_classes(const Named& train, bool by_value) {
   auto& names = listing_.class_names;
   for (const auto& [name, number] : train.classes) names.push_back(name);
-  if (names.size() == 1) listing_.notes.push_back("all images are of one class, '" + names[0] + "'");
+  if (names.size() == 1) listing_.notes.push_back("all images belong to one class, '" + names[0] + "'");
   const bool numbers = std::ranges::all_of(names, [](const auto& name) { return whole_number(name) >= 0; });
   if (numbers && by_value) std::ranges::stable_sort(names, {}, whole_number);
   for (const auto& name : names)
@@ -142,7 +141,7 @@ void Lister::name_classes(const Named& train, bool by_value) {
   for (std::size_t i = 0; numbers && i < names.size(); ++i) {
     if (whole_number(names[i]) == static_cast<std::int64_t>(i)) continue;
     listing_.notes.push_back(
-        fmt::format("classes are numbered in the order of their names: label {} is class '{}'", i, names[i]));
+        fmt::format("labels follow the sort order of the class names: label {} is class '{}'", i, names[i]));
     return;
   }
 }
@@ -173,14 +172,15 @@ std::vector<std::int32_t> Lister::numbers_of(const Named& named, const ImageTree
   }
   if (unknown.empty()) return labels;
   if (in_range && unknown.size() == labels.size()) {
-    listing_.notes.push_back(fmt::format("'{}' numbers the classes of training from 0: 0 is '{}'", source_,
-                                         listing_.class_names[0]));
+    listing_.notes.push_back(
+        fmt::format("the labels in '{}' are read as 0-based indices of the training classes: 0 is '{}'",
+                    source_, listing_.class_names[0]));
     return counted;
   }
   throw Error(
       Fault::data,
-      fmt::format("'{}' has other class folders than the training split: {}", folder.path, some_of(unknown)),
-      "every class needs training images; rename, move or remove those");
+      fmt::format("'{}' has classes that are not in the training split: {}", folder.path, some_of(unknown)),
+      "rename, move or remove these classes; every class needs training images");
 }
 
 /// Names the classes that a split has no images of.
@@ -191,7 +191,7 @@ void Lister::note_missing(const ListedSplit& split) {
   for (std::size_t i = 0; i < seen.size(); ++i)
     if (!seen[i]) missing.push_back(listing_.class_names[i]);
   if (missing.empty() || split.images.empty()) return;
-  listing_.notes.push_back(fmt::format("the {} split has no images of {} of {} classes: {}", split.name,
+  listing_.notes.push_back(fmt::format("the {} split has no images for {} of {} classes: {}", split.name,
                                        missing.size(), seen.size(), some_of(missing)));
 }
 
@@ -235,7 +235,7 @@ ImageListing Lister::list(const LabelColumns& columns) {
   for (const auto& split : found.splits) add_split(split);
   std::vector<std::string> kinds;
   for (const auto& [kind, count] : left_out) kinds.push_back(fmt::format("{} x {}", count, kind));
-  if (!kinds.empty()) listing_.notes.push_back("no images, left out: " + some_of(kinds, 10));
+  if (!kinds.empty()) listing_.notes.push_back("skipped non-image files: " + some_of(kinds, 10));
   return std::move(listing_);
 }
 

@@ -1,5 +1,5 @@
-// Which image of a folder belongs to which split and class. Classes are the training split's: its folders, or
-// what a list says of its images. The other splits are read by those names.
+// Assigns the images in a directory to splits and classes. The training split defines the classes, through
+// its subdirectories or a label list. The other splits are matched by class name.
 #pragma once
 
 #include <cstdint>
@@ -23,12 +23,12 @@ struct ListedSplit {
 struct ImageListing {
   std::vector<std::string> class_names;
   std::vector<ListedSplit> splits;  ///< the first is "train"
-  bool has_splits = false;          ///< false: a test split is still to be drawn
-  std::vector<std::string> notes;   ///< what was left out or assumed
+  bool has_splits = false;          ///< false: a test split must still be sampled
+  std::vector<std::string> notes;   ///< what was skipped or assumed
 };
 
-/// `labels` is empty, or what ImageLabels takes. Throws Fault::data when images have no class, or one that
-/// the training split lacks.
+/// `labels` is empty, or a source for ImageLabels. Throws Fault::data if images have no class, or a class
+/// that is not in the training split.
 [[nodiscard]] ImageListing list_images(const std::string& folder, const std::string& labels,
                                        const LabelColumns& columns = {});
 

@@ -33,8 +33,8 @@ void ImageReport::add(const std::string& path, const ImageTraits& traits) {
 
 void ImageReport::add_broken(std::string_view format, const Error& why) {
   const bool known =
-      has_decoder(format) && std::string_view(why.what()).find("is a damaged") != std::string_view::npos;
-  ++kinds_[std::string(format.empty() ? "no image" : known ? "damaged" : format)];
+      has_decoder(format) && std::string_view(why.what()).find("is a corrupt") != std::string_view::npos;
+  ++kinds_[std::string(format.empty() ? "non-image" : known ? "corrupt" : format)];
   if (std::ranges::find(cures_, why.hint()) == cures_.end()) cures_.push_back(why.hint());
   if (reasons_.size() < kMostReasons) reasons_.emplace_back(why.what());
 }
@@ -60,24 +60,24 @@ std::string ImageReport::broken_text(std::string_view separator) const {
 void ImageReport::refuse_broken() const {
   if (kinds_.empty()) return;
   throw Error(Fault::data, broken_text("\n  "),
-              fmt::format("{}; or go on without by --skip-broken", fmt::join(cures_, "; ")));
+              fmt::format("{}; or use --skip-broken to skip unreadable images", fmt::join(cures_, "; ")));
 }
 
 std::vector<std::string> ImageReport::notes(const std::string& background, std::int64_t channels,
                                             Dtype dtype) const {
   const std::array<std::string, kTraits> sentences{
-      channels == 1 ? "" : "are grey and get three equal channels; --channels 1 stores one",
+      channels == 1 ? "" : "are greyscale and were expanded to three channels; --channels 1 stores one",
       "are CMYK and were converted to RGB",
-      "have a palette and were stored as the colours it names",
+      "use a palette and were converted to RGB",
       dtype == Dtype::u8    ? ""
       : dtype == Dtype::u16 ? "are 8-bit and were scaled to 0..65535"
                             : "are 8-bit and keep their range of 0..255",
-      dtype == Dtype::u8 ? "have 16 bits a value and were scaled to 8; --dtype u16 keeps all bits" : "",
+      dtype == Dtype::u8 ? "are 16-bit and were scaled to 8 bits; --dtype u16 keeps all bits" : "",
       "have several pages or frames, of which only the first was imported",
       "have a fourth band that is not alpha and was dropped",
-      fmt::format("are transparent in parts: {} shines through; --background sets it", background),
-      "were turned upright, as their EXIF data says",
-      "made the decoder warn and were kept"};
+      fmt::format("have transparency and were composited onto {}; --background sets the colour", background),
+      "were rotated or flipped according to their EXIF orientation",
+      "were imported despite a decoder warning"};
   std::vector<std::string> notes;
   for (std::size_t i = 0; i < kTraits; ++i) {
     if (seen_.at(i).images == 0 || sentences.at(i).empty()) continue;
@@ -86,8 +86,8 @@ std::vector<std::string> ImageReport::notes(const std::string& background, std::
   }
   if (!empty_.empty())
     notes.push_back(
-        fmt::format("empty files, left out ({}): {}", empty_.size(), some_of(empty_, kMostReasons)));
-  if (!kinds_.empty()) notes.push_back("left out: " + broken_text("; "));
+        fmt::format("skipped empty files ({}): {}", empty_.size(), some_of(empty_, kMostReasons)));
+  if (!kinds_.empty()) notes.push_back("skipped: " + broken_text("; "));
   return notes;
 }
 

@@ -1,4 +1,4 @@
-// Counts what importing changed in images and which could not be read, and says so.
+// Counts and reports the images that an import converted or could not read.
 #pragma once
 
 #include <array>
@@ -16,14 +16,14 @@ namespace lockstep::data {
 class ImageReport {
  public:
   void add(const std::string& path, const ImageTraits& traits);
-  /// `format` is image_format()'s answer.
+  /// `format` is the result of image_format().
   void add_broken(std::string_view format, const Error& why);
-  /// A file of no bytes holds nothing that could be meant; published sets have some.
+  /// Empty files are skipped without an error, because published datasets contain some.
   void add_empty(const std::string& path);
 
-  /// Throws Fault::data naming the first broken images and counting all.
+  /// If any image was unreadable, throws Fault::data with the total count and the first few errors.
   void refuse_broken() const;
-  /// A sentence for each thing that happened. The arguments are the settings.
+  /// One note per kind of conversion or skipped file. The arguments are the import settings.
   [[nodiscard]] std::vector<std::string> notes(const std::string& background, std::int64_t channels,
                                                Dtype dtype) const;
 
@@ -48,9 +48,9 @@ class ImageReport {
   [[nodiscard]] std::string broken_text(std::string_view separator) const;
   std::int64_t images_ = 0;
   std::array<Seen, kTraits> seen_{};
-  std::map<std::string, std::int64_t, std::less<>> kinds_;  ///< of broken images
-  std::vector<std::string> reasons_;                        ///< of the first of them
-  std::vector<std::string> cures_;                          ///< each once
+  std::map<std::string, std::int64_t, std::less<>> kinds_;  ///< unreadable images by kind
+  std::vector<std::string> reasons_;                        ///< the first few error messages
+  std::vector<std::string> cures_;                          ///< without duplicates
   std::vector<std::string> empty_;
 };
 

@@ -46,7 +46,7 @@ std::string kind_of_file(const fs::path& path) {
   if (name.starts_with("._")) return "._* (macOS)";
   if (name == ".DS_Store" || lower(name) == "thumbs.db" || lower(name) == "desktop.ini") return name;
   if (name.starts_with('.')) return "hidden";
-  return path.has_extension() ? "*" + lower(path.extension().string()) : "without an ending";
+  return path.has_extension() ? "*" + lower(path.extension().string()) : "no extension";
 }
 
 class Reader {
@@ -92,9 +92,9 @@ class Reader {
     std::error_code unknown;
     const std::string name = path.filename().string();
     if (name.starts_with('.') || name == "__MACOSX") {
-      ++left_out_["folder " + name];
+      ++left_out_["directory " + name];
     } else if (std::ranges::find(came_through_, fs::canonical(path, unknown)) != came_through_.end()) {
-      ++left_out_["link back to a folder above"];
+      ++left_out_["symbolic link to a parent directory"];
     } else {
       auto below = read(path);
       const bool only_others = below.count() == 0 && !fs::is_empty(path, unknown) && below.folders.empty();

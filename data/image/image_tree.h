@@ -1,5 +1,5 @@
-// The images of a folder and of the folders below it, by name only. What is no image (Thumbs.db, .DS_Store,
-// lists, notes) is left out and counted by its kind.
+// Lists the image file names in a directory tree. Other files (Thumbs.db, .DS_Store, lists, notes) are
+// skipped and counted by kind.
 #pragma once
 
 #include <cstdint>
@@ -12,12 +12,12 @@ namespace lockstep::data {
 struct ImageTree {
   std::string name;
   std::string path;
-  std::vector<ImageTree> folders;   ///< sorted by name; those that hold files but no image are left out
-  std::vector<std::string> images;  ///< names of files, sorted
+  std::vector<ImageTree> folders;   ///< sorted by name; omits those with files but no images
+  std::vector<std::string> images;  ///< sorted file names
 
-  /// Images here and below.
+  /// Number of images, including subdirectories.
   [[nodiscard]] std::int64_t count() const;
-  /// Calls visit(folder, name) for the images here, then for those of the folders below.
+  /// Calls visit(folder, name) for the images in this directory, then for those in subdirectories.
   template <class Visit>
   void each(const Visit& visit) const {
     for (const auto& image : images) visit(*this, image);
@@ -25,14 +25,13 @@ struct ImageTree {
   }
 };
 
-/// What was left out: "Thumbs.db", "*.csv", ... and how many there were.
+/// Number of skipped files by kind: "Thumbs.db", "*.csv", ...
 using LeftOut = std::map<std::string, std::int64_t>;
 
-/// Follows symbolic links, but not back into a folder that it came through. Throws Fault::data when a folder
-/// cannot be read.
+/// Follows symbolic links unless they form a cycle. Throws Fault::data if a directory cannot be read.
 [[nodiscard]] ImageTree read_image_tree(const std::string& path, LeftOut& left_out);
 
-/// "a/cat.0" of "a/cat.0.jpg"; names without an image's ending stay.
+/// "a/cat.0" for "a/cat.0.jpg"; names without an image extension are unchanged.
 [[nodiscard]] std::string without_image_ending(const std::string& path);
 
 /// "a, b, c and 5 more": at most `most` of the names.

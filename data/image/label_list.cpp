@@ -85,7 +85,7 @@ LabelRows read_label_rows(const std::string& path, const ImageLookup& exists) {
   if (best.failure) throw Error(*best.failure);
   if (!best.rows.empty()) return best;
   throw Error(Fault::data,
-              fmt::format("'{}' has no line of a file name and a class: '{}'", path,
+              fmt::format("'{}' has no line with a file name and a class; its first line is '{}'", path,
                           excerpt(start.substr(0, start.find('\n')))),
               "write lines such as 'a.jpg,cat'");
 }
@@ -134,7 +134,7 @@ class LabelTable {
     std::erase_if(rows_, [&](const LabelRow& row) { return !exists(row[file_]); });
     if (rows_.empty())
       throw Error(Fault::data,
-                  fmt::format("'{}': column {} names none of the images", path_, quoted({file_})),
+                  fmt::format("'{}': column {} matches none of the images", path_, quoted({file_})),
                   "select another with --file-column");
     for (const std::string& name : selected.labels) labels_.push_back(column_named(name));
     if (labels_.empty()) labels_ = detect_label_columns();
@@ -323,7 +323,8 @@ class LabelTable {
 
 LabelList read_label_list(const std::string& path, const LabelColumns& columns, const ImageLookup& exists) {
   LabelRows table = read_label_rows(path, exists);
-  if (table.matches == 0) return {.note = fmt::format("'{}' names none of the images and is ignored", path)};
+  if (table.matches == 0)
+    return {.note = fmt::format("'{}' matches none of the images and is ignored", path)};
   return LabelTable(path, std::move(table.rows), columns, exists).list();
 }
 

@@ -67,7 +67,7 @@ void add(std::vector<SplitFolder>& splits, const std::string& split, const Image
     throw Error(
         Fault::data,
         fmt::format("'{}' and '{}' both seem to be the {} split", same->folder->path, folder.path, split),
-        "move one of them away, or both into one folder");
+        "remove one of them, or merge them into one directory");
   }
   splits.push_back({split, &folder});
 }
@@ -115,21 +115,22 @@ void refuse_splits_within(const ImageTree& root) {
   for (const auto& folder : root.folders) {
     const auto splits = splits_among(folder);
     if (splits.empty() || splits[0].split != "train" || is_a_class(folder, splits)) continue;
-    throw Error(
-        Fault::data, fmt::format("'{}' has splits of its own ('{}')", folder.path, splits[0].folder->name),
-        "name that folder as input; or, if it is a class, put it into each split: train/" + folder.name);
+    throw Error(Fault::data,
+                fmt::format("'{}' contains its own splits ('{}')", folder.path, splits[0].folder->name),
+                "pass that directory as --input; if it is a class, move its images into each split: train/" +
+                    folder.name);
   }
 }
 
 /// Says what of the folder is in no split.
 void note_others(SplitFolders& found) {
   if (!found.root->images.empty())
-    found.notes.push_back("images beside the splits are left out: " + some_of(found.root->images));
+    found.notes.push_back("skipped images outside the split directories: " + some_of(found.root->images));
   for (const auto& folder : found.root->folders) {
     const bool known = std::ranges::find(found.splits, &folder, &SplitFolder::folder) != found.splits.end();
     if (known || folder.count() == 0) continue;
-    found.notes.push_back(
-        fmt::format("'{}' is no known split: its images ({}) are left out", folder.path, folder.count()));
+    found.notes.push_back(fmt::format("'{}' is not a recognised split: its images ({}) are skipped",
+                                      folder.path, folder.count()));
   }
 }
 
@@ -159,10 +160,10 @@ SplitFolders find_split_folders(const ImageTree& tree) {
     found.splits = splits_among(*found.root);
   }
   if (found.root != &tree)
-    found.notes.push_back(fmt::format("'{}' was taken for the data set", found.root->path));
+    found.notes.push_back(fmt::format("using '{}' as the dataset root", found.root->path));
   if (is_a_class(*found.root, found.splits)) {
-    found.notes.push_back(
-        fmt::format("'{}' was taken for a class, like the folders beside it", found.splits[0].folder->path));
+    found.notes.push_back(fmt::format("'{}' is treated as a class, like its sibling directories",
+                                      found.splits[0].folder->path));
     found.splits.clear();
   }
   if (found.splits.empty()) {
@@ -170,8 +171,8 @@ SplitFolders find_split_folders(const ImageTree& tree) {
   } else if (found.splits[0].split != "train") {
     throw Error(
         Fault::data,
-        fmt::format("'{}' has a {} split but none to train on", found.root->path, found.splits[0].split),
-        "name the folder of training images 'train'");
+        fmt::format("'{}' has a {} split but no training split", found.root->path, found.splits[0].split),
+        "rename the directory of training images to 'train'");
   } else {
     note_others(found);
   }

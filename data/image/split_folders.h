@@ -1,5 +1,5 @@
-// Finds the folders of training, test and validation images by the names that people give them: train,
-// Training, TRAIN_SET, seg_train, train2017, valid, dev, ...
+// Finds the training, test and validation directories by their common names: train, Training, TRAIN_SET,
+// seg_train, train2017, valid, dev, ...
 #pragma once
 
 #include <string>
@@ -16,20 +16,20 @@ struct SplitFolder {
 };
 
 struct SplitFolders {
-  const ImageTree* root = nullptr;  ///< where the splits or, without any, the classes lie
-  std::vector<SplitFolder> splits;  ///< train, test, validation; empty when there is no train
+  const ImageTree* root = nullptr;  ///< contains the splits, or the classes if there are none
+  std::vector<SplitFolder> splits;  ///< train, test, validation; empty without a training split
   std::vector<std::string> notes;
 };
 
-/// Passes through folders that hold nothing but another one, as unpacked archives do. Throws Fault::data when
-/// two folders are of one split, or when there are others but none to train on.
+/// Descends through directories that contain only one subdirectory, as in extracted archives. Throws
+/// Fault::data if two directories match one split, or if there are splits but no training split.
 [[nodiscard]] SplitFolders find_split_folders(const ImageTree& tree);
 
-/// Passes through folders within a split that only wrap its classes or images ("seg_train/seg_train",
-/// "val/images"). `classes` are those of the training split, once they are known; they wrap nothing.
+/// Descends through wrapper directories within a split ("seg_train/seg_train", "val/images"). `classes` are
+/// the training classes, if known; a class directory is never treated as a wrapper.
 [[nodiscard]] const ImageTree& unwrapped(const ImageTree& folder, const std::vector<std::string>& classes);
 
-/// True for "images", "masks", "annotations" and the like, which name what files are, not a class.
+/// True for names such as "images", "masks" and "annotations", which denote a file type, not a class.
 [[nodiscard]] bool names_a_kind_of_file(const std::string& folder);
 
 }  // namespace lockstep::data

@@ -89,10 +89,10 @@ std::vector<std::byte> read_image(const std::string& path) {
   std::error_code unknown;
   const std::uintmax_t size = std::filesystem::file_size(path, unknown);
   if (!unknown && size > static_cast<std::uintmax_t>(kMostImageBytes)) {
-    throw Error(
-        Fault::data,
-        fmt::format("'{}' has {:.1f} GB, more than an image file may", path, static_cast<double>(size) / 1e9),
-        "cut the image into tiles");
+    throw Error(Fault::data,
+                fmt::format("'{}' is {:.1f} GB, which exceeds the size limit for an image file", path,
+                            static_cast<double>(size) / 1e9),
+                "cut the image into tiles");
   }
   return read_bytes(path);
 }
@@ -103,9 +103,9 @@ ImageTraits load_square(std::span<const std::byte> bytes, const std::string& pat
   ImageTraits traits = decode_rows(bytes, path, form.background, square);
   if (traits.dtype == Dtype::f32 && form.dtype != Dtype::f32) {
     throw Error(Fault::data,
-                fmt::format("'{}' has signed, 32-bit or floating-point values, but the data set stores {}",
+                fmt::format("'{}' has signed, 32-bit or floating-point values, but the dataset stores {}",
                             path, name_of(form.dtype)),
-                "convert the image, or import the data set with --dtype f32");
+                "convert the image, or import the dataset with --dtype f32");
   }
   square.store(traits.orientation, into);
   return traits;

@@ -1,5 +1,5 @@
-// What is stored of an image: the middle square, resized, as planes of u8, u16 or f32. Conversions
-// between u8 and u16 preserve white; f32 keeps the values of the file.
+// Centre-crops and resizes an image to a square, stored as planes of u8, u16 or f32. Conversions between u8
+// and u16 preserve white; f32 keeps the values of the file.
 #pragma once
 
 #include <cstddef>
@@ -13,15 +13,15 @@
 
 namespace lockstep::data {
 
-/// Takes an image row by row and keeps only the square.
+/// Receives an image row by row and keeps only the resized crop.
 class SquareImage final : public RowReceiver {
  public:
-  /// `channels` is 3, or 1 for the brightness (ITU-R BT.601, as Pillow's "L").
+  /// `channels` is 3, or 1 for greyscale (ITU-R BT.601 luma, like Pillow's "L").
   SquareImage(std::int64_t size, std::int64_t channels, Dtype dtype = Dtype::u8);
   void begin(std::int64_t height, std::int64_t width) override;
   void row(const std::uint8_t* pixels) override;
   void typed_row(std::span<const float> pixels, Dtype dtype) override;
-  /// Writes channels x size x size elements, turned upright from an EXIF orientation.
+  /// Writes channels x size x size elements, applying the EXIF orientation.
   void store(int orientation, std::byte* into) const;
 
  private:
@@ -34,10 +34,10 @@ class SquareImage final : public RowReceiver {
   std::optional<Resampler> resampler_;
   std::int64_t next_row_ = 0;
   std::vector<float> line_;    ///< one channel of a row
-  std::vector<float> planes_;  ///< the sums so far
+  std::vector<float> planes_;  ///< resampling accumulators
 };
 
-/// What is stored of every image of a set.
+/// The stored format of all images in a dataset.
 struct SquareForm {
   std::int64_t size = 224;
   std::int64_t channels = 3;
@@ -45,10 +45,10 @@ struct SquareForm {
   Dtype dtype = Dtype::u8;
 };
 
-/// The bytes of an image file. Throws Fault::data when it is missing, or larger than images are.
+/// Reads an image file. Throws Fault::data if it is missing or exceeds the size limit.
 [[nodiscard]] std::vector<std::byte> read_image(const std::string& path);
-/// Writes the upright square of an image. Thread-safe. Throws Fault::data naming `path` as decode_rows()
-/// does, and if the image needs f32 but `form` has an integer type.
+/// Decodes, crops, resizes and orients an image. Thread-safe. Throws Fault::data like decode_rows(), and if
+/// the image needs f32 but `form` has an integer type. Errors include `path`.
 ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareForm& form,
                         std::byte* into);
 

@@ -20,7 +20,7 @@ constexpr Setting kOwnSettings[] = {
     {"train", SettingType::texts, nullptr, "files or globs of training records, raw, .gz or .xz", kPath},
     {"test", SettingType::texts, nullptr, "files or globs of test records", kPath},
     {"variant", SettingType::text, "cifar10",
-     "one label byte of 10 classes, or a coarse and a fine one of 100", "cifar10|cifar100"},
+     "record format; cifar10: one label byte; cifar100: a coarse and a fine label byte", "cifar10|cifar100"},
     {"class_names", SettingType::text, "", "text file with a class name per line; empty: none are stored",
      kPath},
 };
@@ -32,9 +32,10 @@ void write_records(LabelledImageWriter& images, const std::string& path, std::si
   ByteStream stream(path);
   const auto refuse = [&](std::uint64_t bytes) {
     throw Error(Fault::data,
-                fmt::format("'{}' holds {} bytes, not a whole number of records of {}", path, bytes, record),
-                "it is truncated or of another format, such as the Python version; for CIFAR-100 set "
-                "variant: cifar100");
+                fmt::format("'{}' has {} bytes, expected one or more complete records of {} bytes", path,
+                            bytes, record),
+                "check that the file is complete and is the binary version, not the Python version; for "
+                "CIFAR-100 set variant: cifar100");
   };
   if (const auto size = stream.size(); size && (*size == 0 || *size % record != 0)) refuse(*size);
   std::vector<std::byte> pixels;

@@ -31,24 +31,27 @@ namespace {
 constexpr Setting kOwnSettings[] = {
     {"input", SettingType::text, nullptr, "HDF5 file to read", kPath},
     {"tensors", SettingType::texts, "[]",
-     "what becomes which tensor: [field=/trefht] or [image=/x, label=/y]; [field=/t2m+/u10] makes channels; "
-     "not given: the input and target of every split"},
+     "mapping of tensor names to HDF5 datasets: [field=/trefht] or [image=/x, label=/y]; [field=/t2m+/u10] "
+     "stacks channels; if omitted: the input and target of every split"},
     {"sample_axes", SettingType::integer, "1",
-     "leading axes that count samples: 2 for [member, time, latitude, longitude]", "[1,8]"},
-    {"held_back", SettingType::integers, "[]", "places along the first axis that validation gets"},
+     "number of leading axes that index samples: 2 for [member, time, latitude, longitude]", "[1,8]"},
+    {"held_back", SettingType::integers, "[]", "indices along the first axis to hold out for validation"},
     {"validation_fraction", SettingType::real, "0",
-     "part that becomes the validation split: of each class, or without labels the end of the first axis",
+     "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
+     "there are no labels",
      "[0,1)"},
-    {"seed", SettingType::integer, "1", "chooses the samples that validation gets", "[0,inf)"},
-    {"task", SettingType::text, "auto", "without tensors: what the targets are", "auto|classes|numbers"},
-    {"classes", SettingType::integer, "0", "number of classes; 0: as the file tells", "[0,inf)"},
-    {"first_label", SettingType::integer, "0", "number of the first class; 1 for labels from 1 on"},
-    {"ignore_label", SettingType::integer, "-100", "label that does not count, such as 255 in masks"},
-    {"layout", SettingType::text, "auto",
-     "order of the axes of images; auto: names or extents of the axes tell",
+    {"seed", SettingType::integer, "1", "random seed of the validation split", "[0,inf)"},
+    {"task", SettingType::text, "auto",
+     "task type if tensors is omitted; classes: classification; numbers: regression", "auto|classes|numbers"},
+    {"classes", SettingType::integer, "0", "number of classes; 0: infer it from the file", "[0,inf)"},
+    {"first_label", SettingType::integer, "0", "label of the first class; 1 for 1-based labels"},
+    {"ignore_label", SettingType::integer, "-100", "label to ignore, such as 255 in segmentation masks"},
+    {"layout", SettingType::text, "auto", "axis order of images; auto: infer it from the axis names or sizes",
      "auto|channels_first|channels_last"},
     {"unwritten", SettingType::text, "refuse",
-     "parts of datasets that were never written: an error, or read as the fill value", "refuse|fill"},
+     "handling of HDF5 dataset regions that were never written; refuse: report an error; fill: read the fill "
+     "value",
+     "refuse|fill"},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 
@@ -72,8 +75,8 @@ std::pair<std::string, std::string> names_in(const std::string& mapping) {
   }
   const std::string name = mapping.substr(0, equals);
   if (name == "." || name.find('/') != std::string::npos) {
-    throw Error(Fault::config, fmt::format("'{}' cannot name a tensor", name),
-                "name it by a word without '/', for example field=/trefht");
+    throw Error(Fault::config, fmt::format("'{}' is not a valid tensor name", name),
+                "use a name without '/', for example field=/trefht");
   }
   return {name, mapping.substr(equals + 1)};
 }
@@ -122,9 +125,9 @@ StoredTensor open_source(const Hdf5File& file, const std::string& path, const st
   const Hdf5Storage& storage = array.storage();
   if (storage.shape.rank() < sample_axes) {
     throw Error(Fault::data,
-                fmt::format("{} of type {} and shape {} has no {} axes of numbers", array.where(),
-                            storage.type, storage.shape.text(), sample_axes),
-                "choose another dataset or fewer sample_axes");
+                fmt::format("{} of type {} and shape {} has fewer than {} axes", array.where(), storage.type,
+                            storage.shape.text(), sample_axes),
+                "choose another HDF5 dataset or reduce sample_axes");
   }
   return is_class_name(name) && sample_axes == 1 ? open_target(file, path, name, cache)
                                                  : open_tensor(file, path, name, cache, sample_axes);
@@ -187,16 +190,17 @@ std::vector<Source> make_sources(const Hdf5File& file, const Options& settings) 
     const auto is_it = [&](const Source& each) { return each.tensor.spec.name == last.tensor.spec.name; };
     if (std::ranges::count_if(sources, is_it) > 1) {
       throw Error(Fault::config, fmt::format("two datasets are mapped to tensor '{}'", last.tensor.spec.name),
-                  "give each a name of its own");
+                  "give each tensor a unique name");
     }
     if (last.tensor.rows != first.tensor.rows || last.samples() != first.samples()) {
       throw Error(Fault::data,
-                  fmt::format("{} counts {} samples but {} counts {}", last.where, last.samples(),
-                              first.where, first.samples()),
-                  "tensors of one set have one row per sample each");
+                  fmt::format("{} has {} samples but {} has {}", last.where, last.samples(), first.where,
+                              first.samples()),
+                  "select HDF5 datasets whose sample axes have the same sizes");
     }
   }
-  if (sources.empty()) throw Error(Fault::config, "no tensors were named", "set tensors: [field=/dataset]");
+  if (sources.empty())
+    throw Error(Fault::config, "no tensors were specified", "set tensors: [field=/dataset]");
   read_all_labels(sources, settings);
   return sources;
 }
@@ -220,14 +224,17 @@ std::vector<bool> held_back(const Options& settings, const std::vector<Source>& 
   std::vector<bool> held = drawn(settings, sources);
   for (const auto place : settings.integers("held_back")) {
     if (place < 0 || place >= places) {
-      throw Error(Fault::config, fmt::format("held_back names place {} of {}", place, places),
-                  "places count from 0");
+      throw Error(Fault::config,
+                  fmt::format("held_back index {} is out of range for an axis of size {}", place, places),
+                  "use 0-based indices along the first axis");
     }
     held[static_cast<std::size_t>(place)] = true;
   }
   if (std::ranges::find(held, false) == held.end()) {
-    throw Error(Fault::config, fmt::format("all {} places are held back; none is left to train on", places),
-                "hold back fewer");
+    throw Error(
+        Fault::config,
+        fmt::format("all {} indices of the first axis are held out, so the training split is empty", places),
+        "remove indices from held_back, or reduce validation_fraction");
   }
   return held;
 }
@@ -264,8 +271,8 @@ class Copier {
       if (are_numbers_to_predict(source.tensor.spec)) writer_.fact(kNormaliseTarget, 1);
       if (source.gaps == 0) continue;
       writer_.note(
-          fmt::format("'{}': {} elements are missing ({:.2g} % of all); data.missing says what training "
-                      "does with them",
+          fmt::format("'{}': {} elements are missing ({:.2g} % of the total); data.missing controls how "
+                      "training handles them",
                       source.tensor.spec.name, source.gaps,
                       100.0 * static_cast<double>(source.gaps) /
                           static_cast<double>(source.samples() * source.tensor.spec.shape.count())));
@@ -288,9 +295,8 @@ class Copier {
     }
     if (measure && statistics_ && !statistics_->add(blocks_[measured_].data(), samples)) {
       throw Error(
-          Fault::data,
-          fmt::format("{} holds values that are not finite at place {}", sources_[measured_].where, place),
-          "name the value of missing elements in the attribute _FillValue, or replace them before importing");
+          Fault::data, fmt::format("{} contains NaN or Inf at index {}", sources_[measured_].where, place),
+          "declare the missing value in the _FillValue attribute, or replace these values before importing");
     }
     writer_.append(samples, pointers);
   }
@@ -305,8 +311,8 @@ class Copier {
 Written import_hdf5(const Options& settings) {
   if (!settings.given("tensors")) {
     if (!settings.given("sample_axes") && !settings.given("held_back")) return import_samples(settings);
-    throw Error(Fault::config, "sample_axes and held_back need to know which datasets are meant",
-                "name them, for example --tensors '[field=/trefht]'");
+    throw Error(Fault::config, "sample_axes and held_back require tensors to be set",
+                "select the HDF5 datasets, for example --tensors '[field=/trefht]'");
   }
   const auto file = Hdf5File::open(settings.text("input"));
   auto sources = make_sources(file, settings);
@@ -322,6 +328,6 @@ Written import_hdf5(const Options& settings) {
 
 }  // namespace
 
-const DataTool kHdf5Importer{"hdf5", "datasets of any HDF5 file", kSettings, import_hdf5};
+const DataTool kHdf5Importer{"hdf5", "datasets from any HDF5 file", kSettings, import_hdf5};
 
 }  // namespace lockstep::data

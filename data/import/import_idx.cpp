@@ -19,10 +19,10 @@ constexpr std::int64_t kLongestSide = 16384;
 
 constexpr Setting kOwnSettings[] = {
     {"input", SettingType::text, nullptr,
-     "folder with train-images-idx3-ubyte, train-labels-idx1-ubyte and the two t10k files, .gz or not",
+     "directory with train-images-idx3-ubyte, train-labels-idx1-ubyte and the two t10k files, plain or .gz",
      kPath},
-    {"class_names", SettingType::texts, "[]", "names in label order; empty: none are stored"},
-    {"classes", SettingType::integer, "0", "number of classes; 0: the largest label and one", "[0,inf)"},
+    {"class_names", SettingType::texts, "[]", "class names in label order; empty: none are stored"},
+    {"classes", SettingType::integer, "0", "number of classes; 0: the largest label + 1", "[0,inf)"},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 
@@ -33,11 +33,12 @@ struct Idx {
   std::uint64_t elements = 1;  ///< announced
 
   [[nodiscard]] Error bad(const std::string& why) const {
-    return {Fault::data, fmt::format("'{}' {}", stream.path(), why), "download it again and compare sizes"};
+    return {Fault::data, fmt::format("'{}' {}", stream.path(), why),
+            "download it again and check the file size"};
   }
   void expect_size(std::uint64_t held) const {
     if (held != elements)
-      throw bad(fmt::format("should hold {} bytes after its header but holds {}", elements, held));
+      throw bad(fmt::format("should have {} bytes after its header but has {}", elements, held));
   }
   /// The next elements, of which `before` were read. Throws when the file ends too soon or goes on behind the
   /// last.
@@ -62,17 +63,17 @@ Idx open_idx(const std::string& path) {
   if (start.size() < 4 || start[0] != std::byte{0} || start[1] != std::byte{0})
     throw idx.bad("is not an IDX file");
   if (std::to_integer<int>(start[2]) != kUnsignedBytes) {
-    throw idx.bad(fmt::format("holds elements of IDX type {:#04x}; only bytes (0x08) are images or labels",
+    throw idx.bad(fmt::format("has elements of IDX type {:#04x}; only unsigned bytes (0x08) are supported",
                               std::to_integer<int>(start[2])));
   }
   const auto rank = std::to_integer<std::size_t>(start[3]);
   const auto extents = idx.stream.take(4 * rank);
-  if (rank == 0 || extents.size() < 4 * rank) throw idx.bad("ends inside its header");
+  if (rank == 0 || extents.size() < 4 * rank) throw idx.bad("has a truncated header");
   for (std::size_t axis = 0; axis < rank; ++axis)
     idx.extents.push_back(big_endian(extents.data() + 4 * axis));
   for (const std::int64_t extent : idx.extents) {
     if (__builtin_mul_overflow(idx.elements, static_cast<std::uint64_t>(extent), &idx.elements))
-      throw idx.bad(fmt::format("should hold {} bytes, more than there can be", Shape(idx.extents).text()));
+      throw idx.bad(fmt::format("declares the shape {}, which is too large", Shape(idx.extents).text()));
   }
   if (const auto size = idx.stream.size()) idx.expect_size(*size - 4 - extents.size());
   return idx;
@@ -88,7 +89,7 @@ std::string find_file(const std::string& folder, const std::string& name) {
     if (std::filesystem::exists(path, unknown)) return path.string();
   }
   throw Error(Fault::data, fmt::format("'{}' has no file '{}' (nor '{}.gz')", folder, name, name),
-              "name the folder that holds the four IDX files");
+              "set input to the directory that contains the four IDX files");
 }
 
 struct Split {
@@ -102,8 +103,8 @@ Split open_split(const std::string& folder, const std::string& prefix) {
   if (images.extents.size() != 3 || labels.extents.size() != 1) {
     throw Error(
         Fault::data,
-        fmt::format("'{}' has {} axes and '{}' has {}; images have 3 and labels 1", images.stream.path(),
-                    images.extents.size(), labels.stream.path(), labels.extents.size()),
+        fmt::format("'{}' has {} axes and '{}' has {}; expected 3 for images and 1 for labels",
+                    images.stream.path(), images.extents.size(), labels.stream.path(), labels.extents.size()),
         "check that the files were not mixed up");
   }
   if (images.extents[0] != labels.extents[0]) {
@@ -113,8 +114,8 @@ Split open_split(const std::string& folder, const std::string& prefix) {
                 "download both files again");
   }
   if (images.extents[1] > kLongestSide || images.extents[2] > kLongestSide)
-    throw images.bad(fmt::format("announces images of {} x {}, beyond {} a side", images.extents[1],
-                                 images.extents[2], kLongestSide));
+    throw images.bad(fmt::format("declares images of {} x {} pixels; the limit is {} per side",
+                                 images.extents[1], images.extents[2], kLongestSide));
   return {std::move(images), labels.take(0, labels.elements)};
 }
 
@@ -159,6 +160,6 @@ Written import_idx(const Options& settings) {
 
 }  // namespace
 
-const DataTool kIdxImporter{"idx", "MNIST-like IDX files, gzipped or not", kSettings, import_idx};
+const DataTool kIdxImporter{"idx", "MNIST-style IDX files, plain or gzipped", kSettings, import_idx};
 
 }  // namespace lockstep::data

@@ -25,24 +25,28 @@ namespace {
 
 constexpr Setting kOwnSettings[] = {
     {"input", SettingType::text, nullptr,
-     "folder of class folders, or of train, test and validation with class folders in each", kPath},
-    {"size", SettingType::integer, "224", "side of the stored square images", "[1,8192]"},
+     "directory with one subdirectory per class (ImageFolder layout), or with train, test and validation "
+     "directories in that layout",
+     kPath},
+    {"size", SettingType::integer, "224", "height and width of the stored images, in pixels", "[1,8192]"},
     {"labels", SettingType::text, "",
-     "classes of images in no class folder: a file of lines 'file name, class', or 'names' for cat.0.jpg",
+     "labels for images without class directories: a file of 'file name, class' lines, or 'names' to take "
+     "the class from file names such as cat.0.jpg",
      kPath},
     {"label_column", SettingType::texts, "[]",
-     "class column of the label list, by header or position from 1; several: one-hot; empty: detect"},
-    {"file_column", SettingType::text, "", "file name column of the label list; none: detect"},
+     "class column of the label list, by header or 1-based position; several: one-hot; empty: detect"},
+    {"file_column", SettingType::text, "", "file name column of the label list; empty: detect"},
     {"test_fraction", SettingType::real, "0.1",
-     "part of the images that becomes the test split when the folder has no splits of its own", "[0,1)"},
-    {"seed", SettingType::integer, "1", "of the choice of test images", "[0,inf)"},
-    {"channels", SettingType::text, "3", "3: RGB; 1: brightness", "1|3"},
+     "fraction of the images held out as the test split if the input has no split directories", "[0,1)"},
+    {"seed", SettingType::integer, "1", "random seed of the test split", "[0,inf)"},
+    {"channels", SettingType::text, "3", "number of channels; 3: RGB; 1: greyscale", "1|3"},
     {"dtype", SettingType::text, "auto",
      "stored type; auto: u8, u16 for 16-bit images with a narrow range, f32 for signed or float TIFF",
      "auto|u8|u16|f32"},
-    {"background", SettingType::text, "black", "what shines through transparent images", "black|white"},
-    {"skip_broken", SettingType::boolean, "false", "leaves out images that cannot be read, and names them"},
-    {"threads", SettingType::integer, "2", "threads that decode", "[1,256]"},
+    {"background", SettingType::text, "black", "background colour for images with transparency",
+     "black|white"},
+    {"skip_broken", SettingType::boolean, "false", "skip and report images that cannot be read"},
+    {"threads", SettingType::integer, "2", "number of decoding threads", "[1,256]"},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 constexpr std::size_t kBatch = 64;               ///< images decoded together
@@ -125,9 +129,10 @@ void ImagesImporter::draw_test(ImageListing& listing) const {
   if (drawn[1].images.empty()) {
     drawn.pop_back();
   } else {
-    listing.notes.push_back(fmt::format(
-        "the test split was drawn from the images of every class ({} of {}); --test-fraction sets its part",
-        drawn[1].images.size(), held.size()));
+    listing.notes.push_back(
+        fmt::format("the test split was sampled at random from every class ({} of {} images); "
+                    "--test-fraction sets its size",
+                    drawn[1].images.size(), held.size()));
   }
   listing.splits = std::move(drawn);
 }
@@ -217,7 +222,7 @@ Written import_images(const Options& settings) {
 
 }  // namespace
 
-const DataTool kImagesImporter{"images", "a folder of JPEG, PNG, TIFF, WebP or BMP images per class",
+const DataTool kImagesImporter{"images", "JPEG, PNG, TIFF, WebP or BMP images, one directory per class",
                                kSettings, import_images};
 
 }  // namespace lockstep::data

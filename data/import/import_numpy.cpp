@@ -21,14 +21,17 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr Setting kOwnSettings[] = {
-    {"input", SettingType::texts, nullptr, ".npy or .npz files, globs or folders", kPath},
+    {"input", SettingType::texts, nullptr, ".npy or .npz files, globs or directories", kPath},
     {"labels", SettingType::texts, "[]", ".npy files with the labels or targets of the input", kPath},
     {"tensors", SettingType::texts, "[]",
      "arrays to import, such as [input=arr_0, label=arr_1]; empty: all, under their own names"},
     {"validation_fraction", SettingType::real, "0",
-     "fraction of each class for the validation split; without labels, the last samples", "[0,1)"},
-    {"seed", SettingType::integer, "1", "seed of the validation split", "[0,inf)"},
-    {"task", SettingType::text, "auto", "what the targets are; auto: integers are classes",
+     "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
+     "there are no labels",
+     "[0,1)"},
+    {"seed", SettingType::integer, "1", "random seed of the validation split", "[0,inf)"},
+    {"task", SettingType::text, "auto",
+     "task type; classes: classification; numbers: regression; auto: classification for integer targets",
      "auto|classes|numbers"},
     {"classes", SettingType::integer, "0", "number of classes; 0: infer it", "[0,inf)"},
     {"first_label", SettingType::integer, "0", "label of the first class"},
@@ -167,7 +170,7 @@ Written import_numpy(const Options& settings) {
   std::vector<std::string> files = numpy_files(settings.texts("input"));
   std::erase_if(files, [&](const std::string& path) { return std::ranges::count(labels, path) > 0; });
   if (files.empty())
-    throw Error(Fault::config, "no input file was given", "name .npy or .npz files with --input");
+    throw Error(Fault::config, "no input file was given", "pass .npy or .npz files with --input");
   Renaming renaming(settings.texts("tensors"));
   std::vector<NumpyArray> arrays = named_arrays(files, labels.empty() ? "" : "x", renaming);
   for (NumpyArray& array : named_arrays(labels, "y", renaming)) arrays.push_back(std::move(array));

@@ -71,9 +71,10 @@ class SplitCopier {
     if (guessed_) {
       const auto tensors = trained.sample();
       writer_.fact("mean_of", tensors[input_].name);
-      writer_.note(fmt::format(
-          "mean and deviation are those of '{}'; --tensors '[field=/{}]' imports another tensor with its own",
-          tensors[input_].name, tensors.back().name));
+      writer_.note(
+          fmt::format("mean and standard deviation were computed for '{}'; --tensors '[field=/{}]' imports "
+                      "another tensor with its own statistics",
+                      tensors[input_].name, tensors.back().name));
     }
     if (trained.classes() > 0) writer_.fact("classes", trained.classes());
     for (const char* key : kFactsOfSamples)
@@ -93,7 +94,7 @@ class SplitCopier {
     const auto count = static_cast<std::int64_t>(samples.size());
     if (measure && !statistics_->add(pointers[input_], count)) {
       throw Error(Fault::data,
-                  fmt::format("{} or one of the {} behind it holds values that are not finite",
+                  fmt::format("{} or one of the next {} samples contains NaN or Inf",
                               set.where(samples.front()), count),
                   "replace missing values before importing");
     }

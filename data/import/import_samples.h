@@ -1,4 +1,4 @@
-// Imports the splits of an HDF5 file as a recipe would read them, so that importing changes no training.
+// Imports the splits of an HDF5 file as the data loader reads them, so training results do not change.
 #pragma once
 
 #include <span>
@@ -10,10 +10,10 @@
 
 namespace lockstep::data {
 
-/// Writes input and target of every split, found by their usual names. `settings` are the importer's.
+/// Writes the input and target of every split, found by their usual names. Takes the importer's settings.
 [[nodiscard]] Written import_samples(const Options& settings);
 
-/// The tensor that feeds a model: by its name, or because there is no other but a target; -1: nothing tells.
+/// Index of the model input, found by name or as the only tensor other than the target; -1 if unknown.
 [[nodiscard]] int find_input(std::span<const std::string> names);
 
 /// The class of each sample, read from the tensor at `target`.

@@ -18,22 +18,25 @@ namespace {
 constexpr Setting kOwnSettings[] = {
     {"input", SettingType::text, nullptr, "CSV or TSV file, plain or compressed (gzip, xz, zstd)", kPath},
     {"target", SettingType::text, nullptr,
-     "column to predict: its name, or its number where columns have no names"},
-    {"test", SettingType::text, "", "table to test on; none: rows drawn from the input", kPath},
-    {"test_fraction", SettingType::real, "0.2", "part of the rows that is drawn for testing", "[0,1)"},
-    {"seed", SettingType::integer, "1", "of that draw", "[0,inf)"},
+     "column to predict: its name, or its 1-based position if the table has no header"},
+    {"test", SettingType::text, "", "table for the test split; empty: sample rows from the input", kPath},
+    {"test_fraction", SettingType::real, "0.2", "fraction of the rows held out as the test split", "[0,1)"},
+    {"seed", SettingType::integer, "1", "random seed of the test split", "[0,inf)"},
     {"task", SettingType::text, "auto",
-     "what the target holds; auto: words and few whole numbers are classes", "auto|classes|numbers"},
-    {"columns", SettingType::texts, "[]", "columns to learn from; none: all that hold numbers or few words"},
-    {"leave_out", SettingType::texts, "[]", "columns not to learn from"},
-    {"categories", SettingType::texts, "[]", "columns whose numbers are names: codes, months"},
-    {"most_categories", SettingType::integer, "100", "a column of more different words is left out",
-     "[1,1000]"},
-    {"header", SettingType::text, "auto", "whether a row names the columns", "auto|yes|no"},
-    {"delimiter", SettingType::text, "auto", "what parts the cells", "auto|comma|semicolon|tab|pipe"},
-    {"decimal", SettingType::text, "auto", "what parts off decimals", "auto|point|comma"},
+     "task type; classes: classification; numbers: regression; auto: classification if the target is text or "
+     "has few distinct integers",
+     "auto|classes|numbers"},
+    {"columns", SettingType::texts, "[]", "feature columns; empty: all numeric and categorical columns"},
+    {"leave_out", SettingType::texts, "[]", "columns to exclude from the features"},
+    {"categories", SettingType::texts, "[]",
+     "numeric columns to treat as categorical, such as codes or months"},
+    {"most_categories", SettingType::integer, "100",
+     "maximum number of categories per column; columns with more are dropped", "[1,1000]"},
+    {"header", SettingType::text, "auto", "whether the table has a header row", "auto|yes|no"},
+    {"delimiter", SettingType::text, "auto", "column delimiter", "auto|comma|semicolon|tab|pipe"},
+    {"decimal", SettingType::text, "auto", "decimal separator", "auto|point|comma"},
     {"encoding", SettingType::text, "auto",
-     "utf-8, windows-1252, utf-16, ...; auto: as the byte-order mark says, else utf-8"},
+     "text encoding: utf-8, windows-1252, utf-16, ...; auto: from the byte-order mark, otherwise utf-8"},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 constexpr std::size_t kBlockNumbers = std::size_t{1} << 20;  ///< written at a time
@@ -84,7 +87,7 @@ class TableWriter {
     flush();
     for (const std::string& note : encoder.notes()) writer_.note(note);
     if (untold > 0)
-      writer_.note(fmt::format("split '{}' leaves out {} rows without a '{}', the first is row {}", name,
+      writer_.note(fmt::format("split '{}': skipped {} rows with no value for '{}' (first: row {})", name,
                                untold, schema_.target.name, first_untold));
   }
 

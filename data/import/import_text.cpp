@@ -16,20 +16,25 @@ namespace lockstep::data {
 namespace {
 
 constexpr Setting kOwnSettings[] = {
-    {"input", SettingType::texts, nullptr, "text or JSON Lines files, or globs, joined in order", kPath},
-    {"validation", SettingType::texts, "[]", "text files to validate on; empty: the end of the input", kPath},
-    {"validation_fraction", SettingType::real, "0.1", "part of the input's end kept back when there are none",
-     "[0,1)"},
-    {"tokenizer", SettingType::text, "characters", "what a token is", "bytes|characters|gpt2"},
-    {"encoder", SettingType::text, "", "gpt2: its encoder.json", kPath},
-    {"vocabulary", SettingType::text, "", "gpt2: its vocab.bpe", kPath},
+    {"input", SettingType::texts, nullptr, "text or JSON Lines files, or globs, concatenated in order",
+     kPath},
+    {"validation", SettingType::texts, "[]",
+     "text files for the validation split; empty: the end of the input", kPath},
+    {"validation_fraction", SettingType::real, "0.1",
+     "fraction held out from the end of the input if no validation files are given", "[0,1)"},
+    {"tokenizer", SettingType::text, "characters", "tokenizer type; gpt2 is byte-pair encoding (BPE)",
+     "bytes|characters|gpt2"},
+    {"encoder", SettingType::text, "", "encoder.json of the gpt2 tokenizer", kPath},
+    {"vocabulary", SettingType::text, "", "vocab.bpe of the gpt2 tokenizer", kPath},
     {"encoding", SettingType::text, "auto",
-     "utf-8, windows-1252, utf-16, ...; binary: any bytes; auto: as the byte-order mark says, else utf-8"},
+     "text encoding: utf-8, windows-1252, utf-16, ...; binary: raw bytes; auto: from the byte-order mark, "
+     "otherwise utf-8"},
     {"line_ends", SettingType::text, "auto",
-     "lf turns \\r\\n and \\r into \\n; auto: lf, but keep for the tokenizer bytes and binary files",
+     "line endings; lf: convert \\r\\n and \\r to \\n; auto: keep for the bytes tokenizer or binary "
+     "encoding, otherwise lf",
      "auto|lf|keep"},
     {"format", SettingType::text, "auto",
-     "jsonl: one JSON object per document; auto: detect it for each file", "auto|plain|jsonl"},
+     "input format; jsonl: one JSON object per document; auto: detect it for each file", "auto|plain|jsonl"},
     {"text_key", SettingType::texts, "[]",
      "JSON keys that contain the text; empty: 'text', 'content' or the only key"},
 };
@@ -83,14 +88,14 @@ std::unique_ptr<Tokenizer> tokenizer_of(const std::vector<bool>& characters,
   }
   if (points.empty()) {
     throw Error(Fault::data, fmt::format("the text is empty: '{}'", paths.empty() ? "" : paths.front()),
-                "give a text with at least one character");
+                "provide text with at least one character");
   }
   return character_tokenizer(points);
 }
 
 std::unique_ptr<Tokenizer> gpt2(const Options& settings) {
   if (settings.text("encoder").empty() || settings.text("vocabulary").empty()) {
-    throw Error(Fault::config, "tokenizer gpt2 needs its two files",
+    throw Error(Fault::config, "the gpt2 tokenizer needs both encoder.json and vocab.bpe",
                 "set encoder to encoder.json and vocabulary to vocab.bpe of GPT-2");
   }
   return gpt2_tokenizer(settings.text("encoder"), settings.text("vocabulary"));
@@ -116,37 +121,40 @@ void note_changes(SetWriter& writer, const TextChanges& changes, bool unified) {
   changes.files.tell(writer);
   if (changes.line_ends > 0) {
     writer.note(fmt::format("{} lines end in \\r\\n or \\r, {}", changes.line_ends,
-                            unified ? "which became \\n (line_ends: keep leaves it)"
-                                    : "which stays (line_ends: lf makes it \\n)"));
+                            unified ? "converted to \\n (line_ends: keep preserves them)"
+                                    : "left unchanged (line_ends: lf converts them to \\n)"));
   }
   if (changes.inner_marks > 0) {
-    writer.note(fmt::format("{} byte-order marks inside the text, where files were joined, stay characters",
-                            changes.inner_marks));
+    writer.note(fmt::format(
+        "{} byte-order marks inside the text, probably from concatenated files, are kept as characters",
+        changes.inner_marks));
   }
 }
 
 void note_documents(SetWriter& writer, const Tokenizer& tokenizer, std::int64_t documents) {
   if (tokenizer.end_of_text() >= 0) {
-    writer.note(fmt::format("{} times <|endoftext|> parts documents, as token {}", documents,
+    writer.note(fmt::format("{} <|endoftext|> document separators were encoded as token {}", documents,
                             tokenizer.end_of_text()));
   } else {
-    writer.note(fmt::format("<|endoftext|> is text like any other here, {} tokens each time",
-                            tokenizer.encode(kEndOfText).size()));
+    writer.note(
+        fmt::format("<|endoftext|> is not a special token in this tokenizer and is encoded as {} tokens",
+                    tokenizer.encode(kEndOfText).size()));
   }
 }
 
 Written import_text(const Options& settings) {
   const std::string kind = settings.text("tokenizer");
   if (kind == "characters" && settings.text("encoding") == "binary") {
-    throw Error(Fault::config, "encoding binary has no characters", "set tokenizer to bytes or gpt2");
+    throw Error(Fault::config, "the 'characters' tokenizer does not support encoding 'binary'",
+                "set tokenizer to bytes or gpt2");
   }
   auto tokenizer = kind == "gpt2" ? gpt2(settings) : byte_tokenizer();
   std::vector<bool> characters(kind == "characters" ? 0x110000 : 0);
   const Text input = survey(settings, "input", characters);
   const Text held_back = survey(settings, "validation", characters);
   if (held_back.bytes == 0 && !settings.texts("validation").empty()) {
-    throw Error(Fault::data, "the text to validate on is empty",
-                "name another file as validation, or none to keep back the end of the input");
+    throw Error(Fault::data, "the validation text is empty",
+                "set validation to another file, or omit it to hold out the end of the input");
   }
   if (kind == "characters") tokenizer = tokenizer_of(characters, input.paths);
   SetWriter writer(settings);
@@ -161,7 +169,7 @@ Written import_text(const Options& settings) {
 
 }  // namespace
 
-const DataTool kTextImporter{"text", "text or JSON Lines as bytes, characters or GPT-2's byte pairs",
+const DataTool kTextImporter{"text", "text or JSON Lines, tokenized as bytes, characters or GPT-2 BPE",
                              kSettings, import_text};
 
 }  // namespace lockstep::data

@@ -16,13 +16,15 @@ namespace lockstep::data {
 namespace {
 
 constexpr Setting kOwnSettings[] = {
-    {"train", SettingType::texts, nullptr, "token files or globs, joined in order", kPath},
-    {"validation", SettingType::texts, "[]", "token files to validate on", kPath},
+    {"train", SettingType::texts, nullptr,
+     "token files or globs for the training split, concatenated in order", kPath},
+    {"validation", SettingType::texts, "[]", "token files for the validation split", kPath},
     {"dtype", SettingType::text, "auto",
-     "type of the numbers in files without a header; auto: told by their bytes", "auto|u8|u16|u32|i32|i64"},
+     "integer type of the token IDs in files without a header; auto: detect it from the contents",
+     "auto|u8|u16|u32|i32|i64"},
     {"classes", SettingType::integer, "0",
-     "size of the vocabulary; 0: as the file's header implies, else GPT-2's 50257", "[0,2147483647]"},
-    {"encoder", SettingType::text, "", "encoder.json of GPT-2, to keep the tokenizer with the tokens", kPath},
+     "vocabulary size; 0: infer it from the file header, otherwise 50257 (GPT-2)", "[0,2147483647]"},
+    {"encoder", SettingType::text, "", "encoder.json of GPT-2, to store the tokenizer in the dataset", kPath},
     {"vocabulary", SettingType::text, "", "vocab.bpe of GPT-2", kPath},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
@@ -40,22 +42,20 @@ std::int64_t survey(const std::vector<std::string>& paths, const Options& settin
     if (header.type.bytes == 2) narrow = path;
     if (implied != 0 && header.classes != 0 && header.classes != implied) {
       throw Error(Fault::data,
-                  fmt::format("'{}' is of a vocabulary of {}, files before it are of {}", path,
+                  fmt::format("'{}' has vocabulary size {}, but the preceding files have {}", path,
                               header.classes, implied),
-                  "import files of one tokenizer at a time");
+                  "import only files that were written with the same tokenizer");
     }
     implied = std::max(implied, header.classes);
   }
   const std::int64_t given = settings.integer("classes");
   const std::int64_t classes = given > 0 ? given : implied > 0 ? implied : 50257;
   if (classes <= kNarrow || narrow.empty()) return classes;
-  throw Error(
-      Fault::data,
-      fmt::format(
-          "a vocabulary of {} does not fit the 16-bit tokens of '{}': those above 65535 were cut when "
-          "it was written",
-          classes, narrow),
-      "write the tokens as uint32, or set classes to the size of their vocabulary");
+  throw Error(Fault::data,
+              fmt::format("vocabulary size {} does not fit the 16-bit tokens of '{}': IDs above 65535 "
+                          "overflowed when the file was written",
+                          classes, narrow),
+              "write the tokens as uint32, or set classes to the size of their vocabulary");
 }
 
 void write_tokens(SetWriter& writer, const std::string& path, const Options& settings, std::int64_t classes) {
@@ -67,10 +67,11 @@ void write_tokens(SetWriter& writer, const std::string& path, const Options& set
     const auto bad =
         std::ranges::find_if(tokens, [&](std::int64_t token) { return token < 0 || token >= classes; });
     if (bad != tokens.end()) {
-      throw Error(Fault::data,
-                  fmt::format("'{}': token {} is {}, outside the vocabulary of {}", path,
-                              before + static_cast<std::size_t>(bad - tokens.begin()), *bad, classes),
-                  "set classes to the size of the vocabulary; check dtype; the file may have a header");
+      throw Error(
+          Fault::data,
+          fmt::format("'{}': token {} is {}, out of range for vocabulary size {}", path,
+                      before + static_cast<std::size_t>(bad - tokens.begin()), *bad, classes),
+          "set classes to the vocabulary size; check dtype, and whether the file has an unsupported header");
     }
     before += tokens.size();
     const bool fits = classes <= kNarrow;
@@ -83,7 +84,7 @@ void write_tokens(SetWriter& writer, const std::string& path, const Options& set
 
 Written import_tokens(const Options& settings) {
   if (settings.text("encoder").empty() != settings.text("vocabulary").empty()) {
-    throw Error(Fault::config, "a tokenizer of GPT-2 needs both of its files",
+    throw Error(Fault::config, "the gpt2 tokenizer needs both encoder.json and vocab.bpe",
                 "set encoder to encoder.json and vocabulary to vocab.bpe, or neither");
   }
   const auto train = expand_globs(settings.texts("train"));
@@ -91,7 +92,8 @@ Written import_tokens(const Options& settings) {
   FileNotes notes;
   auto all = train;
   for (const auto& path : validation) {
-    if (std::ranges::find(train, path) != train.end()) notes.add("is trained on and validated on", path);
+    if (std::ranges::find(train, path) != train.end())
+      notes.add("is used for both training and validation", path);
     all.push_back(path);
   }
   const std::int64_t classes = survey(all, settings, notes);
@@ -112,7 +114,7 @@ Written import_tokens(const Options& settings) {
 
 }  // namespace
 
-const DataTool kTokensImporter{"tokens", "token numbers: raw, of llm.c, or arrays of NumPy", kSettings,
-                               import_tokens};
+const DataTool kTokensImporter{"tokens", "pre-tokenized token IDs: raw binary, llm.c or NumPy files",
+                               kSettings, import_tokens};
 
 }  // namespace lockstep::data

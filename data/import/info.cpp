@@ -93,7 +93,7 @@ struct Range {
     const double none = std::nan("");
     return fmt::format("values {:.6g} to {:.6g}{}{}", least > most ? none : least, least > most ? none : most,
                        missing > 0 ? fmt::format(", and {} missing", missing) : "",
-                       no_number > 0 ? fmt::format(", and {} that are no number", no_number) : "");
+                       no_number > 0 ? fmt::format(", and {} NaN", no_number) : "");
   }
 };
 
@@ -173,7 +173,7 @@ class Description {
     const std::int64_t rows = storage.shape[0];
     if (storage.shape.count() == 0) return line(depth, "empty");
     const std::int64_t row = storage.shape.count() / rows;
-    if (row > kMostLookedAt) return line(depth, "values not read: a row holds too many");
+    if (row > kMostLookedAt) return line(depth, "values not read: the rows are too large");
     const auto block = std::clamp<std::int64_t>(kBlockBytes / (row * 8), 1, rows);
     BlockCache cache(1);
     const auto reader = make_row_reader(file_, path, cache);

@@ -29,7 +29,7 @@ std::string describe_reading(const std::string& path) {
     }
   }
   for (const auto& note : notes) out << "  note: " << note << '\n';
-  return out.str().empty() ? "" : "read by training as\n" + out.str();
+  return out.str().empty() ? "" : "as loaded for training\n" + out.str();
 }
 
 }  // namespace lockstep::data

@@ -30,7 +30,7 @@ void LabelledImageWriter::append(std::span<const std::byte> pixels, std::span<co
     throw Error(Fault::data,
                 fmt::format("sample {} of '{}' has label {}, but there are {} classes (0 to {})", first + i,
                             origin, labels[i], classes_, classes_ - 1),
-                "the file is damaged, or of another data set");
+                "check that the file is not corrupt and belongs to this dataset");
   }
   const auto count = static_cast<std::int64_t>(labels.size());
   (void)statistics_.add(pixels.data(), count);

@@ -14,20 +14,20 @@ namespace lockstep::data {
 namespace {
 
 constexpr Setting kImageSettings[] = {
-    {"train", SettingType::integer, "4096", "training images", "[1,inf)"},
-    {"test", SettingType::integer, "512", "test images", "[1,inf)"},
-    {"channels", SettingType::integer, "3", "channels of an image", "[1,inf)"},
-    {"side", SettingType::integer, "224", "pixels of a side", "[1,inf)"},
-    {"classes", SettingType::integer, "1000", "labels", "[1,2147483647]"},
-    {"seed", SettingType::integer, "1", "another seed, another set", "[0,inf)"},
+    {"train", SettingType::integer, "4096", "number of training images", "[1,inf)"},
+    {"test", SettingType::integer, "512", "number of test images", "[1,inf)"},
+    {"channels", SettingType::integer, "3", "number of channels per image", "[1,inf)"},
+    {"side", SettingType::integer, "224", "image height and width, in pixels", "[1,inf)"},
+    {"classes", SettingType::integer, "1000", "number of classes", "[1,2147483647]"},
+    {"seed", SettingType::integer, "1", "random seed", "[0,inf)"},
 };
 constexpr auto kAllImageSettings = with_output(kImageSettings);
 
 constexpr Setting kTokenSettings[] = {
-    {"train", SettingType::integer, "10000000", "training tokens", "[1,inf)"},
-    {"validation", SettingType::integer, "1000000", "validation tokens", "[1,inf)"},
-    {"classes", SettingType::integer, "50257", "size of the vocabulary", "[1,65536]"},
-    {"seed", SettingType::integer, "1", "another seed, another set", "[0,inf)"},
+    {"train", SettingType::integer, "10000000", "number of training tokens", "[1,inf)"},
+    {"validation", SettingType::integer, "1000000", "number of validation tokens", "[1,inf)"},
+    {"classes", SettingType::integer, "50257", "vocabulary size", "[1,65536]"},
+    {"seed", SettingType::integer, "1", "random seed", "[0,inf)"},
 };
 constexpr auto kAllTokenSettings = with_output(kTokenSettings);
 
@@ -87,10 +87,9 @@ Written generate_tokens(const Options& settings) {
 
 }  // namespace
 
-const DataTool kNoiseImagesGenerator{"noise_images",
-                                     "noise of the shape of images with labels, to measure speed",
+const DataTool kNoiseImagesGenerator{"noise_images", "random images and labels for throughput benchmarks",
                                      kAllImageSettings, generate_images};
-const DataTool kNoiseTokensGenerator{"noise_tokens", "uniformly drawn tokens, to measure speed",
+const DataTool kNoiseTokensGenerator{"noise_tokens", "uniformly random tokens for throughput benchmarks",
                                      kAllTokenSettings, generate_tokens};
 
 }  // namespace lockstep::data

@@ -32,13 +32,13 @@ struct DataTool {
 /// The keys that every tool has. "output" must be given.
 inline constexpr std::array kOutputSettings{
     Setting{"output", SettingType::text, nullptr, "HDF5 file to write", kPath},
-    Setting{"compression", SettingType::integer, "4", "deflate level; 0: none", "[0,9]"},
+    Setting{"compression", SettingType::integer, "4", "gzip (deflate) compression level; 0: none", "[0,9]"},
     Setting{"chunk_samples", SettingType::integer, "0",
-            "samples compressed together, 64 MiB at most; 0: about 64 KiB", "[0,inf)"},
+            "samples per HDF5 chunk, up to 64 MiB; 0: about 64 KiB", "[0,inf)"},
     Setting{"samples_per_file", SettingType::integer, "0",
-            "splits the set into many files of as many samples; 0: one file", "[0,inf)"},
-    Setting{"source", SettingType::text, "", "where the data comes from, kept in the file"},
-    Setting{"licence", SettingType::text, "", "licence of the data, kept in the file"},
+            "samples per file, to shard the dataset; 0: one file", "[0,inf)"},
+    Setting{"source", SettingType::text, "", "origin of the data, stored as metadata"},
+    Setting{"licence", SettingType::text, "", "licence of the data, stored as metadata"},
 };
 
 /// A tool's own keys and kOutputSettings, for its constexpr table.

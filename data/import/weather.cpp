@@ -185,10 +185,10 @@ constexpr const char* kClassNames = "calm\ncyclone\nfront\nriver";
 constexpr const char* kChannelNames = "temperature\nmoisture\nwind_east\nwind_north";
 
 constexpr Setting kOwnSettings[] = {
-    {"train", SettingType::integer, "4096", "training samples", "[1,inf)"},
-    {"test", SettingType::integer, "1024", "test samples", "[1,inf)"},
-    {"side", SettingType::integer, "32", "height and width of the fields", "[8,4096]"},
-    {"seed", SettingType::integer, "1", "of all random numbers", "[0,inf)"},
+    {"train", SettingType::integer, "4096", "number of training samples", "[1,inf)"},
+    {"test", SettingType::integer, "1024", "number of test samples", "[1,inf)"},
+    {"side", SettingType::integer, "32", "height and width of the fields, in grid points", "[8,4096]"},
+    {"seed", SettingType::integer, "1", "random seed", "[0,inf)"},
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 

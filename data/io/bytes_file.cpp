@@ -36,8 +36,8 @@ constexpr std::uint64_t kXzMemory = std::uint64_t{1} << 30;
 constexpr int kZstdWindowLog = 31;  ///< large corpora are published with `zstd --long=31`
 
 Error damaged(const std::string& path, const char* format) {
-  return {Fault::data, fmt::format("'{}' is a damaged or truncated {} file", path, format),
-          "download it again and compare sizes"};
+  return {Fault::data, fmt::format("'{}' is a corrupt or truncated {} file", path, format),
+          "download it again and check the file size"};
 }
 
 /// The file as it is stored.
@@ -57,7 +57,7 @@ class StoredFile final : public ByteStream::Source {
     file_.read(reinterpret_cast<char*>(into.data()), static_cast<std::streamsize>(into.size()));
     if (file_.bad()) {
       throw Error(Fault::data, fmt::format("cannot read '{}': {}", path_, std::strerror(errno)),
-                  "check the disk it lies on");
+                  "check the disk or file system");
     }
     return static_cast<std::size_t>(file_.gcount());
   }
@@ -248,7 +248,7 @@ std::vector<std::byte> read_bytes(const std::string& path, std::uint64_t most) {
   auto bytes = stream.take(most);
   std::byte next{};
   if (stream.read({&next, 1}) == 0) return bytes;
-  throw Error(Fault::data, fmt::format("'{}' holds more than the {} bytes that it may have", path, most),
+  throw Error(Fault::data, fmt::format("'{}' exceeds the size limit of {} bytes", path, most),
               "check that it is the right file");
 }
 

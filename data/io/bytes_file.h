@@ -1,5 +1,5 @@
-// Files as bytes, unpacked when they are gzip, xz or zstd (told by their first bytes, not their names): in
-// blocks, so that memory does not grow with the file, or whole.
+// Reads files as bytes, either streamed in constant memory or all at once. gzip, xz and zstd are detected by
+// their magic bytes, not the file name, and decompressed.
 #pragma once
 
 #include <cstddef>
@@ -15,10 +15,10 @@ namespace lockstep::data {
 
 class ZipReader;
 
-/// What readers take at a time: large enough for the disk, small beside the program.
+/// Read block size: large enough for efficient I/O, small compared with the memory of the process.
 inline constexpr std::size_t kStreamBlock = 1 << 20;
 
-/// A file that is read once from its start to its end.
+/// A file that is read once, sequentially.
 class ByteStream {
  public:
   /// Throws Fault::data naming the file when it is missing or unreadable.
@@ -29,18 +29,18 @@ class ByteStream {
   ByteStream& operator=(ByteStream&&) noexcept;
   ~ByteStream();
 
-  /// Fills `into` and returns how many bytes it got: fewer than asked for only at the end. Throws Fault::data
-  /// when the disk fails or the packed data is damaged.
+  /// Fills `into` and returns the number of bytes read, which is smaller only at the end of the file. Throws
+  /// Fault::data for I/O errors and corrupt compressed data.
   [[nodiscard]] std::size_t read(std::span<std::byte> into);
-  /// The next `count` bytes, fewer at the end. Memory grows with what is there, not with `count`.
+  /// The next `count` bytes, fewer at the end. Memory grows with the data read, not with `count`.
   [[nodiscard]] std::vector<std::byte> take(std::uint64_t count);
-  /// Reads to the end and returns how many bytes that were.
+  /// Reads to the end and returns the number of bytes skipped.
   [[nodiscard]] std::uint64_t skip_rest();
-  /// Of the whole file; none when it is packed, as only unpacking tells.
+  /// Total file size; none for a compressed file, whose size is unknown until it is decompressed.
   [[nodiscard]] std::optional<std::uint64_t> size() const;
   [[nodiscard]] const std::string& path() const noexcept { return path_; }
 
-  /// Where bytes come from: the file itself, or what unpacks it.
+  /// The underlying file or decompressor.
   class Source;
 
  private:
@@ -48,10 +48,10 @@ class ByteStream {
   std::unique_ptr<Source> source_;
 };
 
-/// A whole file. Throws Fault::data naming the file: missing, unreadable, damaged, or of more than `most`
-/// bytes.
+/// Reads an entire file. Throws Fault::data, with the path, if it is missing, unreadable, corrupt or larger
+/// than `most` bytes.
 [[nodiscard]] std::vector<std::byte> read_bytes(const std::string& path, std::uint64_t most = UINT64_MAX);
-/// The same as text.
+/// Like read_bytes(), but returns a string.
 [[nodiscard]] std::string read_text(const std::string& path, std::uint64_t most = UINT64_MAX);
 
 /// "a.jsonl" for "a.jsonl.gz"; likewise for .xz, .zst and .zstd.

@@ -25,14 +25,14 @@ constexpr FileKind kCompressedTwice{"compressed twice", "decompress it once"};
 
 /// Long enough that the first tokens of a raw file hardly ever look so.
 constexpr std::array kKinds{
-    Row{"\x89HDF\r\n\x1a\n", {"an HDF5 file", "name it in data.files, or use `lockstep data import hdf5`"}},
+    Row{"\x89HDF\r\n\x1a\n", {"an HDF5 file", "list it in data.files, or use `lockstep data import hdf5`"}},
     Row{"PK\3\4",
-        {"a zip archive (.zip, .npz, .pt, .docx)", "unpack it, or save its content as a plain file"}},
+        {"a zip archive (.zip, .npz, .pt, .docx)", "extract it, or save its content as a plain file"}},
     Row{"%PDF-1.", kPdf},
     Row{"%PDF-2.", kPdf},
     Row{"{\\rtf", {"an RTF document", "save it as plain text"}},
-    Row{"\xd0\xcf\x11\xe0", {"a document of an old Microsoft Office", "save it as plain text"}},
-    Row{"1AY&SY", {"packed by bzip2", "unpack it with bunzip2"}, 4},
+    Row{"\xd0\xcf\x11\xe0", {"a legacy Microsoft Office document", "save it as plain text"}},
+    Row{"1AY&SY", {"compressed with bzip2", "decompress it with bunzip2"}, 4},
     Row{"\x04\x22\x4d\x18", {"compressed with LZ4", "decompress it with unlz4"}},
     Row{"ustar\0"sv, {"a tar archive", "extract it with `tar xf` and import the files"}, 257},
     Row{"ustar  \0"sv, {"a tar archive", "extract it with `tar xf` and import the files"}, 257},
@@ -41,7 +41,7 @@ constexpr std::array kKinds{
     Row{"\x93NUMPY",
         {"a NumPy array",
          "use `lockstep data import numpy`, or `lockstep data import tokens` for token IDs"}},
-    Row{"7z\xbc\xaf\x27\x1c", {"a 7z archive", "unpack it"}},
+    Row{"7z\xbc\xaf\x27\x1c", {"a 7z archive", "extract it and import the files"}},
     Row{"PAR1",
         {"a Parquet table",
          "convert it in Python: pandas.read_parquet(FILE).to_json('text.jsonl', orient='records', "
@@ -50,7 +50,7 @@ constexpr std::array kKinds{
         {"an Arrow table",
          "convert it in Python: pandas.read_feather(FILE).to_json('text.jsonl', orient='records', "
          "lines=True), or .to_csv('table.csv') for a table"}},
-    Row{"MMIDIDX\0"sv, {"an index of Megatron", "import the .bin file beside it"}},
+    Row{"MMIDIDX\0"sv, {"a Megatron index", "import the corresponding .bin file"}},
     Row{"\x80\4\x95", kPickle},
     Row{"\x80\2cnumpy", kPickle},
 };

@@ -1,4 +1,4 @@
-// Formats that people give to an importer of another kind, known by their first bytes.
+// Detects, by their magic bytes, file formats that are often passed to the wrong importer.
 #pragma once
 
 #include <string_view>
@@ -6,7 +6,7 @@
 namespace lockstep::data {
 
 struct FileKind {
-  std::string_view name;  ///< "a zip archive (.npz, .pt, .docx)"; empty: none of those known
+  std::string_view name;  ///< "a zip archive (.npz, .pt, .docx)"; empty if not recognised
   std::string_view cure;
 };
 

@@ -35,7 +35,7 @@ struct NumpyArray {
 /// Whether a file is a .npy file or a ZIP archive of such files. Reads only its first bytes.
 [[nodiscard]] bool is_numpy_file(const std::string& path);
 
-/// Reads the headers. Throws Fault::data for damaged files and other formats.
+/// Reads the headers. Throws Fault::data for corrupt files and other formats.
 [[nodiscard]] std::vector<NumpyArray> list_numpy_arrays(const std::string& path);
 
 }  // namespace lockstep::data

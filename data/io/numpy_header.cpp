@@ -56,7 +56,7 @@ Shape shape_of(std::string_view value, const std::string& path) {
     at = static_cast<std::size_t>(next - value.data());
   }
   if (!good || std::ssize(extents) > kMostNumpyAxes)
-    throw bad_array(path, "has a header of NumPy whose shape cannot be read");
+    throw bad_array(path, "has an invalid shape in its NumPy header");
   return Shape(extents);
 }
 
@@ -66,13 +66,13 @@ NumpyHeader parse_numpy_header(std::string_view start, const std::string& path) 
   if (!start.starts_with(kNumpyMagic)) throw bad_array(path, "is not a NumPy file");
   const auto byte = [&](std::size_t at) { return std::size_t{static_cast<unsigned char>(start[at])}; };
   const std::size_t first = start.size() < 12 ? 0 : byte(6) == 1 ? 10 : 12;
-  if (first == 0) throw bad_array(path, "ends inside its header");
+  if (first == 0) throw bad_array(path, "has a truncated header");
   if (byte(6) < 1 || byte(6) > 3)
     throw bad_array(path,
-                    fmt::format("is an array of NumPy's format {}, of which 1 to 3 are known", byte(6)));
+                    fmt::format("uses NumPy format version {}; versions 1 to 3 are supported", byte(6)));
   std::size_t length = byte(8) | byte(9) << 8;
   if (first == 12) length |= byte(10) << 16 | byte(11) << 24;
-  if (length > start.size() - first) throw bad_array(path, "ends inside its header");
+  if (length > start.size() - first) throw bad_array(path, "has a truncated header");
   const std::string_view dictionary = start.substr(first, length);
   NumpyHeader header{.shape = shape_of(value_of(dictionary, "'shape':"), path),
                      .data_offset = first + length};
@@ -81,8 +81,7 @@ NumpyHeader parse_numpy_header(std::string_view start, const std::string& path) 
   int long_axes = 0;
   for (const std::int64_t extent : header.shape.extents()) {
     if (__builtin_mul_overflow(bytes, extent, &bytes) || bytes > kLargestNumpyBytes)
-      throw bad_array(path,
-                      fmt::format("announces {} elements, more than there can be", header.shape.text()));
+      throw bad_array(path, fmt::format("declares the shape {}, which is too large", header.shape.text()));
     long_axes += extent > 1 ? 1 : 0;
   }
   header.column_major = long_axes > 1 && value_of(dictionary, "'fortran_order':").starts_with("True");

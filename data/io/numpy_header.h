@@ -22,7 +22,7 @@ struct NumpyHeader {
   std::size_t data_offset = 0;
 };
 
-/// Parses the start of a file. Throws Fault::data naming `path` for a damaged header or an impossible size.
+/// Parses the start of a file. Throws Fault::data naming `path` for a corrupt header or an impossible size.
 [[nodiscard]] NumpyHeader parse_numpy_header(std::string_view start, const std::string& path);
 
 }  // namespace lockstep::data

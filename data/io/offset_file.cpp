@@ -28,7 +28,7 @@ std::string read_all(int descriptor, std::int64_t at, std::span<std::byte> into)
   while (!into.empty()) {
     const ssize_t got = ::pread(descriptor, into.data(), into.size(), at);
     if (got < 0 && errno == EINTR) continue;
-    if (got <= 0) return got < 0 ? std::strerror(errno) : "the file ends before its data";
+    if (got <= 0) return got < 0 ? std::strerror(errno) : "unexpected end of file";
     into = into.subspan(static_cast<std::size_t>(got));
     at += got;
   }
@@ -59,7 +59,7 @@ std::string OffsetFile::read(std::int64_t at, std::span<std::byte> into) const {
   if (descriptor < 0) return std::strerror(errno);
   struct stat found {};
   const bool same = ::fstat(descriptor, &found) == 0 && found.st_dev == device_ && found.st_ino == inode_;
-  std::string trouble = same ? read_all(descriptor, at, into) : "another file took its name";
+  std::string trouble = same ? read_all(descriptor, at, into) : "the file was replaced after it was opened";
   ::close(descriptor);
   return trouble;
 }

@@ -1,5 +1,5 @@
-// A file that any number of threads read at offsets. It stays open while the process has descriptors to
-// spare, and is else opened for each read: data sets may have more files than a process may open.
+// Thread-safe positional reads. The file stays open while the process has spare descriptors and is otherwise
+// reopened for each read, because a dataset may have more files than the open file limit.
 #pragma once
 
 #include <cstddef>
@@ -13,13 +13,13 @@ namespace lockstep::data {
 
 class OffsetFile {
  public:
-  /// Opens it. A failure is told by read().
+  /// Opens the file. A failure is reported by read().
   explicit OffsetFile(std::string path);
   OffsetFile(const OffsetFile&) = delete;
   OffsetFile& operator=(const OffsetFile&) = delete;
   ~OffsetFile();
 
-  /// Fills `into` with the bytes from `at` on. Returns why that failed; empty: it did not.
+  /// Fills `into` from offset `at`. Returns an error message, or an empty string on success.
   [[nodiscard]] std::string read(std::int64_t at, std::span<std::byte> into) const;
 
  private:
@@ -27,7 +27,7 @@ class OffsetFile {
   std::string path_;
   int descriptor_ = -1;
   bool kept_ = false;
-  dev_t device_ = 0;  ///< with inode_: tells it from another file that took its name
+  dev_t device_ = 0;  ///< with inode_, detects that the file was replaced
   ino_t inode_ = 0;
 };
 

@@ -25,8 +25,8 @@ constexpr Format kFormats[] = {
     {"\x0e\x03\x13\x01"sv, "an HDF4 file", "convert it to HDF5: h4toh5 {0} {1}.h5"},
     {"MATLAB 5.0"sv, "a MATLAB file older than version 7.3",
      "save it again in MATLAB: load('{0}'); save('{1}.mat', '-v7.3')"},
-    {"\x1f\x8b"sv, "a file packed by gzip", "unpack it: gunzip {0}"},
-    {"PK\x03\x04"sv, "a ZIP archive", "unpack it: unzip {0}"},
+    {"\x1f\x8b"sv, "a gzip-compressed file", "decompress it: gunzip {0}"},
+    {"PK\x03\x04"sv, "a ZIP archive", "extract it: unzip {0}"},
 };
 
 bool is_zarr(const std::filesystem::path& path) {
@@ -43,7 +43,8 @@ Error not_hdf5(const std::string& path) {
   std::error_code unknown;
   if (std::filesystem::is_directory(path, unknown)) {
     if (!is_zarr(path)) {
-      return {Fault::data, fmt::format("'{}' is a folder, not an HDF5 file", path), "name the file in it"};
+      return {Fault::data, fmt::format("'{}' is a directory, not an HDF5 file", path),
+              "specify a file inside the directory"};
     }
     return {
         Fault::data, fmt::format("'{}' is a Zarr store, not an HDF5 file", path),
@@ -58,8 +59,8 @@ Error not_hdf5(const std::string& path) {
             fmt::format(fmt::runtime(cure), path, converted)};
   }
   return {Fault::data, fmt::format("'{}' is not an HDF5 file", path),
-          "`lockstep data import` makes HDF5 from other formats; a download that failed may have left a web "
-          "page"};
+          "convert other formats with `lockstep data import`; if the file was downloaded, check that it is "
+          "not an error web page"};
 }
 
 }  // namespace lockstep::data

@@ -1,4 +1,4 @@
-// Files that people bring in place of HDF5: each is answered with its name and the command that converts it.
+// Recognises formats that are often mistaken for HDF5 and suggests a conversion command.
 #pragma once
 
 #include <string>
@@ -7,8 +7,7 @@
 
 namespace lockstep::data {
 
-/// The error for the file or folder `path`, which is not HDF5: NetCDF-3, GRIB, Zarr, MATLAB, HDF4 or
-/// unknown.
+/// The error for a file or directory that is not HDF5: NetCDF-3, GRIB, Zarr, MATLAB, HDF4 or unknown.
 [[nodiscard]] Error not_hdf5(const std::string& path);
 
 }  // namespace lockstep::data

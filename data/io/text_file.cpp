@@ -59,8 +59,9 @@ class TextFile::Converter {
     const bool plain = encoding.find('/') == std::string::npos;  // a slash would add options of iconv
     if (plain && !encoding.empty()) state_ = iconv_open("UTF-8", encoding.c_str());
     if (state_ != kNone) return;
-    throw Error(Fault::config, fmt::format("'{}' is no encoding that iconv knows", encoding),
-                "set encoding to auto, utf-8, utf-16, windows-1252, latin-1, ...; `iconv --list` names all");
+    throw Error(Fault::config, fmt::format("encoding '{}' is not supported by iconv", encoding),
+                "set encoding to auto, utf-8, utf-16, windows-1252, latin-1, ...; `iconv --list` prints all "
+                "encodings");
   }
   Converter(const Converter&) = delete;
   Converter& operator=(const Converter&) = delete;
@@ -106,7 +107,7 @@ void TextFile::detect(const std::string& encoding) {
   if (encoding == "binary") return;
   const std::string_view start = as_characters(block_);
   if (const FileKind kind = non_text_kind(start); !kind.name.empty()) {
-    throw Error(Fault::data, fmt::format("'{}' is {}, not a text", path(), kind.name),
+    throw Error(Fault::data, fmt::format("'{}' is {}, not a text file", path(), kind.name),
                 std::string(kind.cure));
   }
   for (const auto& [bytes, name] : kMarks) {
@@ -145,9 +146,9 @@ bool TextFile::read(std::string& text) {
   if (!more.empty()) return true;
   throw Error(Fault::data,
               fmt::format("'{}' is not {} at byte {}: {}", path(), encoding_, position_,
-                          cut ? "it ends inside a character"
-                              : fmt::format("{:#04x} does not fit", std::to_integer<int>(block_.front()))),
-              "set encoding to the one that the file was written in; `file` may know it");
+                          cut ? "the last character is truncated"
+                              : fmt::format("invalid byte {:#04x}", std::to_integer<int>(block_.front()))),
+              "set encoding to the encoding of the file; the `file` command may identify it");
 }
 
 std::string decoded(std::string_view bytes, const std::string& encoding) {

@@ -1,5 +1,5 @@
-// One file of text, decoded to UTF-8 block by block. A byte-order mark tells the encoding and is no part of
-// the text, whatever the settings say (as browsers do: https://encoding.spec.whatwg.org/#decode).
+// Decodes a text file to UTF-8 in blocks. A byte-order mark (BOM) overrides the configured encoding and is
+// removed, as in browsers: https://encoding.spec.whatwg.org/#decode.
 #pragma once
 
 #include <cstdint>
@@ -12,29 +12,29 @@ namespace lockstep::data {
 
 class TextFile {
  public:
-  /// `encoding` is "auto" (the mark, UTF-16 that shows by its zeros, else UTF-8), "binary" (any bytes, a mark
-  /// included) or a name that iconv knows. Throws Fault::data as ByteStream does and for formats that are no
-  /// text, Fault::config for an unknown encoding.
+  /// `encoding` is "auto" (the BOM, then UTF-16 detected from NUL bytes, otherwise UTF-8), "binary" (raw
+  /// bytes, including a BOM) or an iconv name. Throws Fault::data like ByteStream and for non-text formats,
+  /// Fault::config for an unknown encoding.
   TextFile(const std::string& path, const std::string& encoding);
   TextFile(TextFile&&) noexcept;
   TextFile& operator=(TextFile&&) noexcept;
   ~TextFile();
 
-  /// Appends the next part of the text; false at the end. Bytes of UTF-8 come as they are, unchecked. Throws
-  /// Fault::data naming position and byte when they are not of the encoding.
+  /// Appends the next block of text; false at the end. UTF-8 input is passed through without validation.
+  /// Throws Fault::data, with the offset and byte, for input that is invalid in another encoding.
   [[nodiscard]] bool read(std::string& text);
 
   [[nodiscard]] const std::string& path() const noexcept { return stream_.path(); }
   /// "UTF-8", "binary", "UTF-16LE", ...
   [[nodiscard]] const std::string& encoding() const noexcept { return encoding_; }
-  /// The file starts with a byte-order mark, which was left out.
+  /// Whether a byte-order mark was removed from the start of the file.
   [[nodiscard]] bool marked() const noexcept { return marked_; }
-  /// The encoding was told by zeros alone.
+  /// Whether the encoding was inferred from NUL bytes alone.
   [[nodiscard]] bool guessed() const noexcept { return guessed_; }
-  /// How many bytes of the unpacked file were decoded.
+  /// Number of bytes decoded, counted after decompression.
   [[nodiscard]] std::uint64_t position() const noexcept { return position_; }
 
-  /// What decodes other encodings.
+  /// Decoder for encodings other than UTF-8.
   class Converter;
 
  private:
@@ -48,7 +48,7 @@ class TextFile {
   std::unique_ptr<Converter> converter_;  ///< none for UTF-8 and binary
 };
 
-/// The text that a few bytes of another encoding stand for; empty when they are none of it.
+/// Decodes a short byte string to UTF-8; empty if it is invalid in `encoding`.
 [[nodiscard]] std::string decoded(std::string_view bytes, const std::string& encoding);
 
 }  // namespace lockstep::data

@@ -13,7 +13,7 @@ constexpr std::uint64_t kFirstZipBlock = 1 << 20;
 Error unreadable_zip(const std::string& path, Fault fault, int code) {
   zip_error_t error;
   zip_error_init_with_code(&error, code);
-  const std::string reason = code == ZIP_ER_NOZIP ? "it is truncated or damaged" : zip_error_strerror(&error);
+  const std::string reason = code == ZIP_ER_NOZIP ? "it is truncated or corrupt" : zip_error_strerror(&error);
   zip_error_fini(&error);
   return {fault, "cannot read '" + path + "' as a ZIP archive: " + reason,
           code == ZIP_ER_NOENT || code == ZIP_ER_OPEN ? "check the path" : kDamagedZipHint};

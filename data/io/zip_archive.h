@@ -27,7 +27,7 @@ struct ZipMember {
 class ZipReader {
  public:
   /// Fills `into` and returns the number of bytes read, which is smaller only at the end of the member.
-  /// Throws if the data is damaged. The size and the checksum are verified when the last byte is read.
+  /// Throws if the data is corrupt. The size and the checksum are verified when the last byte is read.
   [[nodiscard]] std::size_t read(std::span<std::byte> into);
 
  private:

@@ -46,12 +46,13 @@ void CellReader::read_quoted(std::string& cell, std::size_t column) {
       throw Error(
           Fault::data,
           fmt::format("'{}', row {}, column {}: text follows the closing quote", path_, row, column + 1),
-          "write a quote within a quoted cell twice, as spreadsheets do");
+          "escape a quote inside a quoted cell by doubling it");
     }
   }
-  throw Error(Fault::data,
-              fmt::format("'{}', row {}, column {}: its quote is never closed", path_, row, column + 1),
-              "close it, or write a quote that belongs to the text twice in a quoted cell");
+  throw Error(
+      Fault::data,
+      fmt::format("'{}', row {}, column {}: the opening quote is never closed", path_, row, column + 1),
+      "add the closing quote; for a literal quote, double it inside a quoted cell");
 }
 
 void CellReader::read_cell(std::string& cell, std::size_t column) {

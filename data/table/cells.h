@@ -1,5 +1,4 @@
-// Rows of cells out of a CSV or TSV file, one at a time. Quotes are those of RFC 4180; blanks around cells
-// are no part of them.
+// Reads a CSV or TSV file row by row. Quoting follows RFC 4180; whitespace around cells is stripped.
 #pragma once
 
 #include <cstddef>
@@ -13,13 +12,13 @@ namespace lockstep::data {
 
 class CellReader {
  public:
-  /// `encoding` as TextFile takes it. Throws Fault::data for a file that is missing or no text.
+  /// See TextFile for `encoding`. Throws Fault::data if the file is missing or is not text.
   CellReader(const std::string& path, const std::string& encoding, char delimiter);
 
-  /// The next row; false at the end. A blank line is a row of one empty cell. Throws Fault::data naming file,
-  /// row and column for a quote that is never closed or that ends within a cell.
+  /// Reads the next row; false at the end. A blank line yields one empty cell. Throws Fault::data, with file,
+  /// row and column, for an unclosed quote or text after a closing quote.
   [[nodiscard]] bool next(std::vector<std::string>& cells);
-  /// The number of the row that next() gave last, as spreadsheets count: from 1.
+  /// The 1-based number of the row last returned by next().
   [[nodiscard]] std::int64_t row() const noexcept { return row_; }
 
  private:

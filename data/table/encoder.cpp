@@ -71,9 +71,9 @@ double TableEncoder::number(const TableColumn& column, const Place& place, const
   if (const auto number = number_in(cell, place.decimal)) return (*number - column.mean) / column.deviation;
   throw Error(
       Fault::data,
-      fmt::format("'{}', row {}, column '{}': '{}' is no number, and the model learned from numbers there",
+      fmt::format("'{}', row {}, column '{}': '{}' is not a number, but the column was numeric in training",
                   survey_.path, row, column.name, excerpt(cell)),
-      "correct or empty the cell");
+      "correct or clear the cell");
 }
 
 void TableEncoder::surprise(std::size_t input, const std::string& cell, std::int64_t row) {
@@ -111,9 +111,9 @@ std::optional<double> TableEncoder::target(const std::vector<std::string>& cells
   const std::size_t word = word_of(schema_.target, cell);
   if (word < schema_.target.words.size()) return static_cast<double>(word);
   throw Error(Fault::data,
-              fmt::format("'{}', row {}, column '{}': '{}' is none of the {} classes", survey_.path, row,
+              fmt::format("'{}', row {}, column '{}': '{}' is not one of the {} classes", survey_.path, row,
                           schema_.target.name, excerpt(cell), schema_.target.words.size()),
-              "the classes are those of the table that was trained on");
+              "use only classes that occur in the training table");
 }
 
 std::vector<std::string> TableEncoder::notes() const {
@@ -124,9 +124,9 @@ std::vector<std::string> TableEncoder::notes() const {
     const std::string where =
         fmt::format("'{}', column '{}': {} cell(s)", survey_.path, schema_.inputs[i].name, each.cells);
     notes.push_back(schema_.inputs[i].numbers()
-                        ? fmt::format("{} without a value, the first in row {}: they count as the mean",
+                        ? fmt::format("{} with missing values were imputed with the mean (first: row {})",
                                       where, each.first_row)
-                        : fmt::format("{} with words that were not trained on, the first is '{}' in row {}",
+                        : fmt::format("{} with categories not seen in training (first: '{}' in row {})",
                                       where, each.first, each.first_row));
   }
   return notes;

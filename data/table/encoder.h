@@ -1,4 +1,4 @@
-// Turns rows of a table into what a model is fed, as the schema of its data set says.
+// Encodes table rows as feature vectors according to the schema of the dataset.
 #pragma once
 
 #include <cstdint>
@@ -14,17 +14,17 @@ namespace lockstep::data {
 
 class TableEncoder {
  public:
-  /// For rows of the surveyed table, whose columns may stand in another order and lack the target. Throws
-  /// Fault::data naming the column that is missing or cannot be read. Keeps references to both.
+  /// The scanned table may order its columns differently and omit the target. Throws Fault::data for a
+  /// missing or unreadable column. Keeps references to both arguments.
   TableEncoder(const TableSchema& schema, const TableSurvey& survey);
 
-  /// Writes schema.features() numbers. Throws Fault::data naming row and column of a cell that is no number.
+  /// Writes schema.features() values. Throws Fault::data, with row and column, for an invalid number.
   void encode(const std::vector<std::string>& cells, std::int64_t row, std::span<float> into);
   [[nodiscard]] bool has_target() const noexcept { return target_.has_value(); }
-  /// The class number, or the standardised number; none where the cell is empty. Throws Fault::data naming
-  /// row and column of a cell that is neither.
+  /// The class index or standardised regression target; none if the value is missing. Throws Fault::data,
+  /// with row and column, for an invalid value.
   [[nodiscard]] std::optional<double> target(const std::vector<std::string>& cells, std::int64_t row) const;
-  /// Sentences on cells that the schema does not know and on gaps it did not expect.
+  /// Notes about unseen categories and unexpected missing values.
   [[nodiscard]] std::vector<std::string> notes() const;
 
  private:
@@ -45,7 +45,7 @@ class TableEncoder {
   const TableSurvey& survey_;
   std::vector<Place> places_;
   std::optional<Place> target_;
-  std::vector<Surprise> surprises_;  ///< a column each
+  std::vector<Surprise> surprises_;  ///< one per input column
 };
 
 }  // namespace lockstep::data

@@ -126,9 +126,9 @@ bool first_row_names(const std::string& path, const Sight& sight, std::size_t fi
     if (!is_blank(sight.rows[i]) && std::ranges::any_of(sight.rows[i], is_value)) return true;
   }
   throw Error(Fault::data,
-              fmt::format("'{}', row {}: nothing tells whether '{}' and its neighbours name the columns",
+              fmt::format("'{}', row {}: cannot determine whether the row starting with '{}' is a header",
                           path, first + 1, excerpt(top.front())),
-              "--header yes says that they do, --header no that they are values");
+              "use --header yes if it is a header, or --header no if it is data");
 }
 
 std::vector<std::string> unique_names(const Row& row) {
@@ -173,7 +173,7 @@ TableLayout find_layout(const std::string& path, const TableForm& form,
     throw Error(Fault::data, fmt::format("'{}' has no rows", path), "check that it is the right file");
   if (sight.width > kMostColumns)
     throw Error(Fault::data, fmt::format("'{}' has {} columns", path, sight.width),
-                fmt::format("a table has at most {}; check --delimiter", kMostColumns));
+                fmt::format("check --delimiter; at most {} columns are supported", kMostColumns));
   TableLayout layout{.delimiter = sight.delimiter};
   const std::size_t header = find_header(path, form, sight, wanted);
   layout.header_row = static_cast<std::int64_t>(header);
@@ -201,9 +201,10 @@ bool TableRows::next(std::vector<std::string>& cells) {
         Fault::data,
         fmt::format("'{}', row {}: {} cells, but the table has {} columns{}", path_, row(), cells.size(),
                     names_.size(),
-                    shorter ? fmt::format(": '{}' has none", names_[cells.size()])
-                            : fmt::format(": '{}' stands behind the last", excerpt(cells[names_.size()]))),
-        "quote cells that hold the delimiter or a line end, and remove sums or remarks below the table");
+                    shorter ? fmt::format(": '{}' is missing", names_[cells.size()])
+                            : fmt::format(": '{}' follows the last column", excerpt(cells[names_.size()]))),
+        "quote cells that contain the delimiter or a line break, and remove totals or comments below the "
+        "table");
   }
   return false;
 }

@@ -1,5 +1,5 @@
-// Finds out how a table lies in its file: what parts its cells, and which row names its columns. People save
-// semicolons for commas, titles above the names, and tables without names.
+// Detects the delimiter and header row of a table. Handles semicolon-separated files, titles above the
+// header, and tables without a header.
 #pragma once
 
 #include <cstdint>
@@ -11,9 +11,9 @@
 
 namespace lockstep::data {
 
-/// How a table is written; "auto" is found out.
+/// Format options of a table; "auto" means detect.
 struct TableForm {
-  std::string encoding = "auto";   ///< as TextFile takes it
+  std::string encoding = "auto";   ///< see TextFile
   std::string delimiter = "auto";  ///< or comma, semicolon, tab, pipe
   std::string header = "auto";     ///< or yes, no
   std::string decimal = "auto";    ///< or point, comma
@@ -21,25 +21,25 @@ struct TableForm {
 
 struct TableLayout {
   char delimiter = ',';
-  std::int64_t header_row = 0;     ///< names the columns; 0: none does, and they are called "1", "2", ...
-  std::vector<std::string> names;  ///< each once: a second "x" is "x (2)", one without a name "column 3"
+  std::int64_t header_row = 0;     ///< 0: no header, and the columns are named "1", "2", ...
+  std::vector<std::string> names;  ///< unique: a second "x" becomes "x (2)", an unnamed one "column 3"
 };
 
-/// The place of a column, in any letter case where that tells one; names.size() when there is none.
+/// Index of a column, ignoring case if that is unambiguous; names.size() if it is not found.
 [[nodiscard]] std::size_t find_column(const std::vector<std::string>& names, std::string_view name);
 
-/// `wanted` are columns that must be there: their names tell the row of names, and numbers count columns
-/// where there is none. Throws Fault::data naming the nearest column when one is missing, and asking when
-/// nothing tells whether the first row holds names.
+/// `wanted` lists required columns: names identify the header row, and numbers are positions in a table
+/// without a header. Throws Fault::data if one is missing (suggesting the closest name), or if it is unclear
+/// whether the first row is a header.
 [[nodiscard]] TableLayout find_layout(const std::string& path, const TableForm& form,
                                       const std::vector<std::string>& wanted);
 
-/// The rows of a table below its names, without blank ones.
+/// Iterates over the data rows of a table, skipping blank rows.
 class TableRows {
  public:
   TableRows(const std::string& path, const TableForm& form, const TableLayout& layout);
-  /// As CellReader::next(), with one cell a column. Throws Fault::data naming row and column also for a row
-  /// that is too short or too long.
+  /// Like CellReader::next(), with one cell per column. Also throws Fault::data, with row and column, for a
+  /// row that is too short or too long.
   [[nodiscard]] bool next(std::vector<std::string>& cells);
   [[nodiscard]] std::int64_t row() const noexcept { return reader_.row(); }
 

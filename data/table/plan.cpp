@@ -72,12 +72,13 @@ class TablePlan {
         continue;
       }
       if (lists(wishes_.columns, survey_.columns[i].name)) throw refused(survey_.columns[i], why);
-      notes_.push_back(fmt::format("column '{}' is left out: {}", survey_.columns[i].name, why));
+      notes_.push_back(fmt::format("column '{}' is dropped: {}", survey_.columns[i].name, why));
     }
     if (!schema.inputs.empty()) return schema;
-    throw Error(Fault::data,
-                fmt::format("'{}' has no column to learn from beside '{}'", survey_.path, wishes_.target),
-                "check --delimiter, and what --leave-out names");
+    throw Error(
+        Fault::data,
+        fmt::format("'{}' has no usable feature column, only the target '{}'", survey_.path, wishes_.target),
+        "check --delimiter and --leave-out");
   }
 
  private:
@@ -92,7 +93,7 @@ class TablePlan {
   }
   [[nodiscard]] Error refused(const ColumnSurvey& column, const std::string& why) const {
     return {Fault::data, fmt::format("'{}', column '{}': {}", survey_.path, column.name, why),
-            "take it out of --columns, or raise --most-categories"};
+            "remove it from --columns, or raise --most-categories"};
   }
   /// The decimal sign; 0: words.
   [[nodiscard]] char decimal(std::size_t place) const {
@@ -150,12 +151,12 @@ class TablePlan {
       return fmt::format("all its cells are '{}'", excerpt(*column.texts.begin()));
     const char sign = decimal(place);
     if (sign == '\0' && static_cast<std::int64_t>(different) > wishes_.most_categories) {
-      return fmt::format("it has more than {} different words, such as '{}'", wishes_.most_categories,
+      return fmt::format("it has more than {} categories, such as '{}'", wishes_.most_categories,
                          excerpt(*column.texts.begin()));
     }
     const bool counts = sign != '\0' && numbers(place, sign).counts_rows && column.missing == 0 &&
                         !lists(wishes_.columns, column.name);
-    if (counts && std::ranges::find(kRowNames, column.name) != kRowNames.end()) return "it counts the rows";
+    if (counts && std::ranges::find(kRowNames, column.name) != kRowNames.end()) return "it is a row index";
     return identifier(place) == Identifier::certain ? "it is an identifier (list it in --columns to use it)"
                                                     : "";
   }
@@ -167,8 +168,9 @@ class TablePlan {
     for (const std::string& word : column.words) {
       const auto [other, fresh] = seen.emplace(look_of(word, marks), word);
       if (fresh) continue;
-      notes_.push_back(fmt::format("column '{}': '{}' and '{}' are different words", column.name,
-                                   excerpt(other->second), excerpt(word)));
+      notes_.push_back(
+          fmt::format("column '{}': '{}' and '{}' look similar but are treated as different categories",
+                      column.name, excerpt(other->second), excerpt(word)));
       return;
     }
   }
@@ -176,8 +178,8 @@ class TablePlan {
   void note_dates(const ColumnSurvey& column) {
     if (!std::ranges::all_of(column.texts, looks_like_date)) return;
     notes_.push_back(
-        fmt::format("column '{}' holds dates such as '{}', and each is a word of its own: write years or "
-                    "days as numbers to learn from their order",
+        fmt::format("column '{}' contains dates such as '{}' and is treated as categorical: convert them to "
+                    "numeric years or days to preserve their order",
                     column.name, *column.texts.begin()));
   }
 
@@ -186,8 +188,8 @@ class TablePlan {
     const auto has_it = [&](const std::string& text) { return unit_in(text) == unit; };
     if (unit.empty() || !std::ranges::all_of(column.texts, has_it)) return;
     notes_.push_back(
-        fmt::format("column '{}' holds numbers with '{}', such as '{}', and each is a word of its own: take "
-                    "'{}' out of the cells to use them as numbers",
+        fmt::format("column '{}' contains numbers with '{}', such as '{}', and is treated as categorical: "
+                    "remove '{}' from the cells to make it numeric",
                     column.name, unit, *column.texts.begin(), unit));
   }
 
@@ -224,8 +226,8 @@ class TablePlan {
     const ColumnSurvey& column = survey_.columns[place];
     if (column.cells == 0)
       throw Error(Fault::data,
-                  fmt::format("'{}' has no row with a '{}' below its names", survey_.path, column.name),
-                  "check that it is the whole table, and the right column for --target");
+                  fmt::format("'{}' has no data row with a value for '{}'", survey_.path, column.name),
+                  "check that the table is complete and that --target is the right column");
     const char sign = decimal(place);
     TableColumn target{.name = column.name, .words = categories_of(column), .decimal = sign};
     if (sign != '\0') {
@@ -237,9 +239,9 @@ class TablePlan {
       }
       if (column.texts.size() <= kMostTexts) target.words = counted_classes(column, sign);
       if (wishes_.task == "auto")
-        notes_.push_back(
-            fmt::format("the {} whole numbers of '{}' are classes; --task numbers predicts a number",
-                        target.words.size(), column.name));
+        notes_.push_back(fmt::format(
+            "the {} distinct integers in '{}' are treated as classes; use --task numbers for regression",
+            target.words.size(), column.name));
     }
     check_classes(column, target);
     note_alike(target);
@@ -252,14 +254,14 @@ class TablePlan {
       throw Error(Fault::data, fmt::format("'{}': the target '{}' {}", survey_.path, column.name, why), cure);
     };
     if (wishes_.task == "numbers" && target.decimal == '\0')
-      refuse(fmt::format("holds words such as '{}', not numbers", excerpt(target.words.front())),
-             "leave out --task numbers, or name another column with --target");
+      refuse(fmt::format("contains text such as '{}', not numbers", excerpt(target.words.front())),
+             "omit --task numbers, or select another column with --target");
     if (column.texts.size() > kMostTexts)
-      refuse(fmt::format("has more than {} different values, too many for classes", kMostTexts),
-             "name another column with --target");
+      refuse(fmt::format("has more than {} distinct values, too many for classification", kMostTexts),
+             "select another column with --target");
     if (target.words.size() < 2)
       refuse(fmt::format("is '{}' in all rows: there is nothing to learn", excerpt(target.words.front())),
-             "name another column with --target");
+             "select another column with --target");
   }
 
   const TableSurvey& survey_;

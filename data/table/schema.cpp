@@ -58,8 +58,7 @@ TableSchema TableSchema::from_text(const std::string& text, const std::string& o
     for (const Json& column : stored.at("inputs")) schema.inputs.push_back(column_of(column));
     return schema;
   } catch (const Json::exception&) {
-    throw Error(Fault::data, "'" + origin + "' does not say how its table was read",
-                "import the table again");
+    throw Error(Fault::data, "'" + origin + "' has no valid table schema", "import the table again");
   }
 }
 

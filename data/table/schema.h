@@ -1,5 +1,5 @@
-// What a model is fed of a table: a number of standardised columns, and a 1 among zeros for each column of
-// words. It is kept in the data set, so that new tables are read as the first one was.
+// The feature encoding of a table: numeric columns are standardised, categorical columns are one-hot encoded.
+// The schema is stored in the dataset so that new tables are encoded in the same way.
 #pragma once
 
 #include <cstdint>
@@ -10,45 +10,45 @@
 
 namespace lockstep::data {
 
-/// A column that feeds the model, or that it predicts.
+/// A feature or target column.
 struct TableColumn {
   std::string name;
-  /// The different cells of a column of words, sorted; an empty one stands for missing. Empty: numbers.
+  /// Sorted categories; an empty string represents a missing value. Empty for a numeric column.
   std::vector<std::string> words;
-  char decimal = '.';  ///< sign of the table it was planned from
+  char decimal = '.';  ///< decimal separator of the training table
   double mean = 0, deviation = 1;
-  bool gaps = false;  ///< of numbers: some were missing, which is a feature of its own
+  bool gaps = false;  ///< numeric column with missing values: adds an indicator feature
 
   [[nodiscard]] bool numbers() const noexcept { return words.empty(); }
-  /// How many numbers the model is fed of it.
+  /// Number of features that encode this column.
   [[nodiscard]] std::int64_t features() const noexcept;
 };
 
 struct TableSchema {
   std::vector<TableColumn> inputs;
-  TableColumn target;        ///< its words are the classes, in order
-  bool named = true;         ///< a row of names; else columns are found by their number
-  std::int64_t columns = 0;  ///< of the table, those included that are left out
+  TableColumn target;        ///< its categories are the classes, in label order
+  bool named = true;         ///< has a header; otherwise columns are matched by position
+  std::int64_t columns = 0;  ///< number of columns, including dropped ones
 
   [[nodiscard]] bool classifies() const noexcept { return !target.numbers(); }
   [[nodiscard]] std::int64_t features() const noexcept;
-  /// As JSON, and back. Throws Fault::data for other text, naming `origin`.
+  /// JSON serialisation. from_text() throws Fault::data, mentioning `origin`, for invalid input.
   [[nodiscard]] std::string to_text() const;
   [[nodiscard]] static TableSchema from_text(const std::string& text, const std::string& origin);
 };
 
-/// What people say about columns; the rest follows from the cells.
+/// Column options set by the user; the rest is inferred from the data.
 struct TableWishes {
   std::string target;
   std::string task = "auto";         ///< or classes, numbers
-  std::vector<std::string> columns;  ///< to learn from; empty: all
+  std::vector<std::string> columns;  ///< feature columns; empty: all
   std::vector<std::string> leave_out;
-  std::vector<std::string> categories;  ///< words, also where the cells are numbers
-  std::int64_t most_categories = 100;   ///< a column with more different words is left out
+  std::vector<std::string> categories;  ///< treated as categorical even if numeric
+  std::int64_t most_categories = 100;   ///< columns with more categories are dropped
 };
 
-/// Decides what each column is, adding a sentence to `notes` for whatever was not asked for. Throws
-/// Fault::data naming the column that cannot be read, and when nothing is left to learn from.
+/// Infers the type of each column and reports automatic decisions in `notes`. Throws Fault::data for an
+/// unreadable column, and if no feature column remains.
 [[nodiscard]] TableSchema plan_table(const TableSurvey& survey, const TableWishes& wishes,
                                      std::vector<std::string>& notes);
 

@@ -96,18 +96,20 @@ char TableSurvey::decimal_of(std::size_t column, char expected) const {
                     path, cells.differing_row, cells.name, cells.differing,
                     number_text(*number_in(cells.differing, '.')),
                     number_text(*number_in(cells.differing, ','))),
-        "say which with --decimal point or --decimal comma");
+        "specify --decimal point or --decimal comma");
   }
   if (point && told != ',') return '.';
   if (comma && told != '.') return ',';
   const NumberSurvey& nearer = cells.point.count >= cells.comma.count ? cells.point : cells.comma;
   const NumberSurvey& numbers = told == '.' ? cells.point : told == ',' ? cells.comma : nearer;
   if (nearer.count * 2 < cells.cells || cells.cells == 0) return '\0';
-  throw Error(Fault::data,
-              fmt::format("'{}', row {}, column '{}': '{}' is no number, but {} of the column's {} cells are",
-                          path, numbers.odd_row, cells.name, numbers.odd, numbers.count, cells.cells),
-              "correct or empty the cell; an import with --categories COLUMN takes all its cells as words, "
-              "with --leave-out none");
+  throw Error(
+      Fault::data,
+      fmt::format(
+          "'{}', row {}, column '{}': '{}' is not a number, but {} of the column's {} cells are numeric",
+          path, numbers.odd_row, cells.name, numbers.odd, numbers.count, cells.cells),
+      "correct or clear the cell, or import with --categories COLUMN to treat the column as categorical or "
+      "--leave-out COLUMN to drop it");
 }
 
 TableSurvey survey_table(const std::string& path, const TableForm& form,

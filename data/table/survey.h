@@ -1,6 +1,5 @@
-// What the columns of a table hold, by reading all of it once. Numbers are read both ways, with a decimal
-// point and with a decimal comma, until the whole column tells which it has. Memory does not grow with the
-// rows.
+// Collects column statistics in one pass over a table. Numbers are parsed with both a decimal point and a
+// decimal comma, and the separator is chosen per column afterwards. Memory does not grow with the rows.
 #pragma once
 
 #include <cstdint>
@@ -13,16 +12,16 @@
 
 namespace lockstep::data {
 
-/// The cells of a column that are numbers under one decimal sign.
+/// Statistics of the cells of a column that parse as numbers with one decimal separator.
 struct NumberSurvey {
   std::int64_t count = 0;
-  std::int64_t measured = 0;     ///< of them, those that mean and squares are of
+  std::int64_t measured = 0;     ///< cells included in `mean` and `squares`
   double mean = 0, squares = 0;  ///< squares: the sum of (x - mean)^2
   bool whole = true;
   double first = 0, last = 0;
   bool increasing = true, decreasing = true;  ///< strictly
   bool counts_rows = true;                    ///< 0, 1, 2, ... or 1, 2, 3, ...
-  std::int64_t odd_row = 0;                   ///< of the first cell that is no number; 0: all are
+  std::int64_t odd_row = 0;                   ///< row of the first non-numeric cell; 0: none
   std::string odd;
 
   void add(double number, bool measure);
@@ -31,13 +30,12 @@ struct NumberSurvey {
 
 struct ColumnSurvey {
   std::string name;
-  std::int64_t cells = 0;  ///< that say something
+  std::int64_t cells = 0;  ///< non-missing cells
   std::int64_t missing = 0;
   NumberSurvey point, comma;
-  std::int64_t differing_row =
-      0;  ///< of the first cell that is one number with a point, another with a comma
+  std::int64_t differing_row = 0;  ///< first row whose value depends on the decimal separator
   std::string differing;
-  std::set<std::string> texts;  ///< different cells, up to kMostTexts; then there are more
+  std::set<std::string> texts;  ///< distinct values; incomplete if there are more than kMostTexts
   std::int64_t repeats = 0;     ///< cells that were already in `texts`, until it was full
 };
 inline constexpr std::size_t kMostTexts = 1000;
@@ -49,16 +47,16 @@ struct TableSurvey {
   std::vector<ColumnSurvey> columns;
   std::int64_t rows = 0;
 
-  /// The place of a column. Throws Fault::data naming the nearest one.
+  /// Index of a column. Throws Fault::data, suggesting the closest name, if it is missing.
   [[nodiscard]] std::size_t place_of(const std::string& column) const;
-  /// The decimal sign of a column of numbers: '.' or ','; 0 when its cells are no numbers. Where the column
-  /// can be read both ways the others decide, then `expected`. Throws Fault::data naming row and column when
-  /// that leaves it open, and when most cells are numbers and some are not.
+  /// The decimal separator of a column: '.' or ','; 0 if it is not numeric. Ambiguity is resolved by the
+  /// other columns, then by `expected`. Throws Fault::data, with row and column, if it remains ambiguous, or
+  /// if most cells are numeric but some are not.
   [[nodiscard]] char decimal_of(std::size_t column, char expected = '\0') const;
 };
 
-/// `wanted` as find_layout() takes it. `measured` says which rows count for means; empty: all. Rows without a
-/// cell in column `target`, such as sums below a table, are passed over; empty: none.
+/// See find_layout() for `wanted`. `measured` selects the rows included in the means; empty: all. If `target`
+/// is given, rows with no value in that column, such as totals below the table, are skipped.
 [[nodiscard]] TableSurvey survey_table(const std::string& path, const TableForm& form,
                                        const std::vector<std::string>& wanted,
                                        const std::function<bool(std::int64_t row)>& measured = {},

@@ -98,7 +98,7 @@ void Bpe::read_encoder(std::string_view json, std::unordered_map<std::string, st
       bytes = token;
     } else if (!unspell(token, bytes)) {
       throw bad_vocabulary(
-          fmt::format("token '{}' (id {}) is not spelled as GPT-2 spells bytes", excerpt(token), number));
+          fmt::format("token '{}' (id {}) does not use GPT-2's byte-level encoding", excerpt(token), number));
     }
   }
 }
@@ -108,7 +108,7 @@ void Bpe::read_merges(std::string_view text, const std::unordered_map<std::strin
     const auto found = ids.find(token);
     if (found == ids.end()) {
       throw bad_vocabulary(
-          fmt::format("line {} of the merges uses '{}', which the encoder lacks", line, excerpt(token)));
+          fmt::format("line {} of the merges uses '{}', which is not in the encoder", line, excerpt(token)));
     }
     return found->second;
   };
@@ -241,7 +241,7 @@ std::string Bpe::decode(std::span<const std::int32_t> tokens) const {
   for (const std::int32_t token : tokens) {
     if (token < 0 || token >= vocabulary_size()) {
       throw Error(Fault::data,
-                  fmt::format("token {} is outside the vocabulary of {}", token, vocabulary_size()),
+                  fmt::format("token {} is out of range for vocabulary size {}", token, vocabulary_size()),
                   "use the tokenizer that the tokens were made with");
     }
     text += bytes_of_[static_cast<std::size_t>(token)];

@@ -33,9 +33,10 @@ const pcre2_code* pattern() {
     pcre2_code* made = pcre2_compile(reinterpret_cast<PCRE2_SPTR>(text.data()), text.size(),
                                      PCRE2_UTF | PCRE2_UCP, &error, &offset, nullptr);
     if (made == nullptr) {
-      throw Error(Fault::internal,
-                  fmt::format("PCRE2 refuses the GPT-2 pattern (error {} at {})", error, offset),
-                  "install a PCRE2 with Unicode support");
+      throw Error(
+          Fault::internal,
+          fmt::format("PCRE2 cannot compile the GPT-2 pattern (error {} at offset {})", error, offset),
+          "install a PCRE2 with Unicode support");
     }
     pcre2_jit_compile(made, PCRE2_JIT_COMPLETE);  // only speed: the interpreter serves when it fails
     return made;
@@ -82,8 +83,7 @@ class Pieces {
     const int found = pcre2_match(pattern(), reinterpret_cast<PCRE2_SPTR>(text_.data()), run_end_, at_,
                                   PCRE2_NO_UTF_CHECK, match_, nullptr);
     if (found <= 0) {
-      throw Error(Fault::data,
-                  fmt::format("cutting text into pieces failed at byte {} (PCRE2 {})", at_, found),
+      throw Error(Fault::data, fmt::format("pre-tokenization failed at byte {} (PCRE2 error {})", at_, found),
                   "break up very long runs of letters");
     }
     return pcre2_get_ovector_pointer(match_)[1];

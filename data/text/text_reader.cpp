@@ -90,12 +90,12 @@ bool TextReader::next_file() {
   lines_ = 0;
   const bool plain = file_->encoding() == "UTF-8" || file_->encoding() == "binary";
   if (!plain) {
-    const char* how = file_->marked()    ? ", told by its byte-order mark"
-                      : file_->guessed() ? ", told by its zeros"
+    const char* how = file_->marked()    ? ", detected from its byte-order mark"
+                      : file_->guessed() ? ", detected from its NUL bytes"
                                          : "";
     changes_.files.add("decoded from " + file_->encoding() + how, path);
   } else if (file_->marked()) {
-    changes_.files.add("its byte-order mark is no part of the text", path);
+    changes_.files.add("its byte-order mark was removed", path);
   }
   return true;
 }
@@ -104,13 +104,12 @@ void TextReader::check(std::string_view text, std::size_t from, std::size_t end)
   const std::size_t bad = first_foreign(text.substr(0, end), from);
   if (bad == end) return;
   const std::uint64_t behind = text.size() - bad;
-  throw Error(
-      Fault::data,
-      fmt::format("'{}' is not UTF-8 at byte {}, in line {}{}", file_->path(),
-                  file_->position() - std::min(file_->position(), behind),
-                  lines_ + 1 + count(text.substr(0, bad), "\n", from), western(text, bad)),
-      "set encoding to what it was written in, such as windows-1252 or utf-16; `iconv -c -t utf-8` drops "
-      "single damaged bytes; the tokenizer 'bytes' takes any");
+  throw Error(Fault::data,
+              fmt::format("'{}' is not UTF-8 at byte {}, in line {}{}", file_->path(),
+                          file_->position() - std::min(file_->position(), behind),
+                          lines_ + 1 + count(text.substr(0, bad), "\n", from), western(text, bad)),
+              "set encoding to the encoding of the file, such as windows-1252 or utf-16, drop invalid bytes "
+              "with `iconv -c -t utf-8`, or use the tokenizer 'bytes', which accepts any input");
 }
 
 /// Appends the next part of the current file; false at its end.

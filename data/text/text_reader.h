@@ -1,4 +1,4 @@
-// The text of many files as one, in UTF-8 and in blocks: what the text importer reads.
+// Streams the concatenation of several files as UTF-8 blocks for the text importer.
 #pragma once
 
 #include <cstdint>
@@ -12,32 +12,32 @@
 
 namespace lockstep::data {
 
-/// How the text is taken from its files.
+/// Options for decoding text files.
 struct TextForm {
-  std::string encoding = "auto";  ///< see TextFile
-  bool unify_line_ends = true;    ///< "\r\n" and "\r" become "\n"
-  bool any_bytes = false;         ///< a file counts as text only when it has a byte-order mark and fits it
-  std::string format = "plain";   ///< or "jsonl", or "auto" to decide for each file
+  std::string encoding = "auto";       ///< see TextFile
+  bool unify_line_ends = true;         ///< "\r\n" and "\r" become "\n"
+  bool any_bytes = false;              ///< decode only files that have a byte-order mark and match it
+  std::string format = "plain";        ///< or "jsonl", or "auto" to decide for each file
   std::vector<std::string> text_keys;  ///< see JsonDocuments
   std::string document_separator;      ///< see JsonDocuments
 };
 
-/// What was done to the text on its way, to be told.
+/// Conversions applied while reading, for the import notes.
 struct TextChanges {
   FileNotes files;
-  std::uint64_t line_ends = 0;    ///< with "\r"
-  std::uint64_t inner_marks = 0;  ///< byte-order marks within the text, which stay
+  std::uint64_t line_ends = 0;    ///< line endings that contain "\r"
+  std::uint64_t inner_marks = 0;  ///< byte-order marks inside the text, which are kept
 };
 
 class TextReader {
  public:
-  /// Files are joined in this order; a character may be cut where one ends and the next begins.
+  /// Files are concatenated in this order; a multi-byte character may span two files.
   TextReader(std::vector<std::string> paths, TextForm form);
 
-  /// Appends whole characters of the text; false when there are no more. Throws Fault::data as TextFile does,
-  /// and naming file, byte and line that are not UTF-8.
+  /// Appends complete characters; false at the end. Throws Fault::data like TextFile, and, with file, byte
+  /// offset and line, for invalid UTF-8.
   [[nodiscard]] bool read(std::string& text);
-  /// Of what was read so far.
+  /// Conversions applied so far.
   [[nodiscard]] const TextChanges& changes() const noexcept { return changes_; }
 
  private:
@@ -51,8 +51,8 @@ class TextReader {
   std::size_t opened_ = 0;
   std::optional<TextFile> file_;
   std::optional<JsonDocuments> documents_;  ///< set while a file of JSON records is read
-  std::uint64_t lines_ = 0;                 ///< ended in this file so far
-  std::string carried_;                     ///< the start of a character or of a line end, to be completed
+  std::uint64_t lines_ = 0;                 ///< complete lines read from this file
+  std::string carried_;                     ///< incomplete character or line ending from the last block
   TextChanges changes_;
 };
 

@@ -43,7 +43,7 @@ void TextWriter::encode(std::size_t size, bool last) {
   const auto used = tokenizer_.encode_part(std::string_view(buffer_).substr(0, size), last, tokens_);
   if (used == 0 && size > kLongestPiece) {
     throw Error(Fault::data,
-                fmt::format("the text has more than {} MiB from byte {} on without the end of a word",
+                fmt::format("the text has no word boundary for more than {} MiB starting at byte {}",
                             kLongestPiece >> 20, position_),
                 "break it into lines, or use the tokenizer 'characters' or 'bytes'");
   }

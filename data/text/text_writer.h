@@ -1,4 +1,4 @@
-// Writes a text that is read in blocks as token numbers: one split, or several one behind the other.
+// Tokenizes streamed text and writes the token IDs as one or more consecutive splits.
 #pragma once
 
 #include <cstdint>
@@ -12,7 +12,7 @@
 
 namespace lockstep::data {
 
-/// What parts documents in the texts of OpenAI and of many after them.
+/// The document separator of GPT-2 and many later models.
 inline constexpr std::string_view kEndOfText = "<|endoftext|>";
 
 class TextWriter {
@@ -20,13 +20,13 @@ class TextWriter {
   /// Keeps references to writer and tokenizer.
   TextWriter(SetWriter& writer, const Tokenizer& tokenizer, TextReader reader);
 
-  /// Writes what is left of the text up to byte `end` of the whole as split `split`. The end moves back to
-  /// the next place that parts neither a character nor, where it is one token, "<|endoftext|>". Throws
-  /// Fault::data as the reader and the tokenizer do, and for a word without an end.
+  /// Writes the remaining text up to absolute byte offset `end` as `split`. The end moves back to avoid
+  /// splitting a character, or "<|endoftext|>" if that is a special token. Throws Fault::data like the reader
+  /// and the tokenizer, and if a word exceeds the length limit.
   void write(const std::string& split, std::uint64_t end);
-  /// The byte behind what was written.
+  /// Offset of the first byte not yet written.
   [[nodiscard]] std::uint64_t position() const noexcept { return position_; }
-  /// How many "<|endoftext|>" became one token each.
+  /// Number of "<|endoftext|>" special tokens written.
   [[nodiscard]] std::int64_t documents() const noexcept { return documents_; }
 
  private:

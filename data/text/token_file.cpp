@@ -37,12 +37,12 @@ TokenFile::TokenFile(const std::string& path, const std::string& dtype)
 void TokenFile::refuse_size(std::uint64_t bytes) const {
   if (header_.tokens < 0) {
     throw Error(Fault::data,
-                fmt::format("'{}' holds {} bytes, not a whole number of {}-byte tokens", stream_.path(),
+                fmt::format("'{}' has {} bytes, not a multiple of the {}-byte token size", stream_.path(),
                             bytes, header_.type.bytes),
-                "it is truncated, or its tokens are of another dtype");
+                "check dtype, and that the file is not truncated");
   }
   throw Error(Fault::data,
-              fmt::format("'{}' announces {} tokens of {} bytes, but holds {} bytes after its header",
+              fmt::format("'{}' declares {} tokens of {} bytes, but has {} bytes after its header",
                           stream_.path(), header_.tokens, header_.type.bytes, bytes),
               "copy or write the file again");
 }

@@ -27,38 +27,39 @@ std::uint32_t little_endian(std::string_view bytes, std::size_t at, std::size_t 
 TokenHeader llm_c_header(std::string_view start, const std::string& path) {
   const bool llama = little_endian(start, 0) == kLlama3;
   if (start.size() < kHeaderBytes)
-    throw Error(Fault::data, fmt::format("'{}' ends inside its header", path), "copy the file again");
+    throw Error(Fault::data, fmt::format("'{}' has a truncated header", path), "copy the file again");
   const std::uint32_t version = little_endian(start, 4);
   if (version != 1 && !(llama && version == 7)) {
-    throw Error(Fault::data,
-                fmt::format("'{}' has llm.c's header of version {}, which is not known", path, version),
+    throw Error(Fault::data, fmt::format("'{}' has an llm.c header of unsupported version {}", path, version),
                 "write the tokens with numpy.save");
   }
   TokenHeader header{
       {.bytes = llama ? 4 : 2}, kHeaderBytes, little_endian(start, 8), llama ? 128256 : 50257, {}};
-  header.note = fmt::format("llm.c's header, then {}-bit tokens", 8 * header.type.bytes);
+  header.note = fmt::format("llm.c format with {}-bit tokens", 8 * header.type.bytes);
   return header;
 }
 
 TokenHeader numpy_token_header(std::string_view start, const std::string& path) {
   constexpr const char* kHint =
-      "write it with numpy.save(path, tokens.astype(numpy.uint16)), or uint32 for a vocabulary beyond 65536";
+      "write it with numpy.save(path, tokens.astype(numpy.uint16)), or uint32 for a vocabulary larger than "
+      "65536";
   const NumpyHeader array = parse_numpy_header(start, path);
   if ((array.kind != 'u' && array.kind != 'i') || array.item_bytes > 8 ||
       !std::has_single_bit(array.item_bytes))
+    throw Error(Fault::data,
+                fmt::format("'{}' has NumPy dtype '{}', but token IDs must be integers", path, array.descr),
+                kHint);
+  if (array.column_major)
     throw Error(
         Fault::data,
-        fmt::format("'{}' holds elements of NumPy's type '{}'; tokens are whole numbers", path, array.descr),
+        fmt::format("'{}' stores {} tokens in column-major (Fortran) order", path, array.shape.text()),
         kHint);
-  if (array.column_major)
-    throw Error(Fault::data, fmt::format("'{}' holds {} tokens column by column", path, array.shape.text()),
-                kHint);
   const TokenType type{.bytes = static_cast<int>(array.item_bytes),
                        .is_signed = array.kind == 'i',
                        .big_endian = array.big_endian};
   TokenHeader header{type, array.data_offset, array.shape.count(), 0, {}};
   if (std::ranges::count_if(array.shape.extents(), [](std::int64_t extent) { return extent > 1; }) > 1)
-    header.note = fmt::format("the rows of {} tokens follow each other", array.shape.text());
+    header.note = fmt::format("the token array of shape {} was flattened row by row", array.shape.text());
   return header;
 }
 
@@ -90,17 +91,19 @@ TokenHeader raw_header(std::string_view start, const std::string& path) {
   if (lower == 0 || upper > lower / 256) return {{.bytes = 2}, 0, -1, 0, {}};
   constexpr std::size_t kCertain = 16;
   if (words < kCertain) {
-    throw Error(Fault::data,
-                fmt::format("the {} bytes of '{}' can be 16-bit or 32-bit tokens", start.size(), path),
-                "set dtype to u16 or i32");
+    throw Error(
+        Fault::data,
+        fmt::format("the {} bytes of '{}' could be either 16-bit or 32-bit tokens", start.size(), path),
+        "set dtype to u16 or i32");
   }
   const int bytes = second == 0 ? 8 : 4;
-  return {{.bytes = bytes, .is_signed = true},
-          0,
-          -1,
-          0,
-          fmt::format("taken for {}-bit tokens, as their upper halves are 0 or small (dtype tells otherwise)",
-                      8 * bytes)};
+  return {
+      {.bytes = bytes, .is_signed = true},
+      0,
+      -1,
+      0,
+      fmt::format("read as {}-bit tokens because their high bits are zero or small (set dtype to override)",
+                  8 * bytes)};
 }
 
 }  // namespace
@@ -113,12 +116,12 @@ TokenHeader read_token_header(std::string_view start, const std::string& path, c
     return {{.bytes = std::stoi(dtype.substr(1)) / 8, .is_signed = dtype.front() == 'i'}, 0, -1, 0, {}};
   }
   if (const FileKind kind = kind_of(start); !kind.name.empty()) {
-    throw Error(Fault::data, fmt::format("'{}' is {}, not a file of tokens", path, kind.name),
+    throw Error(Fault::data, fmt::format("'{}' is {}, not a token file", path, kind.name),
                 std::string(kind.cure));
   }
   if (looks_like_text(start)) {
-    throw Error(Fault::data, fmt::format("'{}' reads as text, not as token numbers", path),
-                "use `lockstep data import text`, or set dtype if these are tokens after all");
+    throw Error(Fault::data, fmt::format("'{}' looks like text, not token IDs", path),
+                "use `lockstep data import text`, or set dtype if the file does contain token IDs");
   }
   return raw_header(start, path);
 }

@@ -31,7 +31,7 @@ Tokens whole(const Tokenizer& tokenizer, std::string_view text) {
 
 void check_id(std::int32_t token, std::int64_t size) {
   if (token >= 0 && token < size) return;
-  throw Error(Fault::data, fmt::format("token {} is outside the vocabulary of {}", token, size),
+  throw Error(Fault::data, fmt::format("token {} is out of range for vocabulary size {}", token, size),
               "use the tokenizer that the tokens were made with");
 }
 
@@ -95,11 +95,10 @@ class Characters final : public Tokenizer {
     return each_character(text, last, [&](std::uint32_t character, std::size_t at) {
       const std::int32_t id = character < ids_.size() ? ids_[character] : -1;
       if (id < 0) {
-        throw Error(
-            Fault::data,
-            fmt::format("character U+{:04X} at byte {} is not in the vocabulary of {} characters", character,
-                        at, characters_.size()),
-            "the vocabulary holds the characters of the text it was made from; leave the character out");
+        throw Error(Fault::data,
+                    fmt::format("character U+{:04X} at byte {} is not in the vocabulary of {} characters",
+                                character, at, characters_.size()),
+                    "remove the character; the vocabulary contains only the characters of the imported text");
       }
       tokens.push_back(id);
     });
@@ -149,7 +148,7 @@ class Gpt2 final : public Tokenizer {
 };
 
 /// Vocabularies of 256,000 tokens take 10 MB.
-constexpr InputKind kTokenizerFile{.what = "the tokenizer's file", .most_bytes = kMostJsonBytes};
+constexpr InputKind kTokenizerFile{.what = "the tokenizer file", .most_bytes = kMostJsonBytes};
 
 }  // namespace
 
@@ -157,7 +156,7 @@ std::unique_ptr<Tokenizer> byte_tokenizer() { return std::make_unique<Bytes>(); 
 
 std::unique_ptr<Tokenizer> character_tokenizer(std::string_view corpus) {
   if (corpus.empty())
-    throw Error(Fault::data, "the text is empty", "give a text with at least one character");
+    throw Error(Fault::data, "the text is empty", "provide text with at least one character");
   std::set<std::uint32_t> characters;
   (void)each_character(corpus, true,
                        [&](std::uint32_t character, std::size_t) { characters.insert(character); });
@@ -192,7 +191,8 @@ std::unique_ptr<Tokenizer> tokenizer_from_text(std::string_view text) {
   if (kind == "gpt2" && has("encoder", json::value_t::object) && has("merges", json::value_t::string)) {
     return std::make_unique<Gpt2>(stored["encoder"].dump(), stored["merges"].get<std::string>());
   }
-  throw Error(Fault::data, fmt::format("the stored tokenizer is not known (it starts '{}')", excerpt(text)),
+  throw Error(Fault::data,
+              fmt::format("the stored tokenizer is not recognised (it starts with '{}')", excerpt(text)),
               "import the text again with this version of lockstep");
 }
 

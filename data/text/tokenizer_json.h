@@ -1,4 +1,4 @@
-// Our tokenizers as Hugging Face's library describes its own.
+// Exports a tokenizer in the format of the Hugging Face tokenizers library.
 #pragma once
 
 #include <string>
@@ -7,7 +7,7 @@
 
 namespace lockstep::data {
 
-/// The content of `tokenizer.json`. That library drops characters without a token, where ours refuses them.
+/// The content of `tokenizer.json`. Hugging Face drops out-of-vocabulary characters; Lockstep rejects them.
 [[nodiscard]] std::string to_tokenizer_json(const Tokenizer& tokenizer);
 
 }  // namespace lockstep::data

@@ -72,16 +72,16 @@ TEST(ImageCodec, missing_pixels_are_an_error) {
   for (int i = 0; i < 64 * 64 * 3; ++i) noise.push_back(static_cast<std::uint8_t>(i * 7919 % 251));
   for (const bool progressive : {false, true}) {
     const std::string whole = jpeg_file(64, 64, noise, {.progressive = progressive});
-    EXPECT_TRUE(mentions(refusal(whole.substr(0, whole.size() * 9 / 10)), "damaged JPEG"));
+    EXPECT_TRUE(mentions(refusal(whole.substr(0, whole.size() * 9 / 10)), "corrupt JPEG"));
     const std::string ended = whole.substr(0, whole.size() / 3) + "\xff\xd9";
     if (progressive) {
       EXPECT_FALSE(decode(ended).traits.warning.empty());  // all of it is there, only less sharp
     } else {
-      EXPECT_TRUE(mentions(refusal(ended), "damaged JPEG"));
+      EXPECT_TRUE(mentions(refusal(ended), "corrupt JPEG"));
     }
   }
   const std::string png = png_file(64, 64, noise);
-  EXPECT_TRUE(mentions(refusal(png.substr(0, png.size() * 9 / 10)), "the file ends early"));
+  EXPECT_TRUE(mentions(refusal(png.substr(0, png.size() * 9 / 10)), "unexpected end of file"));
   EXPECT_EQ(decode(png.substr(0, png.size() - 12)).pixels, noise);  // only the end chunk is missing
 }
 
@@ -91,12 +91,12 @@ TEST(ImageCodec, sizes_beyond_what_the_file_can_hold_are_refused_at_once) {
     std::string jpeg = jpeg_file(8, 8, flat_pixels(64, {1, 2, 3}), {.progressive = progressive});
     const std::size_t frame = jpeg.find(progressive ? "\xff\xc2" : "\xff\xc0");
     jpeg.replace(frame + 5, 4, "\xff\xdc\xff\xdc");
-    EXPECT_TRUE(mentions(refusal(jpeg), "damaged JPEG"));
+    EXPECT_TRUE(mentions(refusal(jpeg), "corrupt JPEG"));
   }
   for (const bool interlaced : {false, true}) {
     std::string png = png_file(8, 8, flat_pixels(64, {1, 2, 3}), {.interlaced = interlaced});
     png.replace(16, 8, std::string("\0\0\x90\0\0\0\x90\0", 8));
-    EXPECT_TRUE(mentions(refusal(png), "damaged PNG"));
+    EXPECT_TRUE(mentions(refusal(png), "corrupt PNG"));
   }
   EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(1));
   EXPECT_NO_THROW(expect_room("x", 1, 1, kMostImageBytes));

@@ -66,7 +66,7 @@ TEST_F(ImageFolders, folders_that_only_wrap_are_passed_through) {
        "seg_pred/seg_pred/7.jpg"});
   auto listing = list();
   EXPECT_EQ(labels_of(listing), "train: 0 1; test: 1");
-  EXPECT_TRUE(notes(listing, "seg_pred' is no known split"));
+  EXPECT_TRUE(notes(listing, "seg_pred' is not a recognised split"));
   std::filesystem::remove_all(folder_.file("in"));
   put({"archive/PetImages/Cat/1.jpg", "archive/PetImages/Dog/1.jpg", "archive/PetImages/Dog/Thumbs.db"});
   listing = list();
@@ -78,7 +78,7 @@ TEST_F(ImageFolders, folders_that_only_wrap_are_passed_through) {
 TEST_F(ImageFolders, names_like_splits_may_be_classes) {
   put({"bus/1.jpg", "car/1.jpg", "train/1.jpg"});
   EXPECT_EQ(list().class_names, (Texts{"bus", "car", "train"}));
-  EXPECT_TRUE(notes(list(), "/train' was taken for a class"));
+  EXPECT_TRUE(notes(list(), "/train' is treated as a class"));
   std::filesystem::remove_all(folder_.file("in"));
   put({"airfield/1.jpg", "train_station/platform/1.jpg"});
   EXPECT_EQ(list().class_names, (Texts{"airfield", "train_station"}));
@@ -89,13 +89,13 @@ TEST_F(ImageFolders, names_like_splits_may_be_classes) {
 
 TEST_F(ImageFolders, arrangements_that_can_mean_two_things_are_refused) {
   put({"cat/train/1.jpg", "cat/test/1.jpg", "dog/train/1.jpg", "dog/test/1.jpg"});
-  EXPECT_TRUE(mentions(refusal(), "splits of its own")) << refusal().what();
+  EXPECT_TRUE(mentions(refusal(), "contains its own splits")) << refusal().what();
   std::filesystem::remove_all(folder_.file("in"));
   put({"train/a/1.jpg", "Training/a/1.jpg"});
   EXPECT_TRUE(mentions(refusal(), "both seem to be the train split"));
   std::filesystem::remove_all(folder_.file("in"));
   put({"test/a/1.jpg", "valid/a/1.jpg"});
-  EXPECT_TRUE(mentions(refusal(), "none to train on"));
+  EXPECT_TRUE(mentions(refusal(), "no training split"));
   std::filesystem::remove_all(folder_.file("in"));
   put({"images/a.jpg", "masks/a.png"});
   EXPECT_TRUE(mentions(refusal(), "do not look like classes"));
@@ -108,17 +108,17 @@ TEST_F(ImageFolders, folders_within_a_class_belong_to_it) {
   std::filesystem::create_directory_symlink(folder_.file("in/train"), folder_.file("in/train/b/loop"));
   const auto listing = list();
   EXPECT_EQ(labels_of(listing), "train: 0 0 1 2; test: 0");
-  EXPECT_TRUE(notes(listing, "link back")) << labels_of(listing);
+  EXPECT_TRUE(notes(listing, "link to a parent directory")) << labels_of(listing);
 }
 
 TEST_F(ImageFolders, splits_are_read_by_the_classes_of_training) {
   put({"train/a/1.png", "train/b/1.png", "train/c/1.png", "test/c/1.png"});
   EXPECT_EQ(labels_of(list()), "train: 0 1 2; test: 2");
-  EXPECT_TRUE(notes(list(), "the test split has no images of 2 of 3 classes: a, b"));
+  EXPECT_TRUE(notes(list(), "the test split has no images for 2 of 3 classes: a, b"));
   put({"sample.png"});
-  EXPECT_TRUE(notes(list(), "beside the splits are left out: sample.png"));
+  EXPECT_TRUE(notes(list(), "skipped images outside the split directories: sample.png"));
   put({"test/d/1.png", "test/a lion/1.png"});
-  EXPECT_TRUE(mentions(refusal(), "other class folders than the training split: a lion, d"));
+  EXPECT_TRUE(mentions(refusal(), "classes that are not in the training split: a lion, d"));
 }
 
 TEST_F(ImageFolders, foreign_files_are_counted_by_kind) {
@@ -127,7 +127,7 @@ TEST_F(ImageFolders, foreign_files_are_counted_by_kind) {
   const auto listing = list();
   EXPECT_EQ(listing.class_names, (Texts{"a", "b"}));
   for (const char* part : {"1 x .DS_Store", "1 x ._*", "1 x desktop.ini", "2 x *.csv", "1 x *.txt",
-                           "1 x folder __MACOSX", "1 x folder .ipynb"})
+                           "1 x directory __MACOSX", "1 x directory .ipynb"})
     EXPECT_TRUE(notes(listing, part)) << part;
 }
 
@@ -143,8 +143,8 @@ TEST_F(ImageFolders, images_without_classes_are_asked_about) {
   put({"train/cat.0.jpg", "train/cat.1.jpg", "train/dog.0.jpg", "train/dog.1.jpg", "test1/1.jpg",
        "test1/2.jpg"});
   const auto error = refusal();
-  EXPECT_TRUE(mentions(error, "no class folders")) << error.what();
-  EXPECT_NE(error.hint().find("(cat, dog), --labels names"), std::string::npos) << error.hint();
+  EXPECT_TRUE(mentions(error, "no class directories")) << error.what();
+  EXPECT_NE(error.hint().find("(cat, dog), use --labels names"), std::string::npos) << error.hint();
   const auto listing = list("names");
   EXPECT_EQ(labels_of(listing), "train: 0 0 1 1");
   EXPECT_FALSE(listing.has_splits);
@@ -153,7 +153,7 @@ TEST_F(ImageFolders, images_without_classes_are_asked_about) {
 
 TEST_F(ImageFolders, list_names_the_classes_of_flat_folders) {
   put({"train/n01/x_1.JPEG", "train/n02/x_2.JPEG", "val/v_1.JPEG", "val/v_2.JPEG", "test/t_1.JPEG"});
-  EXPECT_TRUE(mentions(refusal(), "/val' has no class folders"));
+  EXPECT_TRUE(mentions(refusal(), "/val' has no class directories"));
   const std::string file = folder_.file("list");
   for (const char* text :
        {"ImageId,PredictionString\nv_1,n02 85 1 499 272 n01 1 2 3 4 \nv_2,n01 1 2 3 4\n",
@@ -162,12 +162,12 @@ TEST_F(ImageFolders, list_names_the_classes_of_flat_folders) {
     write_file(file, text);
     const auto listing = list(file);
     EXPECT_EQ(labels_of(listing), "train: 0 1; validation: 1 0") << text;
-    EXPECT_TRUE(notes(listing, "/test' has no class folders"));
+    EXPECT_TRUE(notes(listing, "/test' has no class directories"));
   }
   write_file(file, "v_1,n02\nv_2,n03\n");
   EXPECT_TRUE(mentions(refusal(file), "n03"));
   write_file(file, "490\n361\n");
-  EXPECT_TRUE(mentions(refusal(file), "no line of a file name and a class: '490'"));
+  EXPECT_TRUE(mentions(refusal(file), "no line with a file name and a class; its first line is '490'"));
 }
 
 TEST_F(ImageFolders, list_names_the_classes_of_a_whole_set) {
@@ -177,7 +177,7 @@ TEST_F(ImageFolders, list_names_the_classes_of_a_whole_set) {
   auto listing = list(file);
   EXPECT_EQ(listing.class_names, (Texts{"pug", "terrier, small"}));
   EXPECT_EQ(labels_of(listing), "train: 1 0 0");
-  EXPECT_TRUE(notes(listing, "no class") && notes(listing, "4.jpg"));
+  EXPECT_TRUE(notes(listing, "has no label for") && notes(listing, "4.jpg"));
   write_file(file, "1,10\n2,9\n3,0\n4,9\n");
   EXPECT_EQ(list(file).class_names, (Texts{"0", "9", "10"}));
   write_file(file, "1,a\n1,b\n");
@@ -188,7 +188,7 @@ TEST_F(ImageFolders, line_that_stands_for_two_images_is_refused) {
   put({"train/1.jpg", "test/1.jpg"});
   const std::string file = folder_.file("list.csv");
   write_file(file, "1,a\n");
-  EXPECT_TRUE(mentions(refusal(file), "stands for both 'train/1.jpg' and 'test/1.jpg'"));
+  EXPECT_TRUE(mentions(refusal(file), "matches both 'train/1.jpg' and 'test/1.jpg'"));
   write_file(file, "train/1,a\n");
   EXPECT_EQ(labels_of(list(file)), "train: 0");
 }

@@ -101,7 +101,7 @@ TEST_F(ImageFormats, lossless_files_decode_exactly_and_damage_is_handled) {
        {tiff(rgb, PHOTOMETRIC_RGB), tiff(rgb, PHOTOMETRIC_RGB, true), tiff(cmyk, PHOTOMETRIC_SEPARATED), webp,
         bmp(kEdge, -kEdge, 24, 0, Bytes(8), bgr)}) {
     EXPECT_EQ(pixels_of(file), rgb);
-    EXPECT_TRUE(mentions(error_of([&] { pixels_of(file.substr(0, file.size() / 2)); }), "damaged"));
+    EXPECT_TRUE(mentions(error_of([&] { pixels_of(file.substr(0, file.size() / 2)); }), "corrupt"));
     expect_survives_damage(file, pixels_of);
   }
 }

@@ -87,7 +87,7 @@ TEST_F(ImageImport, turned_images_are_stored_upright) {
   for (int orientation = 1; orientation <= 8; ++orientation)
     put("a/" + std::to_string(orientation) + ".png", store(orientation));
   const auto written = run("images", given({{"test_fraction", "0"}}));
-  EXPECT_TRUE(notes(written, "7 of 8 images were turned upright"));
+  EXPECT_TRUE(notes(written, "7 of 8 images were rotated or flipped"));
   const auto pixels = images();
   for (std::size_t i = 0; i < pixels.size(); ++i) ASSERT_NEAR(pixels[i], pixels[i % 192], 1) << i;
 }
@@ -101,7 +101,7 @@ TEST_F(ImageImport, broken_images_are_named_all_at_once_or_left_out) {
   put("b/666.jpg", "");
   const auto error = refused("images", given({{"test_fraction", "0"}}));
   EXPECT_EQ(error.fault(), Fault::data);
-  for (const char* part : {"3 of 5 images", "1 GIF", "2 damaged", "a/2.png", "b/3.jpg", "b/4.jpg"})
+  for (const char* part : {"3 of 5 images", "1 GIF", "2 corrupt", "a/2.png", "b/3.jpg", "b/4.jpg"})
     EXPECT_TRUE(mentions(error, part)) << error.what();
   EXPECT_NE(error.hint().find("--skip-broken"), std::string::npos);
   const auto written = run("images", given({{"test_fraction", "0"}, {"skip_broken", "true"}}));

@@ -148,11 +148,11 @@ TEST_F(ImagesTest, damaged_and_foreign_files_are_refused_by_name) {
   std::filesystem::resize_file(victim, 300);
   auto error = error_of([&] { (void)run(given()); });
   EXPECT_EQ(error.fault(), Fault::data);
-  EXPECT_TRUE(mentions(error, "cat/1.jpg") && mentions(error, "damaged JPEG")) << error.what();
+  EXPECT_TRUE(mentions(error, "cat/1.jpg") && mentions(error, "corrupt JPEG")) << error.what();
   std::filesystem::remove(victim);
   std::filesystem::resize_file(folder_.file("in") + "/dog/0.png", 60);
   error = error_of([&] { (void)run(given()); });
-  EXPECT_TRUE(mentions(error, "dog/0.png") && mentions(error, "damaged PNG")) << error.what();
+  EXPECT_TRUE(mentions(error, "dog/0.png") && mentions(error, "corrupt PNG")) << error.what();
   std::ofstream(folder_.file("in") + "/cat/note.txt") << "not an image";
   error = error_of([&] { (void)run(given()); });
   EXPECT_TRUE(mentions(error, ".png") || mentions(error, "note.txt")) << error.what();
@@ -161,10 +161,10 @@ TEST_F(ImagesTest, damaged_and_foreign_files_are_refused_by_name) {
 
 TEST_F(ImagesTest, folders_that_do_not_fit_are_refused) {
   std::filesystem::create_directories(folder_.file("in"));
-  EXPECT_TRUE(mentions(error_of([&] { (void)run(given()); }), "no class folders"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)run(given()); }), "no class directories"));
   fill("/train", 1);
   std::filesystem::create_directories(folder_.file("in") + "/test/cow");
-  EXPECT_TRUE(mentions(error_of([&] { (void)run(given()); }), "other class folders"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)run(given()); }), "classes that are not in the training split"));
   std::filesystem::remove_all(folder_.file("in"));
   EXPECT_TRUE(mentions(error_of([&] { (void)run(given()); }), "cannot list"));
 }

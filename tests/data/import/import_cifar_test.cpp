@@ -141,7 +141,7 @@ TEST(Cifar, empty_files_and_empty_lists_are_refused) {
   write_file(folder.file("a.bin"), cifar_record(3, 10));
   write_file(folder.file("none.bin"), "");
   EXPECT_TRUE(
-      mentions(refused("cifar", cifar_settings(folder, "none.bin", "a.bin")), "none.bin' holds 0 bytes"));
+      mentions(refused("cifar", cifar_settings(folder, "none.bin", "a.bin")), "none.bin' has 0 bytes"));
   const auto error = refused(
       "cifar", {{"train", list_of(folder.file("a.bin"))}, {"test", "[]"}, {"output", folder.file("c.h5")}});
   EXPECT_TRUE(mentions(error, "'test'") && mentions(error, "no samples")) << error.what();

@@ -72,10 +72,10 @@ TEST(ForeignHdf5, wrong_mappings_are_refused) {
   };
   EXPECT_TRUE(mentions(refused("[x]", "[]"), "does not map"));
   EXPECT_TRUE(mentions(refused("[x=/z]", "[]"), "'/z'"));
-  EXPECT_TRUE(mentions(refused("[x=/x, y=/y]", "[]"), "counts 3 samples"));
-  EXPECT_TRUE(mentions(refused("[x=/x]", "[4]"), "place 4 of 4"));
-  EXPECT_TRUE(mentions(refused("[x=/x]", "[0, 1, 2, 3]"), "none is left"));
-  EXPECT_TRUE(mentions(refused("[x=/nan]", "[]"), "not finite"));
+  EXPECT_TRUE(mentions(refused("[x=/x, y=/y]", "[]"), "has 3 samples"));
+  EXPECT_TRUE(mentions(refused("[x=/x]", "[4]"), "index 4 is out of range for an axis of size 4"));
+  EXPECT_TRUE(mentions(refused("[x=/x]", "[0, 1, 2, 3]"), "the training split is empty"));
+  EXPECT_TRUE(mentions(refused("[x=/nan]", "[]"), "NaN or Inf"));
 }
 
 /// "/x" f32 [4, 3, 2, 2] = 0, 1, ... and "/y" i64 [4, 3] = place * 10 + time.
@@ -178,12 +178,13 @@ TEST_F(ForeignPairs, mappings_without_two_sides_and_scalars_are_refused) {
     EXPECT_EQ(error.fault(), Fault::config);
     EXPECT_TRUE(mentions(error, "does not map a tensor to a dataset")) << mapping;
   }
-  EXPECT_TRUE(mentions(refused("hdf5", given({{"tensors", "[]"}})), "no tensors were named"));
+  EXPECT_TRUE(mentions(refused("hdf5", given({{"tensors", "[]"}})), "no tensors were specified"));
   const auto scalar = refused("hdf5", given({{"tensors", "[a=/text]"}}));
-  EXPECT_TRUE(mentions(scalar, "shape []") && mentions(scalar, "no 1 axes")) << scalar.what();
-  EXPECT_TRUE(mentions(refused("hdf5", given({{"tensors", "[a=/y]"}, {"sample_axes", "3"}})), "no 3 axes"));
+  EXPECT_TRUE(mentions(scalar, "shape []") && mentions(scalar, "fewer than 1 axes")) << scalar.what();
   EXPECT_TRUE(
-      mentions(refused("hdf5", given({{"tensors", "[a=/y]"}, {"held_back", "[-1]"}})), "place -1 of 4"));
+      mentions(refused("hdf5", given({{"tensors", "[a=/y]"}, {"sample_axes", "3"}})), "fewer than 3 axes"));
+  EXPECT_TRUE(mentions(refused("hdf5", given({{"tensors", "[a=/y]"}, {"held_back", "[-1]"}})),
+                       "index -1 is out of range for an axis of size 4"));
 }
 
 // ---- statistics
@@ -245,7 +246,7 @@ TEST(BytesFile, gzip_of_two_members_and_xz_unpack_and_damage_is_named) {
   EXPECT_TRUE(mentions(error_of([&] { (void)read_bytes(folder.file("cut.xz")); }), "cut.xz"));
   std::filesystem::resize_file(folder.file("two.gz"), 150);
   EXPECT_TRUE(mentions(error_of([&] { (void)read_bytes(folder.file("two.gz")); }), "truncated gzip"));
-  EXPECT_TRUE(mentions(error_of([&] { (void)read_bytes(folder.file("")); }), "folder"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)read_bytes(folder.file("")); }), "directory"));
 }
 
 TEST(BytesFile, gzip_of_sizes_around_a_block_unpacks_whole) {
@@ -283,7 +284,7 @@ TEST(BytesFile, one_flipped_byte_of_packed_data_is_noticed) {
     bad[at] = static_cast<char>(bad[at] ^ 0x10);
     write_file(folder.file("bad.gz"), bad);
     noticed +=
-        mentions(error_of([&] { (void)read_bytes(folder.file("bad.gz")); }), "damaged or truncated gzip") ? 1
+        mentions(error_of([&] { (void)read_bytes(folder.file("bad.gz")); }), "corrupt or truncated gzip") ? 1
                                                                                                           : 0;
   }
   EXPECT_GT(tried, 20);

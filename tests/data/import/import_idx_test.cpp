@@ -84,7 +84,7 @@ TEST_F(IdxTest, header_whose_product_overflows_is_refused_not_believed) {
   for (int axis = 0; axis < 255; ++axis) many += big_endian(0xffffffff);
   write_file(folder_.file("train-images-idx3-ubyte"), many);
   error = refused("idx", given());
-  EXPECT_TRUE(mentions(error, "more than there can be")) << error.what();
+  EXPECT_TRUE(mentions(error, "which is too large")) << error.what();
 }
 
 TEST_F(IdxTest, dotted_and_gzipped_names_are_found) {
@@ -149,9 +149,9 @@ TEST_F(IdxTest, header_that_lies_is_refused_with_what_it_says) {
   for (const Case& bad :
        {Case{"", "is not an IDX file"}, Case{std::string("\0\0\x08", 3), "is not an IDX file"},
         Case{std::string("\1\0\x08\x03", 4), "is not an IDX file"},
-        Case{std::string("\0\0\x08\0", 4), "ends inside its header"},
-        Case{idx_images(4, 3).substr(0, 15), "ends inside its header"}, Case{floats, "IDX type 0x0d"},
-        Case{idx_images(4, 3) + "x", "should hold 36 bytes after its header but holds 37"}}) {
+        Case{std::string("\0\0\x08\0", 4), "has a truncated header"},
+        Case{idx_images(4, 3).substr(0, 15), "has a truncated header"}, Case{floats, "IDX type 0x0d"},
+        Case{idx_images(4, 3) + "x", "should have 36 bytes after its header but has 37"}}) {
     write_file(folder_.file("train-images-idx3-ubyte"), bad.bytes);
     const auto error = refused("idx", given());
     EXPECT_EQ(error.fault(), Fault::data);
@@ -162,7 +162,8 @@ TEST_F(IdxTest, header_that_lies_is_refused_with_what_it_says) {
 TEST_F(IdxTest, images_and_labels_swapped_are_refused_with_their_axes) {
   write_file(folder_.file("train-images-idx3-ubyte"), idx_labels({0, 1}));
   const auto error = refused("idx", given());
-  EXPECT_TRUE(mentions(error, "has 1 axes") && mentions(error, "images have 3 and labels 1")) << error.what();
+  EXPECT_TRUE(mentions(error, "has 1 axes") && mentions(error, "expected 3 for images and 1 for labels"))
+      << error.what();
   write_file(folder_.file("train-images-idx3-ubyte"), idx_file({4, 3, 3}));
   write_file(folder_.file("train-labels-idx1-ubyte"), idx_file({4, 1}));
   EXPECT_TRUE(mentions(refused("idx", given()), "labels-idx1-ubyte' has 2"));

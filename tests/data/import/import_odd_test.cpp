@@ -38,7 +38,7 @@ TEST_F(ForeignNames, names_that_hdf5_would_take_for_paths_are_refused) {
   for (const char* name : {"a/b", "/a", "a/", "."}) {
     const auto error = refused("hdf5", given("[\"" + std::string(name) + "=/x\"]"));
     EXPECT_EQ(error.fault(), Fault::config) << name;
-    EXPECT_TRUE(mentions(error, "'" + std::string(name) + "' cannot name a tensor")) << error.what();
+    EXPECT_TRUE(mentions(error, "'" + std::string(name) + "' is not a valid tensor name")) << error.what();
   }
   for (const char* name : {"a.b", "..", "with blank", "ü"})
     EXPECT_EQ(run("hdf5", given("[\"" + std::string(name) + "=/x\"]")).splits, (Splits{{"train", 4}}))
@@ -71,7 +71,7 @@ TEST(TokensTokenizer, half_a_tokenizer_is_refused) {
                                           {half, folder.file("x")},
                                           {"output", folder.file("o.h5")}});
     EXPECT_EQ(error.fault(), Fault::config);
-    EXPECT_TRUE(mentions(error, "both of its files")) << error.what();
+    EXPECT_TRUE(mentions(error, "both encoder.json and vocab.bpe")) << error.what();
   }
 }
 
@@ -85,7 +85,7 @@ TEST(TextValidation, of_empty_files_is_refused_not_replaced_by_a_part_of_the_inp
   for (const char* tokenizer : {"bytes", "characters"}) {
     const auto error = refused("text", with(settings, {{"tokenizer", tokenizer}}));
     EXPECT_EQ(error.fault(), Fault::data);
-    EXPECT_TRUE(mentions(error, "to validate on is empty")) << error.what();
+    EXPECT_TRUE(mentions(error, "validation text is empty")) << error.what();
   }
 }
 
@@ -106,10 +106,10 @@ TEST(InfoRanges, values_that_are_no_number_are_counted_and_left_out) {
     const auto at = text.find("values", text.find("  " + name + " "));
     return text.substr(at, text.find('\n', at) - at);
   };
-  EXPECT_EQ(after("first"), "values -1 to 5, and 1 that are no number");
-  EXPECT_EQ(after("last"), "values -1 to 5, and 1 that are no number");
-  EXPECT_EQ(after("both"), "values 7 to 7, and 2 that are no number");
-  EXPECT_EQ(after("none"), "values nan to nan, and 3 that are no number");
+  EXPECT_EQ(after("first"), "values -1 to 5, and 1 NaN");
+  EXPECT_EQ(after("last"), "values -1 to 5, and 1 NaN");
+  EXPECT_EQ(after("both"), "values 7 to 7, and 2 NaN");
+  EXPECT_EQ(after("none"), "values nan to nan, and 3 NaN");
   EXPECT_EQ(after("whole"), "values 1 to 2");
   EXPECT_EQ(after("infinite"), "values 1 to inf");
 }

@@ -214,7 +214,7 @@ TEST(Tokens, negative_tokens_and_the_first_beyond_the_vocabulary_are_refused_wit
                               {"output", folder.file("t.h5")}});
   };
   EXPECT_TRUE(
-      mentions(refuse("negative.bin"), "negative.bin': token 2 is -1, outside the vocabulary of 100"));
+      mentions(refuse("negative.bin"), "negative.bin': token 2 is -1, out of range for vocabulary size 100"));
   EXPECT_TRUE(mentions(refuse("far.bin"), "token 1 is 100"));
 }
 

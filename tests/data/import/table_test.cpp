@@ -96,7 +96,7 @@ TEST(Table, what_may_mean_two_things_is_asked) {
   EXPECT_EQ(told.labels.size(), 2U);
   // Another column tells.
   EXPECT_EQ(import("size,more,kind\n1.234,0.5,a\n2.345,0.5,b\n").inputs, (std::vector<float>{-1, 1}));
-  expect_refused("p,x\ne,y\np,y\n", {"row 1", "name the columns"}, {{"target", "1"}});
+  expect_refused("p,x\ne,y\np,y\n", {"row 1", "is a header"}, {{"target", "1"}});
 }
 
 struct Slip {
@@ -108,12 +108,12 @@ TEST(Table, refusals_name_row_and_column) {
   const Slip slips[] = {
       {"size,kind\n1,a\n2,b\nthree,a\n4,b\n", {"row 4", "'size'", "'three'"}},
       {"size,kind\n1.5,a\n2.5,b\n3,5,a\n", {"row 4", "3 cells", "2 columns"}},
-      {"size,colour,kind\n1,red,a\n2,b\n", {"row 3", "2 cells", "'kind' has none"}},
+      {"size,colour,kind\n1,red,a\n2,b\n", {"row 3", "2 cells", "'kind' is missing"}},
       {"size,kind\n1,a\n2,\"b\n3,a\n", {"row 3", "column 2", "never closed"}},
       {"size,kind\n1,a\n2,\"b\" c\n", {"row 3", "column 2", "closing quote"}},
       {"size,kin\n1,a\n2,b\n", {"no column 'kind'"}},
       {"size,kind\n1,a\n2,a\n", {"'kind'", "nothing to learn"}},
-      {"name,kind\n,a\n,b\n", {"no column to learn from"}},
+      {"name,kind\n,a\n,b\n", {"no usable feature column"}},
       {"", {"t.csv"}},
   };
   for (const Slip& slip : slips) expect_refused(slip.text, slip.named);
@@ -160,7 +160,7 @@ std::string note_on(const std::string& text) {
 
 TEST(Table, numbers_with_units_are_words_and_a_note_says_so) {
   for (const char* cells : {"1.5 kg,a\n2.5 kg,b\n", "$15,a\n$2500,b\n", "15%,a\n-2%,b\n"})
-    EXPECT_NE(note_on(std::string("size,kind\n") + cells).find("'size' holds numbers with '"),
+    EXPECT_NE(note_on(std::string("size,kind\n") + cells).find("'size' contains numbers with '"),
               std::string::npos)
         << cells;
   for (const char* cells : {"1 kg,a\n2 lb,b\n", "A1,a\nA2,b\n", "5-9,a\n10-14,b\n"})
@@ -170,7 +170,7 @@ TEST(Table, numbers_with_units_are_words_and_a_note_says_so) {
 TEST(Table, words_that_look_alike_are_told) {
   for (const char* other : {"Caf\xc3\xa9", "Cafe\xcc\x81.", "cafe\xcc\x81"})
     EXPECT_NE(
-        note_on(std::string("place,kind\nCafe\xcc\x81,a\n") + other + ",b\n").find("are different words"),
+        note_on(std::string("place,kind\nCafe\xcc\x81,a\n") + other + ",b\n").find("different categories"),
         std::string::npos)
         << other;
   EXPECT_EQ(note_on("place,kind\nM\xc3\xbcller,a\nM\xc3\xb6ller,b\n"), "");

@@ -68,7 +68,8 @@ TEST_F(Encodings, utf16_without_a_mark_is_known_by_its_zeros) {
   for (const bool big_endian : {false, true}) {
     const auto written = import(units(kText, 2, big_endian));
     EXPECT_EQ(back(), kText);
-    EXPECT_NE(note_with(written, big_endian ? "UTF-16BE, told by its zeros" : "UTF-16LE, told by its zeros"),
+    EXPECT_NE(note_with(written, big_endian ? "UTF-16BE, detected from its NUL bytes"
+                                            : "UTF-16LE, detected from its NUL bytes"),
               "no note");
   }
   (void)import(units(kText, 2, true), {{"encoding", "utf-16be"}});
@@ -124,7 +125,7 @@ TEST_F(Encodings, other_code_pages_are_refused_with_line_and_cure_and_taken_when
 
 TEST_F(Encodings, damage_and_unknown_encodings_are_refused) {
   auto error = refuse(units(kMark + "ab", 2, false) + "c");
-  EXPECT_TRUE(mentions(error, "is not UTF-16LE at byte 6: it ends inside a character")) << error.what();
+  EXPECT_TRUE(mentions(error, "is not UTF-16LE at byte 6: the last character is truncated")) << error.what();
   error = refuse(units(kMark + "ab", 2, false) + std::string("\x01\xdc z", 4));
   EXPECT_TRUE(mentions(error, "is not UTF-16LE at byte 6")) << error.what();
   for (const char* name : {"klingon", "utf-8//IGNORE", "''"}) {
@@ -137,9 +138,9 @@ TEST_F(Encodings, damage_and_unknown_encodings_are_refused) {
 
 TEST_F(Encodings, line_ends_of_windows_are_those_of_unix_unless_kept) {
   const std::string windows = "one\r\ntwo\r\n\r\nthree\rfour";
-  EXPECT_NE(note_with(import(windows), "4 lines end in \\r\\n or \\r, which became \\n"), "no note");
+  EXPECT_NE(note_with(import(windows), "4 lines end in \\r\\n or \\r, converted to \\n"), "no note");
   EXPECT_EQ(back(), "one\ntwo\n\nthree\nfour");
-  EXPECT_NE(note_with(import(windows, {{"line_ends", "keep"}}), "which stays"), "no note");
+  EXPECT_NE(note_with(import(windows, {{"line_ends", "keep"}}), "left unchanged"), "no note");
   EXPECT_EQ(back(), windows);
   (void)import(windows, {{"tokenizer", "bytes"}});
   EXPECT_EQ(back(), windows);
@@ -189,15 +190,15 @@ Given bpe_with_end(const TemporaryFolder& folder) {
 TEST_F(Encodings, end_of_text_is_one_token_between_documents) {
   const std::string text = "the  <|endoftext|>the<|endoftext|><|endoftex|>";
   const auto written = import(text, bpe_with_end(folder_));
-  EXPECT_NE(note_with(written, "2 times <|endoftext|> parts documents, as token 258"), "no note");
+  EXPECT_NE(note_with(written, "2 <|endoftext|> document separators were encoded as token 258"), "no note");
   const auto tokens = stored<std::uint16_t>(*open_hdf5({folder_.file("t.h5")}, "train"), "tokens");
   const std::vector<std::uint16_t> start(tokens.begin(), tokens.begin() + 6);
   EXPECT_EQ(start, (std::vector<std::uint16_t>{257, ' ', ' ', 258, 257, 258}));
   EXPECT_EQ(back(), text);
   for (const char* tokenizer : {"characters", "bytes"}) {
-    EXPECT_NE(
-        note_with(import(text, {{"tokenizer", tokenizer}}), "<|endoftext|> is text like any other here, 13"),
-        "no note");
+    EXPECT_NE(note_with(import(text, {{"tokenizer", tokenizer}}),
+                        "<|endoftext|> is not a special token in this tokenizer and is encoded as 13"),
+              "no note");
     EXPECT_EQ(back(), text);
   }
 }

@@ -70,7 +70,7 @@ class TokenFiles : public testing::Test {
 
 TEST_F(TokenFiles, header_of_llm_c_is_read_and_checked) {
   const auto written = import(llm_c(20240520, 1, 3000, stored_as(tokens_, 2)));
-  EXPECT_NE(note_with(written, "llm.c's header, then 16-bit tokens"), "no note");
+  EXPECT_NE(note_with(written, "llm.c format with 16-bit tokens"), "no note");
   EXPECT_EQ(back(), tokens_);
   const Numbers llama = some_tokens(500, 128256);
   (void)import(llm_c(20240801, 7, 500, stored_as(llama, 4)));
@@ -78,14 +78,14 @@ TEST_F(TokenFiles, header_of_llm_c_is_read_and_checked) {
   EXPECT_EQ(open_hdf5({folder_.file("t.h5")}, "train")->classes(), 128256);
   for (const std::int64_t announced : {2999, 3001, 2'000'000'000}) {
     const auto error = refuse(llm_c(20240520, 1, announced, stored_as(tokens_, 2)));
-    EXPECT_TRUE(mentions(error, "announces " + std::to_string(announced) + " tokens of 2 bytes"))
+    EXPECT_TRUE(mentions(error, "declares " + std::to_string(announced) + " tokens of 2 bytes"))
         << error.what();
-    EXPECT_TRUE(mentions(error, "holds 6000 bytes")) << error.what();
+    EXPECT_TRUE(mentions(error, "has 6000 bytes")) << error.what();
     write_gzip(folder_.file("t.bin"), llm_c(20240520, 1, announced, stored_as(tokens_, 2)));
-    EXPECT_TRUE(mentions(refused("tokens", given()), "holds 6000 bytes")) << "packed";
+    EXPECT_TRUE(mentions(refused("tokens", given()), "has 6000 bytes")) << "packed";
   }
   EXPECT_TRUE(mentions(refuse(llm_c(20240520, 3, 3000, stored_as(tokens_, 2))), "version 3"));
-  EXPECT_TRUE(mentions(refuse(llm_c(20240520, 1, 0, "").substr(0, 500)), "inside its header"));
+  EXPECT_TRUE(mentions(refuse(llm_c(20240520, 1, 0, "").substr(0, 500)), "truncated header"));
 }
 
 TEST_F(TokenFiles, arrays_of_numpy_of_every_whole_type_give_their_tokens) {
@@ -105,8 +105,9 @@ TEST_F(TokenFiles, arrays_of_numpy_of_every_whole_type_give_their_tokens) {
   EXPECT_EQ(back(), (Numbers{1, 2, 255}));
   (void)import(numpy("<u2", "(3000, 1)", stored_as(tokens_, 2), 1, "True"));
   EXPECT_EQ(back(), tokens_) << "one column is the same in both orders";
-  EXPECT_NE(note_with(import(numpy("<u2", "(30, 100)", stored_as(tokens_, 2))), "rows of [30, 100]"),
-            "no note");
+  EXPECT_NE(
+      note_with(import(numpy("<u2", "(30, 100)", stored_as(tokens_, 2))), "shape [30, 100] was flattened"),
+      "no note");
   EXPECT_EQ(back(), tokens_);
 }
 
@@ -114,12 +115,12 @@ TEST_F(TokenFiles, arrays_that_are_no_tokens_are_refused_by_name) {
   const std::string data = stored_as(tokens_, 4);
   EXPECT_TRUE(mentions(refuse(numpy("<f4", "(3000,)", data)), "type '<f4'"));
   EXPECT_TRUE(mentions(refuse(numpy("|O", "(3000,)", data)), "type '|O'"));
-  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(30, 100)", data, 1, "True")), "column by column"));
-  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(3001,)", data)), "announces 3001 tokens"));
-  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(4294967296, 4294967296)", data)), "more than there can be"));
-  EXPECT_TRUE(mentions(refuse(numpy("<u4", "[1]", data)), "shape cannot be read"));
-  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(3000,)", data).substr(0, 60)), "ends inside its header"));
-  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(3000,)", data, 9)), "format 9"));
+  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(30, 100)", data, 1, "True")), "column-major"));
+  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(3001,)", data)), "declares 3001 tokens"));
+  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(4294967296, 4294967296)", data)), "which is too large"));
+  EXPECT_TRUE(mentions(refuse(numpy("<u4", "[1]", data)), "invalid shape"));
+  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(3000,)", data).substr(0, 60)), "has a truncated header"));
+  EXPECT_TRUE(mentions(refuse(numpy("<u4", "(3000,)", data, 9)), "format version 9"));
 }
 
 TEST_F(TokenFiles, raw_tokens_of_every_width_are_known_by_their_bytes) {
@@ -127,7 +128,7 @@ TEST_F(TokenFiles, raw_tokens_of_every_width_are_known_by_their_bytes) {
   EXPECT_EQ(back(), tokens_);
   for (const int bytes : {4, 8}) {
     const auto written = import(stored_as(tokens_, bytes));
-    EXPECT_NE(note_with(written, "taken for " + std::to_string(8 * bytes) + "-bit tokens"), "no note");
+    EXPECT_NE(note_with(written, "read as " + std::to_string(8 * bytes) + "-bit tokens"), "no note");
     EXPECT_EQ(back(), tokens_) << bytes;
   }
   const Numbers wide = some_tokens(3000, 128256);
@@ -145,7 +146,7 @@ TEST_F(TokenFiles, raw_tokens_of_every_width_are_known_by_their_bytes) {
 TEST_F(TokenFiles, what_can_be_read_in_two_ways_is_asked_about) {
   const std::string few = stored_as({5, 6, 7}, 4);
   auto error = refuse(few);
-  EXPECT_TRUE(mentions(error, "can be 16-bit or 32-bit tokens")) << error.what();
+  EXPECT_TRUE(mentions(error, "could be either 16-bit or 32-bit tokens")) << error.what();
   EXPECT_NE(error.hint().find("dtype"), std::string::npos);
   (void)import(few, {{"dtype", "u32"}});
   EXPECT_EQ(back(), (Numbers{5, 6, 7}));
@@ -154,14 +155,14 @@ TEST_F(TokenFiles, what_can_be_read_in_two_ways_is_asked_about) {
   std::string text;
   for (int i = 0; i < 20; ++i) text += "To be, or not to be.\n";
   error = refuse(text);
-  EXPECT_TRUE(mentions(error, "reads as text")) << error.what();
+  EXPECT_TRUE(mentions(error, "looks like text")) << error.what();
   EXPECT_NE(error.hint().find("import text"), std::string::npos);
   EXPECT_TRUE(mentions(refuse("PK\3\4 and so on"), "is a zip archive"));
 }
 
 TEST_F(TokenFiles, vocabulary_beyond_16_bits_never_takes_16_bit_tokens) {
   const auto error = refuse(stored_as(tokens_, 2), {{"classes", "65537"}});
-  EXPECT_TRUE(mentions(error, "vocabulary of 65537 does not fit the 16-bit tokens")) << error.what();
+  EXPECT_TRUE(mentions(error, "vocabulary size 65537 does not fit the 16-bit tokens")) << error.what();
   (void)import(stored_as(tokens_, 2), {{"classes", "65536"}});
   EXPECT_EQ(back(), tokens_);
 }
@@ -179,7 +180,7 @@ TEST_F(TokenFiles, shards_are_joined_in_order_with_one_to_validate_on) {
   EXPECT_EQ(back(), Numbers(tokens_.begin() + 1000, tokens_.end()));
   EXPECT_EQ(back("validation"), Numbers(tokens_.begin(), tokens_.begin() + 1000));
   const auto both = run("tokens", with(shards, {{"validation", list_of(folder_.file("web_train_*1.npy"))}}));
-  EXPECT_NE(note_with(both, "is trained on and validated on"), "no note");
+  EXPECT_NE(note_with(both, "is used for both training and validation"), "no note");
 }
 
 TEST_F(TokenFiles, files_of_two_vocabularies_are_not_joined) {
@@ -187,7 +188,7 @@ TEST_F(TokenFiles, files_of_two_vocabularies_are_not_joined) {
   write_file(folder_.file("b.bin"), llm_c(20240801, 7, 3000, stored_as(tokens_, 4)));
   const auto error =
       refused("tokens", {{"train", "['" + folder_.file("?.bin") + "']"}, {"output", folder_.file("t.h5")}});
-  EXPECT_TRUE(mentions(error, "b.bin' is of a vocabulary of 128256")) << error.what();
+  EXPECT_TRUE(mentions(error, "b.bin' has vocabulary size 128256")) << error.what();
 }
 
 TEST_F(TokenFiles, long_files_are_read_in_blocks_without_a_seam) {
