@@ -21,12 +21,12 @@ done
 [ ${#missing[@]} -eq 0 ] && exit 0
 
 if ! command -v apt-get >/dev/null; then
-  echo "install-dependencies: this is not Debian or Ubuntu; install the equivalents of: ${missing[*]}" >&2
+  echo "install-dependencies: apt-get not found (Debian or Ubuntu is needed); install the equivalents of: ${missing[*]}" >&2
   exit 1
 fi
 run=()
 if [ "$(id -u)" -ne 0 ]; then
-  command -v sudo >/dev/null || { echo "install-dependencies: become root, or install: ${missing[*]}" >&2; exit 1; }
+  command -v sudo >/dev/null || { echo "install-dependencies: sudo not found; run as root, or install: ${missing[*]}" >&2; exit 1; }
   run=(sudo)
 fi
 echo "installing: ${missing[*]}"

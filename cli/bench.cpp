@@ -41,42 +41,46 @@ std::int64_t bytes_of(const std::string& text) {
     if (bytes < kMost && (unit == name || unit == std::string(name) + "iB"))
       return static_cast<std::int64_t>(bytes);
   }
-  throw Error(Fault::config, "'" + text + "' is not a size", "write bytes, or a number with K, M or G");
+  throw Error(Fault::config, "'" + text + "' is not a size",
+              "give a number of bytes, optionally with the suffix K, M or G");
 }
 
 cxxopts::Options allreduce_usage() {
   cxxopts::Options options(
       "lockstep bench allreduce",
-      "Times and verifies all-reduce schedules in the columns of nccl-tests; run it under mpirun.\n");
-  options.add_options()                                                                         //
-      ("b,min", "smallest size", cxxopts::value<std::string>()->default_value("8"))             //
-      ("e,max", "largest size", cxxopts::value<std::string>()->default_value("32M"))            //
-      ("f,factor", "from one size to the next", cxxopts::value<int>()->default_value("4"))      //
-      ("n,iterations", "timed sums per size", cxxopts::value<int>()->default_value("10"))       //
-      ("w,warmup", "sums before them", cxxopts::value<int>()->default_value("2"))               //
-      ("d,type", "f32, f64, bf16 or i32", cxxopts::value<std::string>()->default_value("f32"))  //
-      ("schedule", "only these: ring,double_tree:segment=4096",
-       cxxopts::value<std::vector<std::string>>())                                                          //
-      ("device", "cpu or cuda: where the arrays are", cxxopts::value<std::string>()->default_value("cpu"))  //
-      ("transport", "auto, mpi or nccl; with settings: mpi:gpu_messages=staged",
+      "Benchmarks and verifies all-reduce algorithms, with the output columns of nccl-tests.\n"
+      "Run it under mpirun.\n");
+  options.add_options()                                                                                    //
+      ("b,min", "minimum message size in bytes", cxxopts::value<std::string>()->default_value("8"))        //
+      ("e,max", "maximum message size in bytes", cxxopts::value<std::string>()->default_value("32M"))      //
+      ("f,factor", "multiplication factor between sizes", cxxopts::value<int>()->default_value("4"))       //
+      ("n,iterations", "timed iterations per size", cxxopts::value<int>()->default_value("10"))            //
+      ("w,warmup", "warm-up iterations per size", cxxopts::value<int>()->default_value("2"))               //
+      ("d,type", "data type: f32, f64, bf16 or i32", cxxopts::value<std::string>()->default_value("f32"))  //
+      ("schedule", "all-reduce algorithms to run, e.g. ring,double_tree:segment=4096",
+       cxxopts::value<std::vector<std::string>>())  //
+      ("device", "device of the buffers: cpu or cuda",
+       cxxopts::value<std::string>()->default_value("cpu"))  //
+      ("transport", "transport: auto, mpi or nccl, with optional settings, e.g. mpi:gpu_messages=staged",
        cxxopts::value<std::string>()->default_value("auto"))  //
       ("beside",
-       "also time the MPI library's own calls (on GPUs: NCCL's on ordinary memory), and copying as many "
-       "bytes, "
-       "in turn with the schedules")  //
+       "also time baselines, interleaved with the algorithms: the MPI library's own collectives (on GPUs: "
+       "NCCL's, on ordinary memory) and a memory copy of the same size")  //
       ("compress",
-       "instead average by these compressors, beside the exact sum (int8,int4:rotate=false,powersgd): time, "
-       "wire bytes, error; the schedule, by default the one that training uses, is of exact sums",
-       cxxopts::value<std::string>())                                                                       //
-      ("own-memory", "sum arrays in ordinary memory, not in memory that the transport lends")               //
-      ("costs", "print rounds and bytes of these or all schedules by their formulas, and measure nothing")  //
-      ("json", "also write the rows to this file", cxxopts::value<std::string>()->default_value(""))        //
-      ("h,help", "this text");
+       "compare these gradient compressors (e.g. int8,int4:rotate=false,powersgd) with the uncompressed "
+       "all-reduce: time, bytes sent and error. --schedule then selects the algorithm for uncompressed data "
+       "(default: as in training)",
+       cxxopts::value<std::string>())                                                             //
+      ("own-memory", "use ordinary memory instead of buffers allocated by the transport")         //
+      ("costs", "print the theoretical rounds and bytes of each algorithm instead of measuring")  //
+      ("json", "also write the results to this JSON file",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("h,help", "show this help");
   return options;
 }
 
 Error no_json(const std::string& file) {
-  return {Fault::config, "cannot write '" + file + "'", "choose another place for --json"};
+  return {Fault::config, "cannot write '" + file + "'", "choose another path for --json"};
 }
 
 /// On GPUs the library's call on ordinary memory is measured beside the one on memory that it lends.
@@ -90,7 +94,7 @@ void measure_beside(comm::World& world, comm::AllreduceBench& bench) {
 /// `bench` with compressors.
 int bench_averages(comm::World& world, const cxxopts::ParseResult& given, const comm::AllreduceBench& bench) {
   if (given.count("beside") > 0)
-    throw Error(Fault::config, "--beside and --compress are different tables", "give one of them");
+    throw Error(Fault::config, "--beside and --compress cannot be combined", "pass only one of them");
   const std::vector<comm::AveragingRow> rows = comm::bench_averaging(
       world, {.common = bench, .compressors = comm::split_parts(given["compress"].as<std::string>())});
   if (world.rank() != 0) return 0;
@@ -138,21 +142,23 @@ int bench_allreduce(Context& context) {
 }
 
 cxxopts::Options step_usage() {
-  cxxopts::Options options("lockstep bench step",
-                           "Times a training step (forward, backward, update) and each of its operations "
-                           "alone, beside the peak of "
-                           "a matrix product.\n");
+  cxxopts::Options options(
+      "lockstep bench step",
+      "Benchmarks a training step (forward, backward, optimizer update) and each of its operations,\n"
+      "compared with peak GEMM throughput.\n");
   options.positional_help("CONFIG.yaml").show_positional_help();
-  options.add_options()                                                                       //
-      ("config", "the recipe that names model and data", cxxopts::value<std::string>())       //
-      ("s,set", "override a key of the config", cxxopts::value<std::vector<std::string>>())   //
-      ("n,rounds", "medians over so many rounds", cxxopts::value<int>()->default_value("7"))  //
-      ("processor-time", "clock the compute thread's processor time: for busy machines")      //
-      ("sustain", "also run each family of kernels for so many seconds, beside what bounds it",
+  options.add_options()                                                                               //
+      ("config", "config that defines the model and the dataset", cxxopts::value<std::string>())      //
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
+      ("n,rounds", "number of timing rounds; the median is reported",
+       cxxopts::value<int>()->default_value("7"))  //
+      ("processor-time",
+       "measure CPU time of the compute thread instead of wall time (for busy machines)")  //
+      ("sustain", "also run each kernel family for this many seconds and compare it with its hardware limit",
        cxxopts::value<double>()->default_value("0"))  //
-      ("json", "also write the measurement to this file",
+      ("json", "also write the results to this JSON file",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("h,help", "this text");
+      ("h,help", "show this help");
   options.parse_positional({"config"});
   return options;
 }
@@ -183,8 +189,10 @@ models::StepUpdate update_of(const Config& config) {
 std::string step_note(const models::StepBench& bench, std::int64_t microbatches) {
   if (microbatches < 2) return "";
   const double step_s = static_cast<double>(microbatches) * (bench.step_s - bench.update_s) + bench.update_s;
-  return fmt::format("this is one of {} microbatches: a step of one rank takes about {:.4g} ms\n",
-                     microbatches, 1e3 * step_s);
+  return fmt::format(
+      "this is one of {} microbatches (gradient accumulation): a full step on one rank takes about {:.4g} "
+      "ms\n",
+      microbatches, 1e3 * step_s);
 }
 
 int bench_step(Context& context) {
@@ -220,9 +228,9 @@ struct Bench {
   int (*run)(Context& context);
 };
 const Bench kBenches[] = {
-    {"allreduce", "times and verifies all-reduce schedules", bench_allreduce},
-    {"compress", "times codecs and compressed exchanges", bench_compress},
-    {"step", "times a training step operation by operation", bench_step},
+    {"allreduce", "benchmark and verify all-reduce algorithms", bench_allreduce},
+    {"compress", "benchmark gradient compression", bench_compress},
+    {"step", "profile a training step per operation", bench_step},
 };
 
 void print_benches() {
@@ -231,7 +239,7 @@ void print_benches() {
     std::printf("  %-10s %s\n", std::string(bench.name).c_str(), std::string(bench.summary).c_str());
   }
   std::printf(
-      "\n`lockstep bench NAME --help` tells the rest. Examples:\n"
+      "\nRun `lockstep bench NAME --help` for options. Examples:\n"
       "  mpirun -n 4 lockstep bench allreduce --max 64M\n"
       "  mpirun -n 2 lockstep bench compress --gradients gpt\n"
       "  lockstep bench step quickstart\n");
@@ -293,6 +301,6 @@ void write_json(const std::string& file, const std::string& text) {
   if (!(out << text << "\n").flush()) throw no_json(file);
 }
 
-const Command kBench{"bench", "measure all-reduce schedules, compression and training steps", run_bench};
+const Command kBench{"bench", "benchmark all-reduce, gradient compression or a training step", run_bench};
 
 }  // namespace lockstep::programs

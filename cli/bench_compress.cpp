@@ -15,26 +15,28 @@ namespace {
 cxxopts::Options compress_usage() {
   cxxopts::Options options(
       "lockstep bench compress",
-      "Times codecs beside copies of memory, and the exchange of gradients by each compressor "
-      "beside the exact one; run it under mpirun.\n");
+      "Benchmarks gradient compression: each codec against a memory copy, and each compressor's\n"
+      "gradient exchange against the uncompressed all-reduce. Run it under mpirun.\n");
   options.add_options()  //
-      ("gradients", "vgg16, gpt, or elements of one matrix such as 16M",
+      ("gradients", "gradient shapes: vgg16, gpt, or the element count of a single matrix, e.g. 16M",
        cxxopts::value<std::string>()->default_value("vgg16"))  //
-      ("compressor", "only these: int8,powersgd:rank=2",
+      ("compressor", "compressors to run, e.g. int8,powersgd:rank=2",
        cxxopts::value<std::vector<std::string>>())  //
-      ("schedule", "of exact sums, one or more (by default the one that training uses)",
-       cxxopts::value<std::vector<std::string>>())                                                         //
-      ("device", "cpu or cuda: where gradients are", cxxopts::value<std::string>()->default_value("cpu"))  //
-      ("transport", "auto, mpi or nccl; with settings: mpi:gpu_messages=staged",
-       cxxopts::value<std::string>()->default_value("auto"))                            //
-      ("n,iterations", "timed exchanges", cxxopts::value<int>()->default_value("5"))    //
-      ("w,warmup", "exchanges before them", cxxopts::value<int>()->default_value("1"))  //
-      ("values", "of the codec table; 0: no codec table",
-       cxxopts::value<std::int64_t>()->default_value("4194304"))                                      //
-      ("rounds", "of the codec table", cxxopts::value<int>()->default_value("9"))                     //
-      ("codecs-only", "no exchanges")                                                                 //
-      ("json", "also write the rows to this file", cxxopts::value<std::string>()->default_value(""))  //
-      ("h,help", "this text");
+      ("schedule", "all-reduce algorithms for uncompressed data (default: as in training)",
+       cxxopts::value<std::vector<std::string>>())  //
+      ("device", "device of the gradients: cpu or cuda",
+       cxxopts::value<std::string>()->default_value("cpu"))  //
+      ("transport", "transport: auto, mpi or nccl, with optional settings, e.g. mpi:gpu_messages=staged",
+       cxxopts::value<std::string>()->default_value("auto"))                           //
+      ("n,iterations", "timed iterations", cxxopts::value<int>()->default_value("5"))  //
+      ("w,warmup", "warm-up iterations", cxxopts::value<int>()->default_value("1"))    //
+      ("values", "number of elements in the codec benchmark; 0 skips it",
+       cxxopts::value<std::int64_t>()->default_value("4194304"))                                     //
+      ("rounds", "timing rounds in the codec benchmark", cxxopts::value<int>()->default_value("9"))  //
+      ("codecs-only", "run only the codec benchmark")                                                //
+      ("json", "also write the results to this JSON file",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("h,help", "show this help");
   return options;
 }
 

@@ -25,7 +25,7 @@ void add_names(const std::vector<std::string>& names, std::vector<std::string>& 
 void refuse_left_over(const cxxopts::Options& options, const std::string& word) {
   if (!word.starts_with('-')) {
     throw Error(
-        Fault::config, "'" + word + "' has no place in `" + options.program() + "`",
+        Fault::config, "'" + word + "' is not a valid argument of `" + options.program() + "`",
         "config keys are set with --set KEY=VALUE; `" + options.program() + " --help` lists the options");
   }
   std::vector<std::string> known;
@@ -79,10 +79,10 @@ std::string config_word(const cxxopts::ParseResult& words) {
     std::error_code unknown;
     if (std::filesystem::exists(own, unknown)) return own.string();
     throw Error(Fault::config, "there is no run in '" + own.parent_path().string() + "' to resume",
-                "name the directory of a run, or a recipe that may begin there");
+                "check --run-dir, or pass a config to start a new run there");
   }
-  throw Error(Fault::config, "no config file was named",
-              "name a recipe, such as quickstart, or the config.yaml of a run");
+  throw Error(Fault::config, "no config file given",
+              "pass a config file, a bundled recipe such as quickstart, or the config.yaml of a run");
 }
 
 ConfigSource config_source(const cxxopts::ParseResult& words) {

@@ -1,4 +1,4 @@
-// A recipe, or the stored config of a run, that is read once and resolved with different overrides.
+// A config file, or the stored config of a run, that is read once and resolved with different overrides.
 #pragma once
 
 #include <string>
@@ -10,15 +10,15 @@ namespace lockstep::programs {
 
 class ConfigSource {
  public:
-  /// Relative paths start in the current directory. Throws Fault::config for an unreadable file.
+  /// Paths are relative to the current directory. Throws Fault::config for an unreadable file.
   [[nodiscard]] static ConfigSource recipe(const std::string& file);
   /// Relative input paths keep their meaning in any working directory.
   [[nodiscard]] static ConfigSource stored(const std::string& file);
 
   /// Applies overrides as if the file contained them.
   void amend(const std::vector<std::string>& overrides);
-  /// The config with the overrides `typed`, whose paths start in the current directory, and then `last`,
-  /// whose paths are treated like those of the file. Throws Fault::config.
+  /// Applies the command-line overrides `typed`, whose paths are relative to the current directory, and then
+  /// `last`, whose paths are resolved like those in the file. Throws Fault::config.
   [[nodiscard]] Config resolve(const std::vector<std::string>& typed,
                                const std::vector<std::string>& last = {}) const;
   [[nodiscard]] const std::string& text() const noexcept { return text_; }

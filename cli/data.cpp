@@ -20,16 +20,17 @@ std::string option_of(std::string_view key) {
 }
 
 void print_data_tools() {
-  std::printf("usage: lockstep data import NAME --output FILE.h5 ...    turn files into a data set\n");
+  std::printf("usage: lockstep data import NAME --output FILE.h5 ...    convert files to a dataset\n");
   for (const data::DataTool& tool : data::importers()) {
     std::printf("         %-10s %s\n", std::string(tool.name).c_str(), std::string(tool.summary).c_str());
   }
-  std::printf("       lockstep data generate NAME --output FILE.h5 ...  make one up\n");
+  std::printf("       lockstep data generate NAME --output FILE.h5 ...  generate a synthetic dataset\n");
   for (const data::DataTool& tool : data::generators()) {
     std::printf("         %-10s %s\n", std::string(tool.name).c_str(), std::string(tool.summary).c_str());
   }
-  std::printf("       lockstep data info FILE...                        say what is in HDF5 files\n");
-  std::printf("\n`lockstep data import NAME --help` lists the options of one of them.\n");
+  std::printf("       lockstep data info FILE...                        show the contents of HDF5 files\n");
+  std::printf(
+      "\nRun `lockstep data import NAME --help` or `lockstep data generate NAME --help` for options.\n");
 }
 
 void print_tool(const std::string& verb, const data::DataTool& tool) {
@@ -38,10 +39,10 @@ void print_tool(const std::string& verb, const data::DataTool& tool) {
   for (const Setting& setting : tool.settings) {
     const std::string fallback =
         setting.fallback == nullptr
-            ? "must be given"
+            ? "required"
             : std::string("default ") + (*setting.fallback ? setting.fallback : "none");
     std::string choices = setting.choices.empty() ? "" : std::string(setting.choices) + "; ";
-    if (is_list(setting.type)) choices = "one, or a list '[a, b]'; " + choices;
+    if (is_list(setting.type)) choices = "one value or a list '[a, b]'; " + choices;
     std::printf("  %-22s %s (%s%s)\n", option_of(setting.key).c_str(), std::string(setting.meaning).c_str(),
                 choices.c_str(), fallback.c_str());
   }
@@ -66,7 +67,7 @@ void expect_complete(const data::DataTool& tool,
     const auto is_it = [&](const auto& pair) { return pair.first == setting.key; };
     if (setting.fallback != nullptr || std::ranges::any_of(given, is_it)) continue;
     throw Error(Fault::config, "'" + std::string(tool.name) + "' needs " + option_of(setting.key),
-                std::string(setting.meaning));
+                "add " + option_of(setting.key) + " VALUE; --help describes the options");
   }
 }
 
@@ -86,13 +87,14 @@ std::vector<std::pair<std::string, std::string>> pairs_of(const data::DataTool& 
     } else if (setting.type == SettingType::boolean) {
       value = "true";
     } else {
-      throw Error(Fault::config, words[i] + " needs a value", std::string(setting.meaning));
+      throw Error(Fault::config, words[i] + " needs a value",
+                  "use " + words[i] + " VALUE; --help describes the options");
     }
     const auto is_it = [&](const auto& pair) { return pair.first == setting.key; };
     if (std::ranges::any_of(given, is_it))
       throw Error(Fault::config, option_of(setting.key) + " is given twice",
-                  is_list(setting.type) ? "write one list: " + option_of(setting.key) + " '[..., ...]'"
-                                        : "keep one of the two");
+                  is_list(setting.type) ? "pass a single list: " + option_of(setting.key) + " '[..., ...]'"
+                                        : "remove one of them");
     given.emplace_back(setting.key, value);
   }
   return given;
@@ -111,7 +113,7 @@ void check_places(const data::DataTool& tool, const Options& settings) {
   }
   data::protect_inputs(inputs);
   const std::string output = settings.text("output");
-  data::check_ending(output, "an HDF5 data set", data::kHdf5Endings);
+  data::check_ending(output, "an HDF5 dataset", data::kHdf5Endings);
   if (settings.integer("samples_per_file") == 0) data::check_output(output, Fault::data);
 }
 
@@ -154,7 +156,7 @@ int run_data(Context& context) {
   if (!context.works_alone()) return 0;
   if (words[0] == "import" || words[0] == "generate") return use_tool(words[0], rest);
   if (words[0] != "info") throw unknown_name("data command", words[0], {"import", "generate", "info"});
-  if (rest.empty()) throw Error(Fault::config, "no file was named", "lockstep data info FILE.h5");
+  if (rest.empty()) throw Error(Fault::config, "no file given", "run `lockstep data info FILE.h5`");
   for (const std::string& file : rest) {
     const std::string path = expand_path(file);
     std::printf("%s%s", data::describe_file(path).c_str(), data::describe_reading(path).c_str());
@@ -164,6 +166,6 @@ int run_data(Context& context) {
 
 }  // namespace
 
-const Command kData{"data", "import, generate and describe HDF5 data sets", run_data};
+const Command kData{"data", "import, generate or inspect HDF5 datasets", run_data};
 
 }  // namespace lockstep::programs

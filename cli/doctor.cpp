@@ -30,21 +30,22 @@ constexpr double kLongest_s = 3600;
 cxxopts::Options doctor_usage() {
   cxxopts::Options options(
       "lockstep doctor",
-      "Looks at the place where a job would run: ranks, cores, GPUs, network, disks, data, "
-      "time. Start it as the job will be started, under mpirun or srun. Exit code 77 when "
-      "the job should not start here.\n");
-  options.positional_help("[RECIPE]").show_positional_help();
-  options.add_options()                                                                      //
-      ("config", "also look at this recipe's data", cxxopts::value<std::string>())           //
-      ("s,set", "override a key of the recipe", cxxopts::value<std::vector<std::string>>())  //
-      ("run-dir", "where the run will keep its files",
+      "Runs health checks before a job: ranks, cores, GPUs, network, disks, data and time.\n"
+      "Launch it like the job itself, under mpirun or srun. Exits with code 77 if the job should not "
+      "start.\n");
+  options.positional_help("[CONFIG.yaml]").show_positional_help();
+  options.add_options()                                                                               //
+      ("config", "also check the dataset of this config", cxxopts::value<std::string>())              //
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
+      ("run-dir", "run directory to check",
        cxxopts::value<std::string>()->default_value("runs"))  //
-      ("scratch", "a disk of each node (default: $SLURM_TMPDIR, $TMPDIR or /tmp)",
-       cxxopts::value<std::string>()->default_value(""))                                                  //
-      ("json", "also write the findings to this file", cxxopts::value<std::string>()->default_value(""))  //
-      ("time-limit", "end after so many seconds, whatever hangs",
+      ("scratch", "node-local scratch directory (default: $SLURM_TMPDIR, $TMPDIR or /tmp)",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("json", "also write the results to this JSON file",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("time-limit", "timeout for all checks, in seconds",
        cxxopts::value<double>()->default_value("55"))  //
-      ("h,help", "this text");
+      ("h,help", "show this help");
   options.parse_positional({"config"});
   return options;
 }
@@ -78,8 +79,8 @@ class Report {
     const std::lock_guard lock(mutex_);
     if (launch_.rank == 0 && !finished_) {
       leave_out(doctor::avoided(lines_));
-      std::printf("%s\n",
-                  doctor::fit(lines_) ? "fit: a job may start here" : "unfit: a job should not start here");
+      std::printf("%s\n", doctor::fit(lines_) ? "passed: ready to run a job"
+                                              : "failed: fix the problems above before starting a job");
       write_json(json_, doctor::json_of(lines_, launch_.ranks));
     }
     finished_ = true;
@@ -91,13 +92,13 @@ class Report {
   /// Only a batch system hands out the same broken node again.
   void leave_out(const std::vector<doctor::Avoided>& nodes) const {
     if (nodes.empty() || (!several_nodes_ && !read_slurm_job())) return;
-    std::printf("leave out: %s\n", doctor::exclude_option(nodes).c_str());
+    std::printf("bad nodes: %s\n", doctor::exclude_option(nodes).c_str());
     if (!read_slurm_job()) return;
     try {
       for (const auto& [host, reason] : nodes) remember_bad_node(host, reason);
-      std::printf("remembered for later submissions in %s\n", bad_nodes_file().c_str());
+      std::printf("recorded in %s; `lockstep slurm` will exclude these nodes\n", bad_nodes_file().c_str());
     } catch (const Error& error) {
-      std::printf("not remembered for later submissions: %s\n", error.what());
+      std::printf("could not record the bad nodes for later submissions: %s\n", error.what());
     }
   }
 
@@ -132,7 +133,7 @@ std::string node_name(const comm::World& world) {
   report.add(std::string(check),
              {.state = State::bad,
               .value = error.what(),
-              .limit = "an answer within " + std::to_string(static_cast<int>(doctor::kPeers_s)) + " s",
+              .limit = "a response within " + std::to_string(static_cast<int>(doctor::kPeers_s)) + " s",
               .cure = one_node ? error.hint()
                                : doctor::interface_cure(doctor::own_interfaces(), doctor::own_choice())});
   end_job(report.finish());
@@ -147,13 +148,14 @@ struct Beginning {
 /// Without a recipe the defaults tell on what a rank computes.
 Config config_of(const cxxopts::ParseResult& words) {
   if (words.count("config") > 0) return load_config(words);
-  return Config::parse("model: mlp", "no recipe", {}, trainer::config_schema());
+  return Config::parse("model: mlp", "the default config", {}, trainer::config_schema());
 }
 
 double limit_of(const cxxopts::ParseResult& words) {
   const double limit_s = words["time-limit"].as<double>();
   if (limit_s >= 1 && limit_s <= kLongest_s) return limit_s;
-  throw Error(Fault::config, "--time-limit takes 1 to 3600 seconds", "leave it out: the default is 55");
+  throw Error(Fault::config, "--time-limit must be between 1 and 3600 seconds",
+              "omit it to use the default of 55");
 }
 
 /// Collective.
@@ -200,7 +202,7 @@ int run_doctor(Context& context) {
                       report.add(check, finding);
                       end_job(report.finish());
                     });
-  watchdog.expect("ranks", "MPI did not bring the ranks together",
+  watchdog.expect("ranks", "MPI initialisation did not complete",
                   doctor::interface_cure(doctor::own_interfaces(), doctor::own_choice()));
   int code = 0;
   try {
@@ -218,7 +220,7 @@ int run_doctor(Context& context) {
 
 }  // namespace
 
-const Command kDoctor{"doctor", "look at the place where a job would run: exit code 77 when it is unfit",
+const Command kDoctor{"doctor", "check nodes, network, disks and data before a job (exit code 77 on failure)",
                       run_doctor};
 
 }  // namespace lockstep::programs

@@ -15,21 +15,22 @@ namespace lockstep::programs {
 namespace {
 
 cxxopts::Options eval_usage() {
-  cxxopts::Options options(
-      "lockstep eval", "Evaluates weights on the config's evaluation split, shared out over the ranks.\n");
+  cxxopts::Options options("lockstep eval",
+                           "Evaluates a model on the config's evaluation split, sharded across the ranks.\n");
   options.positional_help("RUN | CONFIG.yaml --weights FILE").show_positional_help();
   options.add_options()  //
-      ("config", "a run directory, one of its checkpoints, or the recipe that names model and data",
+      ("config", "run directory, checkpoint, or config that defines the model and the dataset",
        cxxopts::value<std::string>())  //
       ("w,weights",
-       "checkpoint or run directory, safetensors or PyTorch file (or index, or folder) or HDF5 state dict",
-       cxxopts::value<std::string>())                                                                       //
-      ("s,set", "override a key: --set eval.split=validation", cxxopts::value<std::vector<std::string>>())  //
+       "weights to load: checkpoint, run directory, safetensors or PyTorch file (or its shard index or "
+       "directory), or HDF5 state dict",
+       cxxopts::value<std::string>())  //
+      ("s,set", "override a config setting, e.g. --set eval.split=validation",
+       cxxopts::value<std::vector<std::string>>())  //
       ("predictions",
-       "also write prediction, loss and target of every sample to this HDF5 file (classes: scores before "
-       "softmax)",
+       "also write each sample's prediction (logits for classification), loss and target to this HDF5 file",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("h,help", "this text");
+      ("h,help", "show this help");
   options.parse_positional({"config"});
   return options;
 }

@@ -13,21 +13,22 @@ namespace lockstep::programs {
 namespace {
 
 cxxopts::Options export_usage() {
-  cxxopts::Options options("lockstep export",
-                           "Writes a checkpoint's weights under the names that torchvision (resnet, vgg16) "
-                           "and Hugging Face (gpt2) use.\n");
+  cxxopts::Options options(
+      "lockstep export",
+      "Exports a checkpoint's weights with the parameter names of torchvision (resnet, vgg16)\n"
+      "or Hugging Face (gpt2).\n");
   options.positional_help("CHECKPOINT OUT").show_positional_help();
   options.add_options()                                                                       //
       ("checkpoint", "checkpoint directory or run directory", cxxopts::value<std::string>())  //
-      ("out", "file to write, or for gpt2 a folder that transformers loads",
+      ("out", "output file or, for gpt2, a Hugging Face transformers model directory",
        cxxopts::value<std::string>())  //
       ("format",
-       "safetensors, hdf5 or transformers (default: hdf5 when OUT ends in .h5 or .hdf5, transformers when "
-       "it is a folder or ends in /, else safetensors)",
+       "safetensors, hdf5 or transformers (default: hdf5 if OUT ends in .h5 or .hdf5, transformers if it is "
+       "a directory or ends in /, otherwise safetensors)",
        cxxopts::value<std::string>()->default_value(""))  //
       ("config", "resolved config of the run (default: config.yaml of the run directory)",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("h,help", "this text");
+      ("h,help", "show this help");
   options.parse_positional({"checkpoint", "out"});
   return options;
 }
@@ -39,7 +40,8 @@ std::string config_of(const std::string& checkpoint) {
   if (!config.empty()) return config;
   if (!std::filesystem::exists(checkpoint, unknown))
     throw Error(Fault::config, "there is no run or checkpoint '" + checkpoint + "'", "check the path");
-  throw Error(Fault::config, "found no config.yaml above '" + checkpoint + "'", "name it with --config");
+  throw Error(Fault::config, "no config.yaml found in the parent directories of '" + checkpoint + "'",
+              "pass the run's config with --config");
 }
 
 std::string format_of(const std::string& wanted, const std::string& out) {
@@ -73,14 +75,14 @@ int run_export(Context& context) {
   std::printf("note     weights of %s\n", checkpoint_text(checkpoint).c_str());
   std::printf("wrote %zu tensors to %s\n", tensors, out.c_str());
   if (may_mean_folder(config, format, out))
-    std::printf("note     for the folder that transformers loads, remove this file and name %s/\n",
+    std::printf("note     to export a transformers model directory instead, remove this file and pass %s/\n",
                 out.c_str());
   return 0;
 }
 
 }  // namespace
 
-const Command kExport{"export", "write a checkpoint's weights as safetensors or an HDF5 state dict",
+const Command kExport{"export", "export a checkpoint's weights as safetensors or an HDF5 state dict",
                       run_export};
 
 }  // namespace lockstep::programs

@@ -24,47 +24,50 @@ namespace {
 /// The options that have a value, checked like settings.
 constexpr Setting kOptions[] = {
     {"compute-ms", SettingType::real, nullptr,
-     "milliseconds that one rank computes in a step; `lockstep bench step` or a run on one rank measures "
-     "them",
+     "compute time per step on one rank, in ms; measure it with `lockstep bench step` or a single-rank run",
      "(0,inf)"},
-    {"ranks", SettingType::integers, "[2, 8, 64, 512]", "numbers of ranks: 2,8,64", "[1,100000]"},
-    {"link", SettingType::text, "100Gbit,2us", "speed and latency of the link of a node"},
+    {"ranks", SettingType::integers, "[2, 8, 64, 512]", "rank counts to forecast, e.g. 2,8,64", "[1,100000]"},
+    {"link", SettingType::text, "100Gbit,2us", "inter-node bandwidth and latency, per node"},
     {"measured", SettingType::text, "",
-     "take the link from this file of `lockstep bench allreduce --json`, measured between nodes"},
-    {"ranks-per-node", SettingType::integer, "1", "ranks that share a node and its link", "[1,inf)"},
-    {"inside", SettingType::text, "100GB,2us", "the link between two ranks of a node"},
+     "read bandwidth and latency from the output of a multi-node `lockstep bench allreduce --json`"},
+    {"ranks-per-node", SettingType::integer, "1", "ranks per node, which share its network link", "[1,inf)"},
+    {"inside", SettingType::text, "100GB,2us", "intra-node bandwidth and latency"},
     {"fabric", SettingType::text, "full",
-     "between nodes: full, fat_tree, dragonfly or torus; with settings: fat_tree:leaf=32,oversubscription=2"},
+     "network topology: full, fat_tree, dragonfly or torus, with optional settings, e.g. "
+     "fat_tree:leaf=32,oversubscription=2"},
     {"schedule", SettingType::text, "",
-     "all, or a list such as ring,double_tree:segment=65536, instead of the fastest alone"},
+     "all-reduce algorithms to show: all, or a list such as ring,double_tree:segment=65536 (default: only "
+     "the fastest)"},
     {"mode", SettingType::text, "weak",
-     "weak: every rank has this work; strong: the ranks share it, and one rank alone takes --compute-ms",
+     "scaling mode: weak (every rank computes for --compute-ms) or strong (that work is divided among the "
+     "ranks)",
      "weak|strong"},
     {"jitter", SettingType::real, "0",
-     "how much computing time varies from rank to rank: standard deviation as a part of it", "[0,1]"},
-    {"sample", SettingType::text, "", "shape of a sample where there is no data set: 3x224x224"},
-    {"classes", SettingType::integer, "0", "labels or vocabulary where there is no data set; 0: as usual",
+     "standard deviation of the compute time across ranks, as a fraction of the mean", "[0,1]"},
+    {"sample", SettingType::text, "", "input shape if no dataset is available, e.g. 3x224x224"},
+    {"classes", SettingType::integer, "0",
+     "number of classes or vocabulary size if no dataset is available; 0 uses the model's usual value",
      "[0,inf)"},
 };
 
 cxxopts::Options forecast_usage() {
   cxxopts::Options options(
       "lockstep forecast",
-      "Predicts step time and efficiency of a recipe at numbers of ranks that you do not "
-      "have.\nNeeds no data set, no GPU and no other rank.\n");
+      "Predicts the step time and scaling efficiency of a config at any number of ranks.\n"
+      "Runs in a single process and needs no dataset or GPU.\n");
   options.positional_help("CONFIG.yaml").show_positional_help();
   auto add = options.add_options();
-  add("config", "the recipe that names the model", cxxopts::value<std::string>());
-  add("s,set", "override a key of the config", cxxopts::value<std::vector<std::string>>());
+  add("config", "config that defines the model", cxxopts::value<std::string>());
+  add("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>());
   for (const Setting& setting : kOptions) {
     std::string meaning(setting.meaning);
     if (setting.fallback != nullptr && *setting.fallback != 0)
       meaning += " (default: " + std::string(setting.fallback) + ")";
     add(std::string(setting.key), meaning, cxxopts::value<std::string>());
   }
-  add("links", "also tell the efficiency with slower and faster links");
-  add("json", "also write the forecast to this file", cxxopts::value<std::string>()->default_value(""));
-  add("h,help", "this text");
+  add("links", "also show the efficiency at lower and higher network bandwidths");
+  add("json", "also write the forecast to this JSON file", cxxopts::value<std::string>()->default_value(""));
+  add("h,help", "show this help");
   options.parse_positional({"config"});
   return options;
 }
@@ -89,7 +92,7 @@ Shape shape_called(const std::string& text) {
     const std::size_t end = std::min(text.find('x', from), text.size());
     const std::optional<std::int64_t> extent = read_integer(text.substr(from, end - from));
     if (!extent || *extent < 1 || end + 1 == text.size())
-      throw Error(Fault::config, "'" + text + "' is not the shape of a sample", "write 3x224x224");
+      throw Error(Fault::config, "'" + text + "' is not a valid sample shape", "use the form 3x224x224");
     extents.push_back(*extent);
     from = end + 1;
   }
@@ -101,12 +104,12 @@ comm::MeasuredLink link_of(const Options& options) {
   const std::string file = expand_path(options.text("measured"));
   if (file.empty()) return {.line = comm::link_called(options.text("link"))};
   if (options.given("link"))
-    throw Error(Fault::config, "--link and --measured both tell the link", "give one of them");
+    throw Error(Fault::config, "--link and --measured cannot be combined", "pass only one of them");
   std::ifstream in(file);
   if (!in) throw Error(Fault::config, "cannot read '" + file + "'", "check the path of --measured");
   const comm::MeasuredLink link = comm::measured_link({std::istreambuf_iterator<char>(in), {}}, file);
-  std::printf("# link measured between %d ranks; it tells half of the sums within %.0f %%\n", link.ranks,
-              100 * link.error);
+  std::printf("# link measured between %d ranks; median error of the fitted all-reduce times: %.0f %%\n",
+              link.ranks, 100 * link.error);
   return link;
 }
 
@@ -148,7 +151,7 @@ int run_forecast(Context& context) {
 
 }  // namespace
 
-const Command kForecast{"forecast", "predict the step at numbers of ranks that you do not have",
+const Command kForecast{"forecast", "predict step time and scaling efficiency at any number of ranks",
                         run_forecast};
 
 }  // namespace lockstep::programs

@@ -12,22 +12,25 @@ namespace lockstep::programs {
 namespace {
 
 cxxopts::Options generate_usage() {
-  cxxopts::Options options("lockstep generate", "Continues a text with a trained language model.\n");
+  cxxopts::Options options("lockstep generate",
+                           "Generates text from a prompt with a trained language model.\n");
   options.positional_help("RUN | CONFIG.yaml --weights FILE").show_positional_help();
   options.add_options()  //
-      ("config", "a run directory, or the recipe that names model and data (whose tokenizer is used)",
+      ("config", "run directory, or config that defines the model and the dataset (for its tokenizer)",
        cxxopts::value<std::string>())  //
-      ("w,weights", "checkpoint or run directory, safetensors file (or index, or folder) or HDF5 state dict",
-       cxxopts::value<std::string>())                                                      //
-      ("p,prompt", "text to continue", cxxopts::value<std::string>()->default_value(""))   //
-      ("n,tokens", "tokens to add", cxxopts::value<std::int64_t>()->default_value("200"))  //
-      ("temperature", "0 takes the likeliest token, 1 the model's own odds",
+      ("w,weights",
+       "weights to load: checkpoint, run directory, safetensors file (or its shard index or directory), or "
+       "HDF5 state dict",
+       cxxopts::value<std::string>())                                                                     //
+      ("p,prompt", "text to continue", cxxopts::value<std::string>()->default_value(""))                  //
+      ("n,tokens", "number of tokens to generate", cxxopts::value<std::int64_t>()->default_value("200"))  //
+      ("temperature", "sampling temperature: 0 is greedy decoding, 1 samples from the unscaled distribution",
        cxxopts::value<double>()->default_value("0.8"))  //
-      ("top-k", "draw among the k likeliest tokens; 0: all",
-       cxxopts::value<std::int64_t>()->default_value("0"))                                         //
-      ("seed", "another seed, another text", cxxopts::value<std::uint64_t>()->default_value("1"))  //
-      ("s,set", "override a key of the config", cxxopts::value<std::vector<std::string>>())        //
-      ("h,help", "this text");
+      ("top-k", "sample from the k most likely tokens; 0 disables the limit",
+       cxxopts::value<std::int64_t>()->default_value("0"))                                            //
+      ("seed", "random seed for sampling", cxxopts::value<std::uint64_t>()->default_value("1"))       //
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
+      ("h,help", "show this help");
   options.parse_positional({"config"});
   return options;
 }
@@ -37,7 +40,7 @@ void refuse_negative(const cxxopts::ParseResult& words) {
   const auto check = [](const char* name, double value) {
     if (value < 0)
       throw Error(Fault::config, std::string("--") + name + " must not be negative",
-                  "--help says what it means");
+                  "pass a value of 0 or more");
   };
   check("tokens", static_cast<double>(words["tokens"].as<std::int64_t>()));
   check("top-k", static_cast<double>(words["top-k"].as<std::int64_t>()));
@@ -71,6 +74,6 @@ int run_generate(Context& context) {
 
 }  // namespace
 
-const Command kGenerate{"generate", "continue a text with a trained language model", run_generate};
+const Command kGenerate{"generate", "generate text with a trained language model", run_generate};
 
 }  // namespace lockstep::programs

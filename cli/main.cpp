@@ -32,7 +32,7 @@ comm::World& Context::world() {
 
 bool Context::works_alone() const {
   if (rank() == 1)
-    std::fprintf(stderr, "this works in one process: of those that were started the first does it all\n");
+    std::fprintf(stderr, "this command runs in one process: rank 0 does the work and the other ranks exit\n");
   return rank() == 0;
 }
 
@@ -44,8 +44,9 @@ const Command* const kCommands[] = {&kTrain, &kEval,  &kPredict,  &kGenerate, &k
 void print_overview() {
   std::printf(
       "lockstep %s: data-parallel training over MPI\n\n"
-      "usage: lockstep COMMAND ...            one process\n"
-      "       mpirun -n 4 lockstep COMMAND ...   four ranks\n\ncommands:\n",
+      "usage: lockstep COMMAND ...               one process\n"
+      "       mpirun -n 4 lockstep COMMAND ...   four ranks\n\n"
+      "commands:\n",
       LOCKSTEP_VERSION);
   for (const Command* command : kCommands) {
     std::printf("  %-10s %s\n", std::string(command->name).c_str(), std::string(command->summary).c_str());
@@ -53,9 +54,9 @@ void print_overview() {
   std::string recipes;
   for (const std::string& name : recipe_names()) recipes += (recipes.empty() ? "" : ", ") + name;
   std::printf(
-      "\nready recipes: %s\n"
-      "\n`lockstep COMMAND --help` tells the rest; `lockstep --version` says what was built in. Start with "
-      "`lockstep train quickstart`.\n",
+      "\nbundled recipes: %s\n\n"
+      "Run `lockstep COMMAND --help` for options and `lockstep --version` for build details.\n"
+      "To get started, run `lockstep train quickstart`.\n",
       recipes.c_str());
 }
 
@@ -97,8 +98,8 @@ std::string memory_text() {
   std::string words;
   for (int i = 0; i < context.argc(); ++i) words += std::string(i > 0 ? " " : "") + context.argv()[i];
   fail(context, static_cast<int>(Fault::device), fault_name(Fault::device),
-       "out of memory in `lockstep " + excerpt(words) + "`: this process may use " + memory_text(),
-       "give it a smaller file, batch or model, or more memory (ulimit -v, --mem of the batch system)");
+       "out of memory in `lockstep " + excerpt(words) + "`: this process is limited to " + memory_text(),
+       "use a smaller file, batch or model, or raise the memory limit (ulimit -v, Slurm's --mem)");
 }
 
 /// Data sets may have thousands of files, and systems allow 1,024 open ones unless asked for more. Launchers
@@ -125,7 +126,7 @@ int run(const Command& command, Context& context) {
     fail_without_memory(context);
   } catch (const std::exception& error) {
     fail(context, static_cast<int>(Fault::internal), "internal", error.what(),
-         "this is a mistake of the program: please report it");
+         "this is a bug in Lockstep: please report it");
   }
 }
 
@@ -148,7 +149,7 @@ int dispatch(int argc, char** argv) {
     names.emplace_back(command->name);
   }
   const std::string meant = nearest(name, names);
-  std::fprintf(stderr, "lockstep: there is no command '%s'%s\n", name.c_str(),
+  std::fprintf(stderr, "lockstep: unknown command '%s'%s\n", name.c_str(),
                meant.empty() ? "" : (": did you mean '" + meant + "'?").c_str());
   std::fprintf(stderr, "  hint: `lockstep --help` lists the commands\n");
   return static_cast<int>(Fault::config);

@@ -18,22 +18,24 @@ namespace {
 
 cxxopts::Options predict_usage() {
   cxxopts::Options options("lockstep predict",
-                           "Tells what a trained model says to new pictures, tables, arrays or texts.\n");
+                           "Runs inference with a trained model on new images, tables, arrays or text.\n");
   options.positional_help("RUN FILES...").show_positional_help();
   options.add_options()  //
-      ("config", "a run directory, one of its checkpoints, or a recipe with --weights",
+      ("config", "run directory, checkpoint, or config (with --weights)",
        cxxopts::value<std::string>())  //
-      ("files", "pictures and folders of them, CSV and TSV tables, HDF5 and NumPy files, texts",
+      ("files", "inputs: images, image directories, CSV or TSV tables, HDF5, NumPy or text files",
        cxxopts::value<std::vector<std::string>>())  //
-      ("o,output", "file to write: .csv, .jsonl or .h5 (default: the terminal)",
-       cxxopts::value<std::string>()->default_value(""))                                                  //
-      ("w,weights", "other weights than the run's newest", cxxopts::value<std::string>())                 //
-      ("encoding", "of tables: windows-1252, ...", cxxopts::value<std::string>()->default_value("auto"))  //
-      ("delimiter", "of tables: comma, semicolon, tab or pipe",
+      ("o,output", "output file: .csv, .jsonl or .h5 (default: standard output)",
+       cxxopts::value<std::string>()->default_value(""))                                               //
+      ("w,weights", "weights to load instead of the run's checkpoint", cxxopts::value<std::string>())  //
+      ("encoding", "character encoding of tables and text, e.g. windows-1252",
+       cxxopts::value<std::string>()->default_value("auto"))  //
+      ("delimiter", "column delimiter of tables: comma, semicolon, tab or pipe",
+       cxxopts::value<std::string>()->default_value("auto"))  //
+      ("decimal", "decimal separator of tables: point or comma",
        cxxopts::value<std::string>()->default_value("auto"))                                          //
-      ("decimal", "of tables: point or comma", cxxopts::value<std::string>()->default_value("auto"))  //
-      ("s,set", "override a key of the config", cxxopts::value<std::vector<std::string>>())           //
-      ("h,help", "this text");
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
+      ("h,help", "show this help");
   options.parse_positional({"config", "files"});
   return options;
 }
@@ -88,7 +90,8 @@ int run_predict(Context& context) {
   if (!words || !context.works_alone()) return 0;
   const std::vector<std::string> files = files_of(*words);
   if (files.empty())
-    throw Error(Fault::config, "no file was named to predict", "name files or folders behind the run");
+    throw Error(Fault::config, "no input file given",
+                "list files or directories after the run: `lockstep predict RUN FILES...`");
   const std::string output = path_word(*words, "output");
   data::protect_inputs(files);
   trainer::check_answer_file(output);
@@ -100,6 +103,6 @@ int run_predict(Context& context) {
 
 }  // namespace
 
-const Command kPredict{"predict", "tell what a trained model says to new samples", run_predict};
+const Command kPredict{"predict", "run inference with a trained model on new samples", run_predict};
 
 }  // namespace lockstep::programs

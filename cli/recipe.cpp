@@ -47,16 +47,17 @@ Recipe find_recipe(const std::string& word) {
   const bool known = std::ranges::find(names, word) != names.end();
   for (const std::string& own : {word, word + kEnding}) {
     if (!is_there(own)) continue;
-    return {own, known ? "'" + own + "' of this folder is used, not the ready recipe '" + word + "'" : ""};
+    return {own, known ? "'" + own + "' in the current directory overrides the bundled recipe '" + word + "'"
+                       : ""};
   }
   if (known) return {(recipes_folder() / (word + kEnding)).string(), ""};
   std::error_code unknown;
   if (is_there(fs::path(word) / "config.yaml"))
-    throw Error(Fault::config, "'" + excerpt(word) + "' is a run, not a recipe",
-                "its recipe is '" + (fs::path(word) / "config.yaml").string() + "'");
+    throw Error(Fault::config, "'" + excerpt(word) + "' is a run directory, not a config",
+                "pass its config, '" + (fs::path(word) / "config.yaml").string() + "'");
   const bool is_path = word.find_first_of("./") != std::string::npos || fs::exists(word, unknown);
   if (is_path) return {word, ""};  // reading it tells what is wrong
-  throw Error(Fault::config, "there is no file and no ready recipe '" + excerpt(word) + "'",
+  throw Error(Fault::config, "there is no config file or bundled recipe '" + excerpt(word) + "'",
               did_you_mean(word, names));
 }
 

@@ -1,5 +1,6 @@
-// Ready recipes by name: `lockstep train quickstart` works in any folder. They lie beside the program
-// (PREFIX/bin/lockstep, PREFIX/share/lockstep/configs), so that a prefix may be moved.
+// Finds bundled recipes by name, so that `lockstep train quickstart` works in any directory. They are located
+// relative to the executable (PREFIX/bin/lockstep, PREFIX/share/lockstep/configs), so the prefix is
+// relocatable.
 #pragma once
 
 #include <string>
@@ -7,16 +8,16 @@
 
 namespace lockstep::programs {
 
-/// The names of the recipes that came with this program, sorted.
+/// The names of the bundled recipes, sorted.
 [[nodiscard]] std::vector<std::string> recipe_names();
 
 struct Recipe {
   std::string file;
-  std::string note;  ///< what to say when a file took the place of the recipe of that name
+  std::string note;  ///< for the user, if a local file overrides the bundled recipe of the same name
 };
 
-/// The file that a word means: the path itself; for a mere name ("quickstart") NAME.yaml of the current
-/// folder or the recipe that came with the program. Throws Fault::config listing the nearest name.
+/// Resolves a config argument. A path is used as is; a bare name ("quickstart") means NAME.yaml in the
+/// current directory, else the bundled recipe. Throws Fault::config, suggesting the closest name.
 [[nodiscard]] Recipe find_recipe(const std::string& word);
 
 }  // namespace lockstep::programs

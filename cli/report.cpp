@@ -22,18 +22,19 @@ namespace {
 namespace fs = std::filesystem;
 
 cxxopts::Options report_usage() {
-  cxxopts::Options options("lockstep report",
-                           "Writes one HTML file about a training run, about several beside each other, or "
-                           "about a scaling study.\n");
+  cxxopts::Options options(
+      "lockstep report",
+      "Writes a self-contained HTML report for one or more training runs, or for a scaling study.\n");
   options.positional_help("RUN_DIR...").show_positional_help();
-  options.add_options()                                                                                    //
-      ("runs", "run directories, or the folder of one study", cxxopts::value<std::vector<std::string>>())  //
+  options.add_options()  //
+      ("runs", "run directories, or the directory of one scaling study",
+       cxxopts::value<std::vector<std::string>>())  //
       ("compare",
-       "tell whether the second is faster or better than the first; each is a run, or a folder of runs that "
-       "differ by their seed")  //
-      ("o,output", "file to write (default: report.html in RUN_DIR, or here for several)",
+       "test whether the second run is faster or better than the first; each may also be a directory of runs "
+       "with different seeds")  //
+      ("o,output", "output file (default: RUN_DIR/report.html, or ./report.html for several runs)",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("h,help", "this text");
+      ("h,help", "show this help");
   options.parse_positional({"runs"});
   return options;
 }
@@ -61,8 +62,9 @@ std::vector<std::string> repeats_in(const std::string& folder) {
 void refuse_folder_of_runs(const std::string& folder) {
   const std::string inside = repeats_in(folder).front();
   if (inside != folder)
-    throw Error(Fault::config, "'" + folder + "' holds runs and is none itself",
-                "name some of them, such as '" + inside + "'; --compare takes two folders of runs");
+    throw Error(
+        Fault::config, "'" + folder + "' contains runs but is not a run directory itself",
+        "pass individual runs, such as '" + inside + "', or use --compare with two directories of runs");
 }
 
 /// Runs whose folders have one name are called by their paths.
@@ -84,8 +86,8 @@ std::vector<scaling::RunRecord> runs_in(const std::vector<std::string>& director
 
 std::string page_of_comparison(const std::vector<std::string>& folders) {
   if (folders.size() != 2)
-    throw Error(Fault::config, "--compare needs two runs, or folders of runs",
-                "write `lockstep report A B --compare`");
+    throw Error(Fault::config, "--compare needs two runs, or two directories of runs",
+                "run `lockstep report A B --compare`");
   const std::vector<std::string> before = repeats_in(folders[0]), after = repeats_in(folders[1]);
   std::vector<std::string> both = before;
   both.insert(both.end(), after.begin(), after.end());
@@ -133,15 +135,17 @@ Report report_of(const std::vector<std::string>& directories, bool compares) {
     return {scaling::runs_page(runs), scaling::runs_text(runs)};
   }
   if (directories.size() == 1) return {page_of_study(*study)};
-  throw Error(Fault::config, "'" + *study + "' holds a scaling study, which has a page of its own",
-              "report it alone");
+  throw Error(Fault::config,
+              "'" + *study +
+                  "' contains a scaling study, which cannot be combined with other directories in one report",
+              "run `lockstep report` on it separately");
 }
 
 int run_report(Context& context) {
   const auto words = parse_words(report_usage(), context);
   if (!words || !context.works_alone()) return 0;
   if (words->count("runs") == 0)
-    throw Error(Fault::config, "no run directory was named", "write `lockstep report RUN_DIR`");
+    throw Error(Fault::config, "no run directory given", "run `lockstep report RUN_DIR`");
   std::vector<std::string> directories;
   for (const std::string& path : (*words)["runs"].as<std::vector<std::string>>())
     directories.push_back(expand_path(path));
@@ -158,6 +162,6 @@ int run_report(Context& context) {
 
 }  // namespace
 
-const Command kReport{"report", "show runs or a scaling study in one HTML file", run_report};
+const Command kReport{"report", "write an HTML report for runs or a scaling study", run_report};
 
 }  // namespace lockstep::programs

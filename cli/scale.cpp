@@ -97,19 +97,19 @@ void open_folder(const std::string& folder) {
   std::error_code refusal;
   fs::create_directories(folder, refusal);
   if (!refusal && (fs::exists(folder + "/scaling.json") || fs::is_empty(folder, refusal))) return;
-  throw Error(
-      Fault::config,
-      "'" + folder + "' cannot hold a study: " + (refusal ? refusal.message() : "other files lie there"),
-      "choose another folder with --output");
+  throw Error(Fault::config,
+              "'" + folder + "' cannot be used for a scaling study: " +
+                  (refusal ? refusal.message() : "the directory is not empty"),
+              "choose another directory with --output");
 }
 
 /// Other launchers and hosts have other times.
 void keep_launcher(const std::string& folder, const Study& before, Study& study) {
   if (!before.launcher.empty() && before.launcher != study.launcher)
     throw Error(Fault::config,
-                "'" + folder + "' holds a study whose ranks were started by '" + before.launcher +
-                    "', not '" + study.launcher + "'",
-                "choose another folder with --output, or delete that one");
+                "'" + folder + "' contains a study launched with '" + before.launcher + "', not '" +
+                    study.launcher + "'",
+                "choose another directory with --output, or delete this one");
   study.launcher = before.launcher;
 }
 
@@ -124,8 +124,9 @@ void take_earlier(const std::string& folder, const Config& config, Study& study)
   const Config then = Config::parse(before.config, file, {}, trainer::config_schema());
   const std::vector<std::string> changes = config.changes_since(then);
   if (!changes.empty())
-    throw Error(Fault::config, "'" + folder + "' holds a study with other settings: " + changes.front(),
-                "choose another folder with --output, or delete that one");
+    throw Error(Fault::config,
+                "'" + folder + "' contains a study with different settings: " + changes.front(),
+                "choose another directory with --output, or delete this one");
   keep_launcher(folder, before, study);
   scaling::take_launches(before, study);
   study.machine = before.machine;
@@ -193,7 +194,7 @@ void describe(const Config& config, const std::string& name, const Rounds& round
 }
 
 int stopped_by(const std::string& signal) {
-  std::printf("stopped by %s: the same command goes on from here\n", signal.c_str());
+  std::printf("stopped by %s: run the same command again to resume\n", signal.c_str());
   return trainer::kStoppedExitCode;
 }
 
@@ -229,6 +230,6 @@ int run_scale(Context& context) {
 
 }  // namespace
 
-const Command kScale{"scale", "measure how a training scales, and why not better", run_scale};
+const Command kScale{"scale", "measure strong and weak scaling and find the bottlenecks", run_scale};
 
 }  // namespace lockstep::programs

@@ -66,46 +66,48 @@ RankStarter starter_of(const cxxopts::ParseResult& words) {
 
 void add_launch_options(cxxopts::Options& options) {
   options.add_options()                                                                             //
-      ("repeat", "launches of each point", cxxopts::value<int>()->default_value("5"))               //
-      ("steps", "timed steps of a launch, 30 or more", cxxopts::value<int>()->default_value("60"))  //
-      ("minutes", "time for all launches; each point gets one in any case, but 0 starts none",
+      ("repeat", "launches per configuration", cxxopts::value<int>()->default_value("5"))           //
+      ("steps", "timed steps per launch, at least 30", cxxopts::value<int>()->default_value("60"))  //
+      ("minutes",
+       "time budget in minutes. Every configuration runs at least once, even over budget. With 0, only "
+       "existing results are reported",
        cxxopts::value<double>()->default_value("4"))  //
-      ("launcher", "what starts ranks: mpirun or srun",
+      ("launcher", "MPI launcher: mpirun or srun",
        cxxopts::value<std::string>()->default_value("mpirun"))  //
-      ("launcher-options", "words for it, such as \"--hostfile hosts\"",
+      ("launcher-options", "extra launcher arguments, e.g. \"--hostfile hosts\"",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("output", "folder of the study (default: runs/RECIPE-scaling)",
+      ("output", "output directory (default: runs/CONFIG-scaling)",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("h,help", "this text");
+      ("h,help", "show this help");
 }
 
 /// The mode gives each point its batch.
 void refuse_batches(const std::vector<std::string>& settings) {
   for (const std::string& setting : settings)
     if (setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank="))
-      throw Error(Fault::config, "--sweep cannot vary the batch: " + excerpt(setting),
-                  "make a study of each: --set " + excerpt(setting) + " --output FOLDER");
+      throw Error(Fault::config, "--sweep cannot vary the batch size: " + excerpt(setting),
+                  "run a separate study for each batch size: --set " + excerpt(setting) + " --output DIR");
 }
 
 }  // namespace
 
 cxxopts::Options scale_usage() {
-  cxxopts::Options options("lockstep scale",
-                           "Measures how a training scales: starts it on each number of ranks, several times "
-                           "in turn, and writes a "
-                           "report. Run it again to go on where it stopped.\n");
+  cxxopts::Options options(
+      "lockstep scale",
+      "Runs a scaling study: trains briefly at each rank count, in several interleaved rounds,\n"
+      "and writes a report. Run the same command again to resume an interrupted study.\n");
   options.positional_help("CONFIG.yaml").show_positional_help();
-  options.add_options()                                                                            //
-      ("config", "the recipe: a file, or the name of a ready one", cxxopts::value<std::string>())  //
-      ("ranks", "numbers of ranks, such as 1,2,4; the least is the reference",
+  options.add_options()                                                                     //
+      ("config", "config file or name of a bundled recipe", cxxopts::value<std::string>())  //
+      ("ranks", "rank counts, e.g. 1,2,4; the smallest is the baseline",
        cxxopts::value<std::string>()->default_value("1,2"))  //
       ("mode",
-       "strong (the global batch stays), weak (the batch of a rank stays) or both; default: strong where the "
-       "recipe sets batch.global, else weak",
+       "scaling mode: strong (fixed global batch size), weak (fixed batch size per rank) or both (default: "
+       "strong if the config sets batch.global, otherwise weak)",
        cxxopts::value<std::string>())  //
-      ("sweep", "also compare settings: --sweep allreduce.name=ring,shared",
+      ("sweep", "also compare values of a setting, e.g. --sweep allreduce.name=ring,shared",
        cxxopts::value<std::vector<std::string>>())  //
-      ("s,set", "override a key of the recipe", cxxopts::value<std::vector<std::string>>());
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>());
   add_forecast_options(options);
   add_launch_options(options);
   options.parse_positional({"config"});
@@ -122,7 +124,7 @@ Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name) {
   rounds.alone =
       rounds.starter.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
   if (rounds.repeat > 0) return rounds;
-  throw Error(Fault::config, "--repeat must be at least 1", "leave it out: the default is 5");
+  throw Error(Fault::config, "--repeat must be at least 1", "omit it to use the default of 5");
 }
 
 std::string launcher_text(const cxxopts::ParseResult& words) {
@@ -136,7 +138,7 @@ int steps_of(const cxxopts::ParseResult& words) {
   const int steps = words["steps"].as<int>();
   if (steps >= scaling::kFewestSteps) return steps;
   throw Error(Fault::config, "--steps must be at least " + std::to_string(scaling::kFewestSteps),
-              "leave it out: the default is 60");
+              "omit it to use the default of 60");
 }
 
 std::vector<int> numbers_of_ranks(const std::string& option, const std::string& text, std::int64_t most) {
@@ -145,8 +147,8 @@ std::vector<int> numbers_of_ranks(const std::string& option, const std::string& 
   for (const std::int64_t each : given)
     if (each > 0 && each <= most) ranks.insert(static_cast<int>(each));
   if (!given.empty() && ranks.size() == given.size()) return {ranks.begin(), ranks.end()};
-  throw Error(Fault::config, option + " " + excerpt(text) + " is no list of numbers of ranks",
-              "write " + option + " 1,2,4");
+  throw Error(Fault::config, option + " " + excerpt(text) + " is not a valid list of rank counts",
+              "use distinct positive integers, e.g. " + option + " 1,2,4");
 }
 
 void keep_threads_equal(const cxxopts::ParseResult& words) {

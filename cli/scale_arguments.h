@@ -13,19 +13,19 @@ namespace lockstep::programs {
 
 [[nodiscard]] cxxopts::Options scale_usage();
 
-/// All that follows throw Fault::config for words that do not fit.
-/// How launches are started and repeated; `name` is the recipe's.
+/// The functions below throw Fault::config for invalid arguments.
+/// How launches are started and repeated; `name` is the name of the config.
 [[nodiscard]] Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
 /// "mpirun --hostfile hosts": the launcher with the options that were given.
 [[nodiscard]] std::string launcher_text(const cxxopts::ParseResult& words);
 [[nodiscard]] int steps_of(const cxxopts::ParseResult& words);
-/// "1,2,4" as growing numbers up to `most`; `option` is named in the refusal.
+/// Parses "1,2,4" into ascending rank counts of at most `most`; `option` appears in the error message.
 [[nodiscard]] std::vector<int> numbers_of_ranks(const std::string& option, const std::string& text,
                                                 std::int64_t most);
 /// Gives all points of a study the same thread count: if the largest has more ranks than the Slurm job has
 /// tasks, no launch follows --cpus-per-task. Changes the environment; call it before a config is loaded.
 void keep_threads_equal(const cxxopts::ParseResult& words);
-/// The points that the recipe and the words ask for.
+/// The study points requested by the config and the command line.
 [[nodiscard]] scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config);
 
 }  // namespace lockstep::programs

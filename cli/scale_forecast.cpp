@@ -117,7 +117,8 @@ void add_curve(const ForecastWish& wish, const cxxopts::ParseResult& words, cons
   for (const int ranks : wish.ranks) {
     if (first.curve->mode == Mode::strong && first.point->batch % ranks != 0) {
       outlook.notes.push_back(
-          fmt::format("No forecast of strong scaling on {} ranks: they cannot share a global batch of {}.",
+          fmt::format("No forecast of strong scaling on {} ranks: the global batch size {} is not divisible "
+                      "by the rank count.",
                       ranks, first.point->batch));
       continue;
     }
@@ -131,11 +132,11 @@ void add_curve(const ForecastWish& wish, const cxxopts::ParseResult& words, cons
 
 void add_forecast_options(cxxopts::Options& options) {
   options.add_options()  //
-      ("forecast", "numbers of ranks to predict from what was measured: 64,1024",
+      ("forecast", "also extrapolate the measurements to these rank counts, e.g. 64,1024",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("link", "speed and latency of a node's link there",
+      ("link", "forecast only: inter-node bandwidth and latency, per node",
        cxxopts::value<std::string>()->default_value("100Gbit,2us"))  //
-      ("ranks-per-node", "ranks that share a node and its link there",
+      ("ranks-per-node", "forecast only: ranks per node, which share its network link",
        cxxopts::value<int>()->default_value("1"));
 }
 
@@ -148,7 +149,7 @@ ForecastWish forecast_wish(const cxxopts::ParseResult& words) {
   wish.machine.inside = comm::link_called("100GB,2us");
   wish.machine.ranks_per_node = words["ranks-per-node"].as<int>();
   if (wish.machine.ranks_per_node > 0) return wish;
-  throw Error(Fault::config, "--ranks-per-node must be at least 1", "leave it out: the default is 1");
+  throw Error(Fault::config, "--ranks-per-node must be at least 1", "omit it to use the default of 1");
 }
 
 void check_forecast(const ForecastWish& wish, const Config& config) {
@@ -161,11 +162,11 @@ scaling::Outlook outlook_of(const ForecastWish& wish, const cxxopts::ParseResult
   if (wish.ranks.empty()) return outlook;
   const std::vector<Row> rows = scaling::rows_of(study);
   outlook.machine =
-      fmt::format("links of {}, {} a node", wish.link, scaling::ranks_text(wish.machine.ranks_per_node));
+      fmt::format("network {}, {} per node", wish.link, scaling::ranks_text(wish.machine.ranks_per_node));
   if (const double jitter = jitter_of(rows); jitter > 0)
-    outlook.machine += fmt::format(", work that varies by {:.1f} % between ranks as here", 100 * jitter);
+    outlook.machine += fmt::format(", measured compute jitter of {:.1f} % across ranks", 100 * jitter);
   if (const std::string settings = scaling::settings_text(study.curves.front().settings); !settings.empty())
-    outlook.notes.push_back("The forecast is for the first settings of the sweep, " + settings + ".");
+    outlook.notes.push_back("The forecast uses the first configuration of the sweep, " + settings + ".");
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const auto first =
         std::ranges::find_if(rows, [&](const Row& row) { return row.reference && row.curve->mode == mode; });

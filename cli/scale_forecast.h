@@ -1,4 +1,4 @@
-// What a study would look like on ranks that nobody has: `lockstep scale ... --forecast 64,1024`.
+// Extrapolates a scaling study to other rank counts: `lockstep scale ... --forecast 64,1024`.
 #pragma once
 
 #include <cxxopts.hpp>
@@ -14,19 +14,18 @@ namespace lockstep::programs {
 void add_forecast_options(cxxopts::Options& options);
 
 struct ForecastWish {
-  std::vector<int> ranks;  ///< growing; empty: nobody asked
+  std::vector<int> ranks;  ///< ascending; empty if no forecast was requested
   std::string link;
-  trainer::Machine machine;  ///< but for its computing
+  trainer::Machine machine;  ///< network only; the compute time comes from the study
 };
-/// Throws Fault::config for words that do not fit.
+/// Throws Fault::config for invalid arguments.
 [[nodiscard]] ForecastWish forecast_wish(const cxxopts::ParseResult& words);
 
-/// Forecasts each mode of the study from its reference, which must have launches; of a sweep its first
-/// settings. `words` name the recipe.
-/// Throws Fault::config for a recipe that no forecast knows.
+/// Forecasts each scaling mode from its baseline point, which must have been measured. For a sweep, uses the
+/// first configuration. Throws Fault::config if the forecast does not support the config.
 [[nodiscard]] scaling::Outlook outlook_of(const ForecastWish& wish, const cxxopts::ParseResult& words,
                                           const scaling::Study& study);
-/// The same checks of the recipe, before anything is measured.
+/// Runs the same config checks before anything is measured.
 void check_forecast(const ForecastWish& wish, const Config& config);
 
 }  // namespace lockstep::programs

@@ -79,7 +79,7 @@ Error error_of(int code, int ranks, const std::string& log) {
   return {fault_of(code),
           "the launch on " + scaling::ranks_text(ranks) + " failed with exit code " + std::to_string(code) +
               ": " + (what.empty() ? excerpt(last) : readable(what)),
-          cure.empty() ? log + " holds all that it said" : cure};
+          cure.empty() ? "see the full output in " + log : cure};
 }
 
 }  // namespace

@@ -1,4 +1,4 @@
-// Starts the program on some ranks, as a person would by hand, and waits for it.
+// Launches `lockstep` under mpirun or srun and waits for it.
 #pragma once
 
 #include <string>
@@ -8,17 +8,17 @@
 
 namespace lockstep::programs {
 
-/// What starts ranks: "mpirun" or "srun", with the words that it is given besides the number of ranks.
+/// The launcher, "mpirun" or "srun", and its arguments other than the rank count.
 struct RankStarter {
   std::string program;
   std::vector<std::string> options;
-  /// Of a Slurm job, whose nodes a launch fills one after another; 0: `program` deals ranks as it likes.
+  /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
   int ranks_per_node = 0;
 };
 
-/// Runs `lockstep WORDS` on `ranks` ranks and blocks until it ends; what it says goes to the file `log`. When
-/// this process is asked to stop the launch is too. Throws the launch's own error (with its cure) when it
-/// failed, and Fault::config when `starter` cannot be run.
+/// Runs `lockstep` with the given arguments on `ranks` ranks and blocks until it exits; output goes to the
+/// file `log`. Stop requests are forwarded to it. Throws the child's error (with its hint) if it fails, and
+/// Fault::config if the launcher cannot be executed.
 void run_launch(const RankStarter& starter, int ranks, const std::vector<std::string>& words,
                 const std::string& log, const trainer::SignalWatch& signals);
 

@@ -118,14 +118,14 @@ bool starts_none(const Rounds& rounds, const Study& study) {
   if (rounds.minutes > 0) return false;
   if (!scaling::rows_of(study).empty()) return true;
   throw Error(Fault::config,
-              "--minutes 0 starts no launch, and '" + rounds.folder +
-                  "' holds no launch of the fewest of these ranks",
-              "leave out --minutes, or name the folder of a study with --output");
+              "--minutes 0 only reports existing results, but '" + rounds.folder +
+                  "' has none for the smallest rank count",
+              "omit --minutes, or point --output to an existing study");
 }
 
 void tell(const Point& point, const scaling::Launch& times, int repeat, double seconds, double to_go_s) {
   const std::string settings = scaling::settings_text(point.settings);
-  std::printf("round %d/%d  %9s  batch %lld%s  %.4g ms a step  (took %s, at most %s to go)\n",
+  std::printf("round %d/%d  %9s  batch %lld%s  %.4g ms per step  (took %s, ETA at most %s)\n",
               times.round + 1, repeat, scaling::ranks_text(point.ranks).c_str(),
               static_cast<long long>(point.batch), settings.empty() ? "" : ("  " + settings).c_str(),
               times.step_ms, trainer::duration_text(seconds).c_str(),

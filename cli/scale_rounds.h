@@ -1,4 +1,4 @@
-// The launches of a study, round by round, until enough is known or the time is up.
+// Runs a scaling study in rounds, until the estimates are precise enough or the time budget is spent.
 #pragma once
 
 #include <string>
@@ -12,20 +12,20 @@ namespace lockstep::programs {
 
 struct Rounds {
   RankStarter starter;
-  std::vector<std::string> words;  ///< of `lockstep train`, but for what a point sets
-  const Config* config = nullptr;  ///< that these words make; lent
-  std::string folder;              ///< of the study
+  std::vector<std::string> words;  ///< arguments of `lockstep train`, without per-point settings
+  const Config* config = nullptr;  ///< resolved from those arguments; non-owning
+  std::string folder;              ///< output directory
   bool alone = false;              ///< all ranks are started on this machine
-  int steps = 60;                  ///< that a launch times
+  int steps = 60;                  ///< timed steps per launch
   int repeat = 5;
-  double minutes = 4;  ///< in which launches should end, once each point has one; 0: none is started
+  double minutes = 4;  ///< time budget; each point runs at least once, but 0 disables all launches
 };
 
-/// Measures what `study` lacks, keeps it in scaling.json after every launch, and prints a line for each.
-/// Returns false when it was asked to stop. Throws Fault::config where no launch may start and none is there.
+/// Runs the launches missing from `study`, saving scaling.json and printing a line after each. Returns false
+/// if interrupted. Throws Fault::config if launches are disabled and there are no earlier results.
 [[nodiscard]] bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, scaling::Study& study);
 
-/// scaling.json, whole or as it was before. Throws Fault::config when it cannot be written.
+/// Replaces scaling.json atomically. Throws Fault::config when it cannot be written.
 void save_study(const scaling::Study& study, const std::string& folder);
 
 }  // namespace lockstep::programs

@@ -97,7 +97,7 @@ void leave_out_bad_nodes(Job& job) {
   job.exclude = nodes_of_cluster(hosts);
   for (const BadNode& node : bad)
     if (std::count(job.exclude.begin(), job.exclude.end(), node.host) > 0)
-      std::fprintf(stderr, "without node %s, which proved unfit: %s\n", node.host.c_str(),
+      std::fprintf(stderr, "excluding node %s, which failed a health check: %s\n", node.host.c_str(),
                    node.reason.c_str());
 }
 
@@ -138,7 +138,7 @@ int submit_job(const Job& job, const std::string& script) {
   const std::string number = submit(script, sbatch_arguments(job));
   const std::string run = run_of_job(job, number);
   record_submission(job, run);
-  std::printf("submitted job %s: its runs are in %s, its log is %s\n", number.c_str(), run.c_str(),
+  std::printf("submitted job %s: run directory %s, log %s\n", number.c_str(), run.c_str(),
               log_file(job, number).c_str());
   return 0;
 }
@@ -166,12 +166,12 @@ int run_slurm(Context& context) {
   if (file.empty())
     std::printf("%s", script.c_str());
   else
-    std::printf("wrote %s; `sbatch %s` submits it\n", file.c_str(), shell_word(file).c_str());
+    std::printf("wrote %s; submit it with `sbatch %s`\n", file.c_str(), shell_word(file).c_str());
   return 0;
 }
 
 }  // namespace
 
-const Command kSlurm{"slurm", "write or submit a batch script for Slurm", run_slurm};
+const Command kSlurm{"slurm", "write or submit a Slurm batch script", run_slurm};
 
 }  // namespace lockstep::programs

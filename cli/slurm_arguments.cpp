@@ -37,17 +37,19 @@ std::string letter_of(const std::string& option) {
 cxxopts::Options slurm_usage() {
   cxxopts::Options options(
       "lockstep slurm",
-      "Writes a batch script that trains the model of a recipe under Slurm, or submits it. The job saves\n"
-      "before its time limit and goes on by itself. Options that are not listed here go to sbatch.\n");
-  options.positional_help("RECIPE.yaml | --run-dir RUN [OPTIONS OF SBATCH]");
+      "Writes or submits a Slurm batch script that trains a config. The job saves a checkpoint before\n"
+      "its time limit, requeues itself and resumes. Options not listed here are passed to sbatch.\n");
+  options.positional_help("CONFIG.yaml | --run-dir RUN [SBATCH OPTIONS]");
   auto add = options.add_options();
-  add("config", "the recipe; comes first", cxxopts::value<std::string>());
-  add("s,set", "override a key: --set train.epochs=20", cxxopts::value<std::vector<std::string>>());
+  add("config", "config file or name of a bundled recipe; must come first", cxxopts::value<std::string>());
+  add("s,set", "override a config setting, e.g. --set train.epochs=20",
+      cxxopts::value<std::vector<std::string>>());
   add("submit", "submit the job");
   add("force", "submit even if data, weights or the device are missing on this machine");
-  add("reload-recipe", "resubmit a run with the recipe as it is now, ignoring its stored settings and job");
+  add("reload-recipe",
+      "resubmit a run with the current config file, ignoring its stored settings and job options");
   add("o,script", "write the script to this file", cxxopts::value<std::string>());
-  add("h,help", "this text");
+  add("h,help", "show this help");
   for (const Setting& setting : slurm_settings()) {
     const std::string option = slurm_option(setting);
     if (setting.type == SettingType::texts) {

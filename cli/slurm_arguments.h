@@ -1,5 +1,5 @@
-// The command line of `lockstep slurm`: its options are the settings of the section slurm:, and what it does
-// not know belongs to sbatch.
+// The command line of `lockstep slurm`. Its options mirror the slurm: config section; unknown options are
+// passed to sbatch.
 #pragma once
 
 #include <cxxopts.hpp>
@@ -12,7 +12,7 @@
 
 namespace lockstep::programs {
 
-/// The keys of the section slurm:.
+/// The settings of the slurm: config section.
 [[nodiscard]] std::span<const Setting> slurm_settings();
 /// The name of a setting on the command line: "ranks_per_node" is --ranks-per-node.
 [[nodiscard]] std::string slurm_option(const Setting& setting);
@@ -20,9 +20,9 @@ namespace lockstep::programs {
 
 struct SlurmWords {
   std::vector<std::string> ours;
-  std::vector<std::string> sbatch;  ///< one option with its value each, as an #SBATCH line takes it
+  std::vector<std::string> sbatch;  ///< one option and its value per entry, in #SBATCH syntax
 };
-/// Parts the words. One without a dash that follows an option of sbatch is its value.
+/// Separates Lockstep's arguments from sbatch's. A non-option argument after an sbatch option is its value.
 [[nodiscard]] SlurmWords part_words(const Context& context);
 
 }  // namespace lockstep::programs

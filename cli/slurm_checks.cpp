@@ -86,7 +86,7 @@ class JobChecker {
     constexpr double kMost_s = 30;
     if (!inputs_found_ || allocation_.ranks == 0) return;
     if (now_s() - began_s_ > kMost_s)
-      return warn("only the first members of the sweep were checked against the data");
+      return warn("only the first runs of the sweep were checked against the dataset");
     std::vector<Error> conflicts;
     try {
       if (trainer::file_to_generate(config).empty())

@@ -1,4 +1,4 @@
-// Checks before a job waits in the queue. They see this machine and this build, which the job may not share.
+// Pre-submission checks. They use this machine and this build, which may differ from the job's.
 #pragma once
 
 #include <string>

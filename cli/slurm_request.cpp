@@ -50,7 +50,7 @@ bool has_started(const fs::path& run) {
 /// The settings of `source` that `wanted` selects, as overrides.
 Strings settings_of(const ConfigSource& source, bool (*wanted)(const YamlLeaf&)) {
   Strings overrides;
-  for (const YamlLeaf& leaf : yaml_leaves(source.text(), "the recipe"))
+  for (const YamlLeaf& leaf : yaml_leaves(source.text(), "the config"))
     if (wanted(leaf)) overrides.push_back(leaf.path + "=" + to_text(leaf.value));
   return overrides;
 }
@@ -175,7 +175,7 @@ class RequestReader {
     if (!submission_) {
       if (recipe_) return *recipe_;
       throw Error(Fault::config, "there is no run in '" + run_ + "' to resubmit",
-                  "check --run-dir, or name a recipe to start a new run there");
+                  "check --run-dir, or pass a config to start a new run there");
     }
     // Until training has started the recipe is read again, so that a mistake in it can be corrected.
     ConfigSource source = recipe_ && member_.empty() && !sweep_has_started() ? *recipe_ : *submission_;
@@ -250,7 +250,7 @@ class RequestReader {
                               ? started_run(directory, task.settings).resolve(unswept)
                               : source.resolve(typed_, task.settings);
     const Config launched =
-        Config::parse(base.resolved(), "the recipe", task.settings, trainer::config_schema());
+        Config::parse(base.resolved(), "the config", task.settings, trainer::config_schema());
     task.settings = concatenated(task.settings, overrides_between(launched.resolved(), config.resolved()));
     return {config, directory};
   }
@@ -269,11 +269,11 @@ class RequestReader {
         if (!setting.starts_with("slurm."))
           kept += " " + excerpt(setting.substr(0, setting.rfind(" # default")));
     } catch (const Error& error) {
-      kept = std::string(" all of them, as the recipe is invalid (") + error.what() + ")";
+      kept = std::string(" all of them, because the config is invalid (") + error.what() + ")";
     }
     if (!kept.empty())
-      notes.push_back("the run keeps its own settings where the recipe differs:" + kept +
-                      "; change them with --set, or use the recipe as it is now with --reload-recipe");
+      notes.push_back("the run keeps its stored settings where the config differs:" + kept +
+                      "; change them with --set, or use the current config file with --reload-recipe");
     return notes;
   }
 

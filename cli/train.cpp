@@ -31,23 +31,25 @@ namespace lockstep::programs {
 namespace {
 
 cxxopts::Options train_usage() {
-  cxxopts::Options options("lockstep train",
-                           "Trains the model of a config file, alone or under mpirun / srun.\n"
-                           "docs/settings.md lists the keys of a config.\n");
+  cxxopts::Options options(
+      "lockstep train",
+      "Trains the model defined by a config file, in one process or under mpirun / srun.\n"
+      "See docs/settings.md for all settings.\n");
   options.positional_help("CONFIG.yaml").show_positional_help();
   options.add_options()  //
-      ("config",
-       "the recipe: a file, or the name of a ready one, such as quickstart; a run that is resumed has its "
-       "own",
-       cxxopts::value<std::string>())                                                                      //
-      ("s,set", "override a key: --set optimizer.name=adamw", cxxopts::value<std::vector<std::string>>())  //
-      ("run-dir", "where the run keeps its files (default: runs/<config>-<number>)",
+      ("config", "config file or name of a bundled recipe, e.g. quickstart; optional with --resume",
+       cxxopts::value<std::string>())  //
+      ("s,set", "override a config setting, e.g. --set optimizer.name=adamw",
+       cxxopts::value<std::vector<std::string>>())  //
+      ("run-dir", "directory for logs and checkpoints (default: runs/<config>-<number>)",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("steps", "train so many steps only, to try a recipe; warm-up and evaluation are fitted",
-       cxxopts::value<std::int64_t>())                                                       //
-      ("resume", "continue from the newest checkpoint of --run-dir")                         //
-      ("dry-run", "print the plan: operations, parameters, memory, buckets; train nothing")  //
-      ("h,help", "this text");
+      ("steps",
+       "train for only this many steps, as a quick test; shortens learning rate warm-up and evaluation to "
+       "match",
+       cxxopts::value<std::int64_t>())                                                                   //
+      ("resume", "resume from the latest checkpoint in --run-dir")                                       //
+      ("dry-run", "print the operations, parameters, memory use and gradient buckets without training")  //
+      ("h,help", "show this help");
   options.parse_positional({"config"});
   return options;
 }
@@ -67,8 +69,8 @@ bool nothing_left(comm::Control& control, const std::string& directory, const Co
   trainer::write_outcome(directory, before, {});
   if (const std::string unseen = trainer::unseen_text(config, directory, plan); !reached && !unseen.empty())
     std::printf("note     %s\n", unseen.c_str());
-  std::printf("the run in %s is done after %lld steps%s: nothing is left to do\n", directory.c_str(),
-              static_cast<long long>(done), reached ? (", which reached " + target).c_str() : "");
+  std::printf("the run in %s is already done after %lld steps%s: nothing to do\n", directory.c_str(),
+              static_cast<long long>(done), reached ? (" and reached " + target).c_str() : "");
   return true;
 }
 
@@ -91,7 +93,7 @@ std::vector<std::string> short_run(const cxxopts::ParseResult& words) {
   if (words.count("steps") == 0) return {};
   const auto steps = words["steps"].as<std::int64_t>();
   if (steps < 1)
-    throw Error(Fault::config, "--steps must be at least 1", "leave it out for the whole training");
+    throw Error(Fault::config, "--steps must be at least 1", "omit it to train for the configured length");
   std::vector<std::string> changes{"train.steps=" + std::to_string(steps), "train.epochs=0"};
   const Config config = load_config(words);
   const auto shorten = [&](const char* section, const char* key, std::int64_t most) {
@@ -183,7 +185,7 @@ int run_train(Context& context) {
                                    .save_urgently = true,
                                    .standing = &standing};
   if (options.resume && path_word(*words, "run-dir").empty())
-    throw Error(Fault::config, "--resume does not say which run", "name its directory with --run-dir");
+    throw Error(Fault::config, "--resume needs a run directory", "pass it with --run-dir");
   const auto job = read_slurm_job();
   options.job_end = trainer::job_end(config.section("run"), context.rank() == 0 ? job : std::nullopt);
   comm::World& world = context.world();
@@ -204,6 +206,6 @@ int run_train(Context& context) {
 
 }  // namespace
 
-const Command kTrain{"train", "train a model, alone or under mpirun / srun", run_train};
+const Command kTrain{"train", "train a model, in one process or under mpirun / srun", run_train};
 
 }  // namespace lockstep::programs

@@ -59,7 +59,7 @@ std::string checkpoint_text(const std::string& path) {
 
 TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
   if (words.count("config") == 0)
-    throw Error(Fault::config, "no run directory was named", "name one, or a recipe with --weights");
+    throw Error(Fault::config, "no run directory given", "pass a run directory, or a config with --weights");
   const std::string place = path_word(words, "config");
   std::error_code unknown;
   const bool trained = fs::is_directory(place, unknown) ||
@@ -68,8 +68,8 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
   const std::string config = trained ? config_beside(place) : "";
   if (config.empty()) {
     if (words.count("weights") == 0)
-      throw Error(Fault::config, "'" + excerpt(place) + "' is no run directory",
-                  "name one that `lockstep train` wrote, or a recipe with --weights");
+      throw Error(Fault::config, "'" + excerpt(place) + "' is not a run directory",
+                  "pass a directory written by `lockstep train`, or a config with --weights");
     return with_weights_normalisation({load_config(words), path_word(words, "weights"), "", ""});
   }
   std::vector<std::string> overrides;

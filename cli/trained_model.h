@@ -1,4 +1,4 @@
-// The trained model that a command is to use: a run directory alone, or a recipe and --weights.
+// Locates the trained model for a command: a run directory, or a config with --weights.
 #pragma once
 
 #include <cxxopts.hpp>
@@ -10,22 +10,21 @@ namespace lockstep::programs {
 
 struct TrainedModel {
   Config config;
-  std::string weights;  ///< where they are read from
-  std::string run;      ///< the run directory that stands for recipe and data; empty: the recipe names them
-  std::string note;     ///< the checkpoint or the normalisation that was chosen for the user; may be empty
-  std::string learned;  ///< the run whose classes and normalisation hold for the config's data; may be empty
+  std::string weights;  ///< path to load the weights from
+  std::string run;      ///< run directory that describes the dataset; empty: use the config's dataset
+  std::string note;     ///< reports an automatically chosen checkpoint or normalisation; may be empty
+  std::string learned;  ///< the run whose classes and normalisation apply to the config's data; may be empty
 };
 
-/// From the options "config", "weights" and "set". A run directory, one of its checkpoints, or the links
-/// `latest` and `best` among them may stand in the place of the recipe; the config is then the run's own.
-/// Throws Fault::config when neither tells the weights.
+/// Reads the options "config", "weights" and "set". "config" may also be a run directory, a checkpoint, or
+/// the link `latest` or `best`; the run's stored config is then used. Throws Fault::config if no weights are
+/// specified.
 [[nodiscard]] TrainedModel find_trained_model(const cxxopts::ParseResult& words);
 
-/// The config.yaml beside a checkpoint: of RUN for RUN, RUN/checkpoints/step-N and its manifest; empty when
-/// there is none.
+/// Returns RUN/config.yaml given RUN, RUN/checkpoints/step-N or its manifest; empty if there is none.
 [[nodiscard]] std::string config_beside(const std::string& checkpoint);
 
-/// "runs/a/checkpoints/step-500, the newest": the checkpoint that a path leads to.
+/// Describes the checkpoint that a path resolves to: "runs/a/checkpoints/step-500, the newest".
 [[nodiscard]] std::string checkpoint_text(const std::string& path);
 
 }  // namespace lockstep::programs

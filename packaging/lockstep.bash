@@ -28,8 +28,8 @@ _lockstep() {
       *" data") words="import generate info" ;;
       *" data import" | *" data generate") words=$("$program" data --help 2>/dev/null | _lockstep_names "lockstep data $second") ;;
       *) # The first word of a command that takes a recipe.
-        if [ "$COMP_CWORD" -eq $((${#command[@]} + 1)) ] && "$program" "${command[@]}" --help 2>/dev/null | grep -qE 'CONFIG.yaml|RECIPE'; then
-          words=$("$program" --help 2>/dev/null | sed -n 's/^ready recipes: //p' | tr -d ,)
+        if [ "$COMP_CWORD" -eq $((${#command[@]} + 1)) ] && "$program" "${command[@]}" --help 2>/dev/null | grep -qF CONFIG.yaml; then
+          words=$("$program" --help 2>/dev/null | sed -n 's/^bundled recipes: //p' | tr -d ,)
         fi
         ;;
     esac

@@ -41,7 +41,7 @@ std::string one_line(std::string text) {
 
 [[noreturn]] void refuse(const std::string& file) {
   throw Error(Fault::config, "cannot write the list of bad nodes '" + file + "': " + std::strerror(errno),
-              "set XDG_STATE_HOME to a folder that you may write to");
+              "set XDG_STATE_HOME to a writable directory");
 }
 
 }  // namespace
@@ -50,14 +50,14 @@ std::string bad_nodes_file() {
   const std::string state = variable("XDG_STATE_HOME");
   const std::string home = variable("HOME");
   if (state.empty() && home.empty())
-    throw Error(Fault::config, "the list of bad nodes has no place: HOME is not set", "set XDG_STATE_HOME");
+    throw Error(Fault::config, "cannot locate the list of bad nodes: HOME is not set", "set XDG_STATE_HOME");
   return (state.empty() ? home + "/.local/state" : state) + "/lockstep/bad-nodes";
 }
 
 void remember_bad_node(const std::string& host, const std::string& reason) {
   if (!is_host(host))
-    throw Error(Fault::config, "'" + host + "' is no name of a node",
-                "give one name, as `hostname` prints it");
+    throw Error(Fault::config, "'" + host + "' is not a valid node name",
+                "use a single name, as printed by `hostname`");
   const std::string file = bad_nodes_file();
   std::error_code ignored;  // open() tells
   std::filesystem::create_directories(std::filesystem::path(file).parent_path(), ignored);

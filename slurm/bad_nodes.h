@@ -1,5 +1,5 @@
-// Nodes that proved unfit. A broken node is always free, so the scheduler would give it to every retry: later
-// submissions leave out those remembered here. The list is a text file of the user, one node a line,
+// Nodes that failed a health check. A broken node is usually idle, so the scheduler would assign it to every
+// retry; later submissions exclude the nodes recorded here. The list is a per-user text file with lines of
 // `HOST SECONDS_SINCE_1970 REASON`: ${XDG_STATE_HOME:-~/.local/state}/lockstep/bad-nodes
 #pragma once
 
@@ -15,15 +15,15 @@ struct BadNode {
   std::string reason;      ///< one line
 };
 
-/// Adds a line to the list; several processes may do so at once. Throws Fault::config when `host` is no name
-/// of a node or the file cannot be written.
+/// Appends to the list; safe to call from concurrent processes. Throws Fault::config if `host` is not a valid
+/// node name or the file cannot be written.
 void remember_bad_node(const std::string& host, const std::string& reason);
 
-/// The nodes remembered in the last 7 days, each once with its latest reason, sorted by name. Lines that are
-/// damaged do not count; without a file there are none.
+/// The nodes recorded in the last 7 days, each once with its latest reason, sorted by name. Skips corrupt
+/// lines; empty if the file does not exist.
 [[nodiscard]] std::vector<BadNode> bad_nodes();
 
-/// Where the list lies. Throws Fault::config when neither XDG_STATE_HOME nor HOME is set.
+/// The path of the list. Throws Fault::config when neither XDG_STATE_HOME nor HOME is set.
 [[nodiscard]] std::string bad_nodes_file();
 
 }  // namespace lockstep

@@ -1,5 +1,5 @@
-// Options of sbatch as text, in the syntax of an #SBATCH line: "--exclude=n1", "-x n1". sbatch ranks its
-// command line above SBATCH_* variables, and those above the #SBATCH lines of a script.
+// sbatch options as text, in #SBATCH syntax: "--exclude=n1", "-x n1". In sbatch, the command line overrides
+// SBATCH_* variables, which override the #SBATCH lines of a script.
 #pragma once
 
 #include <optional>
@@ -10,7 +10,7 @@
 
 namespace lockstep {
 
-/// `lines` with one option and its value in each entry.
+/// Splits `lines` into one option and its value per entry.
 [[nodiscard]] std::vector<std::string> single_options(const std::vector<std::string>& lines);
 
 /// The long name of an option: "exclude" for "-x n1". Unknown letters are returned as they are.
@@ -20,7 +20,7 @@ namespace lockstep {
 [[nodiscard]] std::optional<std::string> sbatch_value(const std::vector<std::string>& options,
                                                       const std::string& name);
 
-/// The options that the fields of `job` stand for, followed by `job.options`.
+/// The options derived from the fields of `job`, followed by `job.options`.
 [[nodiscard]] std::vector<std::string> requested_options(const Job& job);
 
 /// The requested value of an option, else that of its SBATCH_* variable, else empty.
@@ -41,9 +41,9 @@ namespace lockstep {
 /// Whether an option asks for sbatch's own output or exit code: --wait, --parsable, --test-only.
 [[nodiscard]] bool wants_sbatch_output(const std::string& option);
 
-/// The name of a job's log, as Slurm writes it where no option says otherwise.
+/// The log filename pattern used unless --output is given.
 [[nodiscard]] std::string default_log(const Job& job);
-/// The log of `job`, which Slurm gave `number`; "*" stands for the number of a task.
+/// The log file of `job`, given its job ID `number`; "*" replaces the array task ID.
 [[nodiscard]] std::string log_file(const Job& job, const std::string& number);
 
 }  // namespace lockstep

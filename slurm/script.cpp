@@ -11,50 +11,51 @@ namespace lockstep {
 namespace {
 
 constexpr auto kSignals = R"bash(
-# First of all, for a signal that is not caught ends this script and with it the job.
+# Install the traps first: an uncaught signal would terminate this script and the job.
 training='' warned=''
-trap 'warned=1; [ -z "$training" ] || kill -USR1 "$training"' USR1 USR2 # time is nearly up: the ranks save and stop
-trap : TERM # cancelled, preempted or out of time: Slurm tells the ranks itself
+trap 'warned=1; [ -z "$training" ] || kill -USR1 "$training"' USR1 USR2 # time limit is near: checkpoint and stop
+trap : TERM # cancelled, preempted or timed out: Slurm signals the ranks directly
 
 )bash";
 
 constexpr auto kRanks =
-    R"bash(# Slurm does not count the ranks of a range of nodes (--nodes=2-4): SLURM_NTASKS may be that of another job, in which this one was
-# submitted. A count given with --ntasks is at least one for each node.
+    R"bash(# With a node range (--nodes=2-4) Slurm does not set SLURM_NTASKS, so it may be inherited from the job that submitted this one.
+# Use it only if it fits this allocation, with at least one task per node.
 most=$((SLURM_JOB_NUM_NODES * SLURM_NTASKS_PER_NODE))
 ranks=${SLURM_NTASKS:-$most}
 if ((ranks < SLURM_JOB_NUM_NODES || ranks > most)); then ranks=$most; fi
 )bash";
 
 constexpr auto kSrun =
-    R"bash(# --cpus-per-task: srun does not take it over from sbatch. --kill-on-bad-exit: a rank that dies ends the others.
+    R"bash(# --cpus-per-task: srun does not inherit it from sbatch. --kill-on-bad-exit: terminate all ranks if one fails.
 launch=(srun --mpi=pmix --ntasks="$ranks" --cpus-per-task="$cpus" --kill-on-bad-exit=1)
-# A node that died keeps the sockets of PMIx by job and step, and a requeued job counts its steps from 0 again: empty ones move it on.
+# A crashed node keeps stale PMIx sockets, named by job and step ID, and step IDs restart at 0 after a requeue.
+# Run empty job steps to reach an unused ID.
 for ((i = 0; i < ${SLURM_RESTART_COUNT:-0} % 10; i++)); do srun --mpi=none true; done
 )bash";
 
 constexpr auto kMpirun =
-    R"bash(# Told to end, mpirun and its daemons kill the ranks within two seconds. Slurm tells the ranks too, and they save and end by themselves:
-# the others need not hear it. Without this (coreutils before 8.31) a model whose steps take longer is not saved then.
+    R"bash(# On SIGTERM, mpirun and its daemons kill the ranks within 2 s. Block it for them: Slurm also signals the ranks, which checkpoint and exit.
+# This needs coreutils 8.31 or later. With older versions, no checkpoint is saved on SIGTERM if a step takes longer than 2 s.
 deaf=()
 if env --block-signal=TERM true 2>/dev/null; then
   deaf=(env --block-signal=TERM)
   export OMPI_MCA_orte_launch_agent="${deaf[*]} orted"
 fi
-# PE: a rank gets all of its cores, not one. -n: some versions of Open MPI 5 would then start one rank for so many slots.
+# PE: bind each rank to all of its cores. -n: without it, some Open MPI 5 versions start only one rank per PE slots.
 launch=("${deaf[@]}" mpirun -n "$ranks" --map-by "slot:PE=$cpus")
 )bash";
 
 constexpr auto kPlaces = R"bash(
-# Modules, where the program was built with some:
+# Load any modules that Lockstep was built with:
 #module load gcc openmpi
-# In a container the ranks run the program of its image:
+# To run Lockstep from a container image, uncomment one of these lines:
 #program=(apptainer exec --nv --bind "$PWD" lockstep.sif lockstep)                              # Apptainer
 #launch+=(--container-image=lockstep.sqsh --container-mounts="$PWD" --container-workdir="$PWD")  # enroot and pyxis, with srun
 )bash";
 
 constexpr auto kSnapshotBegin = R"bash(
-# The recipe as it was when this script was written. Every start of the job trains this snapshot.
+# Snapshot of the config, taken when this script was generated. Every restart of the job uses it.
 recipe=$run/job-$SLURM_JOB_ID.yaml
 mkdir -p -- "$run" || exit 2
 cat >"$recipe" <<'END_OF_RECIPE' || exit 2
@@ -65,7 +66,7 @@ cp -- "$recipe" "$submission.$SLURM_JOB_ID" && mv -f -- "$submission.$SLURM_JOB_
 )bash";
 
 constexpr auto kCopyRecipe = R"bash(
-# The first start copies the recipe, so that later edits do not reach a requeued job.
+# Copy the config on the first start, so that later edits do not affect a requeued job.
 snapshot=$run/job-$SLURM_JOB_ID.yaml
 if [ -f "$recipe" ] && [ ! -s "$snapshot" ]; then
   { mkdir -p -- "$run" && cp -- "$recipe" "$snapshot"; } || exit 2
@@ -75,11 +76,11 @@ fi
 
 constexpr auto kLife = R"bash(
 say() { echo "$(date '+%F %T') $*"; }
-newest() { # without symbolic links: the highest step
+newest() { # the latest checkpoint; falls back to the highest step if there is no symlink
   readlink "$run/checkpoints/latest" || find "$run/checkpoints/" -maxdepth 1 -name 'step-*' -printf '%f\n' 2>/dev/null | sort -V | tail -n 1 | grep .
 }
 
-# Starts that brought no newer checkpoint, this one included. A requeued job keeps its number and so finds its run directory again.
+# Count consecutive starts without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
 before=$(newest) starts=1
 if [ "${SLURM_RESTART_COUNT:-0}" -gt 0 ]; then
   last=1 old=''
@@ -89,18 +90,18 @@ if [ "${SLURM_RESTART_COUNT:-0}" -gt 0 ]; then
 fi
 [ ! -d "$run" ] || echo "$starts $before" >"$run/.starts"
 
-# The job is requeued, unless it stands still or Slurm ends it for another reason than time: it was cancelled, or Slurm requeues it.
+# Requeue the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
 again() {
   if [ "$starts" -ge 3 ] && [ "$(newest)" = "$before" ]; then
-    say "three starts brought no newer checkpoint: a person has to look"
+    say "no new checkpoint after three starts: not requeuing; check the log above"
     exit 78
   fi
   job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
   job=${job:-$SLURM_JOB_ID}
   if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit'; then
-    scontrol requeue "$job" && sleep 60 # Slurm ends this script while it sleeps
+    scontrol requeue "$job" && sleep 60 # Slurm terminates this script during the sleep
   fi
-  exit 75 # where RequeueExit names this code, Slurm requeues the job itself
+  exit 75 # if RequeueExit in slurm.conf lists this code, Slurm requeues the job itself
 }
 
 say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from ${before:-the beginning}"
@@ -109,23 +110,23 @@ outcome() { stat -c %y "$run/outcome.json" 2>/dev/null; }
 old_outcome=$(outcome)
 "${launch[@]}" "${program[@]}" train "$recipe" --run-dir "$run" --resume "${settings[@]}" &
 training=$!
-while kill -0 "$training" 2>/dev/null; do # not `wait`: a signal that comes meanwhile can cost bash the exit code
+while kill -0 "$training" 2>/dev/null; do # poll: bash can lose the exit code if a signal interrupts `wait`
   sleep 1
-  if [ -n "$warned" ] && ((++warned % 10 == 0)); then kill -USR1 "$training"; fi # a launcher may miss it while it starts
+  if [ -n "$warned" ] && ((++warned % 10 == 0)); then kill -USR1 "$training"; fi # resend: the launcher may miss it during startup
 done
 wait "$training"
 code=$?
-# Of several ranks launchers may report one that they killed; the run directory holds how the run ended.
+# The launcher may return the exit code of a rank that it killed, so prefer the code in outcome.json.
 if [ "$(outcome)" != "$old_outcome" ]; then
   true_code=$(sed -n 's/.*"exit_code": *\([0-9][0-9]*\).*/\1/p' "$run/outcome.json")
   code=${true_code:-$code}
 fi
-# mpirun may say 0 when it lost a node. Each start writes its outcome anew; the summary may be that of a shorter training.
+# mpirun may return 0 after losing a node. Check outcome.json, which every start rewrites; summary.json may be from an earlier, shorter run.
 if [ "$code" = 0 ] && ! grep -qs '"status": "done"' "$run/outcome.json"; then code=4; fi
-say "ended with $code; newest checkpoint: $(newest || echo none)"
+say "exited with code $code; latest checkpoint: $(newest || echo none)"
 case $code in
-  0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # done; or configuration, data, device, checkpoint, diverged: it would come again
-  *) again ;; # stopped in time (75), or a rank, a node or the network died
+  0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, device, checkpoint, divergence)
+  *) again ;; # stopped cleanly (75), or a rank, node or network failure
 esac
 )bash";
 
@@ -150,10 +151,10 @@ class Script {
 void add_directives(const Job& job, Script& script) {
   script.directive("job-name", job.name);
   script.directive("output", default_log(job));
-  script.directive("open-mode", "append", "a requeued job would empty its log");
-  script.directive("requeue", "", "stopped, preempted or broken, it goes on from its newest checkpoint");
+  script.directive("open-mode", "append", "keep the log when the job is requeued");
+  script.directive("requeue", "", "resume from the latest checkpoint after a timeout, preemption or failure");
   script.directive("signal", "B:USR1@" + std::to_string(job.lead_s),
-                   "seconds before the time limit; it comes up to a minute earlier");
+                   "seconds before the time limit; Slurm may send it up to 60 s earlier");
   for (const std::string& option : requested_options(job)) script.line("#SBATCH " + option);
 }
 
@@ -174,7 +175,7 @@ void add_run(const Job& job, Script& script) {
   if (!job.snapshot.empty() && job.run_directory.empty())
     script.line(
         R"(while [ -e "$run/config.yaml" ] && [ ! -e "$run/job-$SLURM_JOB_ID.yaml" ]; do run+=-job; done)",
-        "another run has this number");
+        "avoid the directory of another run");
   if (!job.snapshot.empty()) script.line(std::string("submission=$run/") + kSubmissionFile);
   script.line("cpus=${SLURM_CPUS_PER_TASK:-1}");
   std::string settings = setting_words(job.settings);
@@ -202,7 +203,7 @@ void add_snapshot(const Job& job, Script& script) {
 std::string batch_script(const Job& job) {
   Script script;
   script.line("#!/bin/bash");
-  script.line("# A training as a job of Slurm, written by `lockstep slurm`: submit it with sbatch.");
+  script.line("# Slurm training job generated by `lockstep slurm`. Submit it with sbatch.");
   add_directives(job, script);
   script.raw(kSignals);
   add_run(job, script);

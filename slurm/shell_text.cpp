@@ -46,7 +46,8 @@ std::string shell_word(const std::string& text) {
 std::string sbatch_word(const std::string& text) {
   if (is_plain(text)) return text;
   if (text.find('\n') != std::string::npos)
-    throw Error(Fault::config, "Slurm takes no line break: '" + excerpt(text) + "'", "write it on one line");
+    throw Error(Fault::config, "Slurm options cannot contain a line break: '" + excerpt(text) + "'",
+                "write it on one line");
   std::string word = "\"";
   for (const char c : text) word += (c == '"' || c == '\\' ? "\\" : "") + std::string(1, c);
   return word + '"';

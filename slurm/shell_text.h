@@ -1,15 +1,15 @@
-// Text of people (names of files, accounts, settings) in a batch script: whatever it holds, it stays text.
+// Quotes user input (file names, accounts, settings) so that a batch script treats it literally.
 #pragma once
 
 #include <string>
 
 namespace lockstep {
 
-/// One word of bash, on one line, that reads back as `text`. Plain words stay as they are.
+/// Quotes `text` as a single bash word on one line. Text without special characters is unchanged.
 [[nodiscard]] std::string shell_word(const std::string& text);
 
-/// One word of an `#SBATCH` line, which sbatch reads by rules of its own. Throws Fault::config for line
-/// breaks: no such line can hold them.
+/// Quotes `text` for an `#SBATCH` line, which has its own quoting rules. Throws Fault::config for line
+/// breaks, which cannot be represented.
 [[nodiscard]] std::string sbatch_word(const std::string& text);
 
 }  // namespace lockstep

@@ -39,7 +39,7 @@ const std::vector<std::string> kSbatch{"env", "-u", "SLURM_NTASKS", "-u", "SLURM
 
 void need_sbatch() {
   if (ask({"sh", "-c", "command -v sbatch"}).exit_code != 0)
-    throw Error(Fault::config, "there is no sbatch on this machine",
+    throw Error(Fault::config, "sbatch was not found on this machine",
                 "submit on a login node of the cluster, or write the script to a file with -o");
 }
 
@@ -54,7 +54,7 @@ class ScriptFile {
     if (written) return;
     std::remove(name_.c_str());
     throw Error(Fault::config, "cannot write the batch script to '" + name_ + "'",
-                "set TMPDIR to a folder with space");
+                "set TMPDIR to a writable directory with free space");
   }
   ~ScriptFile() { std::remove(name_.c_str()); }
   ScriptFile(const ScriptFile&) = delete;
@@ -92,13 +92,13 @@ std::string submit(const std::string& script, const std::vector<std::string>& fl
   words.push_back(file.name());
   std::optional<CommandOutput> answer = command_output(words, kPatience_s);
   if (!answer)
-    throw Error(Fault::config, "sbatch did not answer within a minute",
-                "look with squeue whether it took the job, before you submit it again");
+    throw Error(Fault::config, "sbatch did not respond within 60 s",
+                "check with squeue whether the job was queued before submitting it again");
   const std::string job = job_number(answer->text);
   if (answer->text.ends_with('\n')) answer->text.pop_back();
   if (answer->exit_code != 0 || job.empty())
-    throw Error(Fault::config, "sbatch did not take the job: " + answer->text,
-                "change the options, or the section slurm: of the recipe");
+    throw Error(Fault::config, "sbatch rejected the job: " + answer->text,
+                "correct the command-line options or the slurm: section of the config");
   return job;
 }
 

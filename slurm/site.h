@@ -1,5 +1,5 @@
-// What the Slurm of this machine offers. Each answer comes within seconds: without a cluster its commands
-// would wait for a minute.
+// Queries the local Slurm installation and submits jobs. Queries time out within seconds, because Slurm
+// commands block for a minute when the controller is unreachable.
 #pragma once
 
 #include <string>
@@ -7,20 +7,20 @@
 
 namespace lockstep {
 
-/// Whether ranks of Open MPI can be started by srun, which takes PMIx. True also where there is no Slurm: the
-/// script is for another machine.
+/// Whether srun can launch Open MPI ranks, which requires PMIx. Also true if Slurm is not installed, since
+/// the script is then meant for another machine.
 [[nodiscard]] bool srun_starts_ranks();
 
-/// Those of `nodes` that belong to this cluster: a home directory may be that of several, and sbatch refuses
-/// names that it does not know.
+/// The subset of `nodes` in this cluster. Clusters may share a home directory, and sbatch rejects unknown
+/// node names.
 [[nodiscard]] std::vector<std::string> nodes_of_cluster(const std::vector<std::string>& nodes);
 
-/// Submits a batch script with the sbatch arguments `flags` and returns the number of the job. Throws
-/// Fault::config with sbatch's own words when it refuses it.
+/// Submits a batch script with the sbatch arguments `flags` and returns the job ID. Throws Fault::config with
+/// sbatch's message if the job is rejected.
 [[nodiscard]] std::string submit(const std::string& script, const std::vector<std::string>& flags);
 
-/// Leaves a batch script to sbatch, with `flags` such as "--wait", however long that takes: what is printed
-/// is sbatch's, as is the exit code. Throws Fault::config where there is no sbatch.
+/// Runs sbatch with `flags` such as "--wait", without a timeout, and passes its output and exit code through.
+/// Throws Fault::config if sbatch is not found.
 [[nodiscard]] int submit_openly(const std::string& script, const std::vector<std::string>& flags);
 
 }  // namespace lockstep

@@ -1,4 +1,4 @@
-// A sweep: one training for each combination of values, in a folder that names them.
+// A hyperparameter sweep: one run per combination of values, in a directory named after them.
 #pragma once
 
 #include <string>
@@ -8,8 +8,8 @@
 
 namespace lockstep {
 
-/// `text` as a part of a path that nobody has to quote: letters, digits and `._=+,@-` stay, others become
-/// `_`.
+/// Converts `text` to a path component that needs no quoting: characters other than letters, digits and
+/// `._=+,@-` become `_`.
 [[nodiscard]] std::string folder_name(const std::string& text);
 
 /// The tasks of a sweep over `keys`, each "rate.peak=0.1,0.2"; commas inside brackets and quotes belong to a

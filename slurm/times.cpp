@@ -21,8 +21,8 @@ constexpr int kUsualLead_s = 120;
 constexpr int kMargin_s = 60;
 
 Error no_time(const std::string& time) {
-  return {Fault::config, "'" + excerpt(time) + "' is no time limit",
-          "write minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS:MINUTES:SECONDS"};
+  return {Fault::config, "'" + excerpt(time) + "' is not a valid time limit",
+          "use MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS:MINUTES:SECONDS"};
 }
 
 /// The numbers between colons.

@@ -157,7 +157,8 @@ TEST_F(BenchStep, table_and_json_tell_the_same_kernels) {
   for (const char* part :
        {"kernel", "GFLOP/s", "kernels alone", "step / (convolutions + products + norms)", "peak"})
     EXPECT_PRED2(holds, table, part);
-  EXPECT_PRED2(holds, table, "this is one of 4 microbatches: a step of one rank takes about ");
+  EXPECT_PRED2(holds, table,
+               "this is one of 4 microbatches (gradient accumulation): a full step on one rank takes about ");
   const Json all = json_of(file("s.json"));
   for (const Json& kernel : all.at("kernels")) {
     EXPECT_PRED2(holds, table, kernel.at("name").get<std::string>());

@@ -77,7 +77,7 @@ TEST_F(Data, an_option_given_twice_is_refused_with_the_way_to_write_a_list) {
     expect_refused(shell("$L data import tokens --output " + file("o.h5") + " " + words), 2,
                    {"--train is given twice", "--train '[..., ...]'"});
   expect_refused(shell("$L data generate weather --output " + file("o.h5") + " --seed 1 --seed 2"), 2,
-                 {"--seed is given twice", "keep one"});
+                 {"--seed is given twice", "remove one"});
   EXPECT_FALSE(std::filesystem::exists(file("o.h5")));
 }
 
@@ -233,7 +233,7 @@ TEST_F(Data, under_mpirun_one_rank_writes_the_file) {
       run("$MPI -n 3 $L data generate weather --train 64 --test 16 --output " + file("w.h5"));
   EXPECT_PRED2(holds, output, "train        64 samples");
   EXPECT_EQ(output.find("wrote"), output.rfind("wrote"));
-  EXPECT_PRED2(holds, output, "of those that were started the first does it all");
+  EXPECT_PRED2(holds, output, "rank 0 does the work and the other ranks exit");
   EXPECT_PRED2(holds, run("$L data info " + file("w.h5")), "f32 [64, 4, 32, 32]");
 }
 

@@ -110,7 +110,7 @@ TEST_F(Export, config_is_found_beside_the_checkpoint_or_named) {
   const auto expected = exported();
   run("mv " + file("run/checkpoints/step-1") + " " + file("lonely"));
   expect_refused(shell("$L export " + file("lonely") + " " + file("out")), 2,
-                 {"found no config.yaml above", "--config"});
+                 {"no config.yaml found in the parent directories", "--config"});
   run("$L export --config " + file("run/config.yaml") + " " + file("lonely") + " " + file("out"));
   EXPECT_EQ(text_of(file("out")), text_of(file("w")));
 }
@@ -128,7 +128,7 @@ TEST_F(Export, unknown_format_missing_checkpoint_and_unwritable_place_are_refuse
 TEST_F(Export, gpt2_becomes_a_folder_that_transformers_loads) {
   write_gpt("c.yaml");
   run("$L train " + file("c.yaml") + " --set train.steps=1 --run-dir " + file("run"));
-  EXPECT_PRED2(holds, run("$L export " + file("run") + " " + file("gpt")), "name " + file("gpt/"));
+  EXPECT_PRED2(holds, run("$L export " + file("run") + " " + file("gpt")), "pass " + file("gpt/"));
   EXPECT_EQ(trainer::read_weights(file("gpt")).size(), 28u) << "a name without a slash is a file's";
   run("rm " + file("gpt"));
   for (int times = 0; times < 2; ++times)

@@ -1,5 +1,5 @@
 // Small inputs that would take gigabytes, wait for ever or cost a file that somebody needs: refused at once,
-// by name, with little memory, and never called a mistake of the program.
+// by name, with little memory, and never called a bug in Lockstep.
 #include <sys/stat.h>
 
 #include <filesystem>
@@ -49,7 +49,7 @@ TEST_F(Guards, sizes_beyond_the_memory_are_told_as_such) {
   const Ran ran =
       limited("data generate noise_images --train 1 --test 1 --side 30000 --output " + file("o.h5"));
   expect_refused(ran, 5, {"out of memory", "data generate noise_images", "GiB"});
-  EXPECT_FALSE(holds(ran.output, "mistake of the program")) << ran.output;
+  EXPECT_FALSE(holds(ran.output, "bug in Lockstep")) << ran.output;
 }
 
 TEST_F(Guards, data_and_predictions_never_take_the_place_of_inputs_or_of_foreign_files) {

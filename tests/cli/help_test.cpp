@@ -29,7 +29,7 @@ const Page kPages[] = {
      {"CONFIG.yaml", "--set", "--compute-ms", "--ranks", "--link", "--measured", "--ranks-per-node",
       "--inside", "--fabric", "--schedule", "--mode", "--jitter", "--sample", "--classes", "--links",
       "--json"}},
-    {"doctor", {"RECIPE", "--set", "--run-dir", "--scratch", "--json", "--time-limit", "--help"}},
+    {"doctor", {"CONFIG.yaml", "--set", "--run-dir", "--scratch", "--json", "--time-limit", "--help"}},
     {"data", {"import", "generate", "info", "idx", "cifar", "images", "text", "tokens", "hdf5", "weather"}},
     {"data import", {"table", "idx", "cifar", "images", "text", "tokens", "hdf5"}},
     {"data import table",
@@ -120,13 +120,13 @@ INSTANTIATE_TEST_SUITE_P(
                     Slip{"data import text --inptu a", {"'--inptu'", "--input"}},
                     Slip{"data import text --input", {"--input needs a value"}},
                     Slip{"data import text --input a", {"'text' needs --output"}},
-                    Slip{"data info", {"no file was named"}}, Slip{"train", {"no config file was named"}},
+                    Slip{"data info", {"no file given"}}, Slip{"train", {"no config file given"}},
                     Slip{"train c.yaml train.steps=3", {"'train.steps=3'", "--set"}},
                     Slip{"train c.yaml --epochs 3", {"'--epochs'", "--set KEY=VALUE"}},
                     Slip{"train quickstart --set steps=3", {"'steps'", "'train.steps'"}},
                     Slip{"train quickstart --set momentum=0", {"'momentum'", "'optimizer.sgd.momentum'"}},
                     Slip{"train quickstart --set run.sinks=tensorboard,mlperf", {"[tensorboard,mlperf]"}},
-                    Slip{"eval runs/none", {"'runs/none' is no run directory"}},
+                    Slip{"eval runs/none", {"'runs/none' is not a run directory"}},
                     Slip{"export runs/none w.h5", {"no run or checkpoint 'runs/none'"}},
                     Slip{"generate c.yaml --weights w --tokens -1", {"--tokens must not be negative"}},
                     Slip{"generate c.yaml --weights w --temperature -1", {"--temperature"}},
@@ -137,7 +137,7 @@ INSTANTIATE_TEST_SUITE_P(
 
 TEST(Slips, folder_that_holds_runs_or_is_one_is_told_apart) {
   const std::string made = "mkdir -p runs/a && touch runs/a/config.yaml runs/a/metrics.jsonl\n";
-  expect_refused(shell(made + "$L report runs"), 2, {"'runs' holds runs", "'runs/a'"});
+  expect_refused(shell(made + "$L report runs"), 2, {"'runs' contains runs", "'runs/a'"});
   expect_refused(shell(made + "$L train runs/a"), 2, {"'runs/a' is a run", "'runs/a/config.yaml'"});
 }
 

@@ -26,7 +26,7 @@ TEST_F(Length, larger_batch_leaves_epochs_out_and_a_resumed_run_says_how_to_see_
   train("--set train.steps=0 --set train.epochs=2" + there);  // 12 steps of 16 samples
   const std::string three = train(larger + " --set train.steps=0 --set train.epochs=3" + there);
   EXPECT_PRED2(holds, three, "192 of 288 samples");
-  EXPECT_PRED2(holds, three, "done after 12 steps: nothing is left");
+  EXPECT_PRED2(holds, three, "done after 12 steps: nothing to do");
   ASSERT_PRED2(holds, three, "--set train.epochs=0 --set train.steps=15");
   train(larger + " --set train.epochs=0 --set train.steps=15" + there);
   EXPECT_EQ(json_of(file("run/summary.json")).at("samples"), 288);
@@ -35,7 +35,7 @@ TEST_F(Length, larger_batch_leaves_epochs_out_and_a_resumed_run_says_how_to_see_
     if (line.at("event") == "step") seen.push_back(line.at("samples"));
   EXPECT_EQ(seen.back(), 288);
   const std::string all = train(larger + " --set train.steps=0 --set train.epochs=3" + there);
-  EXPECT_PRED2(holds, all, "done after 15 steps: nothing is left");
+  EXPECT_PRED2(holds, all, "done after 15 steps: nothing to do");
   EXPECT_FALSE(holds(all, "of 288 samples")) << all;
 }
 
@@ -61,8 +61,8 @@ TEST_F(Length, target_ends_a_training_and_a_resumed_one_says_so) {
   double parts = 0;
   for (const auto& [name, seconds] : target.at("parts").items()) parts += seconds.get<double>();
   EXPECT_NEAR(parts, target.at("seconds").get<double>(), 1e-9);
-  EXPECT_PRED2(holds, train(words + " --resume"), "done after 2 steps, which reached loss 100");
-  EXPECT_FALSE(holds(train(words + " --set train.until.loss=1e-9 --resume"), "nothing is left"));
+  EXPECT_PRED2(holds, train(words + " --resume"), "done after 2 steps and reached loss 100");
+  EXPECT_FALSE(holds(train(words + " --set train.until.loss=1e-9 --resume"), "nothing to do"));
   EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 6);
 }
 

@@ -149,7 +149,7 @@ TEST_F(Predict, other_samples_and_places_are_refused_by_name) {
   write_text(file("a.png"), png_text(6, {1, 2, 3}));
   expect_refused(shell(predict + file("a.png")), 3, {"a.png", "f32 [1, 6, 6]"});
   expect_refused(shell(predict + file("none.png")), 3, {"none.png"});
-  expect_refused(shell(predict), 2, {"no file"});
+  expect_refused(shell(predict), 2, {"no input file"});
   expect_refused(shell(predict + file("images.h5") + " -o " + file("a.xlsx")), 2, {"a.xlsx", ".csv"});
   write_text(file("mine.csv"), "a,b\n");
   expect_refused(shell(predict + file("images.h5") + " -o " + file("mine.csv")), 3, {"mine.csv"});

@@ -53,7 +53,7 @@ TEST_F(ScaleCommand, what_training_would_refuse_is_refused_before_the_first_laun
   expect_refused(shell(scale("--forecast 64 --sweep sync.name=gossip,bulk")), 2, {"gossip"});
   expect_refused(shell(scale("--launcher mpriun")), 2, {"mpriun", "mpirun"});
   write_text(file("notes.txt"), "mine");
-  expect_refused(shell(scale("", ".")), 2, {"other files"});
+  expect_refused(shell(scale("", ".")), 2, {"not empty"});
 }
 
 /// Only Slurm has `srun`: here a script takes its words, keeps them, and starts the ranks.
@@ -86,9 +86,9 @@ TEST_F(ScaleCommand, sweeps_settings_within_its_time_and_forecasts_from_them) {
       run(scale("--ranks 1,2 --repeat 9 --minutes 0.001 --sweep allreduce.name=ring,shared --forecast 4,8 "
                 "--link 1Gbit,20us"));
   EXPECT_EQ(launches(), 3U) << "one of each point, for the time is up: " << output;
-  for (const char* part :
-       {"Forecast, not measured: links of 1Gbit,20us", "first settings of the sweep, allreduce.name=ring.",
-        "No forecast of strong scaling on 5 ranks", "Forecast for 8 ranks"})
+  for (const char* part : {"Forecast, not measured: network 1Gbit,20us",
+                           "first configuration of the sweep, allreduce.name=ring.",
+                           "No forecast of strong scaling on 5 ranks", "Forecast for 8 ranks"})
     EXPECT_EQ(holds(output, part), !holds(part, "5 ranks")) << part;
   EXPECT_PRED2(holds, text_of(file("study/report.html")), "Forecast for 8 ranks");
   const std::string again = run(scale("--ranks 1,2,4 --repeat 9 --minutes 0 --forecast 8 --link 1Gbit,20us"));

@@ -62,7 +62,7 @@ TEST_F(SlurmCommand, the_warning_time_is_that_of_the_recipes_own_runs) {
 TEST_F(SlurmCommand, a_job_is_submitted_and_says_where_its_files_are) {
   const Ran ran = slurm("--submit --array rate.peak=0.1,0.2");
   EXPECT_EQ(ran.code, 0) << ran.output;
-  EXPECT_PRED2(holds, ran.output, "submitted job 4711: its runs are in runs/q-4711, its log is q-4711_*.out");
+  EXPECT_PRED2(holds, ran.output, "submitted job 4711: run directory runs/q-4711, log q-4711_*.out");
   EXPECT_PRED2(holds, text_of(file("submitted")), "run+=/rate.peak=0.2 settings+=(--set rate.peak=0.2)");
 }
 
@@ -86,8 +86,7 @@ TEST_F(SlurmCommand, the_log_has_the_name_that_options_of_sbatch_give_it) {
       {"--output logs/%j.txt", "logs/4711.txt"},
       {"--output=%x.%A.%a --array rate.peak=1,2", "q.4711.*"}};
   for (const auto& [options, log] : logs)
-    EXPECT_PRED2(holds, slurm(std::string("--submit ") + options).output,
-                 std::string("its log is ") + log + "\n");
+    EXPECT_PRED2(holds, slurm(std::string("--submit ") + options).output, std::string(", log ") + log + "\n");
 }
 
 TEST_F(SlurmCommand, what_training_would_refuse_is_refused_before_it_waits_in_the_queue) {
@@ -100,7 +99,7 @@ TEST_F(SlurmCommand, what_training_would_refuse_is_refused_before_it_waits_in_th
   expect_refused(slurm("--array sync.name=bulk,local_sgd --set compress.name=int8"), 2,
                  {"local_sgd", "compress"});
   write_text(file("sbatch"), text_of(file("refuses")));
-  expect_refused(slurm("--submit"), 2, {"no such account", "did not take the job"});
+  expect_refused(slurm("--submit"), 2, {"no such account", "rejected the job"});
 }
 
 TEST_F(SlurmCommand, a_dry_run_refuses_what_training_would) {

@@ -84,7 +84,7 @@ TEST_F(Submission, resubmitting_keeps_settings_and_job_unless_options_are_typed)
   for (const std::string recipe : {"q.yaml", ""}) {
     const std::string output = succeed("$L slurm " + recipe + " --run-dir runs/q-7 --submit");
     EXPECT_EQ(holds(output, "run.seed=1 rate.peak=0.002"), !recipe.empty()) << output;
-    EXPECT_PRED2(holds, output, "its log is q-7.out");
+    EXPECT_PRED2(holds, output, ", log q-7.out");
     for (const char* kept : {"--nodes=2", "--time=30", "--qos\nlong", "-c\n2"})
       EXPECT_TRUE(sbatch_got(kept)) << kept;
     for (const char* once : {"--begin=now+8", "afterok:3"}) EXPECT_FALSE(sbatch_got(once)) << once;

@@ -221,7 +221,7 @@ TEST_F(Train, a_run_that_is_done_keeps_its_summary_when_it_is_resumed_once_more)
   const std::string before = text_of(file("run/summary.json"));
   for (const char* launcher : {"", "$MPI -n 2"}) {
     const std::string again = train("--resume --run-dir " + file("run"), launcher);
-    EXPECT_PRED2(holds, again, "done after 6 steps: nothing is left to do");
+    EXPECT_PRED2(holds, again, "done after 6 steps: nothing to do");
     EXPECT_EQ(text_of(file("run/summary.json")), before);
   }
   EXPECT_PRED2(holds, train("--set train.steps=7 --resume --run-dir " + file("run")), "steps    6 to 7");

@@ -93,7 +93,7 @@ class Job:
         begun = int(found[1]) if found else 0
         assert begun >= least, f"it went on from step {begun}, but had done {least}"
         until("steps after the restart", lambda: self.steps() > begun + 2)
-        code = re.search(r"ended with (\d+)", self.log())
+        code = re.search(r"exited with code (\d+)", self.log())
         return f"{f'ended with {code[1]}, ' if code else ''}went on from step {begun}"
 
 
@@ -123,7 +123,7 @@ def ranks_of(job: Job) -> list[int]:
 def time_limit(launcher: str) -> str:
     job = submit(launcher, "--time 1")
     job.at_work()
-    until("the warning", lambda: "ended with" in job.log())
+    until("the warning", lambda: "exited with code" in job.log())
     return job.goes_on(job.saved())
 
 
@@ -142,7 +142,7 @@ def killed_rank(launcher: str) -> str:
     until("a checkpoint", job.saved)
     saved, begun = job.saved(), time.monotonic()
     os.kill(ranks_of(job)[-1], 9)
-    until("the end of the other rank", lambda: "ended with" in job.log(), 30)
+    until("the end of the other rank", lambda: "exited with code" in job.log(), 30)
     return f"ended after {time.monotonic() - begun:.0f} s; " + job.goes_on(saved)
 
 
@@ -212,11 +212,11 @@ def resubmitted(launcher: str) -> str:
     first = Job(user(f"{slurm} -N2 -p debug -t 30 --launcher {launcher} --set train.steps=3 --hold").strip())
     MINE.jobs.append(first)
     user(f"sed -i s/0.003/0.5/ {launcher}.yaml; scontrol release {first.number}")
-    until("the first job", lambda: "ended with 0" in first.log())
+    until("the first job", lambda: "exited with code 0" in first.log())
     run = HOME / f"runs/{launcher}-{first.number}"
     second = Job(user(f"{slurm} --run-dir {run} --set train.steps=6").strip())
     MINE.jobs.append(second)
-    until("the second job", lambda: "ended with 0" in second.log())
+    until("the second job", lambda: "exited with code 0" in second.log())
     for job in (first, second):
         granted = [job.show(key) for key in ("NumNodes", "Partition", "TimeLimit")]
         assert granted == ["2", "debug", "00:30:00"], f"job {job.number} got {granted}"

@@ -61,7 +61,7 @@ TEST_F(BadNodes, damaged_lines_do_not_count) {
 
 TEST_F(BadNodes, what_cannot_be_remembered_is_refused_by_name) {
   for (const char* host : {"", "a b", "n1\nn2", "n[1-3]"})
-    expect_error(Fault::config, {"no name of a node"}, [&] { remember_bad_node(host, "x"); });
+    expect_error(Fault::config, {"not a valid node name"}, [&] { remember_bad_node(host, "x"); });
   setenv("XDG_STATE_HOME", "/dev/null", 1);
   expect_error(Fault::config, {"/dev/null/lockstep/bad-nodes"}, [] { remember_bad_node("n1", "x"); });
 }

@@ -22,7 +22,7 @@ TEST(TimeLimit, is_read_as_sbatch_reads_it) {
   EXPECT_EQ(time_limit_s("1-0:30"), 88200);
   for (const char* none : {"UNLIMITED", "infinite", "Unlimited"}) EXPECT_EQ(time_limit_s(none), std::nullopt);
   for (const char* wrong : {"", "1h", "1:", "1:2:3:4", "-5", "1-", "a-1", "1-2-3"})
-    expect_error(Fault::config, {"no time limit"}, [&] { (void)time_limit_s(wrong); });
+    expect_error(Fault::config, {"not a valid time limit"}, [&] { (void)time_limit_s(wrong); });
 }
 
 TEST(LeadTime, leaves_time_for_two_saves_and_a_quarter_of_the_limit_at_most) {

@@ -60,7 +60,7 @@ TEST(ShellText, bash_reads_back_exactly_what_went_in) {
 
 TEST(ShellText, a_line_break_is_refused_where_slurm_takes_none) {
   EXPECT_EQ(sbatch_word("a b\"c\\"), "\"a b\\\"c\\\\\"");
-  expect_error(Fault::config, {"no line break"}, [] { (void)sbatch_word("a\nb"); });
+  expect_error(Fault::config, {"cannot contain a line break"}, [] { (void)sbatch_word("a\nb"); });
 }
 
 }  // namespace
