@@ -1,12 +1,12 @@
-# The fast network for CIFAR-10 of Jordan ("94% on CIFAR-10 in 3.29 Seconds on a Single GPU", 2024): whitened patches, identity
-# starts, alternating flips, and six views of each image at evaluation. It learns by Muon.
+# Jordan's fast CIFAR-10 network ("94% on CIFAR-10 in 3.29 Seconds on a Single GPU", 2024): patch whitening, identity
+# initialisation, alternating flips and six-view test-time augmentation. Trained with Muon.
 #   curl https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz | tar xz
 #   build/release/lockstep data import cifar --train "cifar-10-batches-bin/data_batch_*.bin" --test cifar-10-batches-bin/test_batch.bin --output build/data/cifar10.h5
 #   mpirun -n 2 --bind-to none build/release/lockstep train configs/cifar_fast.yaml
-# Published for all 50,000 images: 94 % test accuracy. With 20,000 images for training: about 91 % of 4,000 others, after 7 minutes on
-# two cores (AMD EPYC with AVX2) or a second on an H200.
+# Expected with 20,000 training images: about 91 % accuracy on 4,000 held-out images, in 7 minutes on two cores (AMD EPYC with AVX2)
+# or a second on an H200 (docs/benchmarks.md). Published with all 50,000 images: 94 % test accuracy.
 # On a GPU: --set device=cuda --set train.precision=bf16
-# To stop at an accuracy and see the time to it: --set train.until.accuracy=0.9 --set eval.every_steps=25
+# To stop at a target accuracy and report the time taken: --set train.until.accuracy=0.9 --set eval.every_steps=25
 model:
   name: layers
   layers:
@@ -43,7 +43,7 @@ batch: {global: 800}
 train: {epochs: 8}
 optimizer:
   name: muon
-  rates: ["head.*=0.087", "whiten.bias=950", "*.bias=450"]  # these follow SGD
+  rates: ["head.*=0.087", "whiten.bias=950", "*.bias=450"]  # these parameters use SGD
   muon: {others: sgd, reach: spectral, momentum: 0.64, iterations: 3, weight_decay: 0.05}
 rate: {peak: 0.3}
 rate_shape: linear

@@ -1,8 +1,8 @@
-# ResNet-50 on ImageNet-1k with the large-batch recipe of Goyal et al. (2017): warm-up, rate in proportion to the global batch.
-# FOLDER holds train/ and val/ of ILSVRC2012 (https://image-net.org, after signing up), each with a folder for each class.
-#   build/release/lockstep data import images --input FOLDER --size 256 --output build/data/imagenet.h5
+# ResNet-50 on ImageNet-1k with the large-batch method of Goyal et al. (2017): warm-up and linear learning-rate scaling.
+# DIR contains train/ and val/ of ILSVRC2012 (https://image-net.org, registration required), each with one subdirectory per class.
+#   build/release/lockstep data import images --input DIR --size 256 --output build/data/imagenet.h5
 #   mpirun -n 2 --bind-to none build/release/lockstep train configs/imagenet_resnet50.yaml
-# Needs GPUs or a large cluster: two H200s train 16,400 images/s. --dry-run prints its cost: 25,557,032 parameters.
+# 25,557,032 parameters: needs GPUs or a large cluster. --dry-run prints the cost; docs/benchmarks.md has the throughput on H200s.
 model: {name: resnet, resnet: {depth: 50, zero_last_gamma: true}}
 loss: {name: softmax_cross_entropy, softmax_cross_entropy: {label_smoothing: 0.1}}
 data: {files: ["build/data/imagenet*.h5"], size: 224, crop: resized, flip: true, threads: 4}

@@ -1,7 +1,7 @@
-# Pictures of your own (docs/predict.md) with a small ResNet, best from weights that it learned on others.
-#   lockstep data import images --input photos/ --size 32 --output photos.h5        a folder for each class
+# A small ResNet for your own images (docs/predict.md). Works best when fine-tuned from pretrained weights.
+#   lockstep data import images --input photos/ --size 32 --output photos.h5        # one subdirectory per class
 #   lockstep train configs/photos.yaml --set init.weights=runs/base
-# Expected with 1,080 pictures in ten classes of Fashion-MNIST: 85 % of 2,000 others from weights of CIFAR-10, 79 % without; a minute on one core.
+# Expected with 1,080 Fashion-MNIST images in ten classes: 85 % accuracy on 2,000 held-out images when pretrained on CIFAR-10, 79 % from scratch; a minute on one core.
 model: {name: resnet, resnet: {depth: 20}}
 data: {files: [photos.h5], crop: padded, flip: true}
 batch: {global: 32}

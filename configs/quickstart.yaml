@@ -1,4 +1,4 @@
-# Extreme-weather patterns (calm, cyclone, front, atmospheric river) from the embedded synthetic data set, which the first run makes.
+# Classifies extreme-weather patterns (calm, cyclone, front, atmospheric river). The first run generates the built-in synthetic dataset.
 #   mpirun -n 2 --bind-to none build/release/lockstep train configs/quickstart.yaml
 # Expected: 92 to 98 % test accuracy; 14 s to a minute on two cores.
 model: cnn

@@ -1,7 +1,7 @@
-# A table of your own (docs/tables.md) with a multi-layer perceptron.
+# A multi-layer perceptron for your own tabular data (docs/tables.md).
 #   lockstep data import table --input own.csv --target COLUMN --output table.h5
-#   lockstep train configs/table.yaml        or, to predict a number: --set loss.name=mse
-# A few thousand rows take seconds.
+#   lockstep train configs/table.yaml        # for regression, add --set loss.name=mse
+# Training on a few thousand rows takes seconds.
 model: {name: mlp, mlp: {hidden: [64, 32]}}
 data: {files: [table.h5]}
 batch: {global: 32}
