@@ -199,7 +199,8 @@ int bench_step(Context& context) {
   const auto words = parse_bench(step_usage(), context);
   if (!words) return 0;
   const Config config = load_config(*words);
-  if (const std::string made = trainer::make_missing_data(config, *comm::make_self_world()); !made.empty())
+  if (const std::string made = trainer::generate_missing_data(config, *comm::make_self_world());
+      !made.empty())
     std::printf("%s\n", made.c_str());
   const auto dataset = trainer::open_dataset(config);
   const trainer::BatchPlan plan = trainer::plan_of(config, *dataset, 0, 1);
@@ -280,7 +281,7 @@ std::optional<cxxopts::ParseResult> parse_bench(cxxopts::Options options, const 
   if (!words || context.rank() != 0) return words;
   const std::string file = path_word(*words, "json");
   if (file.empty()) return words;
-  data::check_ending(file, "JSON", {".json", ".txt", ".yaml"});
+  data::check_extension(file, "JSON", {".json", ".txt", ".yaml"});
   std::error_code unknown;  // a device or a pipe takes JSON as well
   if (std::filesystem::is_regular_file(file, unknown)) data::check_output(file, Fault::config);
   if (!std::ofstream(file, std::ios::app)) throw no_json(file);

@@ -113,7 +113,7 @@ void check_places(const data::DataTool& tool, const Options& settings) {
   }
   data::protect_inputs(inputs);
   const std::string output = settings.text("output");
-  data::check_ending(output, "an HDF5 dataset", data::kHdf5Endings);
+  data::check_extension(output, "an HDF5 dataset", data::kHdf5Extensions);
   if (settings.integer("samples_per_file") == 0) data::check_output(output, Fault::data);
 }
 

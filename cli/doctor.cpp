@@ -95,7 +95,7 @@ class Report {
     std::printf("bad nodes: %s\n", doctor::exclude_option(nodes).c_str());
     if (!read_slurm_job()) return;
     try {
-      for (const auto& [host, reason] : nodes) remember_bad_node(host, reason);
+      for (const auto& [host, reason] : nodes) record_bad_node(host, reason);
       std::printf("recorded in %s; `lockstep slurm` will exclude these nodes\n", bad_nodes_file().c_str());
     } catch (const Error& error) {
       std::printf("could not record the bad nodes for later submissions: %s\n", error.what());
@@ -135,7 +135,7 @@ std::string node_name(const comm::World& world) {
               .value = error.what(),
               .limit = "a response within " + std::to_string(static_cast<int>(doctor::kPeers_s)) + " s",
               .cure = one_node ? error.hint()
-                               : doctor::interface_cure(doctor::own_interfaces(), doctor::own_choice())});
+                               : doctor::interface_hint(doctor::own_interfaces(), doctor::own_choice())});
   end_job(report.finish());
 }
 
@@ -203,7 +203,7 @@ int run_doctor(Context& context) {
                       end_job(report.finish());
                     });
   watchdog.expect("ranks", "MPI initialisation did not complete",
-                  doctor::interface_cure(doctor::own_interfaces(), doctor::own_choice()));
+                  doctor::interface_hint(doctor::own_interfaces(), doctor::own_choice()));
   int code = 0;
   try {
     code = examine(context.world(), *words, beginning, report, watchdog);
@@ -214,7 +214,7 @@ int run_doctor(Context& context) {
   }
   watchdog.expect("the end of MPI");
   context.finish();
-  if (doctor::given_up > 0) std::_Exit(code);  // what hangs would use what is being destroyed
+  if (doctor::timed_out_calls > 0) std::_Exit(code);  // what hangs would use what is being destroyed
   return code;
 }
 

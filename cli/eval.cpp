@@ -54,10 +54,10 @@ int run_eval(Context& context) {
     for (const std::string& file : config.section("eval").texts("files")) inputs.push_back(file);
     inputs.push_back(weights);
     data::protect_inputs(inputs);
-    data::check_ending(predictions, "HDF5", data::kHdf5Endings);
+    data::check_extension(predictions, "HDF5", data::kHdf5Extensions);
     data::check_output(predictions, Fault::data);
   }
-  const auto known = trainer::read_known_samples(learned);
+  const auto known = trainer::read_saved_schema(learned);
   const trainer::Evaluation evaluation =
       trainer::evaluate_file(config, weights, context.world(), predictions, known ? &*known : nullptr);
   if (context.rank() != 0) return 0;

@@ -36,7 +36,7 @@ cxxopts::Options export_usage() {
 /// The config that names the checkpoint's model.
 std::string config_of(const std::string& checkpoint) {
   std::error_code unknown;
-  const std::string config = config_beside(checkpoint);
+  const std::string config = find_run_config(checkpoint);
   if (!config.empty()) return config;
   if (!std::filesystem::exists(checkpoint, unknown))
     throw Error(Fault::config, "there is no run or checkpoint '" + checkpoint + "'", "check the path");

@@ -102,7 +102,7 @@ Shape shape_called(const std::string& text) {
 /// Of a node: as given or as measured.
 comm::MeasuredLink link_of(const Options& options) {
   const std::string file = expand_path(options.text("measured"));
-  if (file.empty()) return {.line = comm::link_called(options.text("link"))};
+  if (file.empty()) return {.line = comm::parse_link(options.text("link"))};
   if (options.given("link"))
     throw Error(Fault::config, "--link and --measured cannot be combined", "pass only one of them");
   std::ifstream in(file);
@@ -116,7 +116,7 @@ comm::MeasuredLink link_of(const Options& options) {
 trainer::Machine machine_of(const Options& options) {
   const comm::MeasuredLink link = link_of(options);
   return {.across = link.line,
-          .inside = comm::link_called(options.text("inside")),
+          .inside = comm::parse_link(options.text("inside")),
           .ranks_per_node = static_cast<int>(options.integer("ranks-per-node")),
           .fabric = options.text("fabric"),
           .crowding = link.crowding,

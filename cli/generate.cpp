@@ -54,7 +54,7 @@ int run_generate(Context& context) {
   const auto [config, weights, run, found, learned] = find_trained_model(*words);
   if (context.world().rank() != 0) return 0;  // one speaks
   if (!found.empty()) std::fprintf(stderr, "note     %s\n", found.c_str());
-  const auto samples = trainer::read_known_samples(run);
+  const auto samples = trainer::read_saved_schema(run);
   trainer::generate(
       config, weights,
       {.prompt = (*words)["prompt"].as<std::string>(),

@@ -53,12 +53,12 @@ void tell_note(const std::string& note) {
 }
 
 /// What the run kept, or what the data of the config say. Other weights may have learned other classes.
-data::KnownSamples known_samples(const TrainedModel& model) {
+data::SampleSchema known_samples(const TrainedModel& model) {
   const Options settings = model.config.section("data");
-  auto kept = trainer::read_known_samples(model.run);
+  auto kept = trainer::read_saved_schema(model.run);
   if (!kept) kept.emplace(*trainer::open_dataset(model.config), settings);
-  trainer::require_same_meaning(model.weights, *kept, settings);
-  tell_note(trainer::other_normalisation(model.weights, *kept, settings));
+  trainer::require_same_schema(model.weights, *kept, settings);
+  tell_note(trainer::normalisation_mismatch(model.weights, *kept, settings));
   return *std::move(kept);
 }
 
@@ -66,19 +66,19 @@ data::KnownSamples known_samples(const TrainedModel& model) {
 std::int64_t answer(const cxxopts::ParseResult& words, const std::vector<std::string>& files,
                     const trainer::PredictionOptions& options) {
   const TrainedModel model = find_trained_model(words);
-  data::KnownSamples samples = known_samples(model);
+  data::SampleSchema samples = known_samples(model);
   const auto word = [&](const char* name) { return words[name].as<std::string>(); };
   tell_note(model.note);
   if (samples.is_text()) {
     trainer::predict_next(model.config, model.weights, samples, files, word("encoding"), options);
     return std::ssize(files);
   }
-  const auto asked = data::open_new_samples(files, samples,
-                                            {.settings = model.config.section("data"),
-                                             .split = model.config.section("eval").text("split"),
-                                             .encoding = word("encoding"),
-                                             .delimiter = word("delimiter"),
-                                             .decimal = word("decimal")});
+  const auto asked = data::open_unlabelled_samples(files, samples,
+                                                   {.settings = model.config.section("data"),
+                                                    .split = model.config.section("eval").text("split"),
+                                                    .encoding = word("encoding"),
+                                                    .delimiter = word("delimiter"),
+                                                    .decimal = word("decimal")});
   for (const std::string& note : asked->notes()) tell_note(note);
   samples.ask(asked);
   trainer::predict(model.config, model.weights, samples, options);
@@ -94,7 +94,7 @@ int run_predict(Context& context) {
                 "list files or directories after the run: `lockstep predict RUN FILES...`");
   const std::string output = path_word(*words, "output");
   data::protect_inputs(files);
-  trainer::check_answer_file(output);
+  trainer::check_prediction_path(output);
   const std::int64_t answers = answer(*words, files, {.output = output, .note = tell_note});
   if (!output.empty())
     std::printf("wrote %lld predictions to %s\n", static_cast<long long>(answers), output.c_str());

@@ -153,7 +153,7 @@ int run_report(Context& context) {
   if (output.empty())
     output =
         directories.size() == 1 ? (fs::path(directories.front()) / "report.html").string() : "report.html";
-  data::check_ending(output, "a report as HTML", {".html", ".htm"});
+  data::check_extension(output, "a report as HTML", {".html", ".htm"});
   const Report report = report_of(directories, words->count("compare") > 0);
   write_page(output, report.page);
   std::printf("%swrote %s\n", report.summary.c_str(), output.c_str());

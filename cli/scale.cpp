@@ -150,7 +150,7 @@ void report(Study& study, const std::string& folder) {
     std::printf("\n%s", scaling::terminal_table(table).c_str());
   if (const scaling::Table factors = scaling::factor_table(rows); !factors.rows.empty())
     std::printf("\n%s", scaling::terminal_table(factors).c_str());
-  for (const scaling::Table& table : scaling::outlook_tables(study.outlook))
+  for (const scaling::Table& table : scaling::forecast_tables(study.outlook))
     std::printf("\n%s", scaling::terminal_table(table).c_str());
   std::printf("\n");
   for (const std::string& finding : findings) std::printf("%s\n", finding.c_str());
@@ -188,7 +188,7 @@ void describe(const Config& config, const std::string& name, const Rounds& round
   study.add_facts({build_fact()});
   const int cores = static_cast<int>(std::thread::hardware_concurrency());
   const int most = std::ranges::max_element(study.points, {}, &Point::ranks)->ranks;
-  if (rounds.alone && most > cores)
+  if (rounds.local_only && most > cores)
     study.add_note("Up to " + std::to_string(most) + " ranks shared " + std::to_string(cores) +
                    " cores: beyond the cores a study shows no speed-up.");
 }
@@ -209,21 +209,22 @@ int run_scale(Context& context) {
   const std::string name = fs::path((*words)["config"].as<std::string>()).stem().string();
   Study study = planned(*words, config);
   if ((*words)["minutes"].as<double>() > 0) check_points(study, *words, timing, config);
-  const ForecastWish wish = forecast_wish(*words);
-  check_forecast(wish, load_config(*words, study.curves.front().settings));
+  const ForecastRequest request = parse_forecast_request(*words);
+  check_forecast(request, load_config(*words, study.curves.front().settings));
   Rounds rounds = rounds_of(*words, name);
   rounds.words = launch_words(*words, timing);
   rounds.config = &config;
   open_folder(rounds.folder);
-  trainer::RunClaim claim;
+  trainer::RunLock claim;
   claim.take(rounds.folder);
   take_earlier(rounds.folder, config, study);
   describe(config, name, rounds, study);
   save_study(study, rounds.folder);
-  if (const std::string made = trainer::make_missing_data(config, *comm::make_self_world()); !made.empty())
+  if (const std::string made = trainer::generate_missing_data(config, *comm::make_self_world());
+      !made.empty())
     std::printf("%s\n", made.c_str());
   if (!measure(rounds, signals, study)) return stopped_by(signals.name());
-  study.outlook = outlook_of(wish, *words, study);
+  study.outlook = outlook_of(request, *words, study);
   report(study, rounds.folder);
   return 0;
 }

@@ -49,11 +49,11 @@ void pass_cores_on(std::vector<std::string>& options) {
   if (!given && cores != nullptr) options.push_back("--cpus-per-task=" + std::string(cores));
 }
 
-RankStarter starter_of(const cxxopts::ParseResult& words) {
+RankLauncher starter_of(const cxxopts::ParseResult& words) {
   const std::string launcher = text_of(words, "launcher");
   if (launcher != "mpirun" && launcher != "srun")
     throw unknown_name("launcher", launcher, {"mpirun", "srun"});
-  RankStarter starter{launcher, {}};
+  RankLauncher starter{launcher, {}};
   if (launcher == "mpirun") starter.options = {"--bind-to", "none"};
   if (launcher == "srun" && std::getenv("SLURM_MPI_TYPE") == nullptr) starter.options = {"--mpi=pmix"};
   std::istringstream options(text_of(words, "launcher-options"));
@@ -121,7 +121,7 @@ Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name) {
                 .repeat = words["repeat"].as<int>(),
                 .minutes = words["minutes"].as<double>()};
   if (rounds.folder.empty()) rounds.folder = "runs/" + folder_name(name) + "-scaling";
-  rounds.alone =
+  rounds.local_only =
       rounds.starter.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
   if (rounds.repeat > 0) return rounds;
   throw Error(Fault::config, "--repeat must be at least 1", "omit it to use the default of 5");
@@ -141,7 +141,7 @@ int steps_of(const cxxopts::ParseResult& words) {
               "omit it to use the default of 60");
 }
 
-std::vector<int> numbers_of_ranks(const std::string& option, const std::string& text, std::int64_t most) {
+std::vector<int> parse_rank_counts(const std::string& option, const std::string& text, std::int64_t most) {
   const auto given = read_integers("[" + text + "]").value_or(std::vector<std::int64_t>{});
   std::set<int> ranks;
   for (const std::int64_t each : given)
@@ -152,14 +152,14 @@ std::vector<int> numbers_of_ranks(const std::string& option, const std::string& 
 }
 
 void keep_threads_equal(const cxxopts::ParseResult& words) {
-  const int most = numbers_of_ranks("--ranks", text_of(words, "ranks"), kMostStudyRanks).back();
+  const int most = parse_rank_counts("--ranks", text_of(words, "ranks"), kMostStudyRanks).back();
   if (text_of(words, "launcher") == "mpirun" && most > read_launch().ranks) ::unsetenv("SLURM_CPUS_PER_TASK");
 }
 
 scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config) {
   const Options batch = config.section("batch");
   const std::int64_t global = batch.integer("global");
-  scaling::Wanted wanted{.ranks = numbers_of_ranks("--ranks", text_of(words, "ranks"), kMostStudyRanks)};
+  scaling::Wanted wanted{.ranks = parse_rank_counts("--ranks", text_of(words, "ranks"), kMostStudyRanks)};
   wanted.modes = modes_of(words.count("mode") > 0 ? text_of(words, "mode") : global > 0 ? "strong" : "weak");
   wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.ranks.front();
   if (words.count("sweep") == 0) return wanted;

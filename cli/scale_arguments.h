@@ -20,8 +20,8 @@ namespace lockstep::programs {
 [[nodiscard]] std::string launcher_text(const cxxopts::ParseResult& words);
 [[nodiscard]] int steps_of(const cxxopts::ParseResult& words);
 /// Parses "1,2,4" into ascending rank counts of at most `most`; `option` appears in the error message.
-[[nodiscard]] std::vector<int> numbers_of_ranks(const std::string& option, const std::string& text,
-                                                std::int64_t most);
+[[nodiscard]] std::vector<int> parse_rank_counts(const std::string& option, const std::string& text,
+                                                 std::int64_t most);
 /// Gives all points of a study the same thread count: if the largest has more ranks than the Slurm job has
 /// tasks, no launch follows --cpus-per-task. Changes the environment; call it before a config is loaded.
 void keep_threads_equal(const cxxopts::ParseResult& words);

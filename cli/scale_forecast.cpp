@@ -45,8 +45,8 @@ double jitter_of(const std::vector<Row>& rows) {
 }
 
 /// For strong scaling the machine's work is that of all ranks together.
-trainer::Machine machine_for(const ForecastWish& wish, const std::vector<Row>& rows, const Row& first) {
-  trainer::Machine machine = wish.machine;
+trainer::Machine machine_for(const ForecastRequest& request, const std::vector<Row>& rows, const Row& first) {
+  trainer::Machine machine = request.machine;
   machine.jitter = jitter_of(rows);
   const bool strong = first.curve->mode == Mode::strong;
   machine.scaling = strong ? trainer::Scaling::strong : trainer::Scaling::weak;
@@ -81,7 +81,7 @@ scaling::Alternative twice_the_batch(trainer::Machine machine, const scaling::Pr
 /// Gains at `last`, the best first. What the recipe does not allow is left out.
 void add_alternatives(const trainer::Machine& machine, const scaling::Predicted& last,
                       const std::vector<std::string>& recipe, const cxxopts::ParseResult& words,
-                      scaling::Outlook& outlook) {
+                      scaling::StudyForecast& outlook) {
   std::vector<scaling::Alternative> found;
   for (const std::vector<std::string>& settings : kAlternatives) try {
       std::vector<std::string> all = recipe;
@@ -108,13 +108,13 @@ std::vector<std::string> settings_alone(const Row& first) {
 }
 
 /// One curve of the study goes on.
-void add_curve(const ForecastWish& wish, const cxxopts::ParseResult& words, const std::vector<Row>& rows,
-               const Row& first, scaling::Outlook& outlook) {
-  const trainer::Machine machine = machine_for(wish, rows, first);
+void add_curve(const ForecastRequest& request, const cxxopts::ParseResult& words,
+               const std::vector<Row>& rows, const Row& first, scaling::StudyForecast& outlook) {
+  const trainer::Machine machine = machine_for(request, rows, first);
   const std::vector<std::string> settings = settings_alone(first);
   const trainer::StepLoad load = trainer::load_of(load_config(words, settings));
   const std::size_t before = outlook.points.size();
-  for (const int ranks : wish.ranks) {
+  for (const int ranks : request.ranks) {
     if (first.curve->mode == Mode::strong && first.point->batch % ranks != 0) {
       outlook.notes.push_back(
           fmt::format("No forecast of strong scaling on {} ranks: the global batch size {} is not divisible "
@@ -140,29 +140,29 @@ void add_forecast_options(cxxopts::Options& options) {
        cxxopts::value<int>()->default_value("1"));
 }
 
-ForecastWish forecast_wish(const cxxopts::ParseResult& words) {
-  ForecastWish wish{.link = words["link"].as<std::string>()};
+ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words) {
+  ForecastRequest request{.link = words["link"].as<std::string>()};
   const std::string ranks = words["forecast"].as<std::string>();
-  if (ranks.empty()) return wish;
-  wish.ranks = numbers_of_ranks("--forecast", ranks, 100'000);
-  wish.machine.across = comm::link_called(wish.link);
-  wish.machine.inside = comm::link_called("100GB,2us");
-  wish.machine.ranks_per_node = words["ranks-per-node"].as<int>();
-  if (wish.machine.ranks_per_node > 0) return wish;
+  if (ranks.empty()) return request;
+  request.ranks = parse_rank_counts("--forecast", ranks, 100'000);
+  request.machine.across = comm::parse_link(request.link);
+  request.machine.inside = comm::parse_link("100GB,2us");
+  request.machine.ranks_per_node = words["ranks-per-node"].as<int>();
+  if (request.machine.ranks_per_node > 0) return request;
   throw Error(Fault::config, "--ranks-per-node must be at least 1", "omit it to use the default of 1");
 }
 
-void check_forecast(const ForecastWish& wish, const Config& config) {
-  if (!wish.ranks.empty()) static_cast<void>(trainer::load_of(config));
+void check_forecast(const ForecastRequest& request, const Config& config) {
+  if (!request.ranks.empty()) static_cast<void>(trainer::load_of(config));
 }
 
-scaling::Outlook outlook_of(const ForecastWish& wish, const cxxopts::ParseResult& words,
-                            const scaling::Study& study) {
-  scaling::Outlook outlook;
-  if (wish.ranks.empty()) return outlook;
+scaling::StudyForecast outlook_of(const ForecastRequest& request, const cxxopts::ParseResult& words,
+                                  const scaling::Study& study) {
+  scaling::StudyForecast outlook;
+  if (request.ranks.empty()) return outlook;
   const std::vector<Row> rows = scaling::rows_of(study);
-  outlook.machine =
-      fmt::format("network {}, {} per node", wish.link, scaling::ranks_text(wish.machine.ranks_per_node));
+  outlook.machine = fmt::format("network {}, {} per node", request.link,
+                                scaling::ranks_text(request.machine.ranks_per_node));
   if (const double jitter = jitter_of(rows); jitter > 0)
     outlook.machine += fmt::format(", measured compute jitter of {:.1f} % across ranks", 100 * jitter);
   if (const std::string settings = scaling::settings_text(study.curves.front().settings); !settings.empty())
@@ -170,7 +170,7 @@ scaling::Outlook outlook_of(const ForecastWish& wish, const cxxopts::ParseResult
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const auto first =
         std::ranges::find_if(rows, [&](const Row& row) { return row.reference && row.curve->mode == mode; });
-    if (first != rows.end()) add_curve(wish, words, rows, *first, outlook);
+    if (first != rows.end()) add_curve(request, words, rows, *first, outlook);
   }
   return outlook;
 }

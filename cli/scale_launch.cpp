@@ -84,7 +84,7 @@ Error error_of(int code, int ranks, const std::string& log) {
 
 }  // namespace
 
-void run_launch(const RankStarter& starter, int ranks, const std::vector<std::string>& words,
+void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::string>& words,
                 const std::string& log, const trainer::SignalWatch& signals) {
   std::vector<std::string> all{starter.program, "-n", std::to_string(ranks)};
   if (const int each = starter.ranks_per_node; each > 0)

@@ -9,7 +9,7 @@
 namespace lockstep::programs {
 
 /// The launcher, "mpirun" or "srun", and its arguments other than the rank count.
-struct RankStarter {
+struct RankLauncher {
   std::string program;
   std::vector<std::string> options;
   /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
@@ -19,7 +19,7 @@ struct RankStarter {
 /// Runs `lockstep` with the given arguments on `ranks` ranks and blocks until it exits; output goes to the
 /// file `log`. Stop requests are forwarded to it. Throws the child's error (with its hint) if it fails, and
 /// Fault::config if the launcher cannot be executed.
-void run_launch(const RankStarter& starter, int ranks, const std::vector<std::string>& words,
+void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::string>& words,
                 const std::string& log, const trainer::SignalWatch& signals);
 
 }  // namespace lockstep::programs

@@ -153,7 +153,7 @@ bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& s
       if (!lacks(point, round)) continue;
       if (!point.launches.empty() && !budget.fits(at)) continue;
       const double started = now_s();
-      const scaling::CoreUse others = rounds.alone ? scaling::core_use() : scaling::CoreUse{};
+      const scaling::CoreUse others = rounds.local_only ? scaling::core_use() : scaling::CoreUse{};
       std::vector<std::string> header;
       scaling::Launch times = launch(rounds, signals, point, header);
       if (!signals.name().empty()) return false;

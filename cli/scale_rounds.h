@@ -11,11 +11,11 @@
 namespace lockstep::programs {
 
 struct Rounds {
-  RankStarter starter;
+  RankLauncher starter;
   std::vector<std::string> words;  ///< arguments of `lockstep train`, without per-point settings
   const Config* config = nullptr;  ///< resolved from those arguments; non-owning
   std::string folder;              ///< output directory
-  bool alone = false;              ///< all ranks are started on this machine
+  bool local_only = false;         ///< all ranks are started on this machine
   int steps = 60;                  ///< timed steps per launch
   int repeat = 5;
   double minutes = 4;  ///< time budget; each point runs at least once, but 0 disables all launches

@@ -130,7 +130,7 @@ void record_submission(const Job& job, const std::string& run) {
 /// Returns the exit code.
 int submit_job(const Job& job, const std::string& script) {
   if (std::ranges::any_of(job.options, wants_sbatch_output)) {
-    const int code = submit_openly(script, sbatch_arguments(job));
+    const int code = submit_passthrough(script, sbatch_arguments(job));
     if (code == 0 && !job.run_directory.empty() && !sbatch_value(job.options, "test-only"))
       record_submission(job, job.run_directory);
     return code;
@@ -145,7 +145,7 @@ int submit_job(const Job& job, const std::string& script) {
 
 int run_slurm(Context& context) {
   if (!context.works_alone()) return 0;
-  SlurmWords all = part_words(context);
+  SlurmArguments all = split_slurm_arguments(context);
   std::vector<char*> pointers;
   for (std::string& word : all.ours) pointers.push_back(word.data());
   const auto words = parse_words(slurm_usage(), Context(static_cast<int>(pointers.size()), pointers.data()));
@@ -155,7 +155,7 @@ int run_slurm(Context& context) {
   Job job = request.job;
   add_lead_time(job);
   report_findings(check_job(request), job, *words);
-  job.mpirun = request.launcher == "mpirun" || (request.launcher == "auto" && !srun_starts_ranks());
+  job.mpirun = request.launcher == "mpirun" || (request.launcher == "auto" && !srun_supports_pmix());
   leave_out_bad_nodes(job);
   const std::string script = batch_script(job);
   const std::string file = words->count("script") > 0 ? path_word(*words, "script") : "";
@@ -166,7 +166,7 @@ int run_slurm(Context& context) {
   if (file.empty())
     std::printf("%s", script.c_str());
   else
-    std::printf("wrote %s; submit it with `sbatch %s`\n", file.c_str(), shell_word(file).c_str());
+    std::printf("wrote %s; submit it with `sbatch %s`\n", file.c_str(), shell_quote(file).c_str());
   return 0;
 }
 

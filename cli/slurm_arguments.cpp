@@ -85,14 +85,14 @@ Known look_up(const std::string& word) {
 
 }  // namespace
 
-SlurmWords part_words(const Context& context) {
-  SlurmWords words;
+SlurmArguments split_slurm_arguments(const Context& context) {
+  SlurmArguments words;
   bool value_of_sbatch = false;
   for (int i = 0; i < context.argc(); ++i) {
     const std::string word = context.argv()[i];
     if (word.size() < 2 || word[0] != '-') {
       if (value_of_sbatch)
-        words.sbatch.back() += ' ' + sbatch_word(word);
+        words.sbatch.back() += ' ' + sbatch_quote(word);
       else
         words.ours.push_back(word);
       value_of_sbatch = false;
@@ -100,7 +100,7 @@ SlurmWords part_words(const Context& context) {
     }
     const Known known = look_up(word);
     value_of_sbatch = !known.ours && word.find('=') == std::string::npos;
-    (known.ours ? words.ours : words.sbatch).push_back(known.ours ? word : sbatch_word(word));
+    (known.ours ? words.ours : words.sbatch).push_back(known.ours ? word : sbatch_quote(word));
     if (known.value_follows && known.ours && i + 1 < context.argc())
       words.ours.emplace_back(context.argv()[++i]);
   }

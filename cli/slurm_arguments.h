@@ -18,11 +18,11 @@ namespace lockstep::programs {
 [[nodiscard]] std::string slurm_option(const Setting& setting);
 [[nodiscard]] cxxopts::Options slurm_usage();
 
-struct SlurmWords {
+struct SlurmArguments {
   std::vector<std::string> ours;
   std::vector<std::string> sbatch;  ///< one option and its value per entry, in #SBATCH syntax
 };
 /// Separates Lockstep's arguments from sbatch's. A non-option argument after an sbatch option is its value.
-[[nodiscard]] SlurmWords part_words(const Context& context);
+[[nodiscard]] SlurmArguments split_slurm_arguments(const Context& context);
 
 }  // namespace lockstep::programs

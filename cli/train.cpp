@@ -76,7 +76,7 @@ bool nothing_left(comm::Control& control, const std::string& directory, const Co
 
 /// The run directory that rank 0 made and claimed, known to all.
 std::string agree_on_directory(comm::Control& control, const Config& config,
-                               const cxxopts::ParseResult& words, trainer::RunClaim& claim) {
+                               const cxxopts::ParseResult& words, trainer::RunLock& claim) {
   std::string directory;
   if (control.rank() == 0) {
     const std::string name = std::filesystem::path(config_word(words)).stem().string();
@@ -125,7 +125,7 @@ int dry_run(const comm::World& world, const Config& config, const std::string& r
 
 /// What a resumed run finds is claimed before it prepares itself, which can take minutes. Empty: nothing is
 /// there yet.
-std::string claim_existing(comm::Control& control, const std::string& directory, trainer::RunClaim& claim) {
+std::string claim_existing(comm::Control& control, const std::string& directory, trainer::RunLock& claim) {
   std::error_code unknown;
   const bool found = control.rank() == 0 && std::filesystem::is_directory(directory, unknown);
   if (found) {
@@ -141,7 +141,7 @@ std::unique_ptr<trainer::RunLog> open_log(const comm::World& world, const std::s
                                           std::chrono::system_clock::time_point data_opened) {
   log::configure(
       {.rank = world.rank(), .file = directory + "/rank-" + std::to_string(world.rank()) + ".log"});
-  comm::keep_flight_records_in(directory);
+  comm::enable_flight_records(directory);
   const Options settings = config.section("run");
   const std::int64_t every = settings.integer("log_every");
   auto log = trainer::make_silent_log();
@@ -154,7 +154,7 @@ std::unique_ptr<trainer::RunLog> open_log(const comm::World& world, const std::s
 
 /// Puts the run directory into `options` as soon as it is this job's.
 int train(comm::World& world, const Config& config, const cxxopts::ParseResult& words,
-          trainer::TrainingOptions& options, trainer::RunClaim& claim) {
+          trainer::TrainingOptions& options, trainer::RunLock& claim) {
   comm::Control control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                                comm::schedules().create("recursive_doubling", Options())));
   trainer::require_same_settings(config, control);
@@ -190,12 +190,12 @@ int run_train(Context& context) {
   options.job_end = trainer::job_end(config.section("run"), context.rank() == 0 ? job : std::nullopt);
   comm::World& world = context.world();
   signals.renew();
-  if (const std::string made = trainer::make_missing_data(config, world); !made.empty())
+  if (const std::string made = trainer::generate_missing_data(config, world); !made.empty())
     std::printf("%s\n", made.c_str());
   const std::string resumed = options.resume ? path_word(*words, "run-dir") : "";
   config = trainer::with_initial_normalisation(config, resumed);
   if (words->count("dry-run") > 0) return dry_run(world, config, resumed);
-  trainer::RunClaim claim({.on_loss = give_way});
+  trainer::RunLock claim({.on_loss = give_way});
   try {
     return train(world, config, *words, options, claim);
   } catch (...) {

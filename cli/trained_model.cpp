@@ -46,8 +46,8 @@ TrainedModel with_weights_normalisation(TrainedModel model) {
 
 }  // namespace
 
-std::string config_beside(const std::string& checkpoint) {
-  const std::string run = trainer::folder_around(checkpoint, "config.yaml");
+std::string find_run_config(const std::string& checkpoint) {
+  const std::string run = trainer::find_enclosing_directory(checkpoint, "config.yaml");
   return run.empty() ? "" : run + "/config.yaml";
 }
 
@@ -65,7 +65,7 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
   const bool trained = fs::is_directory(place, unknown) ||
                        !trainer::resolve_checkpoint(place).alias.empty() ||
                        fs::path(place).filename() == "manifest.json";
-  const std::string config = trained ? config_beside(place) : "";
+  const std::string config = trained ? find_run_config(place) : "";
   if (config.empty()) {
     if (words.count("weights") == 0)
       throw Error(Fault::config, "'" + excerpt(place) + "' is not a run directory",

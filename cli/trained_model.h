@@ -22,7 +22,7 @@ struct TrainedModel {
 [[nodiscard]] TrainedModel find_trained_model(const cxxopts::ParseResult& words);
 
 /// Returns RUN/config.yaml given RUN, RUN/checkpoints/step-N or its manifest; empty if there is none.
-[[nodiscard]] std::string config_beside(const std::string& checkpoint);
+[[nodiscard]] std::string find_run_config(const std::string& checkpoint);
 
 /// Describes the checkpoint that a path resolves to: "runs/a/checkpoints/step-500, the newest".
 [[nodiscard]] std::string checkpoint_text(const std::string& path);

@@ -4,8 +4,8 @@
 
 namespace lockstep::comm {
 
-std::vector<Bucket> cut_buckets(const SlotLayout& layout, std::int64_t bucket_bytes,
-                                std::int64_t first_bucket_bytes) {
+std::vector<Bucket> split_into_buckets(const SlotLayout& layout, std::int64_t bucket_bytes,
+                                       std::int64_t first_bucket_bytes) {
   if (bucket_bytes < 1 || first_bucket_bytes < 1) {
     throw Error(Fault::config, "the gradient bucket size is less than one byte",
                 "increase exchange.bucket_mib or exchange.first_bucket_mib");

@@ -21,7 +21,7 @@ struct Bucket {
 
 /// Splits `layout` into buckets of at most `bucket_bytes` of fp32 (a larger tensor gets its own bucket); the
 /// first has at most `first_bucket_bytes`. Throws Fault::config for a size below one byte.
-[[nodiscard]] std::vector<Bucket> cut_buckets(const SlotLayout& layout, std::int64_t bucket_bytes,
-                                              std::int64_t first_bucket_bytes);
+[[nodiscard]] std::vector<Bucket> split_into_buckets(const SlotLayout& layout, std::int64_t bucket_bytes,
+                                                     std::int64_t first_bucket_bytes);
 
 }  // namespace lockstep::comm

@@ -15,7 +15,7 @@ namespace lockstep::comm {
 
 BucketExchange::BucketExchange(const SlotLayout& layout, Collectives& collectives,
                                const ExchangeOptions& options)
-    : buckets_(cut_buckets(layout, options.bucket_bytes, options.first_bucket_bytes)),
+    : buckets_(split_into_buckets(layout, options.bucket_bytes, options.first_bucket_bytes)),
       count_(layout.stored_count()),
       slots_(static_cast<int>(layout.slots().size())),
       collectives_(collectives),

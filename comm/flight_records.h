@@ -7,7 +7,7 @@ namespace lockstep::comm {
 
 /// Process-wide, like the log. After this call each rank writes `folder`/flight-records/rank-R.jsonl on a
 /// timeout or a collective mismatch; before it nothing is written. Thread-safe.
-void keep_flight_records_in(const std::string& folder);
+void enable_flight_records(const std::string& folder);
 /// "runs/a-1/flight-records"; empty if not set.
 [[nodiscard]] std::string flight_records_directory();
 

@@ -11,16 +11,16 @@
 namespace lockstep {
 
 /// Valid inputs nest 4 deep (a tensor's shape in a safetensors header).
-inline constexpr std::size_t kDeepestJson = 32;
+inline constexpr std::size_t kMaxJsonDepth = 32;
 /// The safetensors format's own limit on its header.
-inline constexpr std::size_t kMostJsonBytes = 100'000'000;
+inline constexpr std::size_t kMaxJsonBytes = 100'000'000;
 /// Limit on the elements of all arrays and objects, which keeps memory below 0.5 GB. A large vocabulary has
 /// 256,000; a header of 100,000 tensors has 800,000.
-inline constexpr std::size_t kMostJsonValues = 4'000'000;
+inline constexpr std::size_t kMaxJsonValues = 4'000'000;
 
 /// Whether `text` is within these limits. Inspects only brackets, commas and quotes.
 [[nodiscard]] constexpr bool json_within_limits(std::string_view text) noexcept {
-  if (text.size() > kMostJsonBytes) return false;
+  if (text.size() > kMaxJsonBytes) return false;
   std::size_t depth = 0;
   std::size_t values = 0;
   bool quoted = false;
@@ -32,7 +32,7 @@ inline constexpr std::size_t kMostJsonValues = 4'000'000;
     if (c == '[' || c == '{') ++depth;
     if ((c == ']' || c == '}') && depth > 0) --depth;
     if (c == '[' || c == '{' || c == ',') ++values;
-    if (depth > kDeepestJson || values > kMostJsonValues) return false;
+    if (depth > kMaxJsonDepth || values > kMaxJsonValues) return false;
   }
   return true;
 }

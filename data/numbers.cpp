@@ -65,7 +65,7 @@ std::optional<double> number_in(std::string_view cell, char decimal) {
   return number;
 }
 
-bool says_missing(std::string_view cell) {
+bool is_missing_cell(std::string_view cell) {
   return std::ranges::find(kMissingWords, cell) != kMissingWords.end();
 }
 
@@ -112,7 +112,7 @@ std::string without_accented(std::string_view word) {
   return rest;
 }
 
-std::string in_small_letters(std::string_view text) {
+std::string to_lower_ascii(std::string_view text) {
   std::string small(text);
   for (char& c : small) c = c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
   return small;

@@ -14,7 +14,7 @@ namespace lockstep::data {
 
 /// Whether a cell is a missing value: empty, or "NA", "NaN", "null", "?", ... as in pandas and the UCI
 /// repository.
-[[nodiscard]] bool says_missing(std::string_view cell);
+[[nodiscard]] bool is_missing_cell(std::string_view cell);
 
 /// Whether every non-empty text is a boolean. "NO" among country codes is not one.
 [[nodiscard]] bool all_booleans(const std::vector<std::string>& texts);
@@ -29,7 +29,7 @@ namespace lockstep::data {
 [[nodiscard]] std::string without_accented(std::string_view word);
 
 /// Converts ASCII letters to lower case.
-[[nodiscard]] std::string in_small_letters(std::string_view text);
+[[nodiscard]] std::string to_lower_ascii(std::string_view text);
 
 /// The shortest text that reads back as this number.
 [[nodiscard]] std::string number_text(double number);

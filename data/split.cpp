@@ -37,7 +37,8 @@ void round_shares(std::vector<Share>& shares, double fraction, std::int64_t want
 
 }  // namespace
 
-std::vector<bool> draw_held_back(std::span<const std::int32_t> classes, double fraction, std::uint64_t seed) {
+std::vector<bool> stratified_holdout(std::span<const std::int32_t> classes, double fraction,
+                                     std::uint64_t seed) {
   std::map<std::int32_t, std::vector<std::size_t>> members;
   for (std::size_t i = 0; i < classes.size(); ++i) members[classes[i]].push_back(i);
   std::vector<Share> shares(members.size());
@@ -62,7 +63,7 @@ std::vector<bool> draw_held_back(std::span<const std::int32_t> classes, double f
   return held;
 }
 
-std::vector<bool> hold_back_end(std::int64_t samples, std::int64_t count) {
+std::vector<bool> tail_holdout(std::int64_t samples, std::int64_t count) {
   std::vector<bool> held(static_cast<std::size_t>(samples), false);
   std::fill(held.end() - count, held.end(), true);
   return held;

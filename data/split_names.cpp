@@ -54,7 +54,7 @@ std::string_view split_name(SplitKind kind) {
   return kNames.at(static_cast<std::size_t>(kind));
 }
 
-SplitTensorName take_apart(std::string_view name) {
+SplitTensorName parse_tensor_name(std::string_view name) {
   const std::string letters = plain(name);
   for (const auto& [word, kind] : kWords) {
     std::string_view rest = letters;

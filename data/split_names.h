@@ -20,6 +20,6 @@ struct SplitTensorName {
   SplitKind kind = SplitKind::none;
   std::string tensor;  ///< the remainder in lower case; the full name if it includes no split
 };
-[[nodiscard]] SplitTensorName take_apart(std::string_view name);
+[[nodiscard]] SplitTensorName parse_tensor_name(std::string_view name);
 
 }  // namespace lockstep::data

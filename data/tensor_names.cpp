@@ -16,7 +16,7 @@ constexpr std::array kFields{"target", "field", "image"};
 constexpr std::array kClasses{"label", "labels", "mask", "masks", "class", "segmentation", "ans"};
 
 bool is_among(std::span<const char* const> names, std::string_view name) {
-  const std::string letters = take_apart(name).tensor;
+  const std::string letters = parse_tensor_name(name).tensor;
   return std::ranges::any_of(names, [&](const char* each) { return letters == each; });
 }
 

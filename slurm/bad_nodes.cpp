@@ -54,7 +54,7 @@ std::string bad_nodes_file() {
   return (state.empty() ? home + "/.local/state" : state) + "/lockstep/bad-nodes";
 }
 
-void remember_bad_node(const std::string& host, const std::string& reason) {
+void record_bad_node(const std::string& host, const std::string& reason) {
   if (!is_host(host))
     throw Error(Fault::config, "'" + host + "' is not a valid node name",
                 "use a single name, as printed by `hostname`");

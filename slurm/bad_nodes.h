@@ -17,7 +17,7 @@ struct BadNode {
 
 /// Appends to the list; safe to call from concurrent processes. Throws Fault::config if `host` is not a valid
 /// node name or the file cannot be written.
-void remember_bad_node(const std::string& host, const std::string& reason);
+void record_bad_node(const std::string& host, const std::string& reason);
 
 /// The nodes recorded in the last 7 days, each once with its latest reason, sorted by name. Skips corrupt
 /// lines; empty if the file does not exist.

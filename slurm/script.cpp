@@ -133,7 +133,7 @@ esac
 class Script {
  public:
   void directive(const std::string& option, const std::string& value, const std::string& why = {}) {
-    line("#SBATCH --" + option + (value.empty() ? "" : "=" + sbatch_word(value)), why);
+    line("#SBATCH --" + option + (value.empty() ? "" : "=" + sbatch_quote(value)), why);
   }
   void line(std::string text, const std::string& why = {}) {
     constexpr std::size_t kComments = 36;
@@ -161,17 +161,17 @@ void add_directives(const Job& job, Script& script) {
 std::string setting_words(const std::vector<std::string>& settings) {
   std::string words;
   for (const std::string& setting : settings)
-    words += (words.empty() ? "--set " : " --set ") + shell_word(setting);
+    words += (words.empty() ? "--set " : " --set ") + shell_quote(setting);
   return words;
 }
 
 void add_run(const Job& job, Script& script) {
-  if (!job.folder.empty()) script.line("cd " + shell_word(job.folder) + " || exit 2");
-  script.line("program=(" + shell_word(job.program) + ")");
-  if (job.snapshot.empty()) script.line("recipe=" + shell_word(job.recipe));
+  if (!job.folder.empty()) script.line("cd " + shell_quote(job.folder) + " || exit 2");
+  script.line("program=(" + shell_quote(job.program) + ")");
+  if (job.snapshot.empty()) script.line("recipe=" + shell_quote(job.recipe));
   const std::string number = job.sweep.empty() ? "$SLURM_JOB_ID" : "$SLURM_ARRAY_JOB_ID";
-  script.line("run=" + (job.run_directory.empty() ? shell_word("runs/" + job.name + "-") + number
-                                                  : shell_word(job.run_directory)));
+  script.line("run=" + (job.run_directory.empty() ? shell_quote("runs/" + job.name + "-") + number
+                                                  : shell_quote(job.run_directory)));
   if (!job.snapshot.empty() && job.run_directory.empty())
     script.line(
         R"(while [ -e "$run/config.yaml" ] && [ ! -e "$run/job-$SLURM_JOB_ID.yaml" ]; do run+=-job; done)",
@@ -185,7 +185,7 @@ void add_run(const Job& job, Script& script) {
   if (job.sweep.empty()) return;
   script.line("case $SLURM_ARRAY_TASK_ID in");
   for (std::size_t task = 0; task < job.sweep.size(); ++task)
-    script.line("  " + std::to_string(task) + ") run+=/" + shell_word(job.sweep[task].folder) +
+    script.line("  " + std::to_string(task) + ") run+=/" + shell_quote(job.sweep[task].folder) +
                 " settings+=(" + setting_words(job.sweep[task].settings) + ") ;;");
   script.line("esac");
 }

@@ -31,7 +31,7 @@ std::string escaped(char c) {
 
 }  // namespace
 
-std::string shell_word(const std::string& text) {
+std::string shell_quote(const std::string& text) {
   if (is_plain(text)) return text;
   std::string word = "'";
   if (std::any_of(text.begin(), text.end(), is_control)) {
@@ -43,7 +43,7 @@ std::string shell_word(const std::string& text) {
   return word + "'";
 }
 
-std::string sbatch_word(const std::string& text) {
+std::string sbatch_quote(const std::string& text) {
   if (is_plain(text)) return text;
   if (text.find('\n') != std::string::npos)
     throw Error(Fault::config, "Slurm options cannot contain a line break: '" + excerpt(text) + "'",

@@ -6,10 +6,10 @@
 namespace lockstep {
 
 /// Quotes `text` as a single bash word on one line. Text without special characters is unchanged.
-[[nodiscard]] std::string shell_word(const std::string& text);
+[[nodiscard]] std::string shell_quote(const std::string& text);
 
 /// Quotes `text` for an `#SBATCH` line, which has its own quoting rules. Throws Fault::config for line
 /// breaks, which cannot be represented.
-[[nodiscard]] std::string sbatch_word(const std::string& text);
+[[nodiscard]] std::string sbatch_quote(const std::string& text);
 
 }  // namespace lockstep

@@ -67,7 +67,7 @@ class ScriptFile {
 
 }  // namespace
 
-bool srun_starts_ranks() {
+bool srun_supports_pmix() {
   const CommandOutput answer = ask({"srun", "--mpi=list"});
   return answer.exit_code != 0 || answer.text.find("pmix") != std::string::npos;
 }
@@ -102,7 +102,7 @@ std::string submit(const std::string& script, const std::vector<std::string>& fl
   return job;
 }
 
-int submit_openly(const std::string& script, const std::vector<std::string>& flags) {
+int submit_passthrough(const std::string& script, const std::vector<std::string>& flags) {
   need_sbatch();
   const ScriptFile file(script);
   std::vector<std::string> words = kSbatch;

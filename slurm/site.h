@@ -9,7 +9,7 @@ namespace lockstep {
 
 /// Whether srun can launch Open MPI ranks, which requires PMIx. Also true if Slurm is not installed, since
 /// the script is then meant for another machine.
-[[nodiscard]] bool srun_starts_ranks();
+[[nodiscard]] bool srun_supports_pmix();
 
 /// The subset of `nodes` in this cluster. Clusters may share a home directory, and sbatch rejects unknown
 /// node names.
@@ -21,6 +21,6 @@ namespace lockstep {
 
 /// Runs sbatch with `flags` such as "--wait", without a timeout, and passes its output and exit code through.
 /// Throws Fault::config if sbatch is not found.
-[[nodiscard]] int submit_openly(const std::string& script, const std::vector<std::string>& flags);
+[[nodiscard]] int submit_passthrough(const std::string& script, const std::vector<std::string>& flags);
 
 }  // namespace lockstep

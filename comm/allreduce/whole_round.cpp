@@ -12,7 +12,7 @@ void WholeRound::clear(int ranks) {
 void WholeRound::send(int from, int to, std::int64_t elements) {
   if (elements == 0) return;
   if (!sends.empty() && sends.back().elements == elements && sends.back().to + sends.back().messages == to) {
-    AlikeSends& last = sends.back();
+    SendGroup& last = sends.back();
     const bool alone = last.messages == 1;
     const bool same = last.from == from && (alone || last.one_sender);
     if (same || (last.from + last.messages == from && (alone || !last.one_sender))) {
@@ -43,7 +43,7 @@ void WholeRound::spread(int from, int first, int ranks, std::int64_t elements) {
 }
 
 void WholeRound::add_arrivals() {
-  for (const AlikeSends& each : sends) {
+  for (const SendGroup& each : sends) {
     std::int64_t* const receivers = &added[static_cast<std::size_t>(each.to)];
     for (int i = 0; i < each.messages; ++i) receivers[i] += each.elements;
   }

@@ -8,7 +8,7 @@
 namespace lockstep::comm {
 
 /// Message i goes to rank `to + i`. Its sender is `from` if `one_sender` is set, otherwise `from + i`.
-struct AlikeSends {
+struct SendGroup {
   int from = 0;
   int to = 0;
   int messages = 1;
@@ -17,7 +17,7 @@ struct AlikeSends {
 };
 
 struct WholeRound {
-  std::vector<AlikeSends> sends;    ///< a rank sends its messages in this order
+  std::vector<SendGroup> sends;     ///< a rank sends its messages in this order
   std::vector<std::int64_t> added;  ///< per rank: elements that it adds or copies
 
   /// Resets the contents and keeps the capacity.

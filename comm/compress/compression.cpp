@@ -11,8 +11,8 @@
 namespace lockstep::comm {
 namespace {
 
-// A fifth of a training is exact: the authors of 1-bit Adam use 15-20 %, and docs/compression.md tells what
-// fewer steps cost.
+// A fifth of a training is exact: the authors of 1-bit Adam use 15-20 %, and docs/benchmarks-communication.md
+// tells what fewer steps cost.
 constexpr std::int64_t kExactPart = 5;
 
 }  // namespace

@@ -37,8 +37,8 @@ void keep_alive(int socket) {
   set(socket, SOL_SOCKET, SO_KEEPALIVE, 1);
   set(socket, IPPROTO_TCP, TCP_KEEPIDLE, kEvery_s);
   set(socket, IPPROTO_TCP, TCP_KEEPINTVL, kEvery_s);
-  set(socket, IPPROTO_TCP, TCP_KEEPCNT, Lifeline::kSilentFor_s / kEvery_s - 1);
-  set(socket, IPPROTO_TCP, TCP_USER_TIMEOUT, Lifeline::kSilentFor_s * 1000);
+  set(socket, IPPROTO_TCP, TCP_KEEPCNT, Lifeline::kHostTimeout_s / kEvery_s - 1);
+  set(socket, IPPROTO_TCP, TCP_USER_TIMEOUT, Lifeline::kHostTimeout_s * 1000);
 }
 
 /// IPv4 addresses of this machine's devices that are up, the loopback device left out.
@@ -98,7 +98,7 @@ void Lifeline::leave(bool failed) {
   for (Link& link : links_) {
     // The next rank may have taken the call a moment ago; strangers are told nothing.
     if (link.stage == Stage::met || link.to_next)
-      tell(link, failed ? Word::loss : Word::goodbye, rank_, Loss::Kind::failed);
+      tell(link, failed ? Word::loss : Word::goodbye, rank_, RankFailure::Kind::failed);
     close(link);
   }
   stop_listening();
@@ -106,7 +106,7 @@ void Lifeline::leave(bool failed) {
 }
 
 void Lifeline::join(int rank, std::vector<Contact> contacts, std::uint64_t secret,
-                    std::function<void(const Loss&)> lost) {
+                    std::function<void(const RankFailure&)> lost) {
   rank_ = rank;
   contacts_ = std::move(contacts);
   secret_ = secret;
@@ -134,7 +134,7 @@ void Lifeline::serve() {
     for (std::size_t i = 0; i < links_.size(); ++i) {
       if (sources[i + 2].revents != 0 && links_[i].socket >= 0) attend(links_[i]);
     }
-    if (sources[1].revents != 0 && listener_ >= 0) accept_guest();
+    if (sources[1].revents != 0 && listener_ >= 0) accept_connection();
     if (steady_clock::now() >= end) stop_listening();
     std::erase_if(links_, [](const Link& each) { return each.socket < 0; });
   }
@@ -156,7 +156,7 @@ void Lifeline::call_next() {
   }
 }
 
-void Lifeline::accept_guest() {
+void Lifeline::accept_connection() {
   const int socket = accept4(listener_, nullptr, nullptr, SOCK_CLOEXEC | SOCK_NONBLOCK);
   if (socket < 0) return;
   Link guest{socket, false, Stage::greeting};
@@ -203,20 +203,21 @@ void Lifeline::hear(Link& link) {
   const std::optional<Message> message = receive(link);
   if (errno == EAGAIN || errno == EINTR) return;
   const bool silent = errno == ETIMEDOUT || errno == EHOSTUNREACH || errno == ENETUNREACH;
-  if (message && message->word == Word::loss) return take_loss(message->rank, message->kind, link);
+  if (message && message->word == Word::loss) return handle_failure(message->rank, message->kind, link);
   if (message && message->word == Word::hello) return;
   close(link);
-  if (!message) take_loss(neighbour(link), silent ? Loss::Kind::silent : Loss::Kind::ended, link);
+  if (!message)
+    handle_failure(neighbour(link), silent ? RankFailure::Kind::silent : RankFailure::Kind::ended, link);
 }
 
 /// `from`: who said so; it need not hear it again. The next rank tells of a loss, whoever it heard of it
 /// from.
-void Lifeline::take_loss(int rank, Loss::Kind kind, const Link& from) {
+void Lifeline::handle_failure(int rank, RankFailure::Kind kind, const Link& from) {
   if (!lost_) return;
   for (const Link& link : links_) {
     if (&link != &from && link.stage == Stage::met) tell(link, Word::loss, rank, kind);
   }
-  const bool mine = kind != Loss::Kind::failed && rank_ == (rank + 1) % ranks();
+  const bool mine = kind != RankFailure::Kind::failed && rank_ == (rank + 1) % ranks();
   std::exchange(lost_, nullptr)({rank, kind, mine});
 }
 
@@ -229,7 +230,7 @@ std::optional<Lifeline::Message> Lifeline::receive(const Link& link) const {
 }
 
 /// A neighbour that is gone is noticed by hearing from it.
-void Lifeline::tell(const Link& link, Word word, int rank, Loss::Kind kind) const {
+void Lifeline::tell(const Link& link, Word word, int rank, RankFailure::Kind kind) const {
   const Message message{secret_, word, rank, kind};
   static_cast<void>(!send(link.socket, &message, sizeof message, MSG_NOSIGNAL));
 }

@@ -24,7 +24,7 @@ struct Contact {
 };
 
 /// A failed rank.
-struct Loss {
+struct RankFailure {
   enum class Kind : std::int32_t {
     ended,   ///< its process terminated without notice
     silent,  ///< its host does not respond
@@ -38,7 +38,7 @@ struct Loss {
 class Lifeline {
  public:
   /// Seconds without a response before a host counts as failed; transient network faults are shorter.
-  static constexpr int kSilentFor_s = 15;
+  static constexpr int kHostTimeout_s = 15;
 
   /// Starts listening. `alone`: all ranks are on this machine, so only the loopback interface is used.
   explicit Lifeline(bool alone);
@@ -52,7 +52,7 @@ class Lifeline {
   /// `secret` is shared by all ranks of the job, and connections without it are rejected. `lost` is called at
   /// most once, from the monitoring thread.
   void join(int rank, std::vector<Contact> contacts, std::uint64_t secret,
-            std::function<void(const Loss&)> lost);
+            std::function<void(const RankFailure&)> lost);
   /// Announces a clean exit or, with `failed`, an exit with an error. Later failures are not reported. Does
   /// not block.
   void leave(bool failed);
@@ -65,7 +65,7 @@ class Lifeline {
     std::uint64_t secret = 0;
     Word word = Word::hello;
     std::int32_t rank = 0;  ///< the sender, or the failed rank
-    Loss::Kind kind = Loss::Kind::ended;
+    RankFailure::Kind kind = RankFailure::Kind::ended;
     std::int32_t unused = 0;
   };
   enum class Stage { calling, greeting, met };
@@ -78,14 +78,14 @@ class Lifeline {
 
   void serve();
   void call_next();
-  void accept_guest();
+  void accept_connection();
   void attend(Link& link);
   void meet(Link& link);
   void hear(Link& link);
-  void take_loss(int rank, Loss::Kind kind, const Link& from);
+  void handle_failure(int rank, RankFailure::Kind kind, const Link& from);
   void stop_listening();
   void close(Link& link);
-  void tell(const Link& link, Word word, int rank, Loss::Kind kind = Loss::Kind::ended) const;
+  void tell(const Link& link, Word word, int rank, RankFailure::Kind kind = RankFailure::Kind::ended) const;
   [[nodiscard]] std::optional<Message> receive(const Link& link) const;
   [[nodiscard]] int ranks() const noexcept { return static_cast<int>(contacts_.size()); }
   [[nodiscard]] int neighbour(const Link& link) const noexcept {
@@ -98,7 +98,7 @@ class Lifeline {
   int rank_ = 0;
   std::vector<Contact> contacts_;
   std::uint64_t secret_ = 0;
-  std::function<void(const Loss&)> lost_;
+  std::function<void(const RankFailure&)> lost_;
   std::vector<Link> links_;
   std::atomic<int> neighbours_{0};
   std::thread thread_;

@@ -124,7 +124,7 @@ std::string record_text(int rank, const std::vector<Call>& calls, const std::vec
   return text;
 }
 
-void keep_flight_records_in(const std::string& folder) {
+void enable_flight_records(const std::string& folder) {
   const std::lock_guard lock(directory_mutex);
   directory = folder + "/flight-records";
 }

@@ -31,11 +31,11 @@ std::optional<double> quantity(std::string_view text, std::span<const Unit> unit
 
 }  // namespace
 
-Line link_called(const std::string& text) {
+Line parse_link(const std::string& text) {
   const std::size_t comma = std::min(text.find(','), text.size());
   const std::optional<double> speed = quantity(std::string_view(text).substr(0, comma), kSpeeds);
   const std::optional<double> latency =
-      comma == text.size() ? kUsualLatency_s : quantity(std::string_view(text).substr(comma + 1), kTimes);
+      comma == text.size() ? kDefaultLatency_s : quantity(std::string_view(text).substr(comma + 1), kTimes);
   if (!speed || *speed <= 0 || !latency)
     throw Error(Fault::config, "'" + excerpt(text) + "' is not a link specification",
                 "specify bandwidth and latency, such as 100Gbit,2us or 12.5GB,2us");

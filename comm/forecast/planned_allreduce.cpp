@@ -14,7 +14,7 @@ void take(int rank, const Round& given, WholeRound& round) {
 
 }  // namespace
 
-PlannedSum::PlannedSum(const Schedule& schedule, const Topology& topology, std::int64_t count)
+PlannedAllreduce::PlannedAllreduce(const Schedule& schedule, const Topology& topology, std::int64_t count)
     : schedule_(schedule),
       topology_(topology),
       count_(count),
@@ -28,7 +28,7 @@ PlannedSum::PlannedSum(const Schedule& schedule, const Topology& topology, std::
   }
 }
 
-const WholeRound& PlannedSum::round(std::int64_t index) {
+const WholeRound& PlannedAllreduce::round(std::int64_t index) {
   if (!kept_.empty()) return kept_[static_cast<std::size_t>(index)];
   static_cast<void>(schedule_.tell_round(topology_, count_, index, told_));
   return told_;

@@ -11,10 +11,10 @@
 
 namespace lockstep::comm {
 
-class PlannedSum {
+class PlannedAllreduce {
  public:
   /// Keeps non-owning references. Throws Fault::config if the algorithm does not support the topology.
-  PlannedSum(const Schedule& schedule, const Topology& topology, std::int64_t count);
+  PlannedAllreduce(const Schedule& schedule, const Topology& topology, std::int64_t count);
 
   [[nodiscard]] std::int64_t rounds() const noexcept { return rounds_; }
   /// Valid until the next call.

@@ -10,7 +10,7 @@ namespace {
 std::size_t at(int index) { return static_cast<std::size_t>(index); }
 
 /// The sender of message i.
-int sender(const AlikeSends& each, int i) { return each.one_sender ? each.from : each.from + i; }
+int sender(const SendGroup& each, int i) { return each.one_sender ? each.from : each.from + i; }
 
 /// What passes the links of nodes in a round, in one direction.
 struct NodeLoads {
@@ -46,7 +46,7 @@ class SharedLinks {
   void load(const WholeRound& round) {
     for (std::vector<double>* each : {&ports_, &links_}) std::ranges::fill(*each, 0);
     for (NodeLoads* each : {&out_, &in_}) each->clear();
-    for (const AlikeSends& each : round.sends) {
+    for (const SendGroup& each : round.sends) {
       const double bytes = network_.bytes_of(each.elements);
       for (int i = 0; i < each.messages; ++i) add(sender(each, i), each.to + i, bytes);
     }
@@ -107,7 +107,7 @@ class OwnLinks {
 
   void load(const WholeRound& round) {
     for (NodeLoads* each : {&out_, &in_}) each->clear();
-    for (const AlikeSends& each : round.sends) {
+    for (const SendGroup& each : round.sends) {
       put(each, network_.bytes_of(each.elements) * network_.across.s_per_byte, out_.seconds, in_.seconds);
       if (network_.crowding > 0) put(each, 1, out_.messages, in_.messages);
     }
@@ -120,7 +120,7 @@ class OwnLinks {
 
  private:
   /// Adds `amount` for every message at its sender and at its receiver.
-  static void put(const AlikeSends& each, double amount, std::vector<double>& senders,
+  static void put(const SendGroup& each, double amount, std::vector<double>& senders,
                   std::vector<double>& receivers) {
     double* const from = &senders[at(each.from)];
     double* const to = &receivers[at(each.to)];
@@ -148,7 +148,7 @@ class Clocks {
     links_.load(round);
     next_ = now_;
     std::ranges::fill(sent_s_, 0);
-    for (const AlikeSends& each : round.sends) each.one_sender ? spread(each) : shift(each);
+    for (const SendGroup& each : round.sends) each.one_sender ? spread(each) : shift(each);
     const double add_s = network_.bytes_of(1) * network_.add_s_per_byte;
     for (std::size_t rank = 0; rank < now_.size(); ++rank)
       now_[rank] = next_[rank] + static_cast<double>(round.added[rank]) * add_s;
@@ -157,7 +157,7 @@ class Clocks {
 
  private:
   /// The messages of one sender leave one after another.
-  void spread(const AlikeSends& each) {
+  void spread(const SendGroup& each) {
     const double bytes = network_.bytes_of(each.elements), now = now_[at(each.from)];
     double sent_s = sent_s_[at(each.from)], last = now;
     for (int i = 0; i < each.messages; ++i) {
@@ -173,7 +173,7 @@ class Clocks {
   }
 
   /// Every message has its own sender and receiver.
-  void shift(const AlikeSends& each) {
+  void shift(const SendGroup& each) {
     const double bytes = network_.bytes_of(each.elements);
     const double* const now = &now_[at(each.from)];
     double* const sent_s = &sent_s_[at(each.from)];
@@ -194,7 +194,8 @@ class Clocks {
 };
 
 template <class Links>
-std::vector<double> ends_s(PlannedSum& plan, const VirtualNetwork& network, std::span<const double> start) {
+std::vector<double> ends_s(PlannedAllreduce& plan, const VirtualNetwork& network,
+                           std::span<const double> start) {
   Clocks<Links> clocks(network, start);
   for (std::int64_t index = 0; index < plan.rounds(); ++index) clocks.pass(plan.round(index));
   return clocks.take();
@@ -202,15 +203,15 @@ std::vector<double> ends_s(PlannedSum& plan, const VirtualNetwork& network, std:
 
 }  // namespace
 
-std::vector<double> sum_ends_s(const Schedule& schedule, const VirtualNetwork& network, std::int64_t count,
-                               std::span<const double> start) {
-  PlannedSum plan(schedule, network.topology, count);
+std::vector<double> allreduce_finish_times_s(const Schedule& schedule, const VirtualNetwork& network,
+                                             std::int64_t count, std::span<const double> start) {
+  PlannedAllreduce plan(schedule, network.topology, count);
   return OwnLinks::fit(network) ? ends_s<OwnLinks>(plan, network, start)
                                 : ends_s<SharedLinks>(plan, network, start);
 }
 
 double sum_s(const Schedule& schedule, const VirtualNetwork& network, std::int64_t count) {
-  return std::ranges::max(sum_ends_s(schedule, network, count));
+  return std::ranges::max(allreduce_finish_times_s(schedule, network, count));
 }
 
 }  // namespace lockstep::comm

@@ -36,8 +36,9 @@ struct VirtualNetwork {
 
 /// Each rank's finish time for an all-reduce of `count` elements. `start`: each rank's start time; empty: 0.
 /// Throws Fault::config if the algorithm does not support the topology.
-[[nodiscard]] std::vector<double> sum_ends_s(const Schedule& schedule, const VirtualNetwork& network,
-                                             std::int64_t count, std::span<const double> start = {});
+[[nodiscard]] std::vector<double> allreduce_finish_times_s(const Schedule& schedule,
+                                                           const VirtualNetwork& network, std::int64_t count,
+                                                           std::span<const double> start = {});
 
 /// The latest finish time.
 [[nodiscard]] double sum_s(const Schedule& schedule, const VirtualNetwork& network, std::int64_t count);

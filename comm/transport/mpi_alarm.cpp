@@ -41,10 +41,10 @@ void MpiWatch::guard(const Topology& topology) {
   std::random_device random;
   std::uint64_t secret = (static_cast<std::uint64_t>(random()) << 32) + random();
   check_mpi(MPI_Bcast(&secret, 1, MPI_UINT64_T, 0, comm_), "MPI_Bcast");
-  lifeline_->join(rank_, contacts_, secret, [this](const Loss& loss) {
+  lifeline_->join(rank_, contacts_, secret, [this](const RankFailure& loss) {
     const std::lock_guard lock(mutex_);
     loss_ = loss;
-    lost_ = loss.kind != Loss::Kind::silent;
+    lost_ = loss.kind != RankFailure::Kind::silent;
   });
   thread_ = std::thread([this] {
     name_this_thread("watch");
@@ -58,19 +58,19 @@ std::vector<std::string> MpiWatch::places() const {
   return texts;
 }
 
-std::optional<Loss> MpiWatch::loss() {
+std::optional<RankFailure> MpiWatch::loss() {
   const std::lock_guard lock(mutex_);
   return lost_ ? loss_ : std::nullopt;
 }
 
-Error MpiWatch::loss_error(const Loss& loss, const Operation& operation) const {
+Error MpiWatch::loss_error(const RankFailure& loss, const Operation& operation) const {
   const Contact& lost = contacts_[static_cast<std::size_t>(loss.rank)];
   const std::string then =
       fmt::format("; rank {} was in {} (sequence {})", rank_, operation.name, operation.sequence);
-  if (loss.kind == Loss::Kind::failed)
+  if (loss.kind == RankFailure::Kind::failed)
     return {Fault::communication, fmt::format("rank {} exited with an error{}", loss.rank, then),
             "see that rank's error message"};
-  if (loss.kind == Loss::Kind::ended) {
+  if (loss.kind == RankFailure::Kind::ended) {
     return {Fault::communication,
             fmt::format("rank {} was lost: its process {} on {} terminated unexpectedly{}", loss.rank,
                         lost.process, lost.host.data(), then),
@@ -82,7 +82,7 @@ Error MpiWatch::loss_error(const Loss& loss, const Operation& operation) const {
   }
   return {Fault::communication,
           fmt::format("host {} with {} has not responded for {} s{}", lost.host.data(), rank_list(ranks),
-                      Lifeline::kSilentFor_s, then),
+                      Lifeline::kHostTimeout_s, then),
           "the host or its network is down: restart the job without that host"};
 }
 
@@ -96,7 +96,7 @@ void MpiWatch::look_at_calls() {
   recorder_.each_latest([&](const Call& call) {
     if (call.position.inside == 0) return;
     const double waited_s = seconds_since(call.began_ns);
-    if (loss_ && waited_s > Lifeline::kSilentFor_s) lost_ = true;
+    if (loss_ && waited_s > Lifeline::kHostTimeout_s) lost_ = true;
     if (!compare || waited_s < kCompareAfter_s || call.position.sequence == 0) return;
     const Message message{call.transport, 0, call.position};
     for (const int neighbour : {(rank_ + 1) % size_, (rank_ + size_ - 1) % size_})

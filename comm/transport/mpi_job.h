@@ -64,9 +64,9 @@ class MpiWatch {
   /// By rank: "n2, process 4711".
   [[nodiscard]] std::vector<std::string> places() const;
   /// The rank that is gone, if waiting is no use because of it.
-  [[nodiscard]] std::optional<Loss> loss();
+  [[nodiscard]] std::optional<RankFailure> loss();
   /// What to say of it.
-  [[nodiscard]] Error loss_error(const Loss& loss, const Operation& operation) const;
+  [[nodiscard]] Error loss_error(const RankFailure& loss, const Operation& operation) const;
   /// Writes this rank's record where one is asked for, once. Returns what its threads are in. Any thread.
   const std::string& record();
 
@@ -120,7 +120,7 @@ class MpiWatch {
   bool stop_ = false;
   Recorder recorder_;
   std::chrono::steady_clock::time_point compared_;  // when calls were compared last
-  std::optional<Loss> loss_;
+  std::optional<RankFailure> loss_;
   std::vector<Question> curious_;  // who waits to hear what this rank does
   bool reporting_ = false;         // a wait has expired here
   bool asked_ = false;             // somebody else reports, and was first

@@ -54,7 +54,7 @@ class MpiWatchpost final : public Watchpost {
 
 Error report_expired(MpiJob& job, int transport, Expired expired) {
   job.failed = true;
-  const std::optional<Loss> loss = job.watch.loss();
+  const std::optional<RankFailure> loss = job.watch.loss();
   if (loss) return leave_or_tell(job, !loss->mine, job.watch.loss_error(*loss, expired.operation));
   MpiWatch::Answers answers = job.watch.ask(transport, expired.operation.sequence);
   expired.positions = std::move(answers.positions);

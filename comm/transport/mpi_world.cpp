@@ -110,7 +110,7 @@ class MpiWorld final : public World {
     const auto loss = job_->watch.loss();
     if (!loss) {
       log::error("rank {}: not all ranks reached shutdown within {} s", rank_, options_.farewell_s);
-    } else if (loss->kind == Loss::Kind::failed) {
+    } else if (loss->kind == RankFailure::Kind::failed) {
       std::this_thread::sleep_for(kAbortedWithin);  // it says why, and ends the job with its exit code
     } else {
       log::error("rank {}: rank {} was lost before shutdown", rank_, loss->rank);

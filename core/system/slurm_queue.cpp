@@ -40,7 +40,7 @@ SlurmRecord read_slurm_record(std::string_view text) {
   return record;
 }
 
-std::optional<SlurmRecord> ask_slurm(const std::string& job, double patience_s) {
+std::optional<SlurmRecord> query_slurm_job(const std::string& job, double patience_s) {
   const auto answer =
       command_output({"env", "SLURM_TIME_FORMAT=%s", "scontrol", "show", "job", job}, patience_s);
   if (!answer) return std::nullopt;

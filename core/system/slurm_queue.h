@@ -18,7 +18,7 @@ struct SlurmRecord {
 
 /// Runs `scontrol`, blocking for at most `patience_s`. Empty if it is missing or does not respond. Call it on
 /// one rank only, to limit the load on the controller.
-[[nodiscard]] std::optional<SlurmRecord> ask_slurm(const std::string& job, double patience_s = 3);
+[[nodiscard]] std::optional<SlurmRecord> query_slurm_job(const std::string& job, double patience_s = 3);
 
 /// Parses the output of `scontrol show job` with times in seconds.
 [[nodiscard]] SlurmRecord read_slurm_record(std::string_view text);

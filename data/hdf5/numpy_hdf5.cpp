@@ -75,7 +75,7 @@ void copy_numpy_parts(Hdf5File& file, const std::string& name, const NumpyParts&
 std::string sole_array_name(const std::string& path) {
   // The folder is ignored because stage-in does not preserve it.
   const auto [split, tensor] = parse_file_name(std::filesystem::path(path).filename().string());
-  const std::string name = is_sample_name(tensor) ? take_apart(tensor).tensor : "data";
+  const std::string name = is_sample_name(tensor) ? parse_tensor_name(tensor).tensor : "data";
   return split == SplitKind::none ? name : fmt::format("{}/{}", split_name(split), name);
 }
 
@@ -92,7 +92,7 @@ SplitTensorName parse_file_name(const std::string& path) {
   for (const std::string& word : name_words(file_stem(path))) {
     if (split_kind(word) != SplitKind::none) result.kind = split_kind(word);
     if (!is_sample_name(word)) continue;
-    const SplitTensorName part = take_apart(word);
+    const SplitTensorName part = parse_tensor_name(word);
     if (part.kind != SplitKind::none) result.kind = part.kind;
     if (!target) result.tensor = part.tensor;  // "y_data" is a target
     target = target || is_target_name(word);

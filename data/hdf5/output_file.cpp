@@ -125,8 +125,8 @@ void check_output(const std::string& path, Fault fault) {
                 "choose another output file, or remove this one first");
 }
 
-void check_ending(const std::string& path, const std::string& written,
-                  const std::vector<std::string>& endings) {
+void check_extension(const std::string& path, const std::string& written,
+                     const std::vector<std::string>& endings) {
   const std::string ending = ending_of(path);
   if (std::ranges::find(endings, ending) != endings.end()) return;
   if (std::ranges::find(kOtherFormats, ending) == kOtherFormats.end()) return;

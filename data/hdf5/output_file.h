@@ -20,8 +20,8 @@ void check_output(const std::string& path, Fault fault);
 
 /// Throws Fault::config if the path has the extension of another known format ("model.onnx"). `written`
 /// describes the actual format and `endings` lists its extensions. Unknown extensions are allowed.
-void check_ending(const std::string& path, const std::string& written,
-                  const std::vector<std::string>& endings);
-inline const std::vector<std::string> kHdf5Endings = {".h5", ".hdf5"};
+void check_extension(const std::string& path, const std::string& written,
+                     const std::vector<std::string>& endings);
+inline const std::vector<std::string> kHdf5Extensions = {".h5", ".hdf5"};
 
 }  // namespace lockstep::data

@@ -28,7 +28,7 @@ herr_t look(hid_t group, const char* name, const Info* link, void* found) {
 
 }  // namespace
 
-std::string object_elsewhere(const std::string& path) {
+std::string find_external_object(const std::string& path) {
   static_cast<void>(Hdf5File::open(path));  // tells what is wrong with it
   const Hdf5Guard guard;
   const auto file = open_to_read(path);

@@ -7,6 +7,6 @@ namespace lockstep::data {
 
 /// The path ("/train/image") of the first object whose data is in another file (external link, external
 /// storage or virtual dataset); empty if there is none. Throws Fault::data like Hdf5File::open().
-[[nodiscard]] std::string object_elsewhere(const std::string& path);
+[[nodiscard]] std::string find_external_object(const std::string& path);
 
 }  // namespace lockstep::data

@@ -16,7 +16,7 @@ namespace {
 std::string key_of(std::string path) {
   for (char& c : path) c = c == '\\' ? '/' : c;
   if (path.starts_with("./")) path.erase(0, 2);
-  return without_image_ending(path);
+  return without_image_extension(path);
 }
 
 }  // namespace
@@ -68,7 +68,7 @@ std::string ImageLabels::class_of(const std::string& path) {
 }
 
 std::string class_in_name(std::string_view file) {
-  const std::string name = without_image_ending(std::string(file));
+  const std::string name = without_image_extension(std::string(file));
   const std::size_t number = name.find_last_not_of("0123456789()");
   const std::size_t end = number == std::string::npos ? number : name.find_last_not_of(" ._-(", number);
   return end == std::string::npos || number + 1 == name.size() ? "" : name.substr(0, end + 1);

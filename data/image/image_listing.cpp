@@ -67,10 +67,10 @@ void refuse_kinds_of_file(const ImageTree& folder) {
   for (const auto& below : folder.folders)
     if (names_a_kind_of_file(below.name) && below.count() > 0) kinds.push_back(below.name);
   if (kinds.size() < 2) return;
-  throw Error(
-      Fault::data,
-      fmt::format("the subdirectories of '{}' do not look like classes: {}", folder.path, some_of(kinds)),
-      "pass the image directory as --input and the label list as --labels");
+  throw Error(Fault::data,
+              fmt::format("the subdirectories of '{}' do not look like classes: {}", folder.path,
+                          abbreviated_list(kinds)),
+              "pass the image directory as --input and the label list as --labels");
 }
 
 Named Lister::by_folders(const ImageTree& folder) {
@@ -81,7 +81,7 @@ Named Lister::by_folders(const ImageTree& folder) {
   }
   if (!folder.folders.empty() && !folder.images.empty()) {
     listing_.notes.push_back(fmt::format("skipped images in '{}' that are not in a class directory: {}",
-                                         folder.path, some_of(folder.images)));
+                                         folder.path, abbreviated_list(folder.images)));
   }
   return named;
 }
@@ -101,7 +101,7 @@ Named Lister::by_labels(const ImageTree& folder) {
   });
   if (!named.images.empty() && !unnamed.empty()) {
     listing_.notes.push_back(fmt::format("'{}' has no label for {} images in '{}', which are skipped: {}",
-                                         source_, unnamed.size(), folder.path, some_of(unnamed)));
+                                         source_, unnamed.size(), folder.path, abbreviated_list(unnamed)));
   }
   return named;
 }
@@ -123,7 +123,7 @@ void Lister::note_unlabelled(const ImageTree& folder, const std::string& split) 
   const std::string by_name =
       classes.size() < 2 ? ""
                          : fmt::format("; if the file names start with the class ({}), use --labels names",
-                                       some_of(classes, 3));
+                                       abbreviated_list(classes, 3));
   throw Error(Fault::data, what,
               "put each class in its own directory, or use --labels with a file of 'file name, class' lines" +
                   by_name);
@@ -177,10 +177,10 @@ std::vector<std::int32_t> Lister::numbers_of(const Named& named, const ImageTree
                     source_, listing_.class_names[0]));
     return counted;
   }
-  throw Error(
-      Fault::data,
-      fmt::format("'{}' has classes that are not in the training split: {}", folder.path, some_of(unknown)),
-      "rename, move or remove these classes; every class needs training images");
+  throw Error(Fault::data,
+              fmt::format("'{}' has classes that are not in the training split: {}", folder.path,
+                          abbreviated_list(unknown)),
+              "rename, move or remove these classes; every class needs training images");
 }
 
 /// Names the classes that a split has no images of.
@@ -192,7 +192,7 @@ void Lister::note_missing(const ListedSplit& split) {
     if (!seen[i]) missing.push_back(listing_.class_names[i]);
   if (missing.empty() || split.images.empty()) return;
   listing_.notes.push_back(fmt::format("the {} split has no images for {} of {} classes: {}", split.name,
-                                       missing.size(), seen.size(), some_of(missing)));
+                                       missing.size(), seen.size(), abbreviated_list(missing)));
 }
 
 void Lister::add_split(const SplitFolder& split) {
@@ -225,7 +225,7 @@ void Lister::read_labels(const ImageTree& tree, const LabelColumns& columns) {
 }
 
 ImageListing Lister::list(const LabelColumns& columns) {
-  LeftOut left_out;
+  SkippedFiles left_out;
   const ImageTree tree = read_image_tree(root_, left_out);
   auto found = find_split_folders(tree);
   listing_.notes = std::move(found.notes);
@@ -235,7 +235,7 @@ ImageListing Lister::list(const LabelColumns& columns) {
   for (const auto& split : found.splits) add_split(split);
   std::vector<std::string> kinds;
   for (const auto& [kind, count] : left_out) kinds.push_back(fmt::format("{} x {}", count, kind));
-  if (!kinds.empty()) listing_.notes.push_back("skipped non-image files: " + some_of(kinds, 10));
+  if (!kinds.empty()) listing_.notes.push_back("skipped non-image files: " + abbreviated_list(kinds, 10));
   return std::move(listing_);
 }
 

@@ -35,7 +35,7 @@ void ImageReport::add_broken(std::string_view format, const Error& why) {
   const bool known =
       has_decoder(format) && std::string_view(why.what()).find("is a corrupt") != std::string_view::npos;
   ++kinds_[std::string(format.empty() ? "non-image" : known ? "corrupt" : format)];
-  if (std::ranges::find(cures_, why.hint()) == cures_.end()) cures_.push_back(why.hint());
+  if (std::ranges::find(hints_, why.hint()) == hints_.end()) hints_.push_back(why.hint());
   if (reasons_.size() < kMostReasons) reasons_.emplace_back(why.what());
 }
 
@@ -50,17 +50,17 @@ std::string ImageReport::broken_text(std::string_view separator) const {
   }
   if (count == 1) return reasons_.front();
   std::string text = fmt::format("{} of {} images cannot be read ({})", count, count + images_,
-                                 some_of(kinds, kMostReasons));
+                                 abbreviated_list(kinds, kMostReasons));
   for (const auto& reason : reasons_) text.append(separator) += reason;
   if (const auto more = count - static_cast<std::int64_t>(reasons_.size()); more > 0)
     text += fmt::format("{}and {} more", separator, more);
   return text;
 }
 
-void ImageReport::refuse_broken() const {
+void ImageReport::throw_if_unreadable() const {
   if (kinds_.empty()) return;
   throw Error(Fault::data, broken_text("\n  "),
-              fmt::format("{}; or use --skip-broken to skip unreadable images", fmt::join(cures_, "; ")));
+              fmt::format("{}; or use --skip-broken to skip unreadable images", fmt::join(hints_, "; ")));
 }
 
 std::vector<std::string> ImageReport::notes(const std::string& background, std::int64_t channels,
@@ -86,7 +86,7 @@ std::vector<std::string> ImageReport::notes(const std::string& background, std::
   }
   if (!empty_.empty())
     notes.push_back(
-        fmt::format("skipped empty files ({}): {}", empty_.size(), some_of(empty_, kMostReasons)));
+        fmt::format("skipped empty files ({}): {}", empty_.size(), abbreviated_list(empty_, kMostReasons)));
   if (!kinds_.empty()) notes.push_back("skipped: " + broken_text("; "));
   return notes;
 }

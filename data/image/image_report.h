@@ -22,7 +22,7 @@ class ImageReport {
   void add_empty(const std::string& path);
 
   /// If any image was unreadable, throws Fault::data with the total count and the first few errors.
-  void refuse_broken() const;
+  void throw_if_unreadable() const;
   /// One note per kind of conversion or skipped file. The arguments are the import settings.
   [[nodiscard]] std::vector<std::string> notes(const std::string& background, std::int64_t channels,
                                                Dtype dtype) const;
@@ -37,7 +37,7 @@ class ImageReport {
     kMoreFrames,
     kExtraBand,
     kTransparent,
-    kTurned,
+    kReoriented,
     kWarned,
     kTraits
   };
@@ -50,7 +50,7 @@ class ImageReport {
   std::array<Seen, kTraits> seen_{};
   std::map<std::string, std::int64_t, std::less<>> kinds_;  ///< unreadable images by kind
   std::vector<std::string> reasons_;                        ///< the first few error messages
-  std::vector<std::string> cures_;                          ///< without duplicates
+  std::vector<std::string> hints_;                          ///< without duplicates
   std::vector<std::string> empty_;
 };
 

@@ -51,7 +51,7 @@ std::string kind_of_file(const fs::path& path) {
 
 class Reader {
  public:
-  explicit Reader(LeftOut& left_out) : left_out_(left_out) {}
+  explicit Reader(SkippedFiles& left_out) : left_out_(left_out) {}
 
   ImageTree read(const fs::path& path) {
     ImageTree tree{.name = path.filename().string(), .path = path.string(), .folders = {}, .images = {}};
@@ -102,7 +102,7 @@ class Reader {
     }
   }
 
-  LeftOut& left_out_;
+  SkippedFiles& left_out_;
   std::vector<fs::path> came_through_;
 };
 
@@ -114,15 +114,17 @@ std::int64_t ImageTree::count() const {
   return images_below;
 }
 
-ImageTree read_image_tree(const std::string& path, LeftOut& left_out) { return Reader(left_out).read(path); }
+ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out) {
+  return Reader(left_out).read(path);
+}
 
-std::string without_image_ending(const std::string& path) {
+std::string without_image_extension(const std::string& path) {
   const std::size_t dot = path.rfind('.');
   if (dot == std::string::npos) return path;
   return std::ranges::find(kEndings, lower(path.substr(dot))) == kEndings.end() ? path : path.substr(0, dot);
 }
 
-std::string some_of(const std::vector<std::string>& names, std::size_t most) {
+std::string abbreviated_list(const std::vector<std::string>& names, std::size_t most) {
   const auto shown = std::span(names).first(std::min(most, names.size()));
   const auto text = fmt::format("{}", fmt::join(shown, ", "));
   return shown.size() == names.size() ? text : fmt::format("{} and {} more", text, names.size() - most);

@@ -26,15 +26,15 @@ struct ImageTree {
 };
 
 /// Number of skipped files by kind: "Thumbs.db", "*.csv", ...
-using LeftOut = std::map<std::string, std::int64_t>;
+using SkippedFiles = std::map<std::string, std::int64_t>;
 
 /// Follows symbolic links unless they form a cycle. Throws Fault::data if a directory cannot be read.
-[[nodiscard]] ImageTree read_image_tree(const std::string& path, LeftOut& left_out);
+[[nodiscard]] ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out);
 
 /// "a/cat.0" for "a/cat.0.jpg"; names without an image extension are unchanged.
-[[nodiscard]] std::string without_image_ending(const std::string& path);
+[[nodiscard]] std::string without_image_extension(const std::string& path);
 
 /// "a, b, c and 5 more": at most `most` of the names.
-[[nodiscard]] std::string some_of(const std::vector<std::string>& names, std::size_t most = 5);
+[[nodiscard]] std::string abbreviated_list(const std::vector<std::string>& names, std::size_t most = 5);
 
 }  // namespace lockstep::data

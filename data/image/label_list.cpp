@@ -98,7 +98,7 @@ std::size_t label_header_rank(const std::string& name) {
 bool is_label_header(const std::string& name) { return label_header_rank(name) < kLabelHeaders.size(); }
 
 bool is_index_header(const std::string& name) {
-  return name.empty() || name == "#" || name == "Unnamed: 0" || in_small_letters(name) == "index";
+  return name.empty() || name == "#" || name == "Unnamed: 0" || to_lower_ascii(name) == "index";
 }
 
 bool is_metadata_header(const std::string& name) {
@@ -148,7 +148,7 @@ class LabelTable {
       std::string label = labels_.size() == 1 ? row[labels_[0]] : one_hot_label(row);
       if (label.empty()) continue;
       if (booleans && labels_.size() == 1)
-        label = spellings.try_emplace(in_small_letters(label), label).first->second;
+        label = spellings.try_emplace(to_lower_ascii(label), label).first->second;
       result.entries.push_back({row[file_], label, row.line});
     }
     if (names_.size() > 2) {
@@ -172,7 +172,7 @@ class LabelTable {
   [[nodiscard]] std::string quoted(const Columns& columns) const {
     std::vector<std::string> names;
     for (const std::size_t column : columns) names.push_back("'" + excerpt(names_[column]) + "'");
-    return some_of(names, kMostListedColumns);
+    return abbreviated_list(names, kMostListedColumns);
   }
 
   [[nodiscard]] std::size_t column_named(const std::string& name) const {
@@ -194,7 +194,7 @@ class LabelTable {
       const std::string name = has_header_ ? names_[entry.first] : "";
       const std::string example(*entry.second.begin());
       return std::tuple(!is_index_header(name) && !is_label_header(name), 2 * entry.second.size() >= most,
-                        without_image_ending(example) != example,
+                        without_image_extension(example) != example,
                         has_word(name, {"file", "filename", "image", "img", "path"}), entry.second.size());
     };
     return std::ranges::max_element(images, {}, score)->first;
@@ -208,7 +208,7 @@ class LabelTable {
     const auto score = [&](const LabelRow& row) {
       const std::string& cell = row[file_];
       const bool named = std::ranges::any_of(row.cells, is_label_header);
-      const bool possible = without_image_ending(cell) == cell && row.cells.size() + 1 >= width &&
+      const bool possible = without_image_extension(cell) == cell && row.cells.size() + 1 >= width &&
                             (named || cell.find_first_of("0123456789") == std::string::npos);
       return std::tuple(possible, named,
                         std::ssize(row.cells) - std::ranges::count(row.cells, std::string()));

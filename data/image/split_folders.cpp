@@ -125,7 +125,8 @@ void refuse_splits_within(const ImageTree& root) {
 /// Says what of the folder is in no split.
 void note_others(SplitFolders& found) {
   if (!found.root->images.empty())
-    found.notes.push_back("skipped images outside the split directories: " + some_of(found.root->images));
+    found.notes.push_back("skipped images outside the split directories: " +
+                          abbreviated_list(found.root->images));
   for (const auto& folder : found.root->folders) {
     const bool known = std::ranges::find(found.splits, &folder, &SplitFolder::folder) != found.splits.end();
     if (known || folder.count() == 0) continue;

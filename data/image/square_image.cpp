@@ -97,7 +97,7 @@ std::vector<std::byte> read_image(const std::string& path) {
   return read_bytes(path);
 }
 
-ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareForm& form,
+ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareFormat& form,
                         std::byte* into) {
   SquareImage square(form.size, form.channels, form.dtype);
   ImageTraits traits = decode_rows(bytes, path, form.background, square);

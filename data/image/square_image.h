@@ -38,7 +38,7 @@ class SquareImage final : public RowReceiver {
 };
 
 /// The stored format of all images in a dataset.
-struct SquareForm {
+struct SquareFormat {
   std::int64_t size = 224;
   std::int64_t channels = 3;
   std::uint8_t background = 0;  ///< grey level behind transparent pixels
@@ -49,7 +49,7 @@ struct SquareForm {
 [[nodiscard]] std::vector<std::byte> read_image(const std::string& path);
 /// Decodes, crops, resizes and orients an image. Thread-safe. Throws Fault::data like decode_rows(), and if
 /// the image needs f32 but `form` has an integer type. Errors include `path`.
-ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareForm& form,
+ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareFormat& form,
                         std::byte* into);
 
 }  // namespace lockstep::data

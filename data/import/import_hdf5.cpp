@@ -61,7 +61,7 @@ struct Source {
   std::vector<std::unique_ptr<BlockCache>> caches;  ///< one a dataset
   StoredTensor tensor;
   std::int64_t gaps = 0;  ///< missing elements that were copied
-  TargetAnswer classes;   ///< of labels
+  TargetInfo classes;     ///< of labels
 
   [[nodiscard]] std::int64_t samples() const { return tensor.rows * tensor.samples_per_row; }
 };
@@ -212,10 +212,10 @@ std::vector<bool> drawn(const Options& settings, const std::vector<Source>& sour
     return each.classes.classes && each.tensor.spec.shape.rank() == 0 && each.tensor.samples_per_row == 1;
   });
   if (fraction > 0 && labels != sources.end())
-    return draw_held_back(labels_of(labels->tensor), fraction,
-                          static_cast<std::uint64_t>(settings.integer("seed")));
+    return stratified_holdout(labels_of(labels->tensor), fraction,
+                              static_cast<std::uint64_t>(settings.integer("seed")));
   const std::int64_t places = sources.front().tensor.rows;
-  return hold_back_end(places, static_cast<std::int64_t>(fraction * static_cast<double>(places)));
+  return tail_holdout(places, static_cast<std::int64_t>(fraction * static_cast<double>(places)));
 }
 
 /// For each place along the first axis: does validation get it?
@@ -268,7 +268,7 @@ class Copier {
       for (const auto& note : source.tensor.notes) writer_.note(note);
       if (!source.classes.names.empty())
         writer_.fact("class_names", fmt::format("{}", fmt::join(source.classes.names, "\n")));
-      if (are_numbers_to_predict(source.tensor.spec)) writer_.fact(kNormaliseTarget, 1);
+      if (is_regression_target(source.tensor.spec)) writer_.fact(kNormaliseTarget, 1);
       if (source.gaps == 0) continue;
       writer_.note(
           fmt::format("'{}': {} elements are missing ({:.2g} % of the total); data.missing controls how "

@@ -121,8 +121,8 @@ class ImagesImporter {
 void ImagesImporter::draw_test(ImageListing& listing) const {
   std::vector<std::int32_t> labels;
   for (const auto& image : listing.splits[0].images) labels.push_back(image.label);
-  const auto held = draw_held_back(labels, settings_.real("test_fraction"),
-                                   static_cast<std::uint64_t>(settings_.integer("seed")));
+  const auto held = stratified_holdout(labels, settings_.real("test_fraction"),
+                                       static_cast<std::uint64_t>(settings_.integer("seed")));
   std::vector<ListedSplit> drawn{{"train", {}}, {"test", {}}};
   for (std::size_t i = 0; i < held.size(); ++i)
     drawn[held[i] ? 1 : 0].images.push_back(std::move(listing.splits[0].images[i]));
@@ -198,7 +198,7 @@ Written ImagesImporter::run(ImageListing& listing) {
   if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing);
   SetWriter writer(settings_);
   for (const auto& split : listing.splits) write_split(writer, split);
-  if (!settings_.boolean("skip_broken")) report_.refuse_broken();
+  if (!settings_.boolean("skip_broken")) report_.throw_if_unreadable();
   for (const auto& note : listing.notes) writer.note(note);
   const Dtype dtype = tensors_[0].dtype;
   if (dtype != Dtype::u8 && settings_.text("dtype") == "auto")

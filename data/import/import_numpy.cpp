@@ -119,7 +119,8 @@ std::vector<NumpyArray> named_arrays(const std::vector<std::string>& files, cons
         array.name = tensor;
       }
       if (array.name.empty()) continue;
-      const bool has_split = is_sample_name(array.name) && take_apart(array.name).kind != SplitKind::none;
+      const bool has_split =
+          is_sample_name(array.name) && parse_tensor_name(array.name).kind != SplitKind::none;
       if (several_splits && !has_split && array.name.find('/') == std::string::npos)
         array.name =
             fmt::format("{}/{}", split_name(split == SplitKind::none ? SplitKind::train : split), array.name);
@@ -153,7 +154,7 @@ std::vector<std::string> source_notes(const std::vector<NumpyArray>& arrays) {
   for (const NumpyArray& array : arrays) sources[array.name].push_back(array.where);
   std::vector<std::string> notes;
   for (const auto& [name, files] : sources)
-    notes.push_back(fmt::format("'{}' is read from {}", name, some_of(files)));
+    notes.push_back(fmt::format("'{}' is read from {}", name, abbreviated_list(files)));
   return notes;
 }
 
@@ -177,7 +178,7 @@ Written import_numpy(const Options& settings) {
   renaming.check_all_found();
 
   const NumpyCopy copy(arrays, scratch_folder(settings.text("output")));
-  const std::string inputs = some_of(settings.texts("input"));
+  const std::string inputs = abbreviated_list(settings.texts("input"));
   const auto with_input_names = [&](std::string message) {
     for (auto at = message.find(copy.path()); at != std::string::npos;
          at = message.find(copy.path(), at + inputs.size()))

@@ -79,7 +79,7 @@ class SplitCopier {
     if (trained.classes() > 0) writer_.fact("classes", trained.classes());
     for (const char* key : kFactsOfSamples)
       if (const auto text = trained.fact(key); !text.empty()) writer_.fact(key, text);
-    if (trained.fact("target_mean").empty() && std::ranges::any_of(trained.sample(), are_numbers_to_predict))
+    if (trained.fact("target_mean").empty() && std::ranges::any_of(trained.sample(), is_regression_target))
       writer_.fact(kNormaliseTarget, 1);
   }
 
@@ -115,10 +115,10 @@ std::vector<bool> draw(const Dataset& set, const Options& settings) {
       target >= 0 && set.classes() > 0 && set.sample()[static_cast<std::size_t>(target)].shape.rank() == 0;
   if (!labels) {
     const std::int64_t wanted = std::llround(fraction * static_cast<double>(set.size()));
-    return hold_back_end(set.size(), std::min(wanted, set.size() - 1));
+    return tail_holdout(set.size(), std::min(wanted, set.size() - 1));
   }
-  return draw_held_back(labels_of(set, target), fraction,
-                        static_cast<std::uint64_t>(settings.integer("seed")));
+  return stratified_holdout(labels_of(set, target), fraction,
+                            static_cast<std::uint64_t>(settings.integer("seed")));
 }
 
 /// The usual name of a split that is called otherwise.

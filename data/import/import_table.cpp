@@ -41,14 +41,14 @@ constexpr Setting kOwnSettings[] = {
 constexpr auto kSettings = with_output(kOwnSettings);
 constexpr std::size_t kBlockNumbers = std::size_t{1} << 20;  ///< written at a time
 
-TableForm form_of(const Options& settings) {
+TableFormat form_of(const Options& settings) {
   return {.encoding = settings.text("encoding"),
           .delimiter = settings.text("delimiter"),
           .header = settings.text("header"),
           .decimal = settings.text("decimal")};
 }
 
-TableWishes wishes_of(const Options& settings) {
+TableColumnOptions wishes_of(const Options& settings) {
   return {.target = settings.text("target"),
           .task = settings.text("task"),
           .columns = settings.texts("columns"),
@@ -70,7 +70,7 @@ class TableWriter {
                                {schema_.classifies() ? "label" : "target",
                                 schema_.classifies() ? Dtype::i32 : Dtype::f32, Shape{}}});
     TableEncoder encoder(schema_, survey);
-    if (!encoder.has_target()) (void)survey.place_of(schema_.target.name);  // says that it is missing
+    if (!encoder.has_target()) (void)survey.column_index(schema_.target.name);  // says that it is missing
     TableRows rows(survey.path, survey.form, survey.layout);
     std::int64_t untold = 0, first_untold = 0;
     for (std::vector<std::string> cells; rows.next(cells);) {
@@ -135,11 +135,11 @@ Written import_table(const Options& settings) {
     drawn += tests(row) ? 1 : 0;
     return !tests(row);
   };
-  const TableWishes wishes = wishes_of(settings);
+  const TableColumnOptions wishes = wishes_of(settings);
   const TableSurvey survey =
       survey_table(settings.text("input"), form_of(settings), {wishes.target}, trains, wishes.target);
   std::vector<std::string> notes;
-  const TableSchema schema = plan_table(survey, wishes, notes);
+  const TableSchema schema = infer_table_schema(survey, wishes, notes);
   SetWriter writer(settings);
   for (const std::string& note : notes) writer.note(note);
   TableWriter table(writer, schema);

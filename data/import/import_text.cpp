@@ -40,7 +40,7 @@ constexpr Setting kOwnSettings[] = {
 };
 constexpr auto kSettings = with_output(kOwnSettings);
 
-TextForm form_of(const Options& settings) {
+TextFormat form_of(const Options& settings) {
   const bool bytes = settings.text("tokenizer") == "bytes";
   const std::string encoding = settings.text("encoding"), ends = settings.text("line_ends");
   const bool text = !bytes && encoding != "binary";

@@ -40,7 +40,7 @@ TensorSpec tensor_of(const Json& stored) {
 
 }  // namespace
 
-KnownSamples::KnownSamples(const Dataset& trained, const Options& settings)
+SampleSchema::SampleSchema(const Dataset& trained, const Options& settings)
     : tensors_(trained.sample().begin(), trained.sample().end()),
       size_(trained.size()),
       classes_(trained.classes()) {
@@ -50,7 +50,7 @@ KnownSamples::KnownSamples(const Dataset& trained, const Options& settings)
   if (!trained.files().empty()) files_ = {{trained.files().front().path, 0, size_}};
 }
 
-KnownSamples::KnownSamples(const std::string& text, const std::string& origin) {
+SampleSchema::SampleSchema(const std::string& text, const std::string& origin) {
   const Json stored = parse_json(text);
   try {
     for (const Json& tensor : stored.at("tensors")) tensors_.push_back(tensor_of(tensor));
@@ -66,7 +66,7 @@ KnownSamples::KnownSamples(const std::string& text, const std::string& origin) {
   }
 }
 
-std::string KnownSamples::to_text() const {
+std::string SampleSchema::to_text() const {
   Json tensors = Json::array();
   for (const TensorSpec& tensor : tensors_) tensors.push_back(json_of(tensor));
   const Json all{{"tensors", tensors}, {"input", input_},
@@ -75,13 +75,13 @@ std::string KnownSamples::to_text() const {
   return all.dump(1, ' ', false, Json::error_handler_t::replace) + "\n";
 }
 
-const TensorSpec& KnownSamples::input() const {
+const TensorSpec& SampleSchema::input() const {
   if (!is_text()) return tensors_[static_cast<std::size_t>(input_)];
   throw Error(Fault::config, "the model is a language model, trained on text",
               "use `lockstep generate` to generate text");
 }
 
-void KnownSamples::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
+void SampleSchema::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
   if (!asked_) throw Error(Fault::internal, "no samples are loaded, only their schema");
   for (std::size_t i = 0; i < tensors_.size(); ++i) {
     std::byte* place = into.tensors[i];
@@ -98,12 +98,12 @@ void KnownSamples::read(std::span<const std::int64_t> indices, SampleBuffers& in
   }
 }
 
-std::string KnownSamples::fact(std::string_view key) const {
+std::string SampleSchema::fact(std::string_view key) const {
   const auto found = facts_.find(key);
   return found == facts_.end() ? "" : found->second;
 }
 
-std::string KnownSamples::where(std::int64_t index) const {
+std::string SampleSchema::where(std::int64_t index) const {
   if (!asked_) return "sample " + std::to_string(index);
   const Origin origin = asked_->origin(index);
   if (origin.number < 0) return "'" + origin.file + "'";

@@ -14,16 +14,16 @@
 
 namespace lockstep::data {
 
-class KnownSamples final : public Dataset {
+class SampleSchema final : public Dataset {
  public:
   /// `settings` is the "data" section that `trained` was opened with.
-  KnownSamples(const Dataset& trained, const Options& settings);
+  SampleSchema(const Dataset& trained, const Options& settings);
   /// Parses the output of to_text(). Throws Fault::data, naming `origin`, for invalid text.
-  KnownSamples(const std::string& text, const std::string& origin);
+  SampleSchema(const std::string& text, const std::string& origin);
   [[nodiscard]] std::string to_text() const;
 
   /// Sets the samples to run inference on; their targets read as zeros.
-  void ask(std::shared_ptr<const NewSamples> samples) { asked_ = std::move(samples); }
+  void ask(std::shared_ptr<const UnlabelledSamples> samples) { asked_ = std::move(samples); }
   /// Whether the model was trained on text.
   [[nodiscard]] bool is_text() const noexcept { return input_ < 0; }
   /// The tensor that inference samples must provide; for super-resolution, the full-resolution field. Throws
@@ -48,7 +48,7 @@ class KnownSamples final : public Dataset {
   std::int64_t size_ = 0, classes_ = 0;
   std::map<std::string, std::string, std::less<>> facts_;
   std::vector<FileRange> files_;  ///< the first file of the dataset, for error messages
-  std::shared_ptr<const NewSamples> asked_;
+  std::shared_ptr<const UnlabelledSamples> asked_;
 };
 
 }  // namespace lockstep::data

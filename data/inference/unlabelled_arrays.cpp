@@ -79,7 +79,7 @@ bool keep(double value, Dtype dtype, std::byte* into) {
 
 /// What the stored value 1.0 of 8-bit numbers is to a model that learned from floats: of [0, 1] as in
 /// evaluations, unless its mean or deviation tells that they were of 0 to 255.
-double byte_unit(const KnownSamples& known, const Options& settings) {
+double byte_unit(const SampleSchema& known, const Options& settings) {
   if (!is_float(known.input().dtype)) return 1;
   for (const char* key : {"mean", "deviation"}) {
     const std::vector<double> given = settings.reals(key);
@@ -90,9 +90,9 @@ double byte_unit(const KnownSamples& known, const Options& settings) {
   return 255;
 }
 
-class Arrays final : public NewSamples {
+class Arrays final : public UnlabelledSamples {
  public:
-  Arrays(const std::vector<std::string>& paths, const KnownSamples& known, const NewSamplesForm& form)
+  Arrays(const std::vector<std::string>& paths, const SampleSchema& known, const UnlabelledOptions& form)
       : asked_(known.input()),
         columns_{known.files().front().path, known.fact("table")},
         factor_(std::max<std::int64_t>(1, form.settings.integer("downsample"))),
@@ -184,10 +184,11 @@ class Arrays final : public NewSamples {
     tensor.spec.grid.reset();
   }
 
-  void open(const std::string& path, const KnownSamples& known, const NewSamplesForm& form) {
+  void open(const std::string& path, const SampleSchema& known, const UnlabelledOptions& form) {
     const Hdf5File file = Hdf5File::open(path);
     const ChosenSplit split = choose_evaluation_split({path}, form.split, "/");
-    const SplitPlace place = find_split(file, split.name).value_or(SplitPlace{.group = "/", .tensors = {}});
+    const SplitLocation place =
+        find_split(file, split.name).value_or(SplitLocation{.group = "/", .tensors = {}});
     require_same_columns({path, SplitPart{file, place.group, {}, {}, {}}.fact("table")}, columns_);
     auto tensors = open_tensors(file, place, {asked_.name, ""}, cache_).tensors;
     StoredTensor tensor = std::move(tensors[choose(tensors, path)]);
@@ -206,7 +207,7 @@ class Arrays final : public NewSamples {
                   fmt::format("samples of {} have shape {}, but the model was trained on {}", tensor.where,
                               tensor.spec.shape.text(), asked_.shape.text()),
                   "reshape or resize the samples to the training shape");
-    if (const std::string note = other_units(tensor.where, tensor.spec.units, asked_.units); !note.empty())
+    if (const std::string note = units_mismatch(tensor.where, tensor.spec.units, asked_.units); !note.empty())
       notes_.push_back(note);
     if (tensor.spec.dtype == Dtype::u8 && byte_unit_ > 1)
       notes_.push_back(
@@ -220,7 +221,7 @@ class Arrays final : public NewSamples {
   }
 
   TensorSpec asked_;
-  StatedFact columns_;
+  FileMetadata columns_;
   std::int64_t factor_;
   double byte_unit_;
   BlockCache cache_;
@@ -231,8 +232,9 @@ class Arrays final : public NewSamples {
 
 }  // namespace
 
-std::shared_ptr<const NewSamples> new_arrays(const std::vector<std::string>& paths, const KnownSamples& known,
-                                             const NewSamplesForm& form) {
+std::shared_ptr<const UnlabelledSamples> open_unlabelled_arrays(const std::vector<std::string>& paths,
+                                                                const SampleSchema& known,
+                                                                const UnlabelledOptions& form) {
   return std::make_shared<Arrays>(paths, known, form);
 }
 

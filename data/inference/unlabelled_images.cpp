@@ -19,7 +19,7 @@ constexpr std::size_t kComparedImages = 8;  ///< enough to detect files of anoth
 /// [height, width] is one channel.
 Shape planes_of(const Shape& shape) { return shape.rank() == 2 ? Shape{1, shape[0], shape[1]} : shape; }
 
-bool is_square_picture(const KnownSamples& known) {
+bool is_square_picture(const SampleSchema& known) {
   const TensorSpec& input = known.input();
   // The scale of floats is known only if the image importer, which sets "background", wrote them.
   const bool pixels = input.dtype == Dtype::u8 || input.dtype == Dtype::u16 ||
@@ -29,13 +29,13 @@ bool is_square_picture(const KnownSamples& known) {
   return planes[1] == planes[2] && (planes[0] == 1 || planes[0] == 3);
 }
 
-class Pictures final : public NewSamples {
+class Pictures final : public UnlabelledSamples {
  public:
-  Pictures(const std::vector<std::string>& paths, const KnownSamples& known)
+  Pictures(const std::vector<std::string>& paths, const SampleSchema& known)
       : planes_(planes_of(known.input().shape)),
         background_(known.fact("background") == "white" ? 255 : 0),
         dtype_(known.input().dtype) {
-    LeftOut left_out;
+    SkippedFiles left_out;
     for (const std::string& path : paths) {
       if (!std::filesystem::is_directory(path)) {
         files_.push_back(path);
@@ -78,8 +78,9 @@ class Pictures final : public NewSamples {
 
 }  // namespace
 
-std::shared_ptr<const NewSamples> new_pictures(const std::vector<std::string>& paths,
-                                               const KnownSamples& known, const NewSamplesForm&) {
+std::shared_ptr<const UnlabelledSamples> open_unlabelled_images(const std::vector<std::string>& paths,
+                                                                const SampleSchema& known,
+                                                                const UnlabelledOptions&) {
   const TensorSpec& input = known.input();
   if (is_square_picture(known)) return std::make_shared<Pictures>(paths, known);
   throw Error(

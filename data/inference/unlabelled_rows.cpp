@@ -7,9 +7,9 @@
 namespace lockstep::data {
 namespace {
 
-class Rows final : public NewSamples {
+class Rows final : public UnlabelledSamples {
  public:
-  Rows(const std::vector<std::string>& paths, const KnownSamples& known, const NewSamplesForm& form)
+  Rows(const std::vector<std::string>& paths, const SampleSchema& known, const UnlabelledOptions& form)
       : schema_(TableSchema::from_text(known.fact("table"), known.files().front().path)),
         width_(static_cast<std::size_t>(schema_.features())) {
     for (const std::string& path : paths) add(path, form);
@@ -30,7 +30,7 @@ class Rows final : public NewSamples {
   [[nodiscard]] std::vector<std::string> notes() const override { return notes_; }
 
  private:
-  void add(const std::string& path, const NewSamplesForm& form) {
+  void add(const std::string& path, const UnlabelledOptions& form) {
     std::vector<std::string> wanted;
     if (schema_.named)
       for (const TableColumn& column : schema_.inputs) wanted.push_back(column.name);
@@ -60,8 +60,9 @@ class Rows final : public NewSamples {
 
 }  // namespace
 
-std::shared_ptr<const NewSamples> new_rows(const std::vector<std::string>& paths, const KnownSamples& known,
-                                           const NewSamplesForm& form) {
+std::shared_ptr<const UnlabelledSamples> open_unlabelled_rows(const std::vector<std::string>& paths,
+                                                              const SampleSchema& known,
+                                                              const UnlabelledOptions& form) {
   return std::make_shared<Rows>(paths, known, form);
 }
 

@@ -19,16 +19,17 @@ bool is_hdf5(const std::string& path) {
 
 }  // namespace
 
-std::shared_ptr<const NewSamples> open_new_samples(const std::vector<std::string>& paths,
-                                                   const KnownSamples& known, const NewSamplesForm& form) {
+std::shared_ptr<const UnlabelledSamples> open_unlabelled_samples(const std::vector<std::string>& paths,
+                                                                 const SampleSchema& known,
+                                                                 const UnlabelledOptions& form) {
   std::error_code unknown;
   for (const std::string& path : paths) {
     if (!std::filesystem::exists(path, unknown))
       throw Error(Fault::data, "there is no file '" + path + "'", "check the path and the working directory");
   }
-  const auto open = is_hdf5(paths.front()) || is_numpy_file(paths.front()) ? new_arrays
-                    : known.fact("table").empty()                          ? new_pictures
-                                                                           : new_rows;
+  const auto open = is_hdf5(paths.front()) || is_numpy_file(paths.front()) ? open_unlabelled_arrays
+                    : known.fact("table").empty()                          ? open_unlabelled_images
+                                                                           : open_unlabelled_rows;
   auto samples = open(paths, known, form);
   if (samples->size() > 0) return samples;
   throw Error(Fault::data, "'" + paths.front() + "' contains no samples", "check that it is the right file");

@@ -14,7 +14,7 @@
 
 namespace lockstep::data {
 
-class KnownSamples;
+class SampleSchema;
 
 /// The location of a sample.
 struct Origin {
@@ -22,11 +22,11 @@ struct Origin {
   std::int64_t number = -1;  ///< position in the file (see numbered_by()); -1: the file is the sample
 };
 
-class NewSamples {
+class UnlabelledSamples {
  public:
-  virtual ~NewSamples() = default;
+  virtual ~UnlabelledSamples() = default;
   [[nodiscard]] virtual std::int64_t size() const noexcept = 0;
-  /// Writes one input in the format of KnownSamples::input(). Thread-safe. Throws Fault::data naming the
+  /// Writes one input in the format of SampleSchema::input(). Thread-safe. Throws Fault::data naming the
   /// sample.
   virtual void read(std::int64_t index, std::byte* into) const = 0;
   [[nodiscard]] virtual Origin origin(std::int64_t index) const = 0;
@@ -38,30 +38,26 @@ class NewSamples {
 };
 
 /// User options for reading the files.
-struct NewSamplesForm {
+struct UnlabelledOptions {
   Options settings;                ///< "data" section of the training config
   std::string split = "test";      ///< for HDF5 files that have splits
   std::string encoding = "auto";   ///< for tables; see TextFile
-  std::string delimiter = "auto";  ///< see TableForm
-  std::string decimal = "auto";    ///< see TableForm
+  std::string delimiter = "auto";  ///< see TableFormat
+  std::string decimal = "auto";    ///< see TableFormat
 };
 
 /// Opens one or more files or directories of the same kind: tables if the model was trained on a table,
 /// otherwise images. HDF5 files are always accepted. Throws Fault::data naming a file that does not match the
 /// training data.
-[[nodiscard]] std::shared_ptr<const NewSamples> open_new_samples(const std::vector<std::string>& paths,
-                                                                 const KnownSamples& known,
-                                                                 const NewSamplesForm& form);
+[[nodiscard]] std::shared_ptr<const UnlabelledSamples> open_unlabelled_samples(
+    const std::vector<std::string>& paths, const SampleSchema& known, const UnlabelledOptions& form);
 
 /// One reader per input format, each in its own source file.
-[[nodiscard]] std::shared_ptr<const NewSamples> new_pictures(const std::vector<std::string>& paths,
-                                                             const KnownSamples& known,
-                                                             const NewSamplesForm& form);
-[[nodiscard]] std::shared_ptr<const NewSamples> new_arrays(const std::vector<std::string>& paths,
-                                                           const KnownSamples& known,
-                                                           const NewSamplesForm& form);
-[[nodiscard]] std::shared_ptr<const NewSamples> new_rows(const std::vector<std::string>& paths,
-                                                         const KnownSamples& known,
-                                                         const NewSamplesForm& form);
+[[nodiscard]] std::shared_ptr<const UnlabelledSamples> open_unlabelled_images(
+    const std::vector<std::string>& paths, const SampleSchema& known, const UnlabelledOptions& form);
+[[nodiscard]] std::shared_ptr<const UnlabelledSamples> open_unlabelled_arrays(
+    const std::vector<std::string>& paths, const SampleSchema& known, const UnlabelledOptions& form);
+[[nodiscard]] std::shared_ptr<const UnlabelledSamples> open_unlabelled_rows(
+    const std::vector<std::string>& paths, const SampleSchema& known, const UnlabelledOptions& form);
 
 }  // namespace lockstep::data

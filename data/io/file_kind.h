@@ -7,7 +7,7 @@ namespace lockstep::data {
 
 struct FileKind {
   std::string_view name;  ///< "a zip archive (.npz, .pt, .docx)"; empty if not recognised
-  std::string_view cure;
+  std::string_view hint;
 };
 
 [[nodiscard]] FileKind kind_of(std::string_view first_bytes);

@@ -14,7 +14,7 @@ using namespace std::string_view_literals;
 struct Format {
   std::string_view begins;  ///< the first bytes of such files
   const char* name;
-  const char* cure;  ///< {0} is the file, {1} what to call the new one
+  const char* hint;  ///< {0} is the file, {1} what to call the new one
 };
 
 constexpr Format kFormats[] = {
@@ -52,11 +52,11 @@ Error not_hdf5(const std::string& path) {
   }
   std::string start(16, '\0');
   std::ifstream(path, std::ios::binary).read(start.data(), static_cast<std::streamsize>(start.size()));
-  for (const auto& [begins, name, cure] : kFormats) {
+  for (const auto& [begins, name, hint] : kFormats) {
     if (!start.starts_with(begins)) continue;
     const std::string converted = std::filesystem::path(path).stem().string() + "-new";
     return {Fault::data, fmt::format("'{}' is {}, not HDF5", path, name),
-            fmt::format(fmt::runtime(cure), path, converted)};
+            fmt::format(fmt::runtime(hint), path, converted)};
   }
   return {Fault::data, fmt::format("'{}' is not an HDF5 file", path),
           "convert other formats with `lockstep data import`; if the file was downloaded, check that it is "

@@ -108,7 +108,7 @@ void TextFile::detect(const std::string& encoding) {
   const std::string_view start = as_characters(block_);
   if (const FileKind kind = non_text_kind(start); !kind.name.empty()) {
     throw Error(Fault::data, fmt::format("'{}' is {}, not a text file", path(), kind.name),
-                std::string(kind.cure));
+                std::string(kind.hint));
   }
   for (const auto& [bytes, name] : kMarks) {
     if (!start.starts_with(bytes)) continue;

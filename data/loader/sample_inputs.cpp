@@ -6,7 +6,7 @@
 
 namespace lockstep::data {
 
-std::vector<float> spread_inputs(const Dataset& dataset, const Options& settings, std::int64_t count) {
+std::vector<float> evenly_spaced_inputs(const Dataset& dataset, const Options& settings, std::int64_t count) {
   const auto assembler = make_assembler(dataset, settings, {.train = false});
   const LoaderSpec spec = assembler->spec();
   Pick pick{.samples = {}, .rows = std::min(count, spec.samples)};

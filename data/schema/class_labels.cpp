@@ -19,7 +19,7 @@ constexpr std::int64_t kLookedAt = 1 << 16;  ///< numbers that tell whether all 
 
 class ClassReader final : public RowReader {
  public:
-  ClassReader(StoredTensor& tensor, LabelForm form)
+  ClassReader(StoredTensor& tensor, LabelEncoding form)
       : stored_(std::move(tensor.reader)),
         spec_(tensor.spec),
         samples_per_row_(tensor.samples_per_row),
@@ -112,7 +112,7 @@ class ClassReader final : public RowReader {
   std::int64_t samples_per_row_;
   std::string where_;
   std::map<std::int64_t, std::string> names_;
-  LabelForm form_;
+  LabelEncoding form_;
 };
 
 class FloatReader final : public RowReader {
@@ -157,7 +157,7 @@ bool is_black_and_white(const StoredTensor& tensor, std::int64_t row, double& wh
 
 }  // namespace
 
-void read_as_classes(StoredTensor& tensor, const LabelForm& form) {
+void read_as_classes(StoredTensor& tensor, const LabelEncoding& form) {
   tensor.reader = std::make_unique<ClassReader>(tensor, form);
   tensor.spec = {tensor.spec.name, Dtype::i32, form.shape};
 }
@@ -167,7 +167,7 @@ void read_as_numbers(StoredTensor& tensor) {
   tensor.spec.dtype = Dtype::f32;
 }
 
-bool looks_whole(const StoredTensor& tensor) {
+bool looks_integer(const StoredTensor& tensor) {
   return std::ranges::all_of(first_numbers(tensor),
                              [](double value) { return std::nearbyint(value) == value; });
 }
@@ -183,7 +183,7 @@ bool looks_one_hot(const StoredTensor& tensor) {
   return tensor.spec.shape.rank() == 1 && each > 1;
 }
 
-std::int64_t white_of_masks(std::span<StoredTensor* const> files) {
+std::int64_t mask_foreground_value(std::span<StoredTensor* const> files) {
   constexpr std::int64_t kPixels = 1 << 24;
   std::int64_t rows = 0;
   for (const StoredTensor* file : files) rows += file->rows;

@@ -21,7 +21,7 @@ inline constexpr std::int64_t kNoClass = -1;
 }
 
 /// The mapping from stored labels to class indices.
-struct LabelForm {
+struct LabelEncoding {
   Shape shape;                                   ///< label shape per sample: [] or [height, width]
   std::int64_t one_hot = 0;                      ///< length of a one-hot vector; 0: not one-hot
   std::int64_t stride = 1;                       ///< between the elements of a one-hot vector
@@ -33,18 +33,18 @@ struct LabelForm {
 
 /// Converts the tensor to i32 class indices, preserving missing values. Reading throws Fault::data, naming
 /// the HDF5 dataset and row, for an invalid label such as 0.5 or a one-hot row with two ones.
-void read_as_classes(StoredTensor& tensor, const LabelForm& form);
+void read_as_classes(StoredTensor& tensor, const LabelEncoding& form);
 
 /// Converts integer targets to f32 for regression.
 void read_as_numbers(StoredTensor& tensor);
 
 /// Whether the first samples contain only integers, or only one-hot vectors.
-[[nodiscard]] bool looks_whole(const StoredTensor& tensor);
+[[nodiscard]] bool looks_integer(const StoredTensor& tensor);
 [[nodiscard]] bool looks_one_hot(const StoredTensor& tensor);
 
 /// 255 or 65535 if masks hold only 0 and that value; otherwise 0. Reads evenly spaced masks of all files,
 /// about 16 million pixels, and more only while all of them are 0.
-[[nodiscard]] std::int64_t white_of_masks(std::span<StoredTensor* const> files);
+[[nodiscard]] std::int64_t mask_foreground_value(std::span<StoredTensor* const> files);
 
 /// The class of every sample of a tensor with one label each.
 [[nodiscard]] std::vector<std::int32_t> labels_of(const StoredTensor& tensor);

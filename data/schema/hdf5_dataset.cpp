@@ -46,7 +46,7 @@ std::int64_t class_count(const std::string& text, const std::string& path) {
               "set data.classes, or write the attribute as an integer");
 }
 
-SplitPart open_part(const Hdf5File& file, const SplitPlace& place, const std::string& split,
+SplitPart open_part(const Hdf5File& file, const SplitLocation& place, const std::string& split,
                     const WantedTensors& wanted, BlockCache& cache) {
   SplitTensors found = open_tensors(file, place, wanted, cache);
   if (found.tensors.empty()) {

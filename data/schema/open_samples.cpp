@@ -104,8 +104,8 @@ std::int64_t stated_by(const std::vector<SplitPart>& parts) {
   return classes;
 }
 
-TargetAnswer read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const ReadingOptions& how,
-                        SetAlignment& alignment) {
+TargetInfo read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const ReadingOptions& how,
+                      SetAlignment& alignment) {
   const Options& settings = how.settings;
   std::vector<StoredTensor*> targets;
   for (SplitPart& part : parts) {
@@ -120,15 +120,15 @@ TargetAnswer read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const R
     alignment.add(*input, *target);
     targets.push_back(target);
   }
-  TargetQuestion question{.kind = how.targets,
-                          .classes = std::max(settings.integer("classes"), stated_by(parts)),
-                          .ignored = settings.integer("ignore_label"),
-                          .first = settings.integer("first_label"),
-                          .input = find(parts.front(), pair.input)->spec.shape};
+  TargetRequest question{.kind = how.targets,
+                         .classes = std::max(settings.integer("classes"), stated_by(parts)),
+                         .ignored = settings.integer("ignore_label"),
+                         .first = settings.integer("first_label"),
+                         .input = find(parts.front(), pair.input)->spec.shape};
   if (how.trained != nullptr) question.trained_classes = how.trained->classes();
   std::istringstream names(how.trained == nullptr ? "" : how.trained->fact("class_names"));
   for (std::string name; std::getline(names, name);) question.names.push_back(name);
-  TargetAnswer answer = read_targets(targets, question);
+  TargetInfo answer = read_targets(targets, question);
   if (answer.count == 0) answer.count = stated_by(parts);
   return answer;
 }
@@ -170,7 +170,7 @@ std::int64_t state_ignored(Hdf5Samples& set, const Options& settings) {
 }
 
 /// States how many classes there are, and checks that no label lies outside.
-void decide_classes(Hdf5Samples& set, const TargetAnswer& answer, int target, const ReadingOptions& how) {
+void decide_classes(Hdf5Samples& set, const TargetInfo& answer, int target, const ReadingOptions& how) {
   const Options& settings = how.settings;
   const std::int64_t ignored = state_ignored(set, settings);
   std::int64_t classes = answer.count;
@@ -214,7 +214,7 @@ void keep_normalisation(Hdf5Samples& set, const Dataset& trained) {
 }
 
 /// A fact of what a model learned from, or else of the first file, with the path that states it.
-StatedFact learned_fact(const char* key, const std::vector<SplitPart>& parts, const Dataset* trained) {
+FileMetadata learned_fact(const char* key, const std::vector<SplitPart>& parts, const Dataset* trained) {
   if (trained != nullptr && !trained->files().empty() && !trained->fact(key).empty())
     return {trained->files().front().path, trained->fact(key)};
   return {parts.front().file.path(), parts.front().fact(key)};
@@ -222,8 +222,8 @@ StatedFact learned_fact(const char* key, const std::vector<SplitPart>& parts, co
 
 /// Files of one set, and what a model learned from, are in the same tokens and columns.
 void check_meaning(const std::vector<SplitPart>& parts, const Dataset* trained) {
-  const StatedFact tokens = learned_fact("tokenizer", parts, trained);
-  const StatedFact columns = learned_fact("table", parts, trained);
+  const FileMetadata tokens = learned_fact("tokenizer", parts, trained);
+  const FileMetadata columns = learned_fact("table", parts, trained);
   for (const SplitPart& part : parts) {
     require_same_tokens({part.file.path(), part.fact("tokenizer")}, tokens);
     require_same_columns({part.file.path(), part.fact("table")}, columns);
@@ -234,13 +234,13 @@ void compare_units(Hdf5Samples& set, const Dataset& trained) {
   for (const TensorSpec& tensor : set.sample()) {
     for (const TensorSpec& learned : trained.sample())
       if (tensor.name == learned.name)
-        set.note(other_units(fmt::format("'{}' of '{}'", tensor.name, set.files().front().path), tensor.units,
-                             learned.units));
+        set.note(units_mismatch(fmt::format("'{}' of '{}'", tensor.name, set.files().front().path),
+                                tensor.units, learned.units));
   }
 }
 
 /// What needs all parts at once: normalisation and classes.
-void settle(Hdf5Samples& set, const std::optional<Pair>& pair, const TargetAnswer& answer,
+void settle(Hdf5Samples& set, const std::optional<Pair>& pair, const TargetInfo& answer,
             const ReadingOptions& how) {
   if (how.trained != nullptr) {
     keep_normalisation(set, *how.trained);
@@ -292,7 +292,7 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   join_halves(parts, notes);
   check_meaning(parts, how.trained);
   const auto pair = find_pair(parts.front(), settings);
-  TargetAnswer answer;
+  TargetInfo answer;
   SetAlignment alignment(how);
   if (pair) {
     answer = read_pairs(parts, *pair, how, alignment);

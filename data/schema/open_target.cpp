@@ -63,7 +63,7 @@ StoredTensor open_target(const Hdf5File& file, const std::string& path, const st
   return tensor;
 }
 
-void turn_table(StoredTensor& tensor) {
+void transpose_table(StoredTensor& tensor) {
   const std::size_t element = size_of(tensor.spec.dtype);
   const auto rows = static_cast<std::size_t>(tensor.rows),
              columns = static_cast<std::size_t>(tensor.spec.shape[0]);

@@ -18,13 +18,13 @@ namespace {
 using Names = std::vector<std::string>;
 
 /// Floats are classes when the loss, the name or a stated number of classes says so.
-bool are_classes(const StoredTensor& target, const TargetQuestion& question) {
+bool are_classes(const StoredTensor& target, const TargetRequest& question) {
   const TensorSpec& spec = target.spec;
   if (question.kind != Targets::any) return question.kind == Targets::classes;
   const bool stated = question.classes > 0 || question.first != 0;
   if (!is_float(spec.dtype) || is_class_name(spec.name) || stated) return true;
   if (looks_one_hot(target)) return true;
-  if (!looks_whole(target)) return false;
+  if (!looks_integer(target)) return false;
   throw Error(
       Fault::config,
       fmt::format("{} contains integers stored as floats, which could be class labels or regression targets",
@@ -72,11 +72,11 @@ std::map<std::int64_t, std::int64_t> numbers_by_name(const StoredTensor& file, c
 }
 
 /// Shape and code of labels: one a sample, or one a pixel of the input.
-LabelForm form_of(const Shape& stored, const TargetQuestion& question) {
-  LabelForm form{.shape = stored,
-                 .first = question.first,
-                 .ignored = question.ignored,
-                 .ignored_as = ignored_class(question.first, question.ignored)};
+LabelEncoding form_of(const Shape& stored, const TargetRequest& question) {
+  LabelEncoding form{.shape = stored,
+                     .first = question.first,
+                     .ignored = question.ignored,
+                     .ignored_as = ignored_class(question.first, question.ignored)};
   std::vector<std::int64_t> wide;
   std::ranges::copy_if(stored.extents(), std::back_inserter(wide),
                        [](std::int64_t each) { return each != 1; });
@@ -111,9 +111,9 @@ void check_matchable(std::span<StoredTensor* const> files) {
 }
 
 /// The form of each file's labels, for the same classes in all.
-std::vector<LabelForm> forms_of(std::span<StoredTensor* const> files, const TargetQuestion& question,
-                                const Names& names) {
-  std::vector<LabelForm> forms;
+std::vector<LabelEncoding> forms_of(std::span<StoredTensor* const> files, const TargetRequest& question,
+                                    const Names& names) {
+  std::vector<LabelEncoding> forms;
   for (StoredTensor* file : files) {
     if (file->matlab) order_axes(*file, "auto");
     forms.push_back(form_of(file->spec.shape, question));
@@ -124,13 +124,13 @@ std::vector<LabelForm> forms_of(std::span<StoredTensor* const> files, const Targ
 }
 
 /// Makes white the class 1 of black-and-white masks. Returns whether it did.
-bool map_white(std::span<StoredTensor* const> files, const TargetQuestion& question,
-               std::vector<LabelForm>& forms, TargetAnswer& answer) {
+bool map_white(std::span<StoredTensor* const> files, const TargetRequest& question,
+               std::vector<LabelEncoding>& forms, TargetInfo& answer) {
   const std::int64_t classes = question.trained_classes > 0 ? question.trained_classes : question.classes;
-  const LabelForm& form = forms.front();
+  const LabelEncoding& form = forms.front();
   if (form.shape.rank() < 2 || form.one_hot > 0 || form.first != 0 || (classes != 0 && classes != 2))
     return false;
-  const std::int64_t white = white_of_masks(files);
+  const std::int64_t white = mask_foreground_value(files);
   if (white == 0 || files.front()->names.contains(white)) return false;
   const std::string found =
       fmt::format("the masks '{}' contain only 0 and {}", files.front()->spec.name, white);
@@ -140,7 +140,7 @@ bool map_white(std::span<StoredTensor* const> files, const TargetQuestion& quest
     throw Error(Fault::config, answer.note,
                 "remove data.ignore_label to train background and object as two classes");
   }
-  for (LabelForm& each : forms) {
+  for (LabelEncoding& each : forms) {
     const auto class_of = [&](std::int64_t label) {
       return each.numbers.contains(label) ? each.numbers.at(label) : label;
     };
@@ -161,13 +161,13 @@ void read_all_as_numbers(std::span<StoredTensor* const> files) {
 
 }  // namespace
 
-TargetAnswer read_targets(std::span<StoredTensor* const> files, const TargetQuestion& question) {
+TargetInfo read_targets(std::span<StoredTensor* const> files, const TargetRequest& question) {
   if (question.kind == Targets::numbers) read_all_as_numbers(files);
   if (question.kind == Targets::numbers || !are_classes(*files.front(), question)) return {};
-  TargetAnswer answer{.classes = true, .names = question.names.empty() ? united(files) : question.names};
+  TargetInfo answer{.classes = true, .names = question.names.empty() ? united(files) : question.names};
   auto forms = forms_of(files, question, answer.names);
   const bool renumbered =
-      std::ranges::any_of(forms, [](const LabelForm& form) { return !form.numbers.empty(); });
+      std::ranges::any_of(forms, [](const LabelEncoding& form) { return !form.numbers.empty(); });
   const bool binary = map_white(files, question, forms, answer);
   const bool one_hot = forms.front().one_hot > 0, shifted = forms.front().first != 0;
   const bool unlike = std::ranges::any_of(files, [&](const StoredTensor* file) {

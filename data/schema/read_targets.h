@@ -13,7 +13,7 @@
 namespace lockstep::data {
 
 /// What is known before the targets are read.
-struct TargetQuestion {
+struct TargetRequest {
   Targets kind = Targets::any;
   std::int64_t classes = 0;          ///< from the settings or the files; 0: unspecified
   std::int64_t ignored = 0;          ///< stored label to ignore
@@ -23,7 +23,7 @@ struct TargetQuestion {
   std::int64_t trained_classes = 0;  ///< class count of the trained model; 0 for training data
 };
 
-struct TargetAnswer {
+struct TargetInfo {
   bool classes = false;            ///< the targets are now class indices
   std::int64_t count = 0;          ///< number of classes, if the encoding implies it
   std::int64_t first = 0;          ///< stored label of the first class
@@ -33,6 +33,6 @@ struct TargetAnswer {
 
 /// Wraps the readers of `files` (one tensor per file) to produce the requested target type. Throws
 /// Fault::config if integers stored as floats could be either class labels or regression targets.
-[[nodiscard]] TargetAnswer read_targets(std::span<StoredTensor* const> files, const TargetQuestion& question);
+[[nodiscard]] TargetInfo read_targets(std::span<StoredTensor* const> files, const TargetRequest& question);
 
 }  // namespace lockstep::data

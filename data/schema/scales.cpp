@@ -88,7 +88,7 @@ std::string list_of(const std::vector<double>& numbers) {
 
 }  // namespace
 
-bool are_numbers_to_predict(const TensorSpec& tensor) {
+bool is_regression_target(const TensorSpec& tensor) {
   return (tensor.dtype == Dtype::f32 || tensor.dtype == Dtype::f64) && is_target_name(tensor.name);
 }
 

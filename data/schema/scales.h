@@ -12,7 +12,7 @@ namespace lockstep::data {
 inline constexpr const char* kNormaliseTarget = "normalise_target";
 
 /// Whether this is a float tensor with a common target name.
-[[nodiscard]] bool are_numbers_to_predict(const TensorSpec& tensor);
+[[nodiscard]] bool is_regression_target(const TensorSpec& tensor);
 
 /// Adds a note, with suggested settings, on unnormalised inputs that range from 0 to 255 or are far from unit
 /// scale.

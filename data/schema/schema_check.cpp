@@ -47,7 +47,7 @@ std::string plain_units(std::string text) {
   return fmt::format("{}", fmt::join(factors, " "));
 }
 
-bool say_the_same(const StatedFact& file, const StatedFact& learned) {
+bool say_the_same(const FileMetadata& file, const FileMetadata& learned) {
   return file.text.empty() || learned.text.empty() || file.text == learned.text;
 }
 
@@ -59,7 +59,7 @@ std::vector<std::string> lines_of(const std::string& text) {
 }
 
 /// What each number of a row means: those that are fed, and a target of numbers. Classes have names.
-std::vector<std::string> meanings_of(const StatedFact& stated) {
+std::vector<std::string> meanings_of(const FileMetadata& stated) {
   TableSchema schema = TableSchema::from_text(stated.text, stated.path);
   if (!schema.classifies()) schema.inputs.push_back(schema.target);
   std::vector<std::string> all;
@@ -80,7 +80,7 @@ bool are_same_units(const std::string& one, const std::string& other) {
   return one == other || plain_units(one) == plain_units(other);
 }
 
-std::string other_tokens(const StatedFact& file, const StatedFact& learned) {
+std::string vocabulary_mismatch(const FileMetadata& file, const FileMetadata& learned) {
   if (say_the_same(file, learned)) return {};
   const auto here = tokenizer_from_text(file.text), there = tokenizer_from_text(learned.text);
   const std::int64_t common = std::min(here->vocabulary_size(), there->vocabulary_size());
@@ -93,7 +93,7 @@ std::string other_tokens(const StatedFact& file, const StatedFact& learned) {
   return {};
 }
 
-std::string other_columns(const StatedFact& file, const StatedFact& learned) {
+std::string columns_mismatch(const FileMetadata& file, const FileMetadata& learned) {
   if (say_the_same(file, learned)) return {};
   std::vector<std::string> here = meanings_of(file), there = meanings_of(learned);
   here.resize(std::max(here.size(), there.size()), "nothing");
@@ -104,7 +104,7 @@ std::string other_columns(const StatedFact& file, const StatedFact& learned) {
                      learned.path, own - here.begin() + 1, *own, *known);
 }
 
-std::string other_classes(const StatedFact& file, const StatedFact& learned) {
+std::string classes_mismatch(const FileMetadata& file, const FileMetadata& learned) {
   if (say_the_same(file, learned)) return {};
   const std::vector<std::string> here = lines_of(file.text), there = lines_of(learned.text);
   const auto [own, known] = std::ranges::mismatch(here, there);
@@ -113,8 +113,8 @@ std::string other_classes(const StatedFact& file, const StatedFact& learned) {
                      learned.path, own - here.begin(), excerpt(*own), excerpt(*known));
 }
 
-void require_same_tokens(const StatedFact& file, const StatedFact& learned) {
-  const std::string difference = other_tokens(file, learned);
+void require_same_tokens(const FileMetadata& file, const FileMetadata& learned) {
+  const std::string difference = vocabulary_mismatch(file, learned);
   if (difference.empty()) return;
   const std::string kind(tokenizer_from_text(learned.text)->kind());
   throw Error(Fault::data, difference,
@@ -123,15 +123,15 @@ void require_same_tokens(const StatedFact& file, const StatedFact& learned) {
                                    : fmt::format("import the text with the same tokenizer, '{}'", kind));
 }
 
-void require_same_columns(const StatedFact& file, const StatedFact& learned) {
-  const std::string difference = other_columns(file, learned);
+void require_same_columns(const FileMetadata& file, const FileMetadata& learned) {
+  const std::string difference = columns_mismatch(file, learned);
   if (difference.empty()) return;
   throw Error(Fault::data, difference,
               "for inference, pass the CSV file to `lockstep predict`, which reuses the training encoding; "
               "to train on several CSV files, import them together");
 }
 
-std::string other_units(const std::string& where, const std::string& units, const std::string& learned) {
+std::string units_mismatch(const std::string& where, const std::string& units, const std::string& learned) {
   if (units.empty() || learned.empty() || are_same_units(units, learned)) return {};
   return fmt::format(
       "{} has units '{}', but the model was trained on '{}': convert the values unless the units are "

@@ -6,7 +6,7 @@
 namespace lockstep::data {
 
 /// A metadata value of a file, as text; empty if absent.
-struct StatedFact {
+struct FileMetadata {
   std::string path, text;
 };
 
@@ -14,19 +14,19 @@ struct StatedFact {
 /// encoding) or "class_names". Returns a message with both files and the first index that differs; empty if
 /// they match or either value is absent. A different class count implies a different model and is not
 /// reported.
-[[nodiscard]] std::string other_tokens(const StatedFact& file, const StatedFact& learned);
-[[nodiscard]] std::string other_columns(const StatedFact& file, const StatedFact& learned);
-[[nodiscard]] std::string other_classes(const StatedFact& file, const StatedFact& learned);
+[[nodiscard]] std::string vocabulary_mismatch(const FileMetadata& file, const FileMetadata& learned);
+[[nodiscard]] std::string columns_mismatch(const FileMetadata& file, const FileMetadata& learned);
+[[nodiscard]] std::string classes_mismatch(const FileMetadata& file, const FileMetadata& learned);
 
 /// Throw that message as Fault::data.
-void require_same_tokens(const StatedFact& file, const StatedFact& learned);
-void require_same_columns(const StatedFact& file, const StatedFact& learned);
+void require_same_tokens(const FileMetadata& file, const FileMetadata& learned);
+void require_same_columns(const FileMetadata& file, const FileMetadata& learned);
 
 /// Whether two strings denote the same unit: "m s-1", "m s**-1" and "m/s", or "K" and "kelvin".
 [[nodiscard]] bool are_same_units(const std::string& one, const std::string& other);
 
 /// A message if both units are specified and differ; otherwise empty. `where` identifies the tensor.
-[[nodiscard]] std::string other_units(const std::string& where, const std::string& units,
-                                      const std::string& learned);
+[[nodiscard]] std::string units_mismatch(const std::string& where, const std::string& units,
+                                         const std::string& learned);
 
 }  // namespace lockstep::data

@@ -18,15 +18,15 @@ std::string inside(const std::string& group, const std::string& name) {
   return group.ends_with('/') ? group + name : group + "/" + name;
 }
 
-SplitPlace group_place(const Hdf5File& file, const std::string& group) {
-  SplitPlace place{group, {}};
+SplitLocation group_place(const Hdf5File& file, const std::string& group) {
+  SplitLocation place{group, {}};
   for (const auto& name : sample_datasets(file, group)) place.tensors.push_back({inside(group, name), name});
   return place;
 }
 
 /// "x_train" names a split only when the rest is a name of inputs or targets: "latest" does not.
 SplitKind split_of_tensor(const std::string& name) {
-  const auto parts = take_apart(name);
+  const auto parts = parse_tensor_name(name);
   return is_sample_name(parts.tensor) ? parts.kind : SplitKind::none;
 }
 
@@ -65,7 +65,7 @@ std::string group_path(const std::string& split) {
 
 }  // namespace
 
-std::optional<SplitPlace> find_split(const Hdf5File& file, const std::string& name) {
+std::optional<SplitLocation> find_split(const Hdf5File& file, const std::string& name) {
   if (const auto group = group_path(name); file.has_group(group)) return group_place(file, group);
   const SplitKind kind = split_kind(name);
   const auto datasets = file.datasets();
@@ -73,15 +73,16 @@ std::optional<SplitPlace> find_split(const Hdf5File& file, const std::string& na
   for (const auto& each : datasets) {
     const bool named =
         "/" + each == group_path(name) || (kind != SplitKind::none && split_kind(each) == kind);
-    if (named && !file.has_dataset("/" + each)) return SplitPlace{"/", {{"/" + each, each}}};
+    if (named && !file.has_dataset("/" + each)) return SplitLocation{"/", {{"/" + each, each}}};
   }
   if (kind == SplitKind::none) return {};
   for (const auto& group : file.groups()) {
     if (split_kind(group) == kind) return group_place(file, "/" + group);
   }
-  SplitPlace place{"/", {}};
+  SplitLocation place{"/", {}};
   for (const auto& tensor : datasets) {
-    if (split_of_tensor(tensor) == kind) place.tensors.push_back({"/" + tensor, take_apart(tensor).tensor});
+    if (split_of_tensor(tensor) == kind)
+      place.tensors.push_back({"/" + tensor, parse_tensor_name(tensor).tensor});
   }
   if (place.tensors.empty()) return {};
   return place;

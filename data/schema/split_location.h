@@ -16,13 +16,13 @@ struct PlacedTensor {
   std::string name;  ///< "image", "x"
 };
 
-struct SplitPlace {
+struct SplitLocation {
   std::string group;  ///< its attributes are the metadata of the split
   std::vector<PlacedTensor> tensors;
 };
 
 /// The split called `name`; "/" and "" mean the root group. nullopt if the file has no such split.
-[[nodiscard]] std::optional<SplitPlace> find_split(const Hdf5File& file, const std::string& name);
+[[nodiscard]] std::optional<SplitLocation> find_split(const Hdf5File& file, const std::string& name);
 
 /// Whether any of the files, paths or globs, has the split.
 [[nodiscard]] bool has_split(const std::vector<std::string>& files, const std::string& name);

@@ -11,7 +11,7 @@
 namespace lockstep::data {
 namespace {
 
-std::vector<std::string> names_of(const SplitPlace& place) {
+std::vector<std::string> names_of(const SplitLocation& place) {
   std::vector<std::string> names;
   for (const auto& each : place.tensors) names.push_back(each.name);
   return names;
@@ -31,7 +31,7 @@ Error unlike_rows(const StoredTensor& tensor, std::int64_t samples) {
 /// Where input and target are known, what has other rows than they only lies beside them.
 class Opened {
  public:
-  Opened(const SplitPlace& place, const WantedTensors& wanted) {
+  Opened(const SplitLocation& place, const WantedTensors& wanted) {
     const auto names = names_of(place);
     input_ = find_named(names, wanted.input, input_names());
     target_ = find_named(names, wanted.target, target_names());
@@ -41,7 +41,7 @@ class Opened {
   [[nodiscard]] bool is_target(int index) const { return index == target_; }
   [[nodiscard]] bool known() const { return input_ >= 0 || target_ >= 0; }
   /// How many samples there are. MATLAB stores tables on their side: then the labels tell.
-  [[nodiscard]] std::int64_t samples(const Hdf5File& file, const SplitPlace& place) const {
+  [[nodiscard]] std::int64_t samples(const Hdf5File& file, const SplitLocation& place) const {
     const auto storage_of = [&](int index) {
       return file.dataset(place.tensors[static_cast<std::size_t>(index)].path).storage();
     };
@@ -62,7 +62,7 @@ int find_named(std::span<const std::string> names, const std::string& given,
                std::span<const char* const> usual) {
   const auto position = [&](const std::string& wanted, bool exact) {
     const auto found = std::ranges::find_if(names, [&](const std::string& name) {
-      return exact ? name == wanted : take_apart(name).tensor == take_apart(wanted).tensor;
+      return exact ? name == wanted : parse_tensor_name(name).tensor == parse_tensor_name(wanted).tensor;
     });
     return found == names.end() ? -1 : static_cast<int>(found - names.begin());
   };
@@ -75,7 +75,7 @@ int find_named(std::span<const std::string> names, const std::string& given,
   return -1;
 }
 
-SplitTensors open_tensors(const Hdf5File& file, const SplitPlace& place, const WantedTensors& wanted,
+SplitTensors open_tensors(const Hdf5File& file, const SplitLocation& place, const WantedTensors& wanted,
                           BlockCache& cache) {
   SplitTensors split;
   const Opened roles(place, wanted);
@@ -98,7 +98,7 @@ SplitTensors open_tensors(const Hdf5File& file, const SplitPlace& place, const W
       continue;
     }
     StoredTensor tensor = open(i);
-    if (counts && tensor.rows != samples && tensor.spec.shape == Shape{samples}) turn_table(tensor);
+    if (counts && tensor.rows != samples && tensor.spec.shape == Shape{samples}) transpose_table(tensor);
     const bool fits = tensor.rows == samples;
     if (!fits && (counts || !roles.known())) throw unlike_rows(tensor, samples);
     if (fits) split.tensors.push_back(std::move(tensor));

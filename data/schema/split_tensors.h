@@ -27,7 +27,7 @@ struct SplitTensors {
 
 /// Opens the tensors of a split. Throws Fault::data if input and target have different row counts, or if no
 /// HDF5 dataset can be read as samples. `cache` must outlive the tensors.
-[[nodiscard]] SplitTensors open_tensors(const Hdf5File& file, const SplitPlace& place,
+[[nodiscard]] SplitTensors open_tensors(const Hdf5File& file, const SplitLocation& place,
                                         const WantedTensors& wanted, BlockCache& cache);
 
 }  // namespace lockstep::data

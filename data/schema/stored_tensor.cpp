@@ -25,7 +25,7 @@ StoredTensor open_tensor(const Hdf5File& file, const std::string& path, const st
     tensor.notes.push_back(note);
   tensor.matlab = file.attribute(path, "MATLAB_class").has_value();
   for (int axis = 1; axis < sample_axes; ++axis) tensor.samples_per_row *= storage.shape[axis];
-  follow_conventions(file, path, tensor);
+  apply_cf_conventions(file, path, tensor);
   return tensor;
 }
 

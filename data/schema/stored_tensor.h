@@ -41,6 +41,6 @@ struct StoredTensor {
                                        BlockCache& cache);
 
 /// Transposes a table so that its columns become samples. Loads all of it into memory.
-void turn_table(StoredTensor& tensor);
+void transpose_table(StoredTensor& tensor);
 
 }  // namespace lockstep::data

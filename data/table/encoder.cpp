@@ -23,10 +23,10 @@ std::optional<double> plain_number(const std::string& cell) {
 /// number; a boolean matches in any spelling. Their number when it is none of them.
 std::size_t word_of(const TableColumn& column, const std::string& cell) {
   const auto& words = column.words;
-  const std::string text = says_missing(cell) ? "" : cell;
+  const std::string text = is_missing_cell(cell) ? "" : cell;
   auto found = std::ranges::find(words, text);
   if (found == words.end() && all_booleans(words)) {
-    found = std::ranges::find(words, in_small_letters(text), in_small_letters);
+    found = std::ranges::find(words, to_lower_ascii(text), to_lower_ascii);
     const auto value = text == "0" || text == "1" ? std::optional(text == "1") : parse_boolean(text);
     if (found == words.end() && value.has_value()) found = std::ranges::find(words, value, parse_boolean);
   }
@@ -43,10 +43,10 @@ std::size_t word_of(const TableColumn& column, const std::string& cell) {
 }  // namespace
 
 TableEncoder::TableEncoder(const TableSchema& schema, const TableSurvey& survey)
-    : schema_(schema), survey_(survey), target_(find(schema.target)), surprises_(schema.inputs.size()) {
+    : schema_(schema), survey_(survey), target_(find(schema.target)), unseen_(schema.inputs.size()) {
   for (const TableColumn& column : schema.inputs) {
     const auto place = find(column);
-    if (!place) (void)survey.place_of(column.name);  // says which is missing
+    if (!place) (void)survey.column_index(column.name);  // says which is missing
     places_.push_back(place.value());
   }
 }
@@ -76,11 +76,11 @@ double TableEncoder::number(const TableColumn& column, const Place& place, const
       "correct or clear the cell");
 }
 
-void TableEncoder::surprise(std::size_t input, const std::string& cell, std::int64_t row) {
-  Surprise& surprise = surprises_[input];
-  if (surprise.cells++ > 0) return;
-  surprise.first_row = row;
-  surprise.first = excerpt(cell);
+void TableEncoder::record_unseen(std::size_t input, const std::string& cell, std::int64_t row) {
+  UnseenValues& record_unseen = unseen_[input];
+  if (record_unseen.cells++ > 0) return;
+  record_unseen.first_row = row;
+  record_unseen.first = excerpt(cell);
 }
 
 void TableEncoder::encode(const std::vector<std::string>& cells, std::int64_t row, std::span<float> into) {
@@ -91,14 +91,14 @@ void TableEncoder::encode(const std::vector<std::string>& cells, std::int64_t ro
     const std::string& cell = cells[places_[i].cell];
     if (!column.numbers()) {
       const std::size_t word = word_of(column, cell);
-      if (word == column.words.size()) surprise(i, cell, row);
+      if (word == column.words.size()) record_unseen(i, cell, row);
       if (word < column.words.size()) into[at + word] = 1;
-    } else if (!says_missing(cell)) {
+    } else if (!is_missing_cell(cell)) {
       into[at] = static_cast<float>(number(column, places_[i], cell, row));
     } else if (column.gaps) {
       into[at + 1] = 1;
     } else {
-      surprise(i, cell, row);
+      record_unseen(i, cell, row);
     }
     at += static_cast<std::size_t>(column.features());
   }
@@ -106,7 +106,7 @@ void TableEncoder::encode(const std::vector<std::string>& cells, std::int64_t ro
 
 std::optional<double> TableEncoder::target(const std::vector<std::string>& cells, std::int64_t row) const {
   const std::string& cell = cells[target_.value().cell];
-  if (says_missing(cell)) return {};
+  if (is_missing_cell(cell)) return {};
   if (schema_.target.numbers()) return number(schema_.target, *target_, cell, row);
   const std::size_t word = word_of(schema_.target, cell);
   if (word < schema_.target.words.size()) return static_cast<double>(word);
@@ -118,8 +118,8 @@ std::optional<double> TableEncoder::target(const std::vector<std::string>& cells
 
 std::vector<std::string> TableEncoder::notes() const {
   std::vector<std::string> notes;
-  for (std::size_t i = 0; i < surprises_.size(); ++i) {
-    const Surprise& each = surprises_[i];
+  for (std::size_t i = 0; i < unseen_.size(); ++i) {
+    const UnseenValues& each = unseen_[i];
     if (each.cells == 0) continue;
     const std::string where =
         fmt::format("'{}', column '{}': {} cell(s)", survey_.path, schema_.inputs[i].name, each.cells);

@@ -32,20 +32,20 @@ class TableEncoder {
     std::size_t cell = 0;
     char decimal = '.';
   };
-  struct Surprise {
+  struct UnseenValues {
     std::int64_t cells = 0, first_row = 0;
     std::string first;
   };
   [[nodiscard]] std::optional<Place> find(const TableColumn& column) const;
   [[nodiscard]] double number(const TableColumn& column, const Place& place, const std::string& cell,
                               std::int64_t row) const;
-  void surprise(std::size_t input, const std::string& cell, std::int64_t row);
+  void record_unseen(std::size_t input, const std::string& cell, std::int64_t row);
 
   const TableSchema& schema_;
   const TableSurvey& survey_;
   std::vector<Place> places_;
   std::optional<Place> target_;
-  std::vector<Surprise> surprises_;  ///< one per input column
+  std::vector<UnseenValues> unseen_;  ///< one per input column
 };
 
 }  // namespace lockstep::data

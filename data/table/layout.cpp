@@ -86,7 +86,7 @@ Sight look(const std::string& path, const std::string& encoding, char delimiter,
 }
 
 /// A first line "sep=;" is Excel's.
-char told_delimiter(const std::string& path, const TableForm& form) {
+char told_delimiter(const std::string& path, const TableFormat& form) {
   for (const auto& [name, delimiter] : kDelimiters) {
     if (form.delimiter == name) return delimiter;
   }
@@ -96,7 +96,7 @@ char told_delimiter(const std::string& path, const TableForm& form) {
   return start.size() > 5 && start.starts_with("sep=") && start[5] == '\n' ? start[4] : '\0';
 }
 
-Sight find_sight(const std::string& path, const TableForm& form, const std::vector<std::string>& wanted) {
+Sight find_sight(const std::string& path, const TableFormat& form, const std::vector<std::string>& wanted) {
   if (const char told = told_delimiter(path, form); told != '\0')
     return look(path, form.encoding, told, wanted);
   const bool by_name = !count_columns(wanted, kMostColumns);  // "5" is also a cell of "5,1;3,5"
@@ -115,7 +115,7 @@ Sight find_sight(const std::string& path, const TableForm& form, const std::vect
 }
 
 bool is_value(const std::string& cell) {
-  return says_missing(cell) || number_in(cell, '.') || number_in(cell, ',');
+  return is_missing_cell(cell) || number_in(cell, '.') || number_in(cell, ',');
 }
 
 /// Whether the first full row names the columns: names are no numbers, and some cell below them is one.
@@ -144,7 +144,7 @@ std::vector<std::string> unique_names(const Row& row) {
 }
 
 /// The row of names, from 1; 0: there is none.
-std::size_t find_header(const std::string& path, const TableForm& form, const Sight& sight,
+std::size_t find_header(const std::string& path, const TableFormat& form, const Sight& sight,
                         const std::vector<std::string>& wanted) {
   const auto full = std::ranges::find(sight.rows, sight.width, [](const Row& row) { return row.size(); });
   const auto first = static_cast<std::size_t>(full - sight.rows.begin());
@@ -160,13 +160,13 @@ std::size_t find_header(const std::string& path, const TableForm& form, const Si
 std::size_t find_column(const std::vector<std::string>& names, std::string_view name) {
   const auto found = std::ranges::find(names, name);
   if (found != names.end()) return static_cast<std::size_t>(found - names.begin());
-  const std::string small = in_small_letters(name);
-  const auto is_it = [&](const std::string& each) { return in_small_letters(each) == small; };
+  const std::string small = to_lower_ascii(name);
+  const auto is_it = [&](const std::string& each) { return to_lower_ascii(each) == small; };
   if (std::ranges::count_if(names, is_it) != 1) return names.size();
   return static_cast<std::size_t>(std::ranges::find_if(names, is_it) - names.begin());
 }
 
-TableLayout find_layout(const std::string& path, const TableForm& form,
+TableLayout find_layout(const std::string& path, const TableFormat& form,
                         const std::vector<std::string>& wanted) {
   const Sight sight = find_sight(path, form, wanted);
   if (sight.width == 0)
@@ -185,7 +185,7 @@ TableLayout find_layout(const std::string& path, const TableForm& form,
   return layout;
 }
 
-TableRows::TableRows(const std::string& path, const TableForm& form, const TableLayout& layout)
+TableRows::TableRows(const std::string& path, const TableFormat& form, const TableLayout& layout)
     : path_(path),
       reader_(path, form.encoding, layout.delimiter),
       skipped_(layout.header_row),

@@ -12,7 +12,7 @@
 namespace lockstep::data {
 
 /// Format options of a table; "auto" means detect.
-struct TableForm {
+struct TableFormat {
   std::string encoding = "auto";   ///< see TextFile
   std::string delimiter = "auto";  ///< or comma, semicolon, tab, pipe
   std::string header = "auto";     ///< or yes, no
@@ -31,13 +31,13 @@ struct TableLayout {
 /// `wanted` lists required columns: names identify the header row, and numbers are positions in a table
 /// without a header. Throws Fault::data if one is missing (suggesting the closest name), or if it is unclear
 /// whether the first row is a header.
-[[nodiscard]] TableLayout find_layout(const std::string& path, const TableForm& form,
+[[nodiscard]] TableLayout find_layout(const std::string& path, const TableFormat& form,
                                       const std::vector<std::string>& wanted);
 
 /// Iterates over the data rows of a table, skipping blank rows.
 class TableRows {
  public:
-  TableRows(const std::string& path, const TableForm& form, const TableLayout& layout);
+  TableRows(const std::string& path, const TableFormat& form, const TableLayout& layout);
   /// Like CellReader::next(), with one cell per column. Also throws Fault::data, with row and column, for a
   /// row that is too short or too long.
   [[nodiscard]] bool next(std::vector<std::string>& cells);

@@ -32,14 +32,13 @@ std::vector<std::string> categories_of(const ColumnSurvey& column) {
   std::vector<std::string> values(column.texts.begin(), column.texts.end());
   if (!all_booleans(values)) return values;
   std::set<std::string> seen;
-  std::erase_if(values,
-                [&](const std::string& value) { return !seen.insert(in_small_letters(value)).second; });
+  std::erase_if(values, [&](const std::string& value) { return !seen.insert(to_lower_ascii(value)).second; });
   return values;
 }
 
 /// Words of one look are easily taken for one: "Paris" and "paris", "Other" and "other.".
 std::string look_of(const std::string& word, bool marks) {
-  std::string look = in_small_letters(marks ? without_accented(word) : word);
+  std::string look = to_lower_ascii(marks ? without_accented(word) : word);
   if (look.ends_with('.')) look.pop_back();
   return look;
 }
@@ -49,14 +48,14 @@ bool has_accent_marks(const std::string& word) { return word.find_first_of("\xcc
 
 class TablePlan {
  public:
-  TablePlan(const TableSurvey& survey, const TableWishes& wishes, std::vector<std::string>& notes)
+  TablePlan(const TableSurvey& survey, const TableColumnOptions& wishes, std::vector<std::string>& notes)
       : survey_(survey), wishes_(wishes), notes_(notes) {
     for (const auto* list : {&wishes.columns, &wishes.leave_out, &wishes.categories})
-      for (const std::string& name : *list) (void)survey.place_of(name);
+      for (const std::string& name : *list) (void)survey.column_index(name);
   }
 
   [[nodiscard]] TableSchema schema() {
-    const std::size_t target = survey_.place_of(wishes_.target);
+    const std::size_t target = survey_.column_index(wishes_.target);
     TableSchema schema{.target = target_column(target),
                        .named = survey_.layout.header_row > 0,
                        .columns = static_cast<std::int64_t>(survey_.columns.size())};
@@ -84,7 +83,7 @@ class TablePlan {
  private:
   [[nodiscard]] bool lists(const std::vector<std::string>& names, const std::string& name) const {
     const auto is_it = [&](const std::string& each) {
-      return survey_.layout.names[survey_.place_of(each)] == name;
+      return survey_.layout.names[survey_.column_index(each)] == name;
     };
     return std::ranges::any_of(names, is_it);
   }
@@ -127,7 +126,7 @@ class TablePlan {
     const bool id_name = has_identifier_name(place);
     const bool counter_name = has_word(column.name, {"id", "no", "nr", "num", "number", "index", "idx", "row",
                                                      "key", "code", "serial"}) ||
-                              in_small_letters(column.name).ends_with("id");
+                              to_lower_ascii(column.name).ends_with("id");
     if (id_name && unique) return Identifier::certain;
     const bool never_repeats = column.repeats == 0 && column.cells >= kFewestUnnamedIdentifierRows;
     const bool possible = numeric ? id_name || sorted || never_repeats || (counter_name && unique) : unique;
@@ -250,8 +249,8 @@ class TablePlan {
   }
 
   void check_classes(const ColumnSurvey& column, const TableColumn& target) const {
-    const auto refuse = [&](const std::string& why, const char* cure) {
-      throw Error(Fault::data, fmt::format("'{}': the target '{}' {}", survey_.path, column.name, why), cure);
+    const auto refuse = [&](const std::string& why, const char* hint) {
+      throw Error(Fault::data, fmt::format("'{}': the target '{}' {}", survey_.path, column.name, why), hint);
     };
     if (wishes_.task == "numbers" && target.decimal == '\0')
       refuse(fmt::format("contains text such as '{}', not numbers", excerpt(target.words.front())),
@@ -265,14 +264,14 @@ class TablePlan {
   }
 
   const TableSurvey& survey_;
-  const TableWishes& wishes_;
+  const TableColumnOptions& wishes_;
   std::vector<std::string>& notes_;
 };
 
 }  // namespace
 
-TableSchema plan_table(const TableSurvey& survey, const TableWishes& wishes,
-                       std::vector<std::string>& notes) {
+TableSchema infer_table_schema(const TableSurvey& survey, const TableColumnOptions& wishes,
+                               std::vector<std::string>& notes) {
   return TablePlan(survey, wishes, notes).schema();
 }
 

@@ -38,7 +38,7 @@ struct TableSchema {
 };
 
 /// Column options set by the user; the rest is inferred from the data.
-struct TableWishes {
+struct TableColumnOptions {
   std::string target;
   std::string task = "auto";         ///< or classes, numbers
   std::vector<std::string> columns;  ///< feature columns; empty: all
@@ -49,7 +49,7 @@ struct TableWishes {
 
 /// Infers the type of each column and reports automatic decisions in `notes`. Throws Fault::data for an
 /// unreadable column, and if no feature column remains.
-[[nodiscard]] TableSchema plan_table(const TableSurvey& survey, const TableWishes& wishes,
-                                     std::vector<std::string>& notes);
+[[nodiscard]] TableSchema infer_table_schema(const TableSurvey& survey, const TableColumnOptions& wishes,
+                                             std::vector<std::string>& notes);
 
 }  // namespace lockstep::data

@@ -23,7 +23,7 @@ void add_number(NumberSurvey& numbers, const std::optional<double>& number, cons
 }
 
 void add_cell(ColumnSurvey& column, const std::string& cell, std::int64_t row, bool measure) {
-  if (says_missing(cell)) {
+  if (is_missing_cell(cell)) {
     ++column.missing;
     return;
   }
@@ -75,7 +75,7 @@ double NumberSurvey::deviation() const {
   return measured > 0 ? std::sqrt(squares / static_cast<double>(measured)) : 0;
 }
 
-std::size_t TableSurvey::place_of(const std::string& column) const {
+std::size_t TableSurvey::column_index(const std::string& column) const {
   const std::size_t place = find_column(layout.names, column);
   if (place < layout.names.size()) return place;
   throw Error(Fault::data, fmt::format("'{}' has no column '{}'", path, excerpt(column)),
@@ -112,15 +112,15 @@ char TableSurvey::decimal_of(std::size_t column, char expected) const {
       "--leave-out COLUMN to drop it");
 }
 
-TableSurvey survey_table(const std::string& path, const TableForm& form,
+TableSurvey survey_table(const std::string& path, const TableFormat& form,
                          const std::vector<std::string>& wanted,
                          const std::function<bool(std::int64_t row)>& measured, const std::string& target) {
   TableSurvey survey{.path = path, .form = form, .layout = find_layout(path, form, wanted)};
   for (const std::string& name : survey.layout.names) survey.columns.push_back({.name = name});
-  const std::size_t needed = target.empty() ? survey.columns.size() : survey.place_of(target);
+  const std::size_t needed = target.empty() ? survey.columns.size() : survey.column_index(target);
   TableRows rows(path, form, survey.layout);
   for (std::vector<std::string> cells; rows.next(cells);) {
-    if (needed < cells.size() && says_missing(cells[needed])) continue;
+    if (needed < cells.size() && is_missing_cell(cells[needed])) continue;
     ++survey.rows;
     const bool measure = !measured || measured(rows.row());
     for (std::size_t i = 0; i < cells.size(); ++i) add_cell(survey.columns[i], cells[i], rows.row(), measure);

@@ -42,13 +42,13 @@ inline constexpr std::size_t kMostTexts = 1000;
 
 struct TableSurvey {
   std::string path;
-  TableForm form;
+  TableFormat form;
   TableLayout layout;
   std::vector<ColumnSurvey> columns;
   std::int64_t rows = 0;
 
   /// Index of a column. Throws Fault::data, suggesting the closest name, if it is missing.
-  [[nodiscard]] std::size_t place_of(const std::string& column) const;
+  [[nodiscard]] std::size_t column_index(const std::string& column) const;
   /// The decimal separator of a column: '.' or ','; 0 if it is not numeric. Ambiguity is resolved by the
   /// other columns, then by `expected`. Throws Fault::data, with row and column, if it remains ambiguous, or
   /// if most cells are numeric but some are not.
@@ -57,7 +57,7 @@ struct TableSurvey {
 
 /// See find_layout() for `wanted`. `measured` selects the rows included in the means; empty: all. If `target`
 /// is given, rows with no value in that column, such as totals below the table, are skipped.
-[[nodiscard]] TableSurvey survey_table(const std::string& path, const TableForm& form,
+[[nodiscard]] TableSurvey survey_table(const std::string& path, const TableFormat& form,
                                        const std::vector<std::string>& wanted,
                                        const std::function<bool(std::int64_t row)>& measured = {},
                                        const std::string& target = {});

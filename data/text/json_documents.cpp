@@ -96,7 +96,7 @@ std::string_view without_leading(std::string_view text, std::string_view charact
 }  // namespace
 
 JsonContent detect_json(const std::string& path, std::string_view start) {
-  const std::string name = without_compression_suffix(in_small_letters(path));
+  const std::string name = without_compression_suffix(to_lower_ascii(path));
   if (name.ends_with(".jsonl") || name.ends_with(".ndjson")) return JsonContent::records;
   start = without_leading(start, "[ \t\r\n");
   if (!start.starts_with('{')) return JsonContent::none;
@@ -151,8 +151,8 @@ void JsonDocuments::feed(std::string_view block, std::string& text) {
     if (c == '}') --depth_;
     if (depth_ == 0) append_document(text);
   }
-  if (record_.size() > kMostJsonBytes)
-    fail(fmt::format("the JSON record does not end within {} bytes", kMostJsonBytes));
+  if (record_.size() > kMaxJsonBytes)
+    fail(fmt::format("the JSON record does not end within {} bytes", kMaxJsonBytes));
 }
 
 void JsonDocuments::append_document(std::string& text) {

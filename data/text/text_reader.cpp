@@ -67,7 +67,7 @@ std::string western(std::string_view text, std::size_t at) {
 
 }  // namespace
 
-TextReader::TextReader(std::vector<std::string> paths, TextForm form)
+TextReader::TextReader(std::vector<std::string> paths, TextFormat form)
     : paths_(std::move(paths)), form_(std::move(form)) {}
 
 bool TextReader::next_file() {

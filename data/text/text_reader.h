@@ -13,7 +13,7 @@
 namespace lockstep::data {
 
 /// Options for decoding text files.
-struct TextForm {
+struct TextFormat {
   std::string encoding = "auto";       ///< see TextFile
   bool unify_line_ends = true;         ///< "\r\n" and "\r" become "\n"
   bool any_bytes = false;              ///< decode only files that have a byte-order mark and match it
@@ -32,7 +32,7 @@ struct TextChanges {
 class TextReader {
  public:
   /// Files are concatenated in this order; a multi-byte character may span two files.
-  TextReader(std::vector<std::string> paths, TextForm form);
+  TextReader(std::vector<std::string> paths, TextFormat form);
 
   /// Appends complete characters; false at the end. Throws Fault::data like TextFile, and, with file, byte
   /// offset and line, for invalid UTF-8.
@@ -47,7 +47,7 @@ class TextReader {
   void check(std::string_view text, std::size_t from, std::size_t end) const;
 
   std::vector<std::string> paths_;
-  TextForm form_;
+  TextFormat form_;
   std::size_t opened_ = 0;
   std::optional<TextFile> file_;
   std::optional<JsonDocuments> documents_;  ///< set while a file of JSON records is read

@@ -31,10 +31,11 @@ TokenFile::TokenFile(const std::string& path, const std::string& dtype)
   if (header_.tokens < 0 || !stream_.size()) return;
   const std::uint64_t bytes = *stream_.size() - header_.bytes;
   const auto width = static_cast<std::uint64_t>(header_.type.bytes);
-  if (bytes % width != 0 || bytes / width != static_cast<std::uint64_t>(header_.tokens)) refuse_size(bytes);
+  if (bytes % width != 0 || bytes / width != static_cast<std::uint64_t>(header_.tokens))
+    throw_size_mismatch(bytes);
 }
 
-void TokenFile::refuse_size(std::uint64_t bytes) const {
+void TokenFile::throw_size_mismatch(std::uint64_t bytes) const {
   if (header_.tokens < 0) {
     throw Error(Fault::data,
                 fmt::format("'{}' has {} bytes, not a multiple of the {}-byte token size", stream_.path(),
@@ -59,7 +60,7 @@ std::vector<std::int64_t> TokenFile::next() {
   const auto announced = header_.tokens < 0 ? given_ : static_cast<std::uint64_t>(header_.tokens);
   const bool ended = more.empty() && tokens.empty();
   if (given_ > announced || (ended && given_ < announced) || (more.empty() && !block_.empty()))
-    refuse_size(given_ * width + block_.size() + stream_.skip_rest());
+    throw_size_mismatch(given_ * width + block_.size() + stream_.skip_rest());
   return tokens;
 }
 

@@ -43,7 +43,7 @@ class TokenFile {
   [[nodiscard]] std::vector<std::int64_t> next();
 
  private:
-  [[noreturn]] void refuse_size(std::uint64_t bytes) const;
+  [[noreturn]] void throw_size_mismatch(std::uint64_t bytes) const;
   ByteStream stream_;
   std::vector<std::byte> block_;  ///< read but not yet returned
   TokenHeader header_;

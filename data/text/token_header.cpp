@@ -117,7 +117,7 @@ TokenHeader read_token_header(std::string_view start, const std::string& path, c
   }
   if (const FileKind kind = kind_of(start); !kind.name.empty()) {
     throw Error(Fault::data, fmt::format("'{}' is {}, not a token file", path, kind.name),
-                std::string(kind.cure));
+                std::string(kind.hint));
   }
   if (looks_like_text(start)) {
     throw Error(Fault::data, fmt::format("'{}' looks like text, not token IDs", path),

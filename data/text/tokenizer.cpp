@@ -148,7 +148,7 @@ class Gpt2 final : public Tokenizer {
 };
 
 /// Vocabularies of 256,000 tokens take 10 MB.
-constexpr InputKind kTokenizerFile{.what = "the tokenizer file", .most_bytes = kMostJsonBytes};
+constexpr InputKind kTokenizerFile{.what = "the tokenizer file", .most_bytes = kMaxJsonBytes};
 
 }  // namespace
 

@@ -4,8 +4,8 @@
 
 namespace lockstep::models {
 
-RotaryTurns rotary_turns(const RotaryPositions& op, std::int64_t positions) {
-  RotaryTurns turns;
+RotaryTable rotary_turns(const RotaryPositions& op, std::int64_t positions) {
+  RotaryTable turns;
   for (std::int64_t position = 0; position < positions; ++position) {
     for (std::int64_t i = 0; i < op.turning; i += 2) {
       const double power = static_cast<double>(i) / static_cast<double>(op.turning);

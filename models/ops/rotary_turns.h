@@ -9,9 +9,9 @@
 namespace lockstep::models {
 
 /// Cosine and sine of the angle of pair i at position t, at index [t * pairs + i].
-struct RotaryTurns {
+struct RotaryTable {
   std::vector<float> cosine, sine;
 };
-[[nodiscard]] RotaryTurns rotary_turns(const RotaryPositions& op, std::int64_t positions);
+[[nodiscard]] RotaryTable rotary_turns(const RotaryPositions& op, std::int64_t positions);
 
 }  // namespace lockstep::models

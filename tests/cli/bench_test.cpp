@@ -30,7 +30,7 @@ class Bench : public ProgramTest {
 
 TEST_F(Bench, allreduce_table_has_nccl_tests_columns_and_no_wrong_element) {
   const std::string table = run("$MPI -n 3 $L bench allreduce --min 8 --max 4K --factor 8 -n 2");
-  for (const char* column : {"# all-reduce: 3 ranks", "size", "count", "type", "schedule", "time", "algbw",
+  for (const char* column : {"# all-reduce: 3 ranks", "size", "count", "type", "algorithm", "time", "algbw",
                              "busbw", "#wrong", "(us)", "(GB/s)"})
     EXPECT_PRED2(holds, table, column);
   std::istringstream lines(table);
@@ -155,7 +155,7 @@ TEST_F(BenchStep, table_and_json_tell_the_same_kernels) {
   write_images("c.yaml", "{name: cnn, cnn: {channels: [4]}}");
   const std::string table = run("$L bench step " + file("c.yaml") + " -n 2 --json " + file("s.json"));
   for (const char* part :
-       {"kernel", "GFLOP/s", "kernels alone", "step / (convolutions + products + norms)", "peak"})
+       {"kernel", "GFLOP/s", "kernels in isolation", "step / (convolutions + GEMMs + norms)", "peak"})
     EXPECT_PRED2(holds, table, part);
   EXPECT_PRED2(holds, table,
                "this is one of 4 microbatches (gradient accumulation): a full step on one rank takes about ");
@@ -208,7 +208,7 @@ TEST_F(Bench, counts_the_processors_that_a_job_was_left) {
   const std::string first =
       "taskset -c $(sed -n 's/^Cpus_allowed_list:[^0-9]*\\([0-9]*\\).*/\\1/p' /proc/self/status) ";
   const std::string output = run(first + "$MPI -n 3 $L bench allreduce --max 8 --schedule ring");
-  EXPECT_PRED2(holds, output, "where 3 may run on 1 processors");
+  EXPECT_PRED2(holds, output, "where 3 rank(s) share 1 processors");
 }
 
 TEST_F(Bench, a_list_names_schedules_too) {
@@ -222,7 +222,7 @@ TEST_F(Bench, what_cannot_end_well_is_refused_before_it_is_measured) {
   const Ran no_place = shell("$L bench allreduce --max 8 --schedule ring --json /nowhere/rows.json");
   expect_refused(no_place, 2, {"/nowhere/rows.json"});
   EXPECT_FALSE(holds(no_place.output, "all-reduce: 1 ranks"));
-  expect_refused(shell("$L bench allreduce --max 8 --schedule auto"), 2, {"'auto' chooses for a training"});
+  expect_refused(shell("$L bench allreduce --max 8 --schedule auto"), 2, {"'auto' cannot be benchmarked"});
   expect_refused(shell("$L bench allreduce --max 8 --compress int8:foo=1"), 2,
                  {"'int8:foo=1': unknown key 'foo'"});
 }

@@ -178,7 +178,7 @@ TEST_F(Data, folders_of_images_become_classes) {
       shell("$L data import images --size 4 --input " + file("in") + " --output " + file("out.h5"));
   if (holds(ran.output, "which this build cannot read")) GTEST_SKIP() << ran.output;
   EXPECT_EQ(ran.code, 0) << ran.output;
-  EXPECT_PRED2(holds, ran.output, "note: no images, left out: 1 x Thumbs.db\n");
+  EXPECT_PRED2(holds, ran.output, "note: skipped non-image files: 1 x Thumbs.db\n");
   for (const char* part : {"image  u8 [4, 3, 4, 4]", "classes 0: 2, 1: 2", "values 10 to 200", "cat, dog"})
     EXPECT_PRED2(holds, info(), part);
   EXPECT_PRED2(holds, train("{name: cnn, cnn: {channels: [2]}}"), "done after 1 steps");

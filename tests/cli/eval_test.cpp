@@ -101,7 +101,7 @@ TEST_F(Eval, weights_of_another_model_are_refused_naming_what_is_missing_and_lef
   train();
   expect_refused(
       shell("$L eval " + file("c.yaml") + " --set model.mlp.hidden=[8,3] --weights " + file("run")), 6,
-      {"does not fit the model", "it lacks 'fc3.weight', 'fc3.bias'"});
+      {"does not match the model", "missing keys 'fc3.weight', 'fc3.bias'"});
   expect_refused(shell("$L eval " + file("c.yaml") + " --set model.name=lenet --weights " + file("run")), 2,
                  {"does not fit"});
 }
@@ -231,12 +231,12 @@ TEST_F(Eval, another_normalisation_than_the_weights_learned_is_told) {
   train("--set data.mean=[0.75]");
   export_both();
   for (const char* weights : {"run", "w.safetensors", "w.h5"}) {
-    EXPECT_PRED2(holds, eval(weights), "learned with data.mean=[0.75]") << weights;
-    EXPECT_FALSE(holds(eval(weights, "", "--set data.mean=[0.76]"), "learned with")) << weights;
+    EXPECT_PRED2(holds, eval(weights), "was trained with data.mean=[0.75]") << weights;
+    EXPECT_FALSE(holds(eval(weights, "", "--set data.mean=[0.76]"), "was trained with")) << weights;
     EXPECT_PRED2(holds,
                  run("$L train " + file("c.yaml") + " --steps 1 --set init.weights=" + file(weights) +
                      " --run-dir " + file(std::string("from_") + weights)),
-                 "learned with data.mean=[0.75]");
+                 "was trained with data.mean=[0.75]");
   }
 }
 
@@ -251,7 +251,8 @@ TEST_F(Eval, another_text_counts_in_the_tokens_of_the_training_only) {
     return shell("$L eval " + file("run") + " --set data.files=[" + file("other.h5") + "]");
   };
   // As many characters, but a "z" in the place of the "q" moves the numbers of those between.
-  expect_refused(judged("the zuestion"), 3, {"other.h5", "text.h5", "in other tokens", "--validation"});
+  expect_refused(judged("the zuestion"), 3,
+                 {"other.h5", "text.h5", "uses a different vocabulary", "--validation"});
   const Ran same = judged("the question");
   EXPECT_EQ(same.code, 0) << same.output;
 }

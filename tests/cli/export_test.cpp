@@ -144,7 +144,7 @@ TEST_F(Export, gpt2_becomes_a_folder_that_transformers_loads) {
   run("$L eval " + file("c.yaml") + " --weights " + file("gpt"));
 
   run("mkdir " + file("own") + " && touch " + file("own/notes.txt"));
-  expect_refused(shell("$L export " + file("run") + " " + file("own")), 6, {"own", "holds other files"});
+  expect_refused(shell("$L export " + file("run") + " " + file("own")), 6, {"own", "contains other files"});
 }
 
 TEST_F(Export, gpt2_with_parts_that_transformers_lacks_is_a_file) {
@@ -175,8 +175,7 @@ TEST_F(Export, files_tell_how_inputs_were_normalised_and_what_classes_are_called
   EXPECT_PRED2(holds, text_of(file("w.safetensors")), "\"mean\":\"0.25\"");
   run("$L export " + file("run") + " " + file("w.h5"));
   EXPECT_PRED2(holds, run("$L data info " + file("w.h5")), "@mean = 0.25");
-  expect_refused(shell("$L export " + file("run") + " " + file("w/")), 2,
-                 {"transformers has no model 'cnn'"});
+  expect_refused(shell("$L export " + file("run") + " " + file("w/")), 2, {"does not support model 'cnn'"});
 }
 
 TEST_F(Export, files_tell_how_the_columns_of_a_table_were_encoded) {

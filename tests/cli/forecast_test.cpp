@@ -24,8 +24,8 @@ class ForecastCommand : public ProgramTest {
 
 TEST_F(ForecastCommand, tells_step_schedule_and_efficiency_for_each_number_of_ranks) {
   const std::string table = run(words("--ranks 1,2,64 --link 10Gbit,5us"));
-  for (const char* part : {"ranks", "schedule", "step", "exposed", "efficiency", "10 Gbit/s and 5 us",
-                           "no data set, so it assumes samples of [1, 28, 28], 10 classes"})
+  for (const char* part : {"ranks", "algorithm", "step", "exposed", "efficiency", "10 Gbit/s and 5 us",
+                           "no dataset found; assuming samples of shape [1, 28, 28], 10 classes"})
     EXPECT_PRED2(holds, table, part);
   const Json all = rows("--ranks 1,2,64 --link 10Gbit,5us");
   ASSERT_EQ(all.size(), 3);

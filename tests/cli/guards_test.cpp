@@ -28,12 +28,12 @@ class Guards : public ProgramTest {
 TEST_F(Guards, recipes_that_are_no_files_or_grow_without_end) {
   ASSERT_EQ(mkfifo(file("pipe").c_str(), 0600), 0);
   expect_refused(limited("train " + file("pipe") + " --dry-run"), 2, {file("pipe"), "pipe"});
-  expect_refused(limited("train " + file("") + " --dry-run"), 2, {"it is a folder"});
+  expect_refused(limited("train " + file("") + " --dry-run"), 2, {"it is a directory"});
   expect_refused(limited("train /dev/zero --dry-run"), 2, {"/dev/zero", "device"});
   std::string line;
   line.resize(100'000'000, 'a');
   write_text(file("line"), line);
-  expect_refused(limited("train " + file("line") + " --dry-run"), 2, {file("line"), "more than 1 MiB"});
+  expect_refused(limited("train " + file("line") + " --dry-run"), 2, {file("line"), "larger than 1 MiB"});
   write_text(file("word"), std::string(1'000'000, 'a'));
   const Ran ran = limited("train " + file("word") + " --dry-run");
   expect_refused(ran, 2, {file("word")});
@@ -58,13 +58,13 @@ TEST_F(Guards, data_and_predictions_never_take_the_place_of_inputs_or_of_foreign
   run("$L data generate noise_images --side 8 --train 4 --test 4 --output " + file("set.h5"));
   const std::string import =
       "$L data import hdf5 --tensors x=/train/image --input " + file("set.h5") + " --output ";
-  expect_kept("set.h5", import + file("./set.h5"), 3, "is read by this command");
+  expect_kept("set.h5", import + file("./set.h5"), 3, "is an input of this command");
   expect_kept("notes.h5", import + file("notes.h5"), 3, "was not written by Lockstep");
   run(import + file("new.h5"));
   run(import + file("new.h5"));  // as often as one likes
   run("$L train " + file("c.yaml") + " --run-dir " + file("run"));
   const std::string eval = "$L eval " + file("c.yaml") + " --weights " + file("run") + " --predictions ";
-  expect_kept("images.h5", eval + file("images.h5"), 3, "is read by this command");
+  expect_kept("images.h5", eval + file("images.h5"), 3, "is an input of this command");
   expect_kept("notes.h5", eval + file("notes.h5"), 3, "was not written by Lockstep");
   run(eval + file("p.h5"));
   run(eval + file("p.h5"));

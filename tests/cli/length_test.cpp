@@ -44,7 +44,7 @@ TEST_F(Length, patience_ends_a_training_that_gets_no_better) {
   const std::string words = "--set rate.peak=1e-30 --set train.steps=12 --set eval.every_steps=2 --run-dir ";
   train(words + file("patient"));
   EXPECT_EQ(json_of(file("patient/summary.json")).at("steps"), 12);
-  EXPECT_PRED2(holds, train(words + file("run") + " --set train.patience=2"), "since step 2 no evaluation");
+  EXPECT_PRED2(holds, train(words + file("run") + " --set train.patience=2"), "no improvement since step 2");
   EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 6);
   train(words + file("run") + " --set train.patience=2 --resume");
   EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 6);

@@ -57,7 +57,7 @@ TEST_P(LostRank, paused_ends_the_job_and_is_named) {
   const Ran ran = lose("STOP");
   EXPECT_EQ(ran.code, 0) << "still there after a minute";
   EXPECT_NE(ran.output.find("ended with 4 after"), std::string::npos) << ran.output;
-  EXPECT_NE(ran.output.find("rank 3 did not answer"), std::string::npos) << ran.output;
+  EXPECT_NE(ran.output.find("rank 3 did not respond"), std::string::npos) << ran.output;
 }
 
 std::vector<std::string> all_rules() {

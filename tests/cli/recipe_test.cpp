@@ -10,7 +10,7 @@ const std::string kMade = "$L data generate weather --train 64 --test 8 --output
 TEST(ReadyRecipes, quickstart_makes_its_data_in_an_empty_folder) {
   const Ran ran = shell("$L train quickstart --dry-run && ls", 240);
   EXPECT_EQ(ran.code, 0) << ran.output;
-  EXPECT_PRED2(holds, ran.output, "made weather.h5 (weather, train ");
+  EXPECT_PRED2(holds, ran.output, "generated weather.h5 (weather, train ");
   EXPECT_PRED2(holds, ran.output, "\nweather.h5\n");
   const Ran control = shell("$L train quickstart --dry-run --set data.generate=none");
   expect_refused(control, 3, {"no file 'weather.h5'"});
@@ -19,7 +19,7 @@ TEST(ReadyRecipes, quickstart_makes_its_data_in_an_empty_folder) {
 TEST(ReadyRecipes, data_that_is_there_is_not_made) {
   const Ran ran = shell(kMade + "$L train quickstart --dry-run && $L data info weather.h5");
   EXPECT_EQ(ran.code, 0) << ran.output;
-  EXPECT_FALSE(holds(ran.output, "made ")) << ran.output;
+  EXPECT_FALSE(holds(ran.output, "generated ")) << ran.output;
 }
 
 TEST(ReadyRecipes, own_file_of_the_name_wins_and_is_said) {

@@ -42,7 +42,7 @@ TEST_F(Refusal, unknown_override_names_nearest) {
 }
 
 TEST_F(Refusal, wrong_type_names_key_and_type) {
-  expect_refused(train("--set train.steps=many"), 2, {"train.steps", "many", "whole number"});
+  expect_refused(train("--set train.steps=many"), 2, {"train.steps", "many", "an integer"});
 }
 
 TEST_F(Refusal, unknown_part_lists_the_known) {
@@ -51,12 +51,12 @@ TEST_F(Refusal, unknown_part_lists_the_known) {
 
 TEST_F(Refusal, halves_as_gradients_without_a_gpu) {
   expect_refused(train("--set train.gradients=bf16"), 2,
-                 {"train.gradients bf16", "GPU", "compress.name bf16"});
+                 {"train.gradients bf16", "GPU", "compress.name=bf16"});
 }
 
 TEST_F(Refusal, schedule_that_does_not_fit_the_ranks_leaves_no_run) {
   expect_refused(train("--set allreduce=torus2d --set allreduce.torus2d.width=2", "$MPI -n 3"), 2,
-                 {"2 ranks wide", "3 ranks", "allreduce.torus2d.width"});
+                 {"torus width 2", "3 ranks", "allreduce.torus2d.width"});
   EXPECT_FALSE(std::filesystem::exists(dir() + "/run"));
 }
 
@@ -181,12 +181,12 @@ TEST_F(Refusal, unwritable_run_directory) {
 
 TEST_F(Refusal, run_directory_of_another_run) {
   ASSERT_EQ(train("").code, 0);
-  expect_refused(train(""), 2, {"holds another run", "--resume"});
+  expect_refused(train(""), 2, {"already contains a run", "--resume"});
 }
 
 TEST_F(Refusal, diverged_run_ends_with_code_7) {
   trainer::write_tiny_images(dir() + "/images.h5", 13);
-  expect_refused(train(""), 7, {"not finite", "13"});
+  expect_refused(train(""), 7, {"NaN or Inf", "13"});
 }
 
 TEST_F(Refusal, eval_without_weights) {
@@ -214,7 +214,7 @@ TEST_F(Refusal, processors_that_store_weights_in_other_orders_are_named_before_t
                     train = "$L train " + dir() + "/c.yaml --run-dir " + dir() +
                             "/run --set device.name=cpu --set model.cnn.channels=[16]";
   const Ran mixed = shell("$MPI -n 1 " + train + " : -n 1 " + old + train);
-  expect_refused(mixed, 5, {"rank 1 stores weights in another order", "ONEDNN_MAX_CPU_ISA"});
+  expect_refused(mixed, 5, {"rank 1 stores weights in a different memory layout", "ONEDNN_MAX_CPU_ISA"});
   EXPECT_FALSE(holds(mixed.output, "step ")) << mixed.output;
   const Ran cured = shell("$MPI -n 1 " + old + train + " : -n 1 " + old + train);
   EXPECT_EQ(cured.code, 0) << cured.output;

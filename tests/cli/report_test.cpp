@@ -20,7 +20,7 @@ TEST_F(ReportCommand, shows_two_runs_beside_each_other_with_what_differs) {
   EXPECT_PRED2(holds, output, "wrote " + file("both.html"));
   const std::string page = text_of(file("both.html"));
   for (const char* part : {"small", "large", "rate.peak", "0.07", "Training loss", "Evaluation: accuracy",
-                           "Time of a step", "samples/s", "done"})
+                           "Step time", "samples/s", "done"})
     EXPECT_PRED2(holds, page, part);
   const std::size_t differ = page.find("Settings that differ");
   const std::string table = page.substr(differ, page.find("</table>", differ) - differ);
@@ -36,7 +36,7 @@ TEST_F(ReportCommand, shows_classes_and_samples_of_the_last_evaluation) {
   for (const char* part : {"Accuracy by class", "Confusion matrix", "class 2",
                            "Samples with the largest losses", "src=\"data:image/png;base64,"})
     EXPECT_PRED2(holds, page, part);
-  for (const char* part : {"training loss", "Weakest classes", "evaluation: accuracy"})
+  for (const char* part : {"training loss", "Classes with the lowest accuracy", "evaluation: accuracy"})
     EXPECT_PRED2(holds, output, part);
   run("$L eval " + file("run"));
   run("$L report " + file("run"));
@@ -63,9 +63,10 @@ TEST_F(ReportCommand, compares_folders_of_repeated_runs) {
   }
   const std::string output =
       run("$L report --compare " + file("slow") + " " + file("fast") + " --output " + file("both.html"));
-  for (const char* part : {"fast against slow", "mean of 2", "fast processes", "accuracy of fast"})
+  for (const char* part : {"fast compared with slow", "mean of 2", "fast has ",
+                           "times the throughput of slow", "accuracy of fast"})
     EXPECT_PRED2(holds, output, part);
-  EXPECT_PRED2(holds, text_of(file("both.html")), "fast against slow");
+  EXPECT_PRED2(holds, text_of(file("both.html")), "fast compared with slow");
   expect_refused(shell("$L report --compare " + file("slow")), 2, {"--compare needs two"});
 }
 
@@ -81,8 +82,8 @@ TEST_F(ReportCommand, replaces_its_own_page_and_nothing_else) {
 
 TEST_F(ReportCommand, says_what_is_no_run) {
   expect_refused(shell("$L report"), 2, {"run directory"});
-  expect_refused(shell("$L report " + file(".")), 2, {"holds no run"});
-  expect_refused(shell("$L report " + file("nowhere")), 2, {"nowhere", "holds no run"});
+  expect_refused(shell("$L report " + file(".")), 2, {"is not a run directory"});
+  expect_refused(shell("$L report " + file("nowhere")), 2, {"nowhere", "is not a run directory"});
 }
 
 }  // namespace

@@ -51,7 +51,7 @@ TEST_F(PublishedResNet20, another_normalisation_or_shortcut_does_not_pass) {
   write_config("normalise: false");
   EXPECT_NE(correct(weights() + ""), "3688");
   expect_refused(shell("$L eval " + file("c.yaml") + " --set model.resnet.shortcut=B --weights " + weights()),
-                 6, {"it lacks", ".shortcut.0.weight"});
+                 6, {"missing keys", ".shortcut.0.weight"});
 }
 
 }  // namespace

@@ -22,8 +22,8 @@ class Train : public ProgramTest {
 
 TEST_F(Train, dry_run_prints_the_plan_and_leaves_nothing_behind) {
   const std::string plan = train("--dry-run && ls");
-  for (const char* part : {"global: 16  # ", "batch_norm", "softmax_cross_entropy", "memory of a rank",
-                           "exchange by shared over 1 rank(s)", "4 of them on rank 0; 6 steps"})
+  for (const char* part : {"global: 16  # ", "batch_norm", "softmax_cross_entropy", "memory per rank",
+                           "all-reduce algorithm shared over 1 rank(s)", "4 of them on rank 0; 6 steps"})
     EXPECT_PRED2(holds, plan, part);
   EXPECT_FALSE(holds(plan, "runs")) << "ls must find nothing";
   EXPECT_GT(std::stoi(after(plan, "parameters   ")), 100);
@@ -37,7 +37,7 @@ TEST_F(Train, dry_run_counts_the_parameters_that_training_counts) {
 
 TEST_F(Train, dry_run_under_mpirun_plans_for_its_ranks_and_prints_once) {
   const std::string plan = train("--dry-run", "$MPI -n 4");
-  const std::string line = "exchange by shared over 4 rank(s)";
+  const std::string line = "all-reduce algorithm shared over 4 rank(s)";
   ASSERT_PRED2(holds, plan, line);
   EXPECT_EQ(plan.find(line), plan.rfind(line));
   EXPECT_PRED2(holds, plan, "1 of them on rank 0");
@@ -46,12 +46,12 @@ TEST_F(Train, dry_run_under_mpirun_plans_for_its_ranks_and_prints_once) {
 
 TEST_F(Train, the_usual_schedule_suits_place_and_mode) {
   EXPECT_PRED2(holds, train("--dry-run --set train.reproducible=true", "$MPI -n 2"),
-               "exchange by halving_doubling over 2 rank(s)");
-  EXPECT_PRED2(holds, train("--dry-run --set allreduce=auto", "$MPI -n 2"), "chosen when a run starts");
+               "all-reduce algorithm halving_doubling over 2 rank(s)");
+  EXPECT_PRED2(holds, train("--dry-run --set allreduce=auto", "$MPI -n 2"), "autotuned when a run starts");
   EXPECT_PRED2(holds, train("--dry-run --set allreduce=ring", "$MPI -n 2"),
-               "exchange by ring over 2 rank(s)");
+               "all-reduce algorithm ring over 2 rank(s)");
   EXPECT_PRED2(holds, train("--dry-run --set allreduce=by_place", "$MPI -n 2"),
-               "exchange by shared over 2 rank(s)");
+               "all-reduce algorithm shared over 2 rank(s)");
 }
 
 TEST_F(Train, reproducible_dry_run_shows_the_extra_gradient_arrays) {
@@ -233,8 +233,8 @@ TEST_F(Train, rules_of_compression_are_told_and_those_that_match_nothing_noted) 
       "--run-dir " +
           file("run"),
       "$MPI -n 2");
-  EXPECT_PRED2(holds, output, "compression none but for 3 rules");
-  EXPECT_PRED2(holds, output, "matches 'stge*' of compress.rules");
+  EXPECT_PRED2(holds, output, "compression none with 3 overrides");
+  EXPECT_PRED2(holds, output, "matches 'stge*' in compress.rules");
   EXPECT_FALSE(holds(output, "matches 'fc.*'"));
 }
 
@@ -246,7 +246,7 @@ TEST_F(Train, a_resumed_run_names_what_changed_and_a_refused_one_leaves_the_conf
   expect_refused(refused, 6, {"'adamw' cannot use", "optimizer.name=sgd", "init.weights"});
   EXPECT_EQ(text_of(file("run/config.yaml")), before);
   const std::string output = train("--resume --run-dir " + file("run"));
-  EXPECT_PRED2(holds, output, "goes on under the new one: train.steps 4, now 6");
+  EXPECT_PRED2(holds, output, "resuming with the new settings: train.steps 4, now 6");
   EXPECT_PRED2(holds, text_of(file("run/config.yaml")), "steps: 6");
 }
 

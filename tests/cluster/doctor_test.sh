@@ -68,5 +68,5 @@ for host in n1 n2 n3 n4; do
   ip -n $host link set docker0 up
 done
 OMPI_MCA_btl_tcp_if_include=docker0 doctor 77 --time-limit 15
-expect "docker0, which leads to no other node"
+expect "docker0, which cannot reach other nodes"
 expect "OMPI_MCA_btl_tcp_if_include=eth0"

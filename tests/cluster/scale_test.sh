@@ -17,20 +17,20 @@ rate: {peak: 0.01}
 YAML
 cause() { # a name for the study, then words of `lockstep scale`
   OMPI_MCA_rmaps_base_oversubscribe=1 PRTE_MCA_rmaps_default_mapping_policy=:oversubscribe \
-    "$lockstep" scale "$work/mlp.yaml" --ranks 1,2 --repeat 1 --steps 30 --output "$work/$1" "${@:2}" | grep 'Likely cause'
+    "$lockstep" scale "$work/mlp.yaml" --ranks 1,2 --repeat 1 --steps 30 --output "$work/$1" "${@:2}" | grep 'Likely bottleneck'
 }
 rank=$(cause rank --set debug.straggler_rank=1 --set debug.straggler_factor=10)
 echo "$rank"
-[[ $rank == *"a slow rank. Rank 1 comes last"* ]]
+[[ $rank == *"a straggler. Rank 1 is the slowest"* ]]
 # To read one image 64 of them are unpacked.
 "$lockstep" data generate noise_images --train 1024 --test 8 --side 64 --chunk-samples 64 --output "$work/packed.h5" >/dev/null
 loader=$(cause loader --set data.cache_mb=0 --set data.files="$work/packed.h5" --set 'model.mlp.hidden=[8]' --set batch.global=16)
 echo "$loader"
-[[ $loader == *"a slow loader"* ]]
+[[ $loader == *"slow data loading"* ]]
 
 last_words() { # rate of the link in Mbit/s
   "$slow_link" --hosts 2 --mbit "$1" -- "$lockstep" scale "$work/mlp.yaml" --ranks 1,2 --repeat 1 --steps 30 \
-    --output "$work/$1" | grep -E 'Likely cause|Nothing limits'
+    --output "$work/$1" | grep -E 'Likely bottleneck|No bottleneck on'
 }
 slow=$(last_words 100)
 echo "100 Mbit/s: $slow"

@@ -157,7 +157,7 @@ def missed_rank(launcher: str) -> str:
     os.kill(victim, 9)
     until("the end of the other ranks", lambda: not ranks_of(job), 20)
     took = time.monotonic() - begun
-    said = re.search(rf"rank \d+ is gone: its process {victim} on n\d has ended without a word", job.log())
+    said = re.search(rf"rank \d+ was lost: its process {victim} on n\d terminated unexpectedly", job.log())
     assert said, f"nobody tells of process {victim}"
     return f"ended after {took:.1f} s; {said[0]}"
 

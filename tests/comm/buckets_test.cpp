@@ -62,7 +62,7 @@ TEST(BucketRule, whole_slots_join_while_they_fit_and_not_longer) {
           if (!fits) expected.emplace_back(slot, slot);
           expected.back().second = slot + 1;
         }
-        const auto buckets = cut_buckets(layout, bytes, first_bytes);
+        const auto buckets = split_into_buckets(layout, bytes, first_bytes);
         ASSERT_EQ(buckets.size(), expected.size()) << bytes << " " << first_bytes;
         for (std::size_t i = 0; i < buckets.size(); ++i) {
           EXPECT_EQ(buckets[i].first_slot, static_cast<int>(expected[i].first));
@@ -79,7 +79,7 @@ TEST(BucketRule, a_smaller_limit_never_makes_fewer_buckets) {
   for (const auto& counts : awkward_layouts()) {
     std::size_t before = counts.size() + 1;
     for (std::int64_t bytes = 1; bytes < (1 << 24); bytes *= 4) {
-      const auto buckets = cut_buckets(layout_of(counts), bytes, bytes).size();
+      const auto buckets = split_into_buckets(layout_of(counts), bytes, bytes).size();
       EXPECT_LE(buckets, before);
       before = buckets;
     }
@@ -142,7 +142,7 @@ TEST_P(BucketSums, report_is_the_stated_cost_of_all_buckets) {
       const ExchangeOptions options{.bucket_bytes = bytes, .first_bucket_bytes = 600};
       run_ranks_as_threads(GetParam(), [&](World& world) {
         Cost stated;
-        for (const Bucket& bucket : cut_buckets(layout, bytes, 600)) {
+        for (const Bucket& bucket : split_into_buckets(layout, bytes, 600)) {
           const Cost cost = chosen.schedule->stated_cost(world.rank(), world.size(), bucket.range.count);
           stated.messages += cost.messages;
           stated.elements += cost.elements;

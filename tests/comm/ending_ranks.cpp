@@ -76,7 +76,7 @@ int main(int argc, char** argv) {
   const std::string how = argc > 1 ? argv[1] : "";
   const double deadline_s = argc > 2 ? std::atof(argv[2]) : 30;
   const std::string schedule = argc > 3 ? argv[3] : "ring";
-  if (argc > 4) comm::keep_flight_records_in(argv[4]);
+  if (argc > 4) comm::enable_flight_records(argv[4]);
   int rank = -1;
   if (how == "unborn" && read_launch().rank == 1) std::this_thread::sleep_for(std::chrono::seconds(100));
   try {

@@ -29,7 +29,7 @@ TEST(Buckets, cover_the_array_with_whole_slots_once) {
   const SlotLayout layout = small_layout();
   for (std::int64_t bytes : {std::int64_t{1}, kSlotBytes, 3 * kSlotBytes, std::int64_t{1} << 30}) {
     for (std::int64_t first : {std::int64_t{1}, 2 * kSlotBytes, std::int64_t{1} << 30}) {
-      const auto buckets = cut_buckets(layout, bytes, first);
+      const auto buckets = split_into_buckets(layout, bytes, first);
       std::int64_t next = 0;
       int slot = 0;
       for (std::size_t i = 0; i < buckets.size(); ++i) {
@@ -49,7 +49,8 @@ TEST(Buckets, cover_the_array_with_whole_slots_once) {
 }
 
 TEST(Buckets, first_is_small_so_that_communication_starts_early) {
-  const auto buckets = cut_buckets(layout_of({64, 64, 64, 64, 64, 64, 64}), 4 * kSlotBytes, kSlotBytes);
+  const auto buckets =
+      split_into_buckets(layout_of({64, 64, 64, 64, 64, 64, 64}), 4 * kSlotBytes, kSlotBytes);
   ASSERT_EQ(buckets.size(), 3u);
   EXPECT_EQ(buckets[0].range, (Range{0, 64}));
   EXPECT_EQ(buckets[1].range, (Range{64, 256}));
@@ -57,12 +58,12 @@ TEST(Buckets, first_is_small_so_that_communication_starts_early) {
 }
 
 TEST(Buckets, a_large_slot_is_a_bucket_of_its_own) {
-  const auto buckets = cut_buckets(layout_of({64, 6400, 64}), 2 * kSlotBytes, 2 * kSlotBytes);
+  const auto buckets = split_into_buckets(layout_of({64, 6400, 64}), 2 * kSlotBytes, 2 * kSlotBytes);
   ASSERT_EQ(buckets.size(), 3u);
   EXPECT_EQ(buckets[1].range, (Range{64, 6400}));
 }
 
-TEST(Buckets, no_slots_are_no_buckets) { EXPECT_TRUE(cut_buckets(SlotLayout(), 100, 100).empty()); }
+TEST(Buckets, no_slots_are_no_buckets) { EXPECT_TRUE(split_into_buckets(SlotLayout(), 100, 100).empty()); }
 
 TEST(Buckets, a_size_below_one_byte_is_refused) {
   const auto world = make_self_world();

@@ -27,7 +27,7 @@ namespace {
 struct News {
   int from = 0;
   bool ready = false;
-  Loss loss;
+  RankFailure loss;
 };
 
 class Ring {
@@ -79,7 +79,7 @@ class Ring {
     sigemptyset(&asked);
     for (const int each : {SIGUSR1, SIGUSR2}) sigaddset(&asked, each);
     sigprocmask(SIG_BLOCK, &asked, nullptr);
-    mine->join(rank, contacts, 42, [&](const Loss& loss) { tell({rank, false, loss}); });
+    mine->join(rank, contacts, 42, [&](const RankFailure& loss) { tell({rank, false, loss}); });
     while (mine->neighbours() < 2) std::this_thread::sleep_for(std::chrono::milliseconds(1));
     tell({rank, true, {}});
     int which = 0;
@@ -105,7 +105,7 @@ TEST(Lifeline, killed_rank_is_missed_by_all_and_told_by_one) {
     int tellers = 0;
     for (const News& each : heard) {
       EXPECT_EQ(each.loss.rank, 1);
-      EXPECT_EQ(each.loss.kind, Loss::Kind::ended);
+      EXPECT_EQ(each.loss.kind, RankFailure::Kind::ended);
       if (each.loss.mine) ++tellers;
     }
     EXPECT_EQ(tellers, 1) << ranks;
@@ -137,7 +137,7 @@ TEST(Lifeline, rank_that_failed_is_left_to_tell_it) {
   ASSERT_EQ(heard.size(), 3U);
   for (const News& each : heard) {
     EXPECT_EQ(each.loss.rank, 3);
-    EXPECT_EQ(each.loss.kind, Loss::Kind::failed);
+    EXPECT_EQ(each.loss.kind, RankFailure::Kind::failed);
     EXPECT_FALSE(each.loss.mine);
   }
   ring.send(1, SIGKILL);
@@ -185,7 +185,7 @@ void wait_until(const std::function<bool()>& true_now) {
 
 TEST(Lifeline, strangers_are_sent_away_and_the_neighbour_still_comes) {
   std::atomic<int> losses = 0;
-  const auto lost = [&](const Loss&) { ++losses; };
+  const auto lost = [&](const RankFailure&) { ++losses; };
   Socket silent, polite, hasty;
   {
     Lifeline first(true), second(true);
@@ -223,7 +223,7 @@ TEST(Lifeline, neighbour_out_of_reach_is_not_taken_for_lost) {
     Lifeline line(true);
     Contact other = line.contact();
     other.port = port;
-    line.join(0, {line.contact(), other}, 7, [&](const Loss&) { ++losses; });
+    line.join(0, {line.contact(), other}, 7, [&](const RankFailure&) { ++losses; });
     if (port == taken) {
       const Socket caller(accept(foreign.number, nullptr, nullptr));
       caller.say("220 mail.example ready\r\n");

@@ -17,7 +17,7 @@ struct OneMessage {
 /// Those of a rank are in the order in which it sends them.
 inline std::vector<OneMessage> messages_of(const WholeRound& round) {
   std::vector<OneMessage> all;
-  for (const AlikeSends& each : round.sends) {
+  for (const SendGroup& each : round.sends) {
     for (int i = 0; i < each.messages; ++i)
       all.push_back({each.one_sender ? each.from : each.from + i, each.to + i, each.elements});
   }

@@ -20,7 +20,7 @@ TEST(JsonText, what_people_store_is_read) {
   EXPECT_EQ(parse_json(tensor.dump(2)), tensor);
   EXPECT_EQ(parse_json(R"({"\"[[": "}{,\\"})"), (Json{{"\"[[", "}{,\\"}}))
       << "brackets in quotes do not nest";
-  EXPECT_EQ(parse_json(nested(kDeepestJson)).size(), 1U);
+  EXPECT_EQ(parse_json(nested(kMaxJsonDepth)).size(), 1U);
   std::string vocabulary = "{\"0\":0";
   for (int id = 1; id < 260'000; ++id) vocabulary += ",\"" + std::to_string(id) + "\":" + std::to_string(id);
   EXPECT_TRUE(json_within_limits(vocabulary + "}"));
@@ -28,12 +28,12 @@ TEST(JsonText, what_people_store_is_read) {
 
 TEST(JsonText, nesting_and_numbers_of_values_have_an_end) {
   const auto start = std::chrono::steady_clock::now();
-  EXPECT_TRUE(parse_json(nested(kDeepestJson + 1)).is_discarded());
+  EXPECT_TRUE(parse_json(nested(kMaxJsonDepth + 1)).is_discarded());
   EXPECT_TRUE(parse_json("{\"a\":" + nested(1'000'000) + "}").is_discarded());
   std::string many = "[";
   while (many.size() < 15'000'000) many += "[],[],[],[],[],[],[],[],[],[],";
   EXPECT_TRUE(parse_json(many + "0]").is_discarded());
-  EXPECT_TRUE(parse_json(std::string(kMostJsonBytes + 1, ' ')).is_discarded());
+  EXPECT_TRUE(parse_json(std::string(kMaxJsonBytes + 1, ' ')).is_discarded());
   EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(10));
 }
 

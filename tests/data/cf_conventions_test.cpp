@@ -165,7 +165,7 @@ TEST(Units, are_the_same_in_every_spelling) {
 }
 
 TEST_F(CfVariables, a_model_is_asked_in_the_units_that_it_learned_from) {
-  const KnownSamples known(
+  const SampleSchema known(
       R"({"tensors": [{"name": "x", "type": "f32", "shape": [], "missing": false, "units": "K"}], "input": 0,
           "samples": 4, "classes": 0, "facts": {}, "file": "a.nc"})",
       "samples.json");
@@ -173,7 +173,7 @@ TEST_F(CfVariables, a_model_is_asked_in_the_units_that_it_learned_from) {
     const auto path = file(H5T_IEEE_F32LE, {1, 2, 3, 4}, [=](const RawFile& raw) {
       if (units != nullptr) put_text_on(raw, "x", "units", units);
     });
-    const auto notes = new_arrays({path}, known, {.settings = loader_options()})->notes();
+    const auto notes = open_unlabelled_arrays({path}, known, {.settings = loader_options()})->notes();
     const auto judged = open_samples({path}, "/", {.settings = loader_options(), .trained = &known});
     EXPECT_EQ(judged->notes().empty(), notes.empty()) << "an evaluation says the same";
     return notes.empty() ? "" : notes.back();
@@ -186,12 +186,12 @@ TEST_F(CfVariables, a_model_is_asked_in_the_units_that_it_learned_from) {
 TEST_F(CfVariables, bytes_are_fractions_to_a_model_that_learned_from_floats_unless_these_were_bytes_too) {
   const auto path = file(H5T_STD_U8LE, {0, 51, 255, 102}, [](const RawFile&) {});
   const auto second_and_third = [&](const std::string& facts) {
-    const KnownSamples known(
+    const SampleSchema known(
         R"({"tensors": [{"name": "x", "type": "f32", "shape": [], "missing": false, "units": ""}], "input": 0,
             "samples": 4, "classes": 0, "facts": )" +
             facts + R"(, "file": "a.h5"})",
         "samples.json");
-    const auto asked = new_arrays({path}, known, {.settings = loader_options()});
+    const auto asked = open_unlabelled_arrays({path}, known, {.settings = loader_options()});
     std::vector<float> values(2);
     for (std::size_t i = 0; i < 2; ++i)
       asked->read(static_cast<std::int64_t>(i) + 1, reinterpret_cast<std::byte*>(&values[i]));

@@ -22,9 +22,9 @@ TEST(CodecAbsent, images_are_refused_with_the_package_to_install) {
   const auto hint = [](std::string_view start) {
     return error_of([&] { (void)decode_image(bytes_of_text(start), "a"); }).hint();
   };
-  EXPECT_EQ(hint({"II*\0", 4}), "install libtiff-dev and build again");
-  EXPECT_EQ(hint("RIFF1234WEBP"), "install libwebp-dev and build again");
-  EXPECT_EQ(hint("BM"), "install libstb-dev and build again");
+  EXPECT_EQ(hint({"II*\0", 4}), "install libtiff-dev and rebuild");
+  EXPECT_EQ(hint("RIFF1234WEBP"), "install libwebp-dev and rebuild");
+  EXPECT_EQ(hint("BM"), "install libstb-dev and rebuild");
 }
 
 TEST(CodecAbsent, other_formats_are_refused) {

@@ -45,13 +45,13 @@ TEST_F(Grids, later_files_evaluation_and_prediction_follow_the_first_file) {
   put_field(fresh(), {"input", "target"}, {});
   put_field(fresh("b.h5"), {"input", "target"}, {.lat = {70, 55, 45, 35}});
   const auto set = fields({"a.h5", "b.h5"});
-  KnownSamples known(KnownSamples(*set, loader_options()).to_text(), "a run");
+  SampleSchema known(SampleSchema(*set, loader_options()).to_text(), "a run");
   for (const char* name : {"input", "target"}) {
     EXPECT_NE(stored(*fields({"b.h5"}), name), stored(*set, name));
     EXPECT_EQ(stored(*set, name, 3), stored(*set, name));
     EXPECT_EQ(stored(*fields({"b.h5"}, {}, &known), name), stored(*set, name));
   }
-  known.ask(new_arrays({folder_.file("b.h5")}, known, {.settings = loader_options()}));
+  known.ask(open_unlabelled_arrays({folder_.file("b.h5")}, known, {.settings = loader_options()}));
   EXPECT_EQ(stored(known, "input"), stored(*set, "input"));
 }
 

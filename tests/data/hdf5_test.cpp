@@ -104,7 +104,7 @@ TEST(Hdf5File, absent_things_are_refused_by_name) {
   EXPECT_TRUE(mentions(error, "[1, 4)") && mentions(error, "has 3")) << error.what();
   EXPECT_EQ(error_of([&] { array.read(flat(std::span<float>(room))); }).fault(), Fault::internal);
   EXPECT_TRUE(mentions(error_of([&] { (void)Hdf5File::open(folder.file("none.h5")); }), "none.h5"));
-  EXPECT_TRUE(mentions(error_of([&] { (void)Hdf5File::open(folder.file("")); }), "folder"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)Hdf5File::open(folder.file("")); }), "directory"));
   EXPECT_TRUE(mentions(error_of([&] { (void)Hdf5File::create("/no/such/folder/a.h5"); }), "/no/such/folder"));
 }
 

@@ -168,7 +168,7 @@ TEST(MissingImport, keeps_them_counts_them_and_says_so) {
       run("hdf5",
           {{"input", folder.file("in.nc")}, {"tensors", "[field=/sst]"}, {"output", folder.file("o.h5")}});
   ASSERT_FALSE(written.notes.empty());
-  EXPECT_NE(written.notes.back().find("4 elements are missing (50 % of all)"), std::string::npos)
+  EXPECT_NE(written.notes.back().find("4 elements are missing (50 % of the total)"), std::string::npos)
       << written.notes.back();
   const auto set = open_hdf5({folder.file("o.h5")}, "train");
   EXPECT_EQ(std::stod(set->fact("mean")), 281);

@@ -32,7 +32,7 @@ TEST(OtherFormats, are_named_with_the_way_out) {
 TEST(OtherFormats, zarr_stores_are_told_from_other_folders) {
   const TemporaryFolder folder;
   std::filesystem::create_directory(folder.file("a.zarr"));
-  EXPECT_TRUE(mentions(error_of([&] { (void)Hdf5File::open(folder.file("a.zarr")); }), "is a folder"));
+  EXPECT_TRUE(mentions(error_of([&] { (void)Hdf5File::open(folder.file("a.zarr")); }), "is a directory"));
   write_file(folder.file("a.zarr") + "/.zgroup", "{}");
   EXPECT_TRUE(mentions(error_of([&] { (void)Hdf5File::open(folder.file("a.zarr")); }), "is a Zarr store"));
 }

@@ -92,10 +92,10 @@ TEST_F(OutputFile, inputs_are_kept_by_whatever_path_or_link) {
 TEST(OutputEnding, endings_of_other_formats_are_refused_with_ours) {
   for (const char* path :
        {"a.pt", "b/a.PTH", "a.onnx", "a.csv", "a.npz", "a.zip", "a.h5.gz", "a.safetensors"}) {
-    expect_error(Fault::config, {path, "HDF5"}, [&] { check_ending(path, "HDF5", kHdf5Endings); });
+    expect_error(Fault::config, {path, "HDF5"}, [&] { check_extension(path, "HDF5", kHdf5Extensions); });
   }
   for (const char* path : {"a", "a.h5", "a.HDF5", "a.set", "v1.2", ".pt/a", "/dev/stdout", ""})
-    EXPECT_NO_THROW(check_ending(path, "HDF5", kHdf5Endings)) << path;
+    EXPECT_NO_THROW(check_extension(path, "HDF5", kHdf5Extensions)) << path;
 }
 
 }  // namespace

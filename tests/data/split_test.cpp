@@ -26,7 +26,7 @@ Classes mixed(const std::vector<int>& sizes) {
 
 std::map<std::int32_t, int> held_by_class(const Classes& classes, double fraction, std::uint64_t seed = 1) {
   std::map<std::int32_t, int> held;
-  const auto drawn = draw_held_back(classes, fraction, seed);
+  const auto drawn = stratified_holdout(classes, fraction, seed);
   for (std::size_t i = 0; i < classes.size(); ++i) held[classes[i]] += drawn[i] ? 1 : 0;
   return held;
 }
@@ -62,14 +62,14 @@ TEST(HeldBack, few_samples_a_class_are_spread_over_classes) {
 
 TEST(HeldBack, seed_alone_chooses_the_samples) {
   const auto classes = mixed({50, 50});
-  EXPECT_EQ(draw_held_back(classes, 0.3, 7), draw_held_back(classes, 0.3, 7));
-  EXPECT_NE(draw_held_back(classes, 0.3, 7), draw_held_back(classes, 0.3, 8));
+  EXPECT_EQ(stratified_holdout(classes, 0.3, 7), stratified_holdout(classes, 0.3, 7));
+  EXPECT_NE(stratified_holdout(classes, 0.3, 7), stratified_holdout(classes, 0.3, 8));
 }
 
 TEST(HeldBack, nothing_is_drawn_from_nothing_or_from_single_samples) {
-  EXPECT_TRUE(draw_held_back({}, 0.5, 1).empty());
-  EXPECT_EQ(std::ranges::count(draw_held_back(Classes{1, 2, 3}, 0.9, 1), true), 0);
-  EXPECT_EQ(std::ranges::count(draw_held_back(mixed({40}), 0, 1), true), 0);
+  EXPECT_TRUE(stratified_holdout({}, 0.5, 1).empty());
+  EXPECT_EQ(std::ranges::count(stratified_holdout(Classes{1, 2, 3}, 0.9, 1), true), 0);
+  EXPECT_EQ(std::ranges::count(stratified_holdout(mixed({40}), 0, 1), true), 0);
 }
 
 }  // namespace

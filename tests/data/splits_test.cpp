@@ -38,12 +38,12 @@ TEST(SplitNames, usual_names_are_known_in_any_letter_case) {
 
 TEST(SplitNames, tensors_that_carry_their_split_are_taken_apart) {
   for (const char* name : {"x_train", "X_train", "train_x", "trainX", "XTrain", "train_set_x"}) {
-    EXPECT_EQ(take_apart(name).kind, SplitKind::train) << name;
-    EXPECT_EQ(take_apart(name).tensor, "x") << name;
+    EXPECT_EQ(parse_tensor_name(name).kind, SplitKind::train) << name;
+    EXPECT_EQ(parse_tensor_name(name).tensor, "x") << name;
   }
-  EXPECT_EQ(take_apart("test_labels").tensor, "labels");
-  EXPECT_EQ(take_apart("Image").kind, SplitKind::none);
-  EXPECT_EQ(take_apart("Image").tensor, "image");
+  EXPECT_EQ(parse_tensor_name("test_labels").tensor, "labels");
+  EXPECT_EQ(parse_tensor_name("Image").kind, SplitKind::none);
+  EXPECT_EQ(parse_tensor_name("Image").tensor, "image");
 }
 
 TEST_F(SplitChoice, groups_are_found_by_usual_names) {

@@ -195,7 +195,7 @@ TEST(BytePairs, tokens_outside_the_vocabulary_and_a_missing_end_are_told) {
   for (const std::int32_t token : {-1, size}) {
     const auto error = error_of([&] { (void)bpe.decode(Tokens{token}); });
     EXPECT_EQ(error.fault(), Fault::data);
-    EXPECT_TRUE(mentions(error, "token " + std::to_string(token) + " is outside")) << error.what();
+    EXPECT_TRUE(mentions(error, "token " + std::to_string(token) + " is out of range")) << error.what();
   }
   EXPECT_NO_THROW((void)bpe.decode(Tokens{size - 1}));
 }

@@ -101,7 +101,7 @@ TEST(ByteTokenizer, any_bytes_round_trip) {
   EXPECT_EQ(tokenizer->encode("\xff"), Tokens{255});
   EXPECT_EQ(tokenizer->encode(""), Tokens{});
   expect_says(what_of([&] { (void)tokenizer->decode(Tokens{256}); }),
-              "token 256 is outside the vocabulary of 256");
+              "token 256 is out of range for vocabulary size 256");
 }
 
 TEST(CharacterTokenizer, ids_follow_code_points) {
@@ -144,7 +144,7 @@ TEST(StoredTokenizer, text_makes_an_equal_tokenizer) {
 TEST(StoredTokenizer, foreign_text_is_refused) {
   for (const char* text :
        {"", "{", "[]", R"({"kind":"words"})", R"({"kind":"gpt2"})", R"({"kind":"characters"})"}) {
-    expect_says(what_of([&] { (void)tokenizer_from_text(text); }), "is not known");
+    expect_says(what_of([&] { (void)tokenizer_from_text(text); }), "is not recognised");
   }
 }
 
@@ -175,7 +175,7 @@ TEST(Bpe, damaged_vocabularies_are_refused) {
   expect_says(what_of([&] { Bpe("{\"a\":0}", good.merges); }), "no token for byte");
   expect_says(what_of([&] { Bpe("{\"a\":0,\"b\":0}", ""); }), "has id 0");
   expect_says(what_of([&] { Bpe("{\"a\":\"x\"}", ""); }), "has id \"x\"");
-  expect_says(what_of([&] { Bpe("{\"\u4e00\":0}", ""); }), "is not spelled");
+  expect_says(what_of([&] { Bpe("{\"\u4e00\":0}", ""); }), "does not use GPT-2's byte-level encoding");
   expect_says(what_of([&] { Bpe(good.encoder.dump(), "#version\na b\nq z\n"); }),
               "line 3 of the merges uses 'qz'");
   expect_says(what_of([&] { Bpe(good.encoder.dump(), "#version\nab\n"); }), "line 2 of the merges is 'ab'");

@@ -63,7 +63,7 @@ TEST(RotaryPositions, normalised_heads_have_a_mean_square_of_one) {
 }
 
 TEST(RotaryPositions, table_has_the_same_angles) {
-  const RotaryTurns turns = rotary_turns({.turning = 4, .base = 100}, 3);
+  const RotaryTable turns = rotary_turns({.turning = 4, .base = 100}, 3);
   ASSERT_EQ(turns.cosine.size(), 6U);
   EXPECT_FLOAT_EQ(turns.cosine[4], static_cast<float>(std::cos(2.0)));
   EXPECT_FLOAT_EQ(turns.sine[5], static_cast<float>(std::sin(0.2)));

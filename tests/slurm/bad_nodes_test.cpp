@@ -29,9 +29,9 @@ class BadNodes : public testing::Test {
 
 TEST_F(BadNodes, remembered_nodes_come_back_once_each_with_their_latest_reason) {
   EXPECT_TRUE(bad_nodes().empty());
-  remember_bad_node("n2", "ECC errors");
-  remember_bad_node("n10", "slow link");
-  remember_bad_node("n2", "no GPU\nat all");
+  record_bad_node("n2", "ECC errors");
+  record_bad_node("n10", "slow link");
+  record_bad_node("n2", "no GPU\nat all");
   const std::vector<BadNode> nodes = bad_nodes();
   ASSERT_EQ(nodes.size(), 2U);
   EXPECT_EQ(nodes[0].host, "n10");
@@ -61,9 +61,9 @@ TEST_F(BadNodes, damaged_lines_do_not_count) {
 
 TEST_F(BadNodes, what_cannot_be_remembered_is_refused_by_name) {
   for (const char* host : {"", "a b", "n1\nn2", "n[1-3]"})
-    expect_error(Fault::config, {"not a valid node name"}, [&] { remember_bad_node(host, "x"); });
+    expect_error(Fault::config, {"not a valid node name"}, [&] { record_bad_node(host, "x"); });
   setenv("XDG_STATE_HOME", "/dev/null", 1);
-  expect_error(Fault::config, {"/dev/null/lockstep/bad-nodes"}, [] { remember_bad_node("n1", "x"); });
+  expect_error(Fault::config, {"/dev/null/lockstep/bad-nodes"}, [] { record_bad_node("n1", "x"); });
 }
 
 TEST_F(BadNodes, without_a_state_folder_the_list_lies_under_home) {

@@ -16,10 +16,10 @@ namespace lockstep {
 namespace {
 
 TEST(ShellText, plain_words_stay_readable) {
-  for (const char* word : {"runs/q-1", "rate.peak=0.1", "a@b%c+d,e:f"}) EXPECT_EQ(shell_word(word), word);
-  EXPECT_EQ(shell_word("my data.h5"), "'my data.h5'");
-  EXPECT_EQ(shell_word("it's"), "'it'\\''s'");
-  EXPECT_EQ(shell_word(""), "''");
+  for (const char* word : {"runs/q-1", "rate.peak=0.1", "a@b%c+d,e:f"}) EXPECT_EQ(shell_quote(word), word);
+  EXPECT_EQ(shell_quote("my data.h5"), "'my data.h5'");
+  EXPECT_EQ(shell_quote("it's"), "'it'\\''s'");
+  EXPECT_EQ(shell_quote(""), "''");
 }
 
 /// 500 texts of every byte that a file name may hold, most of them of those that bash gives a meaning.
@@ -45,7 +45,7 @@ TEST(ShellText, bash_reads_back_exactly_what_went_in) {
     std::ofstream script(scratch.path() + "/script", std::ios::binary);
     script << "cd /\n";
     for (const std::string& text : texts) {
-      const std::string word = shell_word(text);
+      const std::string word = shell_quote(text);
       EXPECT_EQ(word.find('\n'), std::string::npos) << "one line each";
       script << "a=" << word << " b=(" << word << ")\nprintf '%s\\0' \"$a\" \"${b[@]}\" " << word << "\n";
       for (int i = 0; i < 3; ++i) expected += text + '\0';
@@ -59,8 +59,8 @@ TEST(ShellText, bash_reads_back_exactly_what_went_in) {
 }
 
 TEST(ShellText, a_line_break_is_refused_where_slurm_takes_none) {
-  EXPECT_EQ(sbatch_word("a b\"c\\"), "\"a b\\\"c\\\\\"");
-  expect_error(Fault::config, {"cannot contain a line break"}, [] { (void)sbatch_word("a\nb"); });
+  EXPECT_EQ(sbatch_quote("a b\"c\\"), "\"a b\\\"c\\\\\"");
+  expect_error(Fault::config, {"cannot contain a line break"}, [] { (void)sbatch_quote("a\nb"); });
 }
 
 }  // namespace

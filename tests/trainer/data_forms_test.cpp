@@ -119,8 +119,8 @@ TEST(DataForms, classes_without_names_are_called_by_their_labels) {
     file.put_numbers("y_train", H5T_STD_I32LE, {3}, {1, 2, 3});
   }
   const Config config = tiny_config(scratch.path(), "images", {"data.first_label=1"});
-  const data::KnownSamples known(*open_dataset(config), config.section("data"));
-  EXPECT_EQ(names_of_classes(data::KnownSamples(known.to_text(), "samples.json"), 3),
+  const data::SampleSchema known(*open_dataset(config), config.section("data"));
+  EXPECT_EQ(names_of_classes(data::SampleSchema(known.to_text(), "samples.json"), 3),
             (std::vector<std::string>{"class 1", "class 2", "class 3"}));
 }
 

@@ -69,8 +69,9 @@ TEST_F(LayersStart, whitening_is_for_the_first_layer_and_as_many_outputs_as_ther
   const auto train = [&](const std::string& list) {
     static_cast<void>(after(1, 1, {"model.layers.list=[" + list + ", flatten, linear]"}));
   };
-  expect_error(Fault::config, {"layer 1", "fed"}, [&] { train("relu, conv 8 kernel=2 start=whitened"); });
-  expect_error(Fault::config, {"layer 0", "8 channels at most"},
+  expect_error(Fault::config, {"layer 1", "first layer"},
+               [&] { train("relu, conv 8 kernel=2 start=whitened"); });
+  expect_error(Fault::config, {"layer 0", "channels, at most 8"},
                [&] { train("conv 10 kernel=2 start=whitened"); });
   expect_error(Fault::config, {"layer 0", "even"}, [&] { train("conv 7 kernel=2 start=whitened"); });
   expect_error(Fault::config, {"layer 0", "start"}, [&] { train("conv 8 start=zero"); });

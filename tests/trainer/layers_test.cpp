@@ -105,9 +105,9 @@ TEST(Layers, mistakes_are_told_by_number_and_shape) {
       {"[gelu none]", {"layer 0, 'gelu none'", "tanh|exact"}},
       {"[norm epsilon=0]", {"layer 0, 'norm epsilon=0'", "epsilon"}},
       {"[conv 4 5]", {"layer 0", "'5'"}},
-      {"[max_pool 4, max_pool 4]", {"layer 1, 'max_pool 4', which gets [1, 1, 1]"}},
-      {"[conv 4, linear 3]", {"layer 1, 'linear 3', which gets [4, 6, 6]"}},
-      {"[flatten, linear 10]", {"layer 1, 'linear 10' is the last and gives [10]", "[3]"}},
+      {"[max_pool 4, max_pool 4]", {"layer 1, 'max_pool 4', with input shape [1, 1, 1]"}},
+      {"[conv 4, linear 3]", {"layer 1, 'linear 3', with input shape [4, 6, 6]"}},
+      {"[flatten, linear 10]", {"layer 1, 'linear 10' is the last layer and outputs shape [10]", "[3]"}},
   };
   for (const auto& [list, words] : cases)
     expect_error(Fault::config, words, [text = list] { (void)build(text); });

@@ -170,11 +170,11 @@ TEST_F(StageInTest, place_without_room_or_that_is_missing_is_refused) {
 }
 
 TEST_F(StageInTest, file_that_shows_others_is_refused) {
-  EXPECT_EQ(data::object_elsewhere(data() + "/a.h5"), "");
+  EXPECT_EQ(data::find_external_object(data() + "/a.h5"), "");
   const hid_t file = H5Fcreate((data() + "/c.h5").c_str(), H5F_ACC_TRUNC, H5P_DEFAULT, H5P_DEFAULT);
   H5Lcreate_external("a.h5", "/x", file, "far", H5P_DEFAULT, H5P_DEFAULT);
   H5Fclose(file);
-  EXPECT_EQ(data::object_elsewhere(data() + "/c.h5"), "/far");
+  EXPECT_EQ(data::find_external_object(data() + "/c.h5"), "/far");
   const auto world = comm::make_self_world();
   expect_error(Fault::data, {"data.stage_in", "c.h5", "/far"}, [&] { StageIn staged(config(), *world); });
 }

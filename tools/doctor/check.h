@@ -45,7 +45,9 @@ struct Places {
   [[nodiscard]] const std::string& host(int rank) const { return hosts[static_cast<std::size_t>(rank)]; }
   [[nodiscard]] const std::string& host_of_node(int node) const { return host(nodes.ranks_of(node).front()); }
   /// Whether `rank` is the first on its node, which reports for the node.
-  [[nodiscard]] bool speaks(int rank) const { return nodes.ranks_of(nodes.node_of(rank)).front() == rank; }
+  [[nodiscard]] bool is_node_leader(int rank) const {
+    return nodes.ranks_of(nodes.node_of(rank)).front() == rank;
+  }
   /// "rank 3 on n2"
   [[nodiscard]] std::string name(int rank) const {
     return "rank " + std::to_string(rank) + " on " + host(rank);
@@ -100,18 +102,19 @@ struct Answer {
 };
 
 /// Collective. Runs `work` locally on every rank (with `nodes`: on the first rank of each node) with a
-/// timeout of kOwnWork_s, and returns the results by rank. `work` must own its data: it keeps running after a
-/// timeout.
-enum class Whom : std::uint8_t { ranks, nodes };
+/// timeout of kLocalTimeout_s, and returns the results by rank. `work` must own its data: it keeps running
+/// after a timeout.
+enum class CheckScope : std::uint8_t { ranks, nodes };
 template <class Work>
-[[nodiscard]] auto ask(Job& job, Whom whom, const Work& work) {
+[[nodiscard]] auto ask(Job& job, CheckScope whom, const Work& work) {
   using Facts = decltype(work());
   static_assert(std::is_trivially_copyable_v<Facts>);
   Answer<Facts> mine;
   try {
-    if (whom == Whom::ranks || job.places.speaks(job.world.rank())) mine.facts = within(kOwnWork_s, work);
+    if (whom == CheckScope::ranks || job.places.is_node_leader(job.world.rank()))
+      mine.facts = run_with_timeout(kLocalTimeout_s, work);
   } catch (const std::exception& error) {
-    mine.late = dynamic_cast<const Late*>(&error) != nullptr;
+    mine.late = dynamic_cast<const TimeoutError*>(&error) != nullptr;
     mine.error = error.what();
   }
   const std::vector<Facts> facts = gather(job.control, mine.facts);

@@ -118,8 +118,8 @@ Disk test_write(const std::string& folder) {
   return disk;
 }
 
-Finding judge_disks(Folder kind, const std::string& folder, const std::vector<Answer<Disk>>& disks,
-                    const Places& places) {
+Finding assess_disks(Folder kind, const std::string& folder, const std::vector<Answer<Disk>>& disks,
+                     const Places& places) {
   Finding found{.limit = gib(kFreeSpace) + " free, writable on every node"};
   const auto tell = [&](State state, const std::string& value, const std::string& cure) {
     if (state > found.state) found.state = state, found.value = value, found.cure = cure;
@@ -148,7 +148,7 @@ Finding judge_disks(Folder kind, const std::string& folder, const std::vector<An
   return found;
 }
 
-Finding judge_shared_memory(const std::vector<Answer<Disk>>& memory, const Places& places) {
+Finding assess_shared_memory(const std::vector<Answer<Disk>>& memory, const Places& places) {
   Finding found{.limit = gib(kSharedMemoryPerRank) + " free per rank on the node"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
     const std::vector<int> ranks = places.nodes.ranks_of(node);
@@ -175,23 +175,23 @@ Finding check_run_directory(Job& job) {
   std::optional<Marker> marker;
   if (job.world.rank() == 0) marker.emplace(name);
   job.control.barrier();
-  const auto disks = ask(job, Whom::nodes, [=] {
+  const auto disks = ask(job, CheckScope::nodes, [=] {
     Disk disk = test_write(folder);
     std::error_code unknown;
     disk.shared = fs::exists(name, unknown);
     return disk;
   });
-  return judge_disks(Folder::run, folder, disks, job.places);
+  return assess_disks(Folder::run, folder, disks, job.places);
 }
 
 Finding check_scratch(Job& job) {
   const std::string folder = job.scratch;
-  return judge_disks(Folder::scratch, folder, ask(job, Whom::nodes, [=] { return test_write(folder); }),
-                     job.places);
+  return assess_disks(Folder::scratch, folder,
+                      ask(job, CheckScope::nodes, [=] { return test_write(folder); }), job.places);
 }
 
 Finding check_shared_memory(Job& job) {
-  return judge_shared_memory(ask(job, Whom::nodes, [] { return room("/dev/shm"); }), job.places);
+  return assess_shared_memory(ask(job, CheckScope::nodes, [] { return room("/dev/shm"); }), job.places);
 }
 
 }  // namespace lockstep::doctor

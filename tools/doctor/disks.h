@@ -20,9 +20,9 @@ struct Disk {
 
 /// `disks` is indexed by rank; only each node's first rank counts. The run directory must be shared.
 enum class Folder : std::uint8_t { run, scratch };
-[[nodiscard]] Finding judge_disks(Folder kind, const std::string& folder,
-                                  const std::vector<Answer<Disk>>& disks, const Places& places);
-[[nodiscard]] Finding judge_shared_memory(const std::vector<Answer<Disk>>& memory, const Places& places);
+[[nodiscard]] Finding assess_disks(Folder kind, const std::string& folder,
+                                   const std::vector<Answer<Disk>>& disks, const Places& places);
+[[nodiscard]] Finding assess_shared_memory(const std::vector<Answer<Disk>>& memory, const Places& places);
 
 [[nodiscard]] Finding check_run_directory(Job& job);
 [[nodiscard]] Finding check_scratch(Job& job);

@@ -23,7 +23,7 @@ std::string question(const std::string& word) {
 std::string ask_driver() {
   for (const char* word : {"event", "throttle"}) {
     const auto answer =
-        command_output({"nvidia-smi", question(word), "--format=csv,noheader"}, kOwnWork_s / 3);
+        command_output({"nvidia-smi", question(word), "--format=csv,noheader"}, kLocalTimeout_s / 3);
     if (answer && answer->exit_code == 0) return answer->text;
   }
   return {};
@@ -82,8 +82,8 @@ std::vector<GpuHealth> read_gpu_health(std::string_view lines) {
   return all;
 }
 
-Finding judge_gpus(const std::vector<std::string>& identities,
-                   const std::vector<std::vector<GpuHealth>>& health, const Places& places, bool share) {
+Finding assess_gpus(const std::vector<std::string>& identities,
+                    const std::vector<std::vector<GpuHealth>>& health, const Places& places, bool share) {
   Finding found{.value = "every rank has its own GPU",
                 .limit = "one rank per GPU, no ECC errors, no throttling"};
   const auto refuse = [&](const std::string& value, const std::string& cure) {
@@ -122,15 +122,15 @@ Finding check_gpus(Job& job) {
   const auto identities = job.control.gather(visible > 0 ? backend_of(own).identity(own) : "");
   if (std::ranges::all_of(identities, &std::string::empty) && named != "cuda")
     return {.value = "none: ranks compute on CPUs (" + why + ")"};
-  const bool speaks = job.places.speaks(job.world.rank());
-  const auto told = job.control.gather(speaks ? ask_driver() : "");
+  const bool is_node_leader = job.places.is_node_leader(job.world.rank());
+  const auto told = job.control.gather(is_node_leader ? ask_driver() : "");
   std::vector<std::vector<GpuHealth>> health;
   for (int node = 0; node < job.places.nodes.nodes(); ++node)
     health.push_back(
         read_gpu_health(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())]));
   const bool shares =
       own.kind == DeviceKind::cuda && trainer::device_settings(job.config, own).boolean("share");
-  return judge_gpus(identities, health, job.places, shares);
+  return assess_gpus(identities, health, job.places, shares);
 }
 
 }  // namespace lockstep::doctor

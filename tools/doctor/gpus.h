@@ -22,9 +22,9 @@ struct GpuHealth {
 [[nodiscard]] std::vector<GpuHealth> read_gpu_health(std::string_view lines);
 
 /// `identities` by rank, empty without a GPU; `health` by node; `share`: the config allows sharing GPUs.
-[[nodiscard]] Finding judge_gpus(const std::vector<std::string>& identities,
-                                 const std::vector<std::vector<GpuHealth>>& health, const Places& places,
-                                 bool share = false);
+[[nodiscard]] Finding assess_gpus(const std::vector<std::string>& identities,
+                                  const std::vector<std::vector<GpuHealth>>& health, const Places& places,
+                                  bool share = false);
 
 [[nodiscard]] Finding check_gpus(Job& job);
 

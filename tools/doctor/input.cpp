@@ -87,7 +87,7 @@ Files read_files(const std::vector<std::string>& files) {
   return read;
 }
 
-Finding judge_files(const std::vector<Answer<Files>>& files, const Places& places) {
+Finding assess_files(const std::vector<Answer<Files>>& files, const Places& places) {
   const Files first = files.front().facts;
   Finding found{
       .value = fmt::format("{} file(s), {}", first.count, bytes_text(static_cast<std::size_t>(first.bytes))),
@@ -109,7 +109,7 @@ Finding judge_files(const std::vector<Answer<Files>>& files, const Places& place
   return found;
 }
 
-Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places) {
+Finding assess_feed(const std::vector<Answer<Feed>>& feeds, const Places& places) {
   Finding found{.limit = "loading at least as fast as compute"};
   std::optional<Feed> scarcest;
   for (int rank = 0; rank < places.ranks(); ++rank) {
@@ -160,7 +160,7 @@ Finding check_data(Job& job) {
     if (!setting.weights) std::ranges::transform(setting.paths, std::back_inserter(files), expand_path);
   std::erase(files, generated);
   if (files.empty() && !generated.empty()) return {.value = "training will generate '" + generated + "'"};
-  return judge_files(ask(job, Whom::nodes, [=] { return read_files(files); }), job.places);
+  return assess_files(ask(job, CheckScope::nodes, [=] { return read_files(files); }), job.places);
 }
 
 Finding check_loader(Job& job) {
@@ -168,16 +168,16 @@ Finding check_loader(Job& job) {
   if (!pending_file(job).empty()) return {.value = "not measured: the data is not generated yet"};
   const int rank = job.world.rank(), ranks = job.world.size();
   const Device device = own_device(job);
-  auto feeds = ask(job, Whom::ranks, [=, config = job.config] {
+  auto feeds = ask(job, CheckScope::ranks, [=, config = job.config] {
     return Feed{.loaded = loader_rate(config, device, rank, ranks)};
   });
   const auto steps =
-      ask(job, Whom::ranks, [=, config = job.config] { return step_rate(config, device, ranks); });
+      ask(job, CheckScope::ranks, [=, config = job.config] { return step_rate(config, device, ranks); });
   for (std::size_t i = 0; i < feeds.size(); ++i) {
     feeds[i].facts.computed = steps[i].facts;
     if (!steps[i].late && feeds[i].error.empty()) feeds[i].error = steps[i].error;
   }
-  return judge_feed(feeds, job.places);
+  return assess_feed(feeds, job.places);
 }
 
 }  // namespace lockstep::doctor

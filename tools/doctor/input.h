@@ -18,14 +18,14 @@ struct Files {
 [[nodiscard]] Files read_files(const std::vector<std::string>& files);
 
 /// `files` is indexed by rank; only each node's first rank counts.
-[[nodiscard]] Finding judge_files(const std::vector<Answer<Files>>& files, const Places& places);
+[[nodiscard]] Finding assess_files(const std::vector<Answer<Files>>& files, const Places& places);
 
 /// One rank's throughput in microbatches per second.
 struct Feed {
   double loaded = 0;    ///< by the loader alone, with all ranks reading
   double computed = 0;  ///< forward and backward, without an exchange
 };
-[[nodiscard]] Finding judge_feed(const std::vector<Answer<Feed>>& feeds, const Places& places);
+[[nodiscard]] Finding assess_feed(const std::vector<Answer<Feed>>& feeds, const Places& places);
 
 [[nodiscard]] Finding check_recipe(Job& job);
 [[nodiscard]] Finding check_data(Job& job);

@@ -78,7 +78,7 @@ std::vector<Interface> own_interfaces() {
   return all;
 }
 
-bool leads_nowhere(const std::string& interface) {
+bool is_host_local(const std::string& interface) {
   constexpr std::string_view kLocal[] = {"docker", "veth", "virbr", "br-",  "cni", "flannel",
                                          "podman", "lxc",  "lxd",   "vnet", "tap"};
   return interface == "lo" ||
@@ -100,20 +100,20 @@ std::vector<Interface> taken(const std::vector<Interface>& all, const InterfaceC
   return some;
 }
 
-std::string interface_cure(const std::vector<Interface>& all, const InterfaceChoice& choice) {
+std::string interface_hint(const std::vector<Interface>& all, const InterfaceChoice& choice) {
   const auto good =
-      std::ranges::find_if(all, [](const Interface& each) { return !leads_nowhere(each.name); });
+      std::ranges::find_if(all, [](const Interface& each) { return !is_host_local(each.name); });
   const std::string name = good == all.end() ? "NAME" : good->name;
   std::string wrong;
   for (const Interface& each : taken(all, choice))
-    if (leads_nowhere(each.name)) wrong += (wrong.empty() ? "" : ", ") + each.name;
+    if (is_host_local(each.name)) wrong += (wrong.empty() ? "" : ", ") + each.name;
   return (wrong.empty() ? "MPI may have selected the wrong interface"
                         : "MPI may select " + wrong + ", which cannot reach other nodes") +
          ": export " + kInclude + "=" + name + " NCCL_SOCKET_IFNAME=" + name;
 }
 
-Finding judge_interfaces(const std::vector<std::vector<Interface>>& interfaces, const InterfaceChoice& choice,
-                         const Places& places) {
+Finding assess_interfaces(const std::vector<std::vector<Interface>>& interfaces,
+                          const InterfaceChoice& choice, const Places& places) {
   if (places.nodes.nodes() == 1) return {.value = "one node: no network interface is used"};
   Finding found{.value = "", .limit = "no container, virtual machine or loopback interface"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
@@ -122,12 +122,12 @@ Finding judge_interfaces(const std::vector<std::vector<Interface>>& interfaces, 
     found.details.push_back(told);
     if (found.value.empty()) found.value = "used by MPI over TCP on " + told;
     const bool wrong = std::ranges::any_of(taken(all, choice),
-                                           [](const Interface& each) { return leads_nowhere(each.name); });
+                                           [](const Interface& each) { return is_host_local(each.name); });
     if (!wrong || found.state != State::ok) continue;
     // Where messages pass all the same, MPI has a better network, or luck.
     found.state = State::note;
     found.value = "used by MPI over TCP on " + told;
-    found.cure = interface_cure(all, choice);
+    found.cure = interface_hint(all, choice);
   }
   return found;
 }
@@ -138,7 +138,7 @@ Finding check_interfaces(Job& job) {
   for (int node = 0; node < job.places.nodes.nodes(); ++node)
     interfaces.push_back(
         read_interfaces(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())]));
-  return judge_interfaces(interfaces, own_choice(), job.places);
+  return assess_interfaces(interfaces, own_choice(), job.places);
 }
 
 }  // namespace lockstep::doctor

@@ -17,7 +17,7 @@ struct Interface {
 [[nodiscard]] std::vector<Interface> own_interfaces();
 
 /// True for loopback, and for bridges and endpoints of containers and virtual machines.
-[[nodiscard]] bool leads_nowhere(const std::string& interface);
+[[nodiscard]] bool is_host_local(const std::string& interface);
 
 /// Open MPI's include and exclude lists of interface names and subnets ("10.77.0.0/24").
 struct InterfaceChoice {
@@ -29,11 +29,11 @@ struct InterfaceChoice {
 [[nodiscard]] std::vector<Interface> taken(const std::vector<Interface>& all, const InterfaceChoice& choice);
 
 /// `interfaces` by node.
-[[nodiscard]] Finding judge_interfaces(const std::vector<std::vector<Interface>>& interfaces,
-                                       const InterfaceChoice& choice, const Places& places);
+[[nodiscard]] Finding assess_interfaces(const std::vector<std::vector<Interface>>& interfaces,
+                                        const InterfaceChoice& choice, const Places& places);
 
 /// The hint for ranks on different nodes that cannot connect.
-[[nodiscard]] std::string interface_cure(const std::vector<Interface>& all, const InterfaceChoice& choice);
+[[nodiscard]] std::string interface_hint(const std::vector<Interface>& all, const InterfaceChoice& choice);
 
 [[nodiscard]] Finding check_interfaces(Job& job);
 

@@ -7,10 +7,10 @@ namespace lockstep::doctor {
 
 // Time.
 /// Default of --time-limit, for all checks together: a job can afford a minute.
-inline constexpr double kExamination_s = 55;
+inline constexpr double kDoctorTimeLimit_s = 55;
 /// Timeout for one rank's local work in one check: a slower file system or driver counts as hung.
-inline constexpr double kOwnWork_s = 8;
-/// Timeout for waits between ranks; above kOwnWork_s, because a rank may be that late.
+inline constexpr double kLocalTimeout_s = 8;
+/// Timeout for waits between ranks; above kLocalTimeout_s, because a rank may be that late.
 inline constexpr double kPeers_s = 15;
 
 // Throughput, relative to the other ranks or node pairs.

@@ -95,7 +95,7 @@ std::string text_of(const Link& link, const Places& places) {
 std::vector<Link> meet(Job& job, Exchange& exchange, int round) {
   const int node = job.places.nodes.node_of(job.world.rank());
   const int partner =
-      job.places.speaks(job.world.rank()) ? partner_of(node, round, job.places.nodes.nodes()) : -1;
+      job.places.is_node_leader(job.world.rank()) ? partner_of(node, round, job.places.nodes.nodes()) : -1;
   Link mine;
   if (partner >= 0) mine = exchange.measure(job.places.nodes.ranks_of(partner).front(), round);
   mine.a = node;
@@ -141,7 +141,7 @@ int partner_of(int node, int round, int nodes) {
   return rounds < nodes ? rounds : -1;
 }
 
-Finding judge_links(const std::vector<Link>& links, const Places& places) {
+Finding assess_links(const std::vector<Link>& links, const Places& places) {
   if (links.empty()) return {.value = "one node: there is no pair to measure"};
   const double most = usual(links);
   std::vector<Link> slow;
@@ -173,14 +173,14 @@ Finding judge_links(const std::vector<Link>& links, const Places& places) {
 }
 
 Finding check_links(Job& job) {
-  if (job.places.nodes.nodes() == 1) return judge_links({}, job.places);
+  if (job.places.nodes.nodes() == 1) return assess_links({}, job.places);
   Exchange exchange(job.world);
   std::vector<Link> links;
   Finding found;
   const auto start = Clock::now();
   for (int pass = 0; pass < kPasses; ++pass) {
     keep_best(meet_all(job, exchange, start), links);
-    found = judge_links(links, job.places);
+    found = assess_links(links, job.places);
     if (found.avoid.empty()) break;
   }
   return found;

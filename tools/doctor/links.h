@@ -19,7 +19,7 @@ struct Link {
   double bytes_per_s = 0;  ///< each way
 };
 /// Reports the fewest nodes whose exclusion removes all slow links.
-[[nodiscard]] Finding judge_links(const std::vector<Link>& links, const Places& places);
+[[nodiscard]] Finding assess_links(const std::vector<Link>& links, const Places& places);
 
 [[nodiscard]] Finding check_links(Job& job);
 

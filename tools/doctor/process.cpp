@@ -39,7 +39,7 @@ void add(const comm::ProcessorSet& more, comm::ProcessorSet& all) {
 
 /// All that the system lets a thread of this process run on, whatever its launcher chose.
 comm::ProcessorSet usable_processors() {
-  return within(kOwnWork_s, [] {
+  return run_with_timeout(kLocalTimeout_s, [] {
     cpu_set_t all;
     for (std::size_t i = 0; i < CPU_SETSIZE; ++i) CPU_SET(i, &all);
     static_cast<void>(sched_setaffinity(0, sizeof all, &all));  // of this thread alone
@@ -85,7 +85,7 @@ Signals own_signals() {
   return own;
 }
 
-Finding judge_ranks(const Launch& launch, const Places& places) {
+Finding assess_ranks(const Launch& launch, const Places& places) {
   const int ranks = places.ranks();
   const std::string started = launch.launcher == Launcher::srun ? "srun" : "mpirun";
   Finding found{.value = std::to_string(ranks) + " rank(s) on " + std::to_string(places.nodes.nodes()) +
@@ -102,7 +102,7 @@ Finding judge_ranks(const Launch& launch, const Places& places) {
   return found;
 }
 
-Finding judge_cores(const std::vector<Answer<Cores>>& cores, const Places& places) {
+Finding assess_cores(const std::vector<Answer<Cores>>& cores, const Places& places) {
   Finding found{.limit = "one core per compute thread"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
     const NodeCores all = cores_of(cores, places, node);
@@ -125,7 +125,7 @@ Finding judge_cores(const std::vector<Answer<Cores>>& cores, const Places& place
   return found;
 }
 
-Finding judge_signals(const std::vector<Answer<Signals>>& signals, const Places& places) {
+Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places& places) {
   Finding found{.value = "SIGTERM, SIGUSR1 and SIGUSR2 reach every rank", .limit = "unblocked signals"};
   for (int rank = 0; rank < places.ranks(); ++rank) {
     const Signals& own = signals[static_cast<std::size_t>(rank)].facts;
@@ -149,20 +149,21 @@ Finding judge_signals(const std::vector<Answer<Signals>>& signals, const Places&
   return found;
 }
 
-Finding check_ranks(Job& job) { return judge_ranks(job.launch, job.places); }
+Finding check_ranks(Job& job) { return assess_ranks(job.launch, job.places); }
 
 Finding check_cores(Job& job) {
   const int threads = trainer::wants_gpu(job.config)
                           ? 1
                           : static_cast<int>(trainer::device_settings(job.config, {}).integer("threads"));
   const comm::ProcessorSet own = comm::own_processors();
-  const auto cores = ask(
-      job, Whom::ranks, [=] { return Cores{.own = own, .usable = usable_processors(), .threads = threads}; });
-  return judge_cores(cores, job.places);
+  const auto cores = ask(job, CheckScope::ranks, [=] {
+    return Cores{.own = own, .usable = usable_processors(), .threads = threads};
+  });
+  return assess_cores(cores, job.places);
 }
 
 Finding check_signals(Job& job) {
-  return judge_signals(ask(job, Whom::ranks, [own = job.signals] { return own; }), job.places);
+  return assess_signals(ask(job, CheckScope::ranks, [own = job.signals] { return own; }), job.places);
 }
 
 }  // namespace lockstep::doctor

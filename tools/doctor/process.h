@@ -11,7 +11,7 @@ namespace lockstep::doctor {
 /// The inherited signal state. Read it before MPI is initialised.
 [[nodiscard]] Signals own_signals();
 
-[[nodiscard]] Finding judge_ranks(const Launch& launch, const Places& places);
+[[nodiscard]] Finding assess_ranks(const Launch& launch, const Places& places);
 
 /// The cores of a rank.
 struct Cores {
@@ -19,9 +19,9 @@ struct Cores {
   comm::ProcessorSet usable = {};  ///< cores that it could have been bound to
   int threads = 1;                 ///< compute threads
 };
-[[nodiscard]] Finding judge_cores(const std::vector<Answer<Cores>>& cores, const Places& places);
+[[nodiscard]] Finding assess_cores(const std::vector<Answer<Cores>>& cores, const Places& places);
 
-[[nodiscard]] Finding judge_signals(const std::vector<Answer<Signals>>& signals, const Places& places);
+[[nodiscard]] Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places& places);
 
 [[nodiscard]] Finding check_ranks(Job& job);
 [[nodiscard]] Finding check_cores(Job& job);

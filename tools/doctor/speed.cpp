@@ -90,7 +90,7 @@ std::string cure_of(const Speed& speed, bool crowded) {
 
 }  // namespace
 
-Finding judge_speed(const std::vector<Answer<Speed>>& speeds, const Places& places, bool crowded) {
+Finding assess_speed(const std::vector<Answer<Speed>>& speeds, const Places& places, bool crowded) {
   const Speed most = usual(speeds);
   // Where the median rank gets half of its core, chance alone makes others twice as slow.
   const double least = kSlowRank * std::min(1.0, most.share / kOwnShare) * most.flops_per_s;
@@ -124,11 +124,11 @@ Finding check_speed(Job& job) {
   Finding found;
   for (int pass = 0; pass < kAttempts; ++pass) {
     job.control.barrier();  // all work at once, as in training
-    const auto speeds = ask(job, Whom::ranks, [=] { return measure(backend, options); });
+    const auto speeds = ask(job, CheckScope::ranks, [=] { return measure(backend, options); });
     if (best.empty()) best = speeds;
     for (std::size_t rank = 0; rank < speeds.size(); ++rank)
       if (speeds[rank].facts.flops_per_s > best[rank].facts.flops_per_s) best[rank] = speeds[rank];
-    found = judge_speed(best, job.places, crowded);
+    found = assess_speed(best, job.places, crowded);
     if (found.state != State::bad) break;
   }
   return found;

@@ -12,8 +12,8 @@ struct Speed {
   double share = 1;  ///< fraction of its core that the rank got; the rest went to other processes
 };
 /// `crowded`: there are more ranks than cores, which are not expected to be equally fast.
-[[nodiscard]] Finding judge_speed(const std::vector<Answer<Speed>>& speeds, const Places& places,
-                                  bool crowded);
+[[nodiscard]] Finding assess_speed(const std::vector<Answer<Speed>>& speeds, const Places& places,
+                                   bool crowded);
 
 [[nodiscard]] Finding check_speed(Job& job);
 

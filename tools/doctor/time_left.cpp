@@ -21,7 +21,7 @@ Times own_times(const std::string& run_directory) {
   if (!job) return {};
   std::optional<std::int64_t> end = job->end;
   if (!end) {
-    if (const auto record = ask_slurm(job->id)) end = record->end;
+    if (const auto record = query_slurm_job(job->id)) end = record->end;
   }
   if (!end) return {};
   return {static_cast<double>(*end - std::time(nullptr)), save_seconds(run_directory)};
@@ -42,7 +42,7 @@ std::optional<double> save_seconds(const std::string& run_directory) {
   return newest;
 }
 
-Finding judge_time(std::optional<double> left_s, std::optional<double> save_s) {
+Finding assess_time(std::optional<double> left_s, std::optional<double> save_s) {
   if (!left_s) return {.value = "no job time limit"};
   const double needed = kStart_s + kSaves * save_s.value_or(kUnknownSave_s);
   Finding found{.value = fmt::format("{:.0f} s left, {}", *left_s,
@@ -57,9 +57,9 @@ Finding judge_time(std::optional<double> left_s, std::optional<double> save_s) {
 
 Finding check_time(Job& job) {
   const bool asks = job.world.rank() == 0;  // one for all: controllers serve thousands of jobs
-  const auto times =
-      ask(job, Whom::ranks, [=, folder = job.run_directory] { return asks ? own_times(folder) : Times{}; });
-  return judge_time(times.front().facts.left_s, times.front().facts.save_s);
+  const auto times = ask(job, CheckScope::ranks,
+                         [=, folder = job.run_directory] { return asks ? own_times(folder) : Times{}; });
+  return assess_time(times.front().facts.left_s, times.front().facts.save_s);
 }
 
 }  // namespace lockstep::doctor

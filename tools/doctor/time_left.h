@@ -12,7 +12,7 @@ namespace lockstep::doctor {
 [[nodiscard]] std::optional<double> save_seconds(const std::string& run_directory);
 
 /// `left_s`: seconds until the job's time limit; empty if none is known.
-[[nodiscard]] Finding judge_time(std::optional<double> left_s, std::optional<double> save_s);
+[[nodiscard]] Finding assess_time(std::optional<double> left_s, std::optional<double> save_s);
 
 [[nodiscard]] Finding check_time(Job& job);
 

@@ -56,7 +56,7 @@ Compute compute_of(const StepLoad& load, const Machine& machine, int ranks) {
 /// gradients are complete: start(k) = max(ready(k), end(k - 1)).
 template <class Seconds>
 double step_s(const StepLoad& load, const Compute& compute, const Seconds& seconds) {
-  const Rhythm& rhythm = load.rhythm;
+  const SyncPattern& rhythm = load.rhythm;
   double end = 0, together = 0;
   for (const StepLoad::Sum& sum : load.sums) {
     const double takes = seconds(sum.wire);

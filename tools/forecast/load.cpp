@@ -90,7 +90,7 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
        plan.conflicts.empty() ? model_conflicts(config, plan, all, kSeveralRanks) : plan.conflicts)
     load.conflicts.emplace_back(conflict.what());
   for (const comm::Bucket& bucket :
-       comm::cut_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {
+       comm::split_into_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {
     double ready = overlap ? 0 : 1;
     for (int slot = bucket.first_slot; slot < bucket.last_slot; ++slot)
       ready = std::max(ready, complete.at(layout.slots()[static_cast<std::size_t>(slot)].name));

@@ -22,7 +22,7 @@ struct StepLoad {
   std::int64_t parameters = 0;
   double forward = 0;             ///< forward pass as a fraction of a microbatch's compute time
   std::int64_t microbatches = 1;  ///< per rank and step
-  Rhythm rhythm;
+  SyncPattern rhythm;
   std::string note;  ///< assumptions about the samples, if any
   /// Reasons why `train` would reject the config. It can still be forecast.
   std::vector<std::string> conflicts;

@@ -39,9 +39,10 @@ std::size_t longest_name(const std::vector<std::string>& names) {
 
 std::string class_row(const ClassResult& each) {
   const double right = 100 * share(each.right, each.samples);
-  const std::string taken = each.taken_for.empty() ? "-"
-                                                   : fmt::format("{} ({:.1f} %)", html_text(each.taken_for),
-                                                                 100 * share(each.taken, each.samples));
+  const std::string taken = each.confused_with.empty()
+                                ? "-"
+                                : fmt::format("{} ({:.1f} %)", html_text(each.confused_with),
+                                              100 * share(each.taken, each.samples));
   return fmt::format(
       "<tr><td>{}</td><td>{:.0f}</td><td>{:.1f} %</td><td><svg class=\"bar\" viewBox=\"0 0 100 10\" "
       "preserveAspectRatio=\"none\" aria-hidden=\"true\"><path d=\"M0 0h100v10H0z\" fill=\"#ddd\"/><path "

@@ -93,7 +93,7 @@ std::vector<ClassResult> class_results(const EvaluationRecord& record) {
     row[label] = 0;
     const auto most = std::ranges::max_element(row);
     if (*most > 0) {
-      result.taken_for = record.classes[static_cast<std::size_t>(most - row.begin())];
+      result.confused_with = record.classes[static_cast<std::size_t>(most - row.begin())];
       result.taken = *most;
     }
     results.push_back(result);

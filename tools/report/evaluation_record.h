@@ -31,8 +31,8 @@ struct EvaluationRecord {
 struct ClassResult {
   std::string name;
   double samples = 0, right = 0;
-  std::string taken_for;  ///< the most frequent wrong prediction; empty if there is none
-  double taken = 0;       ///< its count
+  std::string confused_with;  ///< the most frequent wrong prediction; empty if there is none
+  double taken = 0;           ///< its count
 };
 [[nodiscard]] std::vector<ClassResult> class_results(const EvaluationRecord& record);
 

@@ -47,7 +47,7 @@ Json json_in(const std::string& file) {
 }
 
 /// "accuracy" and 0.93 of {"accuracy": 0.93, "loss": 0.2}.
-LoggedEvaluation first_value(const Json& values, const RunPlace& at) {
+LoggedEvaluation first_value(const Json& values, const RunPosition& at) {
   if (!values.is_object() || values.empty()) return {};
   const std::string metric = values.begin().key();
   return {at, metric, real(values, metric)};
@@ -59,7 +59,7 @@ class Way {
  public:
   /// `batch`: samples of a step, where the run's end tells them.
   explicit Way(double batch) : batch_(batch) {}
-  RunPlace at(const Json& line) {
+  RunPosition at(const Json& line) {
     const double step = real(line, "step"), samples = real(line, "samples"), ms = real(line, "step_ms");
     if (std::isfinite(samples)) batch_ = samples / step;
     if (std::isfinite(real(line, "epoch"))) epochs_a_step_ = real(line, "epoch") / step;

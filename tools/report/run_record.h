@@ -13,7 +13,7 @@
 namespace lockstep::scaling {
 
 /// The progress of a run at one point in time.
-struct RunPlace {
+struct RunPosition {
   double epoch = kUnknown;
   double samples = kUnknown;
   double seconds = kUnknown;  ///< total elapsed time; older runs record only the time spent in steps
@@ -21,13 +21,13 @@ struct RunPlace {
 
 /// A logged step; NaN where a number is missing or was not finite.
 struct LoggedStep {
-  RunPlace at;
+  RunPosition at;
   double loss = kUnknown;
   double ms = kUnknown;
 };
 
 struct LoggedEvaluation {
-  RunPlace at;
+  RunPosition at;
   std::string metric;  ///< the primary metric, which selects the best checkpoint
   double value = kUnknown;
 };
@@ -35,7 +35,7 @@ struct LoggedEvaluation {
 inline constexpr const char* kSpeed = "samples/s";
 
 struct LoggedNoise {
-  RunPlace at;
+  RunPosition at;
   double samples = kUnknown;  ///< the gradient noise scale
 };
 

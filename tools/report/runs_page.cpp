@@ -23,13 +23,13 @@ std::vector<std::string> names_of(const std::vector<RunRecord>& runs) {
 
 /// What a figure is drawn against, in a unit that keeps its numbers short.
 struct Against {
-  double RunPlace::*place;
+  double RunPosition::*place;
   std::string label;
   double unit = 1;
 };
 
 template <class Logged>
-double farthest(const std::vector<Logged>& logged, double RunPlace::*place) {
+double farthest(const std::vector<Logged>& logged, double RunPosition::*place) {
   double most = 0;
   for (const Logged& each : logged) most = std::max(most, std::isfinite(each.at.*place) ? each.at.*place : 0);
   return most;
@@ -39,20 +39,21 @@ double farthest(const std::vector<Logged>& logged, double RunPlace::*place) {
 Against samples_seen(const std::vector<RunRecord>& runs) {
   double most = 0;
   for (const RunRecord& run : runs) {
-    const double samples = farthest(run.steps, &RunPlace::samples);
-    if (samples == 0 && !run.steps.empty()) return {&RunPlace::epoch, "epochs"};
+    const double samples = farthest(run.steps, &RunPosition::samples);
+    if (samples == 0 && !run.steps.empty()) return {&RunPosition::epoch, "epochs"};
     most = std::max(most, samples);
   }
-  if (most >= 2e6) return {&RunPlace::samples, "million samples", 1e6};
-  return most >= 2e3 ? Against{&RunPlace::samples, "thousand samples", 1e3}
-                     : Against{&RunPlace::samples, "samples"};
+  if (most >= 2e6) return {&RunPosition::samples, "million samples", 1e6};
+  return most >= 2e3 ? Against{&RunPosition::samples, "thousand samples", 1e3}
+                     : Against{&RunPosition::samples, "samples"};
 }
 
 Against time_taken(const std::vector<RunRecord>& runs) {
   double most = 0;
-  for (const RunRecord& run : runs) most = std::max(most, farthest(run.steps, &RunPlace::seconds));
-  if (most >= 2 * 3600) return {&RunPlace::seconds, "hours", 3600};
-  return most >= 2 * 60 ? Against{&RunPlace::seconds, "minutes", 60} : Against{&RunPlace::seconds, "seconds"};
+  for (const RunRecord& run : runs) most = std::max(most, farthest(run.steps, &RunPosition::seconds));
+  if (most >= 2 * 3600) return {&RunPosition::seconds, "hours", 3600};
+  return most >= 2 * 60 ? Against{&RunPosition::seconds, "minutes", 60}
+                        : Against{&RunPosition::seconds, "seconds"};
 }
 
 /// A line through the medians of neighbouring steps.

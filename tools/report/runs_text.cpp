@@ -49,7 +49,7 @@ std::string weakest_classes(const EvaluationRecord& record) {
               .headers = {"", "accuracy", "most often confused with"}};
   for (const ClassResult& each : results)
     table.rows.push_back({each.name, fmt::format("{:.1f} %", 100 * each.right / each.samples),
-                          each.taken_for.empty() ? "-" : each.taken_for});
+                          each.confused_with.empty() ? "-" : each.confused_with});
   return terminal_table(table) + "\n";
 }
 

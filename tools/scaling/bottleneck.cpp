@@ -131,7 +131,7 @@ std::string slow_work(const Row& first, const Row& row) {
 
 }  // namespace
 
-std::string likely_cause(const Row& first, const Row& row) {
+std::string describe_bottleneck(const Row& first, const Row& row) {
   const std::string where =
       fmt::format("{} ({} scaling): ", ranks_text(row.point->ranks), mode_name(row.curve->mode));
   if (!(row.traced_ms > 0))

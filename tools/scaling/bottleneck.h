@@ -12,6 +12,6 @@ inline constexpr double kFewCores = 0.1;
 
 /// Describes the largest overhead per step, the evidence for it and what to try. `first` is the reference of
 /// `row`, and may be `row` itself.
-[[nodiscard]] std::string likely_cause(const Row& first, const Row& row);
+[[nodiscard]] std::string describe_bottleneck(const Row& first, const Row& row);
 
 }  // namespace lockstep::scaling

@@ -130,7 +130,7 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
     if (last.size() > 1) findings.push_back(best_setting(last));
     if (last.empty()) continue;
     const Row& best = **std::ranges::min_element(last, {}, [](const Row* row) { return row->step_ms.value; });
-    if (!best.apart) causes.push_back(likely_cause(first(best), best));
+    if (!best.apart) causes.push_back(describe_bottleneck(first(best), best));
   }
   if (std::ranges::any_of(rows, &Row::apart))
     causes.emplace_back(
@@ -139,7 +139,7 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
         "time.");
   add_measurement(study, findings);
   std::ranges::move(causes, std::back_inserter(findings));
-  std::ranges::move(words_of(study.outlook), std::back_inserter(findings));
+  std::ranges::move(forecast_findings(study.outlook), std::back_inserter(findings));
   return findings;
 }
 

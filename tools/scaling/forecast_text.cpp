@@ -24,7 +24,7 @@ std::string limit_of(const Predicted& point) {
                      estimate_text({point.step_ms}), 100 * most / point.step_ms);
 }
 
-std::string advice_of(const Outlook& outlook, Mode mode) {
+std::string advice_of(const StudyForecast& outlook, Mode mode) {
   const auto best = std::ranges::find(outlook.alternatives, mode, &Alternative::mode);
   if (best == outlook.alternatives.end()) return "";
   if (best->gain < kWorthTrying)
@@ -38,7 +38,7 @@ std::string advice_of(const Outlook& outlook, Mode mode) {
 
 }  // namespace
 
-std::vector<Table> outlook_tables(const Outlook& outlook) {
+std::vector<Table> forecast_tables(const StudyForecast& outlook) {
   if (outlook.points.empty()) return {};
   Table table{.title = "Forecast, not measured: " + outlook.machine,
               .headers = {"scaling", "ranks", "batch", "step ms", "samples/s", "speed-up vs 1 rank",
@@ -56,7 +56,7 @@ std::vector<Table> outlook_tables(const Outlook& outlook) {
   return {table, others};
 }
 
-std::vector<std::string> words_of(const Outlook& outlook) {
+std::vector<std::string> forecast_findings(const StudyForecast& outlook) {
   std::vector<std::string> words = outlook.notes;
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const auto last = std::find_if(outlook.points.rbegin(), outlook.points.rend(),

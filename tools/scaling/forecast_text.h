@@ -10,8 +10,8 @@
 namespace lockstep::scaling {
 
 /// The predicted points, and the expected gain of other settings at the last one. Empty without a forecast.
-[[nodiscard]] std::vector<Table> outlook_tables(const Outlook& outlook);
+[[nodiscard]] std::vector<Table> forecast_tables(const StudyForecast& outlook);
 /// Describes the expected bottleneck at the last point of each mode and the gain of the best alternative.
-[[nodiscard]] std::vector<std::string> words_of(const Outlook& outlook);
+[[nodiscard]] std::vector<std::string> forecast_findings(const StudyForecast& outlook);
 
 }  // namespace lockstep::scaling

@@ -101,7 +101,7 @@ struct Alternative {
   double gain = 1;  ///< relative throughput
 };
 
-struct Outlook {
+struct StudyForecast {
   std::string machine;  ///< the assumed network and nodes
   std::vector<Predicted> points;
   std::vector<Alternative> alternatives;  ///< the best first
@@ -116,7 +116,7 @@ struct Study {
   std::vector<std::string> notes;    ///< caveats about the measurement
   std::vector<Curve> curves;
   std::vector<Point> points;
-  Outlook outlook;  ///< empty if no forecast was requested
+  StudyForecast outlook;  ///< empty if no forecast was requested
   /// Appends new lines to `machine`; launches on other hosts report different details.
   void add_facts(const std::vector<std::string>& facts);
   void add_note(const std::string& note);  ///< ignores duplicates and empty strings

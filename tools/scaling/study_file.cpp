@@ -162,7 +162,7 @@ Json results_json(const Study& study) {
   return results;
 }
 
-Json outlook_json(const Outlook& outlook) {
+Json outlook_json(const StudyForecast& outlook) {
   Json points = Json::array(), alternatives = Json::array();
   for (const Predicted& point : outlook.points)
     points.push_back({{"mode", mode_name(point.mode)},
@@ -183,8 +183,9 @@ Json outlook_json(const Outlook& outlook) {
           {"notes", outlook.notes}};
 }
 
-Outlook outlook_of(const Json& json) {
-  Outlook outlook{.machine = json.at("machine"), .notes = json.at("notes").get<std::vector<std::string>>()};
+StudyForecast outlook_of(const Json& json) {
+  StudyForecast outlook{.machine = json.at("machine"),
+                        .notes = json.at("notes").get<std::vector<std::string>>()};
   for (const Json& point : json.at("points"))
     outlook.points.push_back({.mode = mode_of(point),
                               .ranks = point.at("ranks"),

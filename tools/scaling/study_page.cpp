@@ -105,7 +105,7 @@ std::string study_page(const Study& study, const std::vector<Row>& rows,
   for (const Table& table : speed_tables(rows)) body += html_table(table);
   body += "<div class=\"figures\">\n" + speed_figures(rows) + phase_figure(rows) + "</div>\n";
   if (const Table factors = factor_table(rows); !factors.rows.empty()) body += html_table(factors);
-  for (const Table& table : outlook_tables(study.outlook)) body += html_table(table);
+  for (const Table& table : forecast_tables(study.outlook)) body += html_table(table);
   body += kMethod;
   body += "<h2>Machine</h2>\n" + html_list(study.machine);
   body += html_details("all launches", launches_text(study)) + html_details("all settings", study.config);

@@ -127,7 +127,7 @@ std::string markdown_text(const Study& study, const std::vector<Row>& rows,
   for (const std::string& finding : findings) text += "- " + markdown_cell(finding) + "\n";
   for (const Table& table : speed_tables(rows)) text += "\n" + markdown_table(table);
   if (const Table factors = factor_table(rows); !factors.rows.empty()) text += "\n" + markdown_table(factors);
-  for (const Table& table : outlook_tables(study.outlook)) text += "\n" + markdown_table(table);
+  for (const Table& table : forecast_tables(study.outlook)) text += "\n" + markdown_table(table);
   text += "\nParentheses show 95 % confidence intervals over launches. Measured on:\n\n";
   for (const std::string& line : study.machine) text += "- " + markdown_cell(line) + "\n";
   return text;

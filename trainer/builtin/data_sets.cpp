@@ -166,7 +166,7 @@ std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const d
   const data::LoaderSpec theirs = data::describe_samples(*set, settings, false);
   Target(config.section("train.until"))
       .expect_from(*make_metric(config.part_name("metric"), config.part("metric"), judged_samples(theirs)));
-  static_cast<void>(Views(config.section("eval").integer("views"), theirs, 1));
+  static_cast<void>(TestTimeAugmentation(config.section("eval").integer("views"), theirs, 1));
   if (theirs.input != ours.input || theirs.target != ours.target || theirs.classes != ours.classes) {
     const Options evaluation = config.section("eval");
     const std::string source =

@@ -7,13 +7,14 @@
 
 namespace lockstep::trainer {
 
-void start_from_data(Replica& replica, const data::Dataset& dataset, const Options& data_settings,
-                     comm::Control& control) {
+void initialise_from_data(Replica& replica, const data::Dataset& dataset, const Options& data_settings,
+                          comm::Control& control) {
   const std::int64_t samples = models::samples_to_whiten(replica.graph());
   if (samples == 0) return;
   ParameterStore& store = replica.store();
   if (control.rank() == 0)
-    models::whiten_inputs(replica.graph(), data::spread_inputs(dataset, data_settings, samples), store);
+    models::whiten_inputs(replica.graph(), data::evenly_spaced_inputs(dataset, data_settings, samples),
+                          store);
   for (const models::ParameterSpec& spec : replica.graph().parameters()) {
     if (spec.init.kind != models::Init::Kind::whitening) continue;
     std::vector<float> values = store.read(spec.name);

@@ -10,7 +10,7 @@ namespace lockstep::trainer {
 
 /// Collective, blocking. Rank 0 reads some samples and all replicas get the same weights. Does nothing for
 /// models without data-dependent initialisation.
-void start_from_data(Replica& replica, const data::Dataset& dataset, const Options& data_settings,
-                     comm::Control& control);
+void initialise_from_data(Replica& replica, const data::Dataset& dataset, const Options& data_settings,
+                          comm::Control& control);
 
 }  // namespace lockstep::trainer

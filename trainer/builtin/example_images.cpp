@@ -12,11 +12,11 @@ namespace {
 constexpr std::int64_t kLargest = 160;  ///< pixels of a picture's longer side
 
 /// Pixels that fall together are averaged.
-Picture plane_picture(std::span<const float> plane, std::int64_t height, std::int64_t width, float low,
-                      float high) {
+ReportImage plane_picture(std::span<const float> plane, std::int64_t height, std::int64_t width, float low,
+                          float high) {
   const std::int64_t factor =
       std::min((std::max(height, width) + kLargest - 1) / kLargest, std::min(height, width));
-  Picture picture{.height = height / factor, .width = width / factor};
+  ReportImage picture{.height = height / factor, .width = width / factor};
   for (std::int64_t row = 0; row < picture.height; ++row)
     for (std::int64_t column = 0; column < picture.width; ++column) {
       float sum = 0;
@@ -31,18 +31,18 @@ Picture plane_picture(std::span<const float> plane, std::int64_t height, std::in
 }
 
 /// Grey planes side by side become one picture in colours.
-Picture coloured(const std::vector<Picture>& planes) {
-  Picture all = planes.front();
+ReportImage coloured(const std::vector<ReportImage>& planes) {
+  ReportImage all = planes.front();
   all.channels = static_cast<std::int64_t>(planes.size());
   all.pixels.clear();
   for (std::size_t i = 0; i < planes.front().pixels.size(); ++i)
-    for (const Picture& plane : planes) all.pixels.push_back(plane.pixels[i]);
+    for (const ReportImage& plane : planes) all.pixels.push_back(plane.pixels[i]);
   return all;
 }
 
 }  // namespace
 
-bool is_picture(const Shape& shape) {
+bool is_image_shape(const Shape& shape) {
   return shape.rank() >= 2 && shape.rank() <= 3 && shape[shape.rank() - 1] > 1 && shape[shape.rank() - 2] > 1;
 }
 
@@ -53,11 +53,11 @@ std::pair<float, float> range_of(std::span<const float> values) {
   return {low, high};
 }
 
-Picture picture_of(std::span<const float> values, const Shape& shape, float low, float high) {
+ReportImage render_image(std::span<const float> values, const Shape& shape, float low, float high) {
   const int rank = shape.rank();
   const std::int64_t height = shape[rank - 2], width = shape[rank - 1], plane = height * width;
   const std::int64_t channels = rank == 3 && shape[0] == 3 ? 3 : 1;
-  std::vector<Picture> planes;
+  std::vector<ReportImage> planes;
   for (std::int64_t channel = 0; channel < channels; ++channel)
     planes.push_back(plane_picture(
         values.subspan(static_cast<std::size_t>(channel * plane), static_cast<std::size_t>(plane)), height,

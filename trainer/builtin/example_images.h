@@ -10,13 +10,14 @@
 namespace lockstep::trainer {
 
 /// Whether the shape is that of an image: [height, width] or [channels, height, width].
-[[nodiscard]] bool is_picture(const Shape& shape);
+[[nodiscard]] bool is_image_shape(const Shape& shape);
 
 /// The smallest and the largest finite value.
 [[nodiscard]] std::pair<float, float> range_of(std::span<const float> values);
 
 /// Maps `low` to black and `high` to white, and downsamples by an integer factor to fit the page. Three
 /// channels are shown as RGB; otherwise only the first channel is shown.
-[[nodiscard]] Picture picture_of(std::span<const float> values, const Shape& shape, float low, float high);
+[[nodiscard]] ReportImage render_image(std::span<const float> values, const Shape& shape, float low,
+                                       float high);
 
 }  // namespace lockstep::trainer

@@ -71,15 +71,15 @@ std::vector<std::string> names_of_classes(const data::Dataset& samples, std::int
   return names;
 }
 
-ExampleKeeper::ExampleKeeper(const data::Dataset& samples, const data::LoaderSpec& spec,
-                             const Options& settings, std::int64_t microbatches)
+ExampleCollector::ExampleCollector(const data::Dataset& samples, const data::LoaderSpec& spec,
+                                   const Options& settings, std::int64_t microbatches)
     : samples_(samples),
       spec_(spec),
       input_(data::make_assembler(samples, settings, {.train = false})->input_tensor()),
       every_(std::max<std::int64_t>(1, microbatches / static_cast<std::int64_t>(kEach))) {}
 
-ExampleKeeper::Kept ExampleKeeper::row_of(const Evaluated& batch, const data::Microbatch& fed,
-                                          std::int64_t row) const {
+ExampleCollector::Kept ExampleCollector::row_of(const Evaluated& batch, const data::Microbatch& fed,
+                                                std::int64_t row) const {
   const auto rows = static_cast<std::size_t>(batch.target_shape[0]);
   const std::size_t losses = batch.losses.size() / rows, scores = batch.prediction.size() / rows;
   const auto at = static_cast<std::size_t>(row);
@@ -95,7 +95,7 @@ ExampleKeeper::Kept ExampleKeeper::row_of(const Evaluated& batch, const data::Mi
           .losses = part(batch.losses, losses)};
 }
 
-void ExampleKeeper::look(const Evaluated& batch, const data::Microbatch& fed) {
+void ExampleCollector::look(const Evaluated& batch, const data::Microbatch& fed) {
   if (batch.rows > 0 && seen_++ % every_ == 0 && spread_.size() < kEach) {
     Kept kept = row_of(batch, fed, (seen_ / every_) % batch.rows);
     if (mean_loss(kept.losses)) spread_.push_back(std::move(kept));
@@ -113,7 +113,7 @@ void ExampleKeeper::look(const Evaluated& batch, const data::Microbatch& fed) {
   }
 }
 
-std::vector<Example> ExampleKeeper::examples() const {
+std::vector<Example> ExampleCollector::examples() const {
   std::vector<Example> all;
   for (const Kept& kept : spread_) all.push_back(shown(kept));
   for (const Kept& kept : hardest_) {
@@ -123,20 +123,20 @@ std::vector<Example> ExampleKeeper::examples() const {
   return all;
 }
 
-Example ExampleKeeper::shown(const Kept& kept) const {
+Example ExampleCollector::shown(const Kept& kept) const {
   Example example{.place = samples_.where(kept.index), .loss = mean_loss(kept.losses).value_or(0)};
   if (spec_.input_dtype == Dtype::i32) {
-    tell_tokens(kept, example);
+    describe_tokens(kept, example);
     return example;
   }
-  if (!samples_.fact("table").empty()) tell_cells(kept, example);
-  show_pictures(kept, example);
-  if (kept.prediction.empty() || is_picture(spec_.target)) return example;
-  spec_.classes > 0 ? tell_class(kept, example) : tell_numbers(kept, example);
+  if (!samples_.fact("table").empty()) describe_cells(kept, example);
+  add_example_images(kept, example);
+  if (kept.prediction.empty() || is_image_shape(spec_.target)) return example;
+  spec_.classes > 0 ? describe_class(kept, example) : describe_values(kept, example);
   return example;
 }
 
-void ExampleKeeper::tell_class(const Kept& kept, Example& example) const {
+void ExampleCollector::describe_class(const Kept& kept, Example& example) const {
   if (kept.target.size() != 1) return;
   const std::vector<std::string> names = names_of_classes(samples_, spec_.classes);
   const auto& scores = kept.prediction;
@@ -155,7 +155,7 @@ void ExampleKeeper::tell_class(const Kept& kept, Example& example) const {
   example.wrong = order[0] != label;
 }
 
-void ExampleKeeper::tell_numbers(const Kept& kept, Example& example) const {
+void ExampleCollector::describe_values(const Kept& kept, Example& example) const {
   const auto text = [&](const std::vector<float>& numbers) {
     std::string all;
     for (std::size_t i = 0; i < std::min(kNumbers, numbers.size()); ++i) {
@@ -175,7 +175,7 @@ void ExampleKeeper::tell_numbers(const Kept& kept, Example& example) const {
 }
 
 /// Undoes what the import made of the cells.
-void ExampleKeeper::tell_cells(const Kept& kept, Example& example) const {
+void ExampleCollector::describe_cells(const Kept& kept, Example& example) const {
   const auto schema = data::TableSchema::from_text(samples_.fact("table"), example.place);
   if (schema.features() != std::ssize(kept.input)) return;
   std::size_t at = 0;
@@ -194,7 +194,7 @@ void ExampleKeeper::tell_cells(const Kept& kept, Example& example) const {
 }
 
 /// A loss belongs to the token behind the one that was fed.
-void ExampleKeeper::tell_tokens(const Kept& kept, Example& example) const {
+void ExampleCollector::describe_tokens(const Kept& kept, Example& example) const {
   const std::string stored = samples_.fact("tokenizer");
   if (stored.empty() || kept.losses.size() != kept.target.size()) return;
   const auto tokenizer = data::tokenizer_from_text(stored);
@@ -205,28 +205,28 @@ void ExampleKeeper::tell_tokens(const Kept& kept, Example& example) const {
   }
 }
 
-void ExampleKeeper::show_pictures(const Kept& kept, Example& example) const {
+void ExampleCollector::add_example_images(const Kept& kept, Example& example) const {
   const auto tensors = samples_.sample();
   const data::TensorSpec& stored = tensors[static_cast<std::size_t>(std::max(0, input_))];
-  if (input_ >= 0 && stored.dtype == Dtype::u8 && is_picture(stored.shape)) {
+  if (input_ >= 0 && stored.dtype == Dtype::u8 && is_image_shape(stored.shape)) {
     std::vector<std::uint8_t> pixels(stored.bytes());
     data::SampleBuffers into{.tensors = std::vector<std::byte*>(tensors.size(), nullptr)};
     into.tensors[static_cast<std::size_t>(input_)] = reinterpret_cast<std::byte*>(pixels.data());
     samples_.read({&kept.index, 1}, into);
     const std::vector<float> values(pixels.begin(), pixels.end());
-    example.pictures.emplace_back("input", picture_of(values, stored.shape, 0, 255));
-  } else if (is_picture(spec_.input) && !kept.input.empty()) {
+    example.pictures.emplace_back("input", render_image(values, stored.shape, 0, 255));
+  } else if (is_image_shape(spec_.input) && !kept.input.empty()) {
     const auto [low, high] = range_of(kept.input);
-    example.pictures.emplace_back("input", picture_of(kept.input, spec_.input, low, high));
+    example.pictures.emplace_back("input", render_image(kept.input, spec_.input, low, high));
   }
-  if (!is_picture(spec_.target) || kept.prediction.empty()) return;
+  if (!is_image_shape(spec_.target) || kept.prediction.empty()) return;
   const bool classes = spec_.classes > 0;
   const std::vector<float> said =
       classes ? drawn_classes(kept.prediction, kept.target.size()) : kept.prediction;
   const auto [low, high] =
       classes ? std::pair(0.0F, static_cast<float>(spec_.classes - 1)) : range_of(kept.target);
   for (const auto& [name, values] : {std::pair("target", &kept.target), std::pair("prediction", &said)})
-    example.pictures.emplace_back(name, picture_of(*values, spec_.target, low, high));
+    example.pictures.emplace_back(name, render_image(*values, spec_.target, low, high));
 }
 
 }  // namespace lockstep::trainer

@@ -20,18 +20,18 @@ struct Example {
   bool wrong = false;        ///< misclassified
   bool hardest = false;      ///< selected for its high loss, not by position
   std::string target, said;  ///< class probabilities or values; empty if shown as images or tokens
-  std::vector<std::pair<std::string, Picture>> pictures;    ///< with captions
-  std::vector<std::pair<std::string, std::string>> fields;  ///< tabular data: column names and values
-  std::vector<std::pair<std::string, double>> tokens;       ///< text: each token and its loss
+  std::vector<std::pair<std::string, ReportImage>> pictures;  ///< with captions
+  std::vector<std::pair<std::string, std::string>> fields;    ///< tabular data: column names and values
+  std::vector<std::pair<std::string, double>> tokens;         ///< text: each token and its loss
 };
 
 /// Observes every microbatch of a rank and keeps evenly spaced samples and those with the highest losses.
-class ExampleKeeper {
+class ExampleCollector {
  public:
   /// `settings` is the "data" section and `microbatches` the number to expect. `samples` and `spec` must
   /// outlive this object.
-  ExampleKeeper(const data::Dataset& samples, const data::LoaderSpec& spec, const Options& settings,
-                std::int64_t microbatches);
+  ExampleCollector(const data::Dataset& samples, const data::LoaderSpec& spec, const Options& settings,
+                   std::int64_t microbatches);
   void look(const Evaluated& batch, const data::Microbatch& fed);
   /// Reads the images from the dataset as stored, without preprocessing.
   [[nodiscard]] std::vector<Example> examples() const;
@@ -44,11 +44,11 @@ class ExampleKeeper {
   };
   [[nodiscard]] Kept row_of(const Evaluated& batch, const data::Microbatch& fed, std::int64_t row) const;
   [[nodiscard]] Example shown(const Kept& kept) const;
-  void tell_class(const Kept& kept, Example& example) const;
-  void tell_numbers(const Kept& kept, Example& example) const;
-  void tell_cells(const Kept& kept, Example& example) const;
-  void tell_tokens(const Kept& kept, Example& example) const;
-  void show_pictures(const Kept& kept, Example& example) const;
+  void describe_class(const Kept& kept, Example& example) const;
+  void describe_values(const Kept& kept, Example& example) const;
+  void describe_cells(const Kept& kept, Example& example) const;
+  void describe_tokens(const Kept& kept, Example& example) const;
+  void add_example_images(const Kept& kept, Example& example) const;
 
   const data::Dataset& samples_;
   const data::LoaderSpec& spec_;

@@ -37,7 +37,7 @@ std::string file_to_generate(const Config& config) {
   return fs::exists(files.front(), unknown) ? "" : files.front();
 }
 
-std::string make_missing_data(const Config& config, comm::World& world) {
+std::string generate_missing_data(const Config& config, comm::World& world) {
   const Options settings = config.section("data");
   const std::string generator = settings.text("generate");
   if (generator == "none") return "";

@@ -30,11 +30,11 @@ namespace {
 std::string known_file(const std::string& run_directory) { return run_directory + "/samples.json"; }
 
 /// The run that a checkpoint lies in; empty: none.
-std::string run_around(const std::string& place) { return folder_around(place, "samples.json"); }
+std::string run_around(const std::string& place) { return find_enclosing_directory(place, "samples.json"); }
 
 /// What an exported file says beside its weights; none: it says nothing.
-std::optional<data::KnownSamples> told_by_export(const std::string& file) {
-  const auto facts = facts_beside_weights(file);
+std::optional<data::SampleSchema> told_by_export(const std::string& file) {
+  const auto facts = read_export_metadata(file);
   if (facts.empty()) return {};
   const nlohmann::json text{{"tensors", nlohmann::json::array()},
                             {"input", -1},
@@ -42,13 +42,13 @@ std::optional<data::KnownSamples> told_by_export(const std::string& file) {
                             {"classes", 0},
                             {"facts", facts},
                             {"file", file}};
-  return data::KnownSamples(text.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace), file);
+  return data::SampleSchema(text.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace), file);
 }
 
 /// What weights learned from, by the file itself or by the run that they lie in.
-std::optional<data::KnownSamples> learned_by(const std::string& weights) {
+std::optional<data::SampleSchema> learned_by(const std::string& weights) {
   auto told = told_by_export(weights);
-  return told ? std::move(told) : read_known_samples(run_around(weights));
+  return told ? std::move(told) : read_saved_schema(run_around(weights));
 }
 
 /// Settings override what the samples state, where there are `settings`.
@@ -90,7 +90,7 @@ std::optional<LearnedScale> learned_scale(const std::string& weights) {
   if (const auto published = published_normalisation(weights)) return LearnedScale{*published, true};
   try {
     const std::string run = run_around(weights);
-    const auto samples = read_known_samples(run);
+    const auto samples = read_saved_schema(run);
     if (!samples) return {};
     const Config config = Config::load(run + "/config.yaml", {}, config_schema());
     const Options settings = config.section("data");
@@ -144,7 +144,7 @@ std::string other_targets(const std::string& file, const data::Dataset& own, con
 
 }  // namespace
 
-std::string folder_around(const std::string& place, const std::string& file) {
+std::string find_enclosing_directory(const std::string& place, const std::string& file) {
   std::error_code unknown;
   std::filesystem::path folder = std::filesystem::absolute(place, unknown).lexically_normal();
   for (int up = 0; up < 4 && folder.has_relative_path(); ++up, folder = folder.parent_path())
@@ -152,32 +152,32 @@ std::string folder_around(const std::string& place, const std::string& file) {
   return "";
 }
 
-void keep_known_samples(const std::string& run_directory, const data::Dataset& trained,
+void write_saved_schema(const std::string& run_directory, const data::Dataset& trained,
                         const Options& settings) {
-  const std::string text = data::KnownSamples(trained, settings).to_text();
+  const std::string text = data::SampleSchema(trained, settings).to_text();
   const std::error_code failure = replace_file(known_file(run_directory), text);
   if (failure) log::warn("cannot write {}: {}", known_file(run_directory), failure.message());
 }
 
-std::optional<data::KnownSamples> read_known_samples(const std::string& run_directory) {
+std::optional<data::SampleSchema> read_saved_schema(const std::string& run_directory) {
   const std::string file = known_file(run_directory);
   std::error_code unknown;
   if (run_directory.empty() || !std::filesystem::is_regular_file(file, unknown)) return {};
-  return data::KnownSamples(read_file(file, {.fault = Fault::data, .what = "the dataset schema"}), file);
+  return data::SampleSchema(read_file(file, {.fault = Fault::data, .what = "the dataset schema"}), file);
 }
 
-std::string other_meaning(const std::string& place, const data::Dataset& dataset, const Options& settings) {
+std::string schema_mismatch(const std::string& place, const data::Dataset& dataset, const Options& settings) {
   try {
     const auto learned = learned_by(place);
     if (!learned || dataset.files().empty()) return {};
     // What is no UTF-8 was changed when the run kept it.
-    const data::KnownSamples own(data::KnownSamples(dataset, settings).to_text(), place);
+    const data::SampleSchema own(data::SampleSchema(dataset, settings).to_text(), place);
     const auto compare = [&](const char* key, const auto& differ) {
       return differ({dataset.files().front().path, own.fact(key)}, {place, learned->fact(key)});
     };
-    std::string difference = compare("class_names", data::other_classes);
-    if (difference.empty()) difference = compare("table", data::other_columns);
-    if (difference.empty()) difference = compare("tokenizer", data::other_tokens);
+    std::string difference = compare("class_names", data::classes_mismatch);
+    if (difference.empty()) difference = compare("table", data::columns_mismatch);
+    if (difference.empty()) difference = compare("tokenizer", data::vocabulary_mismatch);
     return difference.empty() ? other_targets(dataset.files().front().path, own, place, *learned)
                               : difference;
   } catch (const Error&) {  // damaged, or of another version
@@ -185,14 +185,14 @@ std::string other_meaning(const std::string& place, const data::Dataset& dataset
   }
 }
 
-std::string other_normalisation(const std::string& weights, const data::Dataset& dataset,
-                                const Options& settings) {
+std::string normalisation_mismatch(const std::string& weights, const data::Dataset& dataset,
+                                   const Options& settings) {
   try {
     const auto learned = learned_scale(weights);
     if (!learned || dataset.files().empty()) return {};
     const InputScale own = scale_of(dataset, &settings);
     if (are_alike(own, learned->scale)) return {};
-    const data::KnownSamples samples(dataset, settings);
+    const data::SampleSchema samples(dataset, settings);
     const InputScale wanted = fitted_to(learned->scale, samples.input());
     if (are_alike(own, wanted)) return {};
     return fmt::format(
@@ -218,9 +218,9 @@ Config with_normalisation_of(const Config& config, const std::string& weights, c
                 "init.normalisation is 'weights', but no normalisation is stored with '" + weights + "'",
                 "check the path, or set data.mean and data.deviation");
   if (!learned || (!required && !learned->inherited)) return config;
-  auto samples = read_known_samples(run);
+  auto samples = read_saved_schema(run);
   if (!samples) samples.emplace(*open_evaluation_set(config), settings);
-  // Only 8-bit images have a known range. Floats may be normalised already: other_normalisation() reports
+  // Only 8-bit images have a known range. Floats may be normalised already: normalisation_mismatch() reports
   // them.
   if (samples->is_text() || (!required && samples->input().dtype != Dtype::u8)) return config;
   const InputScale scale = fitted_to(learned->scale, samples->input());
@@ -238,8 +238,8 @@ Config with_initial_normalisation(const Config& config, const std::string& resum
   return resumes ? with_normalisation_of(config, resumed, resumed) : with_normalisation_of(config, weights);
 }
 
-void require_same_meaning(const std::string& weights, const data::Dataset& dataset, const Options& settings) {
-  const std::string difference = other_meaning(weights, dataset, settings);
+void require_same_schema(const std::string& weights, const data::Dataset& dataset, const Options& settings) {
+  const std::string difference = schema_mismatch(weights, dataset, settings);
   if (difference.empty()) return;
   throw Error(Fault::data, difference,
               "pass the run directory of these weights instead of the config, and select the files to "

@@ -11,25 +11,25 @@ namespace lockstep::trainer {
 
 /// The directory that contains `file`: `place` or one of its three nearest ancestors; empty if none does.
 /// Used to find the run directory of a checkpoint.
-[[nodiscard]] std::string folder_around(const std::string& place, const std::string& file);
+[[nodiscard]] std::string find_enclosing_directory(const std::string& place, const std::string& file);
 
 /// Writes samples.json. A failed write only logs a warning. `settings` is the "data" section.
-void keep_known_samples(const std::string& run_directory, const data::Dataset& trained,
+void write_saved_schema(const std::string& run_directory, const data::Dataset& trained,
                         const Options& settings);
 
 /// Reads samples.json, if the run has one. Throws Fault::data if it is corrupt.
-[[nodiscard]] std::optional<data::KnownSamples> read_known_samples(const std::string& run_directory);
+[[nodiscard]] std::optional<data::SampleSchema> read_saved_schema(const std::string& run_directory);
 
 /// Describes the first class, token, column or target scale that differs from the training data of the
 /// weights; empty if none differs or there is no metadata. `place` is a run directory, one of its checkpoints
 /// or an exported file.
-[[nodiscard]] std::string other_meaning(const std::string& place, const data::Dataset& dataset,
-                                        const Options& settings);
+[[nodiscard]] std::string schema_mismatch(const std::string& place, const data::Dataset& dataset,
+                                          const Options& settings);
 
 /// A warning if the input normalisation clearly differs from the one that `weights` were trained with; empty
 /// if it does not or there is no metadata.
-[[nodiscard]] std::string other_normalisation(const std::string& weights, const data::Dataset& dataset,
-                                              const Options& settings);
+[[nodiscard]] std::string normalisation_mismatch(const std::string& weights, const data::Dataset& dataset,
+                                                 const Options& settings);
 
 /// `config` with data.mean and data.deviation set to those that `weights` were trained with, if
 /// init.normalisation asks for that; a note of the config reports it. The run's config.yaml then records them
@@ -42,7 +42,7 @@ void keep_known_samples(const std::string& run_directory, const data::Dataset& t
 /// The same for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.
 [[nodiscard]] Config with_initial_normalisation(const Config& config, const std::string& resumed);
 
-/// Throws the message of other_meaning() as Fault::data, because metrics and labels would be wrong.
-void require_same_meaning(const std::string& weights, const data::Dataset& dataset, const Options& settings);
+/// Throws the message of schema_mismatch() as Fault::data, because metrics and labels would be wrong.
+void require_same_schema(const std::string& weights, const data::Dataset& dataset, const Options& settings);
 
 }  // namespace lockstep::trainer

@@ -25,7 +25,7 @@ namespace fs = std::filesystem;
 std::string find_sources(const Options& section) {
   std::string found;
   for (const std::string& path : data::expand_globs(section.texts("files"))) {
-    if (const std::string object = data::object_elsewhere(path); !object.empty())
+    if (const std::string object = data::find_external_object(path); !object.empty())
       throw Error(Fault::data,
                   "data.stage_in cannot copy '" + path + "': its " + object + " is stored in another file",
                   "remove data.stage_in, or store the data in a self-contained file");
@@ -116,9 +116,9 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
   if (world.local_rank() == 0)
     copies_ = std::make_unique<ScratchFiles>(
         place, files, keeps_names_ ? ScratchFiles::Names::kept : ScratchFiles::Names::lent);
-  bytes_read_ =
-      relay_parts(sources, copies_.get(), comm::make_collectives(std::move(transport), schedule), topology);
-  const std::vector<std::string> folders = control_->gather(copies_ ? copies_->lend_names() : "");
+  bytes_read_ = broadcast_files(sources, copies_.get(),
+                                comm::make_collectives(std::move(transport), schedule), topology);
+  const std::vector<std::string> folders = control_->gather(copies_ ? copies_->link_files() : "");
   const std::string folder = said_on_node(folders, topology, world.rank());
   for (const auto& [key, positions] : staged.by_setting) {
     std::vector<std::string> paths;

@@ -30,14 +30,14 @@ bool is_linear_as_convolution(std::string_view name, const Shape& stored, const 
 
 class Matcher {
  public:
-  Matcher(const WeightFile& file, const std::vector<Place>& places, const WeightOptions& options)
+  Matcher(const WeightFile& file, const std::vector<WeightTarget>& places, const WeightOptions& options)
       : file_(file), places_(places), options_(options) {
     found_.prefix = find_prefix(file, places, file.ours ? "" : options.prefix);
     found_.linear_order = decide_order();
   }
 
   Matching run(const std::vector<std::string>& ignored) {
-    for (const Place& place : places_) find(place);
+    for (const WeightTarget& place : places_) find(place);
     sort_leftovers(ignored);
     set_zeros();
     return std::move(found_);
@@ -52,7 +52,7 @@ class Matcher {
   /// Whether transposed matrices lie as nn.Linear has them. Their shapes tell; square ones follow the others.
   [[nodiscard]] bool decide_order() const {
     int linear = 0, published = 0, square = 0;
-    for (const Place& place : places_) {
+    for (const WeightTarget& place : places_) {
       for (const auto& candidate : place.candidates) {
         const StoredTensor* tensor = candidate.transposed ? tensor_of(candidate) : nullptr;
         if (tensor == nullptr || !is_matrix(place.shape)) continue;
@@ -72,7 +72,7 @@ class Matcher {
                 "use a file that contains the complete model");
   }
 
-  void find(const Place& place) {
+  void find(const WeightTarget& place) {
     Match match{&place, {}};
     for (const auto& candidate : place.candidates) {
       if (tensor_of(candidate) != nullptr) used_.insert(found_.prefix + candidate.theirs);
@@ -103,15 +103,15 @@ class Matcher {
     }
   }
 
-  [[nodiscard]] bool adapts_rgb(const Place& place, const Shape& stored) const {
+  [[nodiscard]] bool adapts_rgb(const WeightTarget& place, const Shape& stored) const {
     const Shape& own = place.shape;
     if (!place.reads_input || own.rank() != 4 || own == stored || stored != Shape{own[0], 3, own[2], own[3]})
       return false;
-    return options_.misfits != Misfits::refuse || (options_.grey_from_rgb && own[1] == 1);
+    return options_.misfits != MismatchPolicy::refuse || (options_.grey_from_rgb && own[1] == 1);
   }
 
   /// A table of positions may be longer or shorter there, one of tokens padded: `match` then says so.
-  static bool fits(const Place& place, const StoredTensor& tensor, const Shape& wanted, Match& match) {
+  static bool fits(const WeightTarget& place, const StoredTensor& tensor, const Shape& wanted, Match& match) {
     if (tensor.shape == wanted) return true;
     if (place.length_setting.empty() || !is_matrix(tensor.shape) || tensor.shape[1] != wanted[1])
       return false;
@@ -140,7 +140,7 @@ class Matcher {
   void set_zeros() {
     const auto is_bias = [](std::string_view name) { return name.ends_with(".bias"); };
     if (std::ranges::any_of(used_, is_bias) || std::ranges::any_of(found_.extra, is_bias)) return;
-    std::erase_if(found_.misfits, [&](const Misfit& each) {
+    std::erase_if(found_.misfits, [&](const WeightMismatch& each) {
       const bool bias = is_bias(each.place->name);
       if (bias) found_.zeros.push_back(each.place);
       return bias;
@@ -148,7 +148,7 @@ class Matcher {
   }
 
   const WeightFile& file_;
-  const std::vector<Place>& places_;
+  const std::vector<WeightTarget>& places_;
   const WeightOptions& options_;
   std::set<std::string, std::less<>> used_;
   Matching found_;
@@ -156,7 +156,7 @@ class Matcher {
 
 }  // namespace
 
-Matching match_weights(const WeightFile& file, const std::vector<Place>& places,
+Matching match_weights(const WeightFile& file, const std::vector<WeightTarget>& places,
                        const std::vector<std::string>& ignored, const WeightOptions& options) {
   return Matcher(file, places, options).run(ignored);
 }

@@ -11,7 +11,7 @@ namespace lockstep::trainer {
 
 /// A parameter and its source tensors: several if the file stores tied weights more than once.
 struct Match {
-  const Place* place;
+  const WeightTarget* place;
   struct Source {
     std::string name;  ///< in the file
     const StoredTensor* tensor;
@@ -23,8 +23,8 @@ struct Match {
 };
 
 /// A parameter that is missing from the file or has a different shape there.
-struct Misfit {
-  const Place* place;
+struct WeightMismatch {
+  const WeightTarget* place;
   std::string name;    ///< of the tensor; empty: the file lacks it
   const Shape* shape;  ///< of the tensor
   Shape wanted;        ///< in the file's layout
@@ -32,17 +32,17 @@ struct Misfit {
 
 struct Matching {
   std::vector<Match> matches;
-  std::vector<Misfit> misfits;
-  std::vector<const Place*> zeros;  ///< biases to set to 0 because the file has none at all
-  std::vector<std::string> extra;   ///< unexpected keys
-  std::vector<std::string> beside;  ///< tensors under other prefixes, or a second copy of the model
+  std::vector<WeightMismatch> misfits;
+  std::vector<const WeightTarget*> zeros;  ///< biases to set to 0 because the file has none at all
+  std::vector<std::string> extra;          ///< unexpected keys
+  std::vector<std::string> beside;         ///< tensors under other prefixes, or a second copy of the model
   std::string prefix;
   bool linear_order = false;  ///< transposed matrices are stored as in PyTorch's nn.Linear
 };
 
 /// `ignored` lists name suffixes of tensors that are not weights. Throws Fault::checkpoint if a matched
 /// tensor is not floating-point.
-[[nodiscard]] Matching match_weights(const WeightFile& file, const std::vector<Place>& places,
+[[nodiscard]] Matching match_weights(const WeightFile& file, const std::vector<WeightTarget>& places,
                                      const std::vector<std::string>& ignored, const WeightOptions& options);
 
 }  // namespace lockstep::trainer

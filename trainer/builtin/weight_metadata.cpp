@@ -11,11 +11,11 @@
 
 namespace lockstep::trainer {
 
-std::vector<std::string> check_facts(const WeightFile& file, const models::Model& model) {
+std::vector<std::string> check_weight_metadata(const WeightFile& file, const models::Model& model) {
   const auto facts = model.foreign_facts();
   if (file.config.empty() || facts.empty()) return {};
   const auto config = parse_json(read_file(
-      file.config, {.fault = Fault::checkpoint, .what = "the model config", .most_bytes = kMostJsonBytes}));
+      file.config, {.fault = Fault::checkpoint, .what = "the model config", .most_bytes = kMaxJsonBytes}));
   std::vector<std::string> notes;
   for (const auto& fact : facts) {
     if (!config.is_object() || !config.contains(fact.key)) continue;

@@ -12,6 +12,7 @@ namespace lockstep::trainer {
 
 /// Compares the file's config with Model::foreign_facts(). Throws Fault::checkpoint with both values for a
 /// mismatch that a setting can fix; returns a note for each other mismatch.
-[[nodiscard]] std::vector<std::string> check_facts(const WeightFile& file, const models::Model& model);
+[[nodiscard]] std::vector<std::string> check_weight_metadata(const WeightFile& file,
+                                                             const models::Model& model);
 
 }  // namespace lockstep::trainer

@@ -44,13 +44,13 @@ std::string_view first_layer(const SlotLayout& layout) {
   return layout.slots().empty() ? std::string_view() : layer_of(layout.slots().back().name);
 }
 
-std::string text(const Misfit& misfit) {
+std::string text(const WeightMismatch& misfit) {
   if (misfit.shape == nullptr) return fmt::format("'{}' (missing from the file)", misfit.place->name);
   return fmt::format("'{}' ({} in the file, {} in the model)", misfit.place->name, misfit.shape->text(),
                      misfit.wanted.text());
 }
 
-std::string text(const std::vector<Misfit>& misfits) {
+std::string text(const std::vector<WeightMismatch>& misfits) {
   constexpr std::size_t kShown = 8;
   std::string list;
   for (std::size_t i = 0; i < std::min(misfits.size(), kShown); ++i)
@@ -58,8 +58,8 @@ std::string text(const std::vector<Misfit>& misfits) {
   return misfits.size() > kShown ? fmt::format("{} and {} more", list, misfits.size() - kShown) : list;
 }
 
-Error misshaped(const std::string& origin, const std::string& name, const Shape& there, const Place& place,
-                const Shape& wanted, const std::string& hint) {
+Error misshaped(const std::string& origin, const std::string& name, const Shape& there,
+                const WeightTarget& place, const Shape& wanted, const std::string& hint) {
   return {Fault::checkpoint,
           fmt::format("'{}': tensor '{}' has shape {}, but the model's '{}' expects {}", origin, name,
                       there.text(), place.name, wanted.text()),
@@ -69,7 +69,7 @@ Error misshaped(const std::string& origin, const std::string& name, const Shape&
 /// Refuses whatever does not fit: evaluation must not guess.
 void expect_all(const Matching& found, const std::string& origin) {
   std::vector<std::string> missing;
-  for (const Misfit& each : found.misfits) {
+  for (const WeightMismatch& each : found.misfits) {
     if (each.shape != nullptr)
       throw misshaped(origin, each.name, *each.shape, *each.place, each.wanted,
                       "use the model, settings and number of classes that the file was saved with");
@@ -81,7 +81,7 @@ void expect_all(const Matching& found, const std::string& origin) {
                       each.place->shape, fmt::format("set {} to {}", each.place->length_setting, each.rows));
   }
   const bool without_biases = missing.empty() && found.extra.empty();
-  for (const Place* each : found.zeros) missing.push_back(each->name);
+  for (const WeightTarget* each : found.zeros) missing.push_back(each->name);
   if (missing.empty() && found.extra.empty()) return;
   std::string what = fmt::format("'{}' does not match the model:", origin);
   if (!missing.empty()) what += fmt::format(" missing keys {}", listing(missing));
@@ -94,12 +94,13 @@ void expect_all(const Matching& found, const std::string& origin) {
 }
 
 /// Whether a tensor without a slot belongs to a head that is drawn anew, or to no part of the model at all.
-bool is_foreign_part(const std::string& name, const Matching& found, const std::vector<Place>& places) {
+bool is_foreign_part(const std::string& name, const Matching& found,
+                     const std::vector<WeightTarget>& places) {
   const std::string_view bare = std::string_view(name).substr(found.prefix.size());
-  const bool of_head = std::ranges::any_of(found.misfits, [&](const Misfit& each) {
+  const bool of_head = std::ranges::any_of(found.misfits, [&](const WeightMismatch& each) {
     return bare.starts_with(std::string(layer_of(each.place->name)) + ".");
   });
-  const bool of_model = std::ranges::any_of(places, [&](const Place& place) {
+  const bool of_model = std::ranges::any_of(places, [&](const WeightTarget& place) {
     return std::ranges::any_of(place.candidates,
                                [&](const auto& each) { return top_of(each.theirs) == top_of(bare); });
   });
@@ -107,18 +108,18 @@ bool is_foreign_part(const std::string& name, const Matching& found, const std::
 }
 
 /// Refuses a file of another model; what else does not fit keeps its initial values.
-void expect_most(const Matching& found, const std::vector<Place>& places, const SlotLayout& layout,
-                 const std::string& origin, Misfits misfits) {
+void expect_most(const Matching& found, const std::vector<WeightTarget>& places, const SlotLayout& layout,
+                 const std::string& origin, MismatchPolicy misfits) {
   if ((found.matches.size() + found.zeros.size()) * 2 < places.size() || found.matches.empty()) {
     throw Error(Fault::checkpoint,
                 fmt::format("'{}' belongs to a different model: {} of {} parameter tensors do not match: {}",
                             origin, found.misfits.size(), places.size(), text(found.misfits)),
                 kChooseModel);
   }
-  if (misfits == Misfits::new_slots) return;
+  if (misfits == MismatchPolicy::new_slots) return;
   const std::string_view first = first_layer(layout), last = layer_of(layout.slots().front().name);
-  std::vector<Misfit> inner;
-  std::ranges::copy_if(found.misfits, std::back_inserter(inner), [&](const Misfit& each) {
+  std::vector<WeightMismatch> inner;
+  std::ranges::copy_if(found.misfits, std::back_inserter(inner), [&](const WeightMismatch& each) {
     return layer_of(each.place->name) != first && layer_of(each.place->name) != last;
   });
   std::vector<std::string> extra;
@@ -135,7 +136,7 @@ void expect_most(const Matching& found, const std::vector<Place>& places, const 
 
 /// A slot that is drawn anew and never trains would stay random.
 void expect_frozen(const Matching& found, const std::vector<std::string>& frozen, const std::string& origin) {
-  for (const Misfit& each : found.misfits) {
+  for (const WeightMismatch& each : found.misfits) {
     const std::string& name = each.place->name;
     if (std::ranges::find(frozen, name) == frozen.end()) continue;
     throw Error(Fault::checkpoint,
@@ -220,14 +221,15 @@ NamedTensors read_weights(const std::string& path) { return read_all(open_weight
 
 std::vector<std::string> assign_weights(const WeightFile& file, const models::Model& model,
                                         ParameterStore& store, const WeightOptions& options) {
-  std::vector<std::string> notes = check_facts(file, model);
-  std::vector<Place> places = places_of(model, store, file.ours);
-  for (Place& place : places) place.reads_input = layer_of(place.name) == first_layer(store.all_parameters());
+  std::vector<std::string> notes = check_weight_metadata(file, model);
+  std::vector<WeightTarget> places = weight_targets(model, store, file.ours);
+  for (WeightTarget& place : places)
+    place.reads_input = layer_of(place.name) == first_layer(store.all_parameters());
   if (!file.ours) add_other_names(places, file.tensors);
   std::vector<std::string> ignored = model.ignored_endings();
   ignored.emplace_back("num_batches_tracked");
   const Matching found = match_weights(file, places, ignored, options);
-  if (options.misfits == Misfits::refuse) {
+  if (options.misfits == MismatchPolicy::refuse) {
     expect_all(found, file.path);
   } else {
     expect_most(found, places, store.all_parameters(), file.path, options.misfits);
@@ -235,7 +237,7 @@ std::vector<std::string> assign_weights(const WeightFile& file, const models::Mo
   expect_frozen(found, options.frozen, file.path);
   expect_tied(found, file.path);
   for (const Match& match : found.matches) write(match, store);
-  for (const Place* each : found.zeros)
+  for (const WeightTarget* each : found.zeros)
     store.write(each->name, std::vector<float>(static_cast<std::size_t>(each->shape.count())));
   std::ranges::move(notes_on(found, file.path), std::back_inserter(notes));
   return notes;
@@ -257,9 +259,9 @@ std::vector<std::string> load_initial_weights(const Config& config, const models
   const Options init = config.section("init");
   if (init.text("weights").empty()) return {};
   const std::string mismatch = init.text("mismatch");
-  const Misfits misfits = mismatch == "refuse"     ? Misfits::refuse
-                          : mismatch == "new_head" ? Misfits::new_head
-                                                   : Misfits::new_slots;
+  const MismatchPolicy misfits = mismatch == "refuse"     ? MismatchPolicy::refuse
+                                 : mismatch == "new_head" ? MismatchPolicy::new_head
+                                                          : MismatchPolicy::new_slots;
   WeightOptions options{misfits, init.text("prefix")};
   const std::vector<std::string> rates = config.section("optimizer").texts("rates");
   for (const Slot& slot : store.all_parameters().slots())

@@ -14,14 +14,14 @@
 namespace lockstep::trainer {
 
 /// How to handle parameters that are missing from a file or have a different shape.
-enum class Misfits : std::uint8_t {
+enum class MismatchPolicy : std::uint8_t {
   refuse,     ///< reject any mismatch; used for evaluation
   new_head,   ///< mismatches in the first and last layers keep their initial values
   new_slots,  ///< so does any mismatch, if at least half of the parameter tensors match
 };
 
 struct WeightOptions {
-  Misfits misfits = Misfits::refuse;
+  MismatchPolicy misfits = MismatchPolicy::refuse;
   std::string prefix;                    ///< prefix of the names in the file; empty: detected
   std::vector<std::string> frozen = {};  ///< frozen parameters, which must all match
   bool grey_from_rgb = false;            ///< accept RGB weights for grey images even with Misfits::refuse

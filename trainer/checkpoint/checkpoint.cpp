@@ -56,13 +56,13 @@ std::string write_own_files(const fs::path& aside, const Checkpoint& checkpoint,
   };
   if (rank == 0) write(kSharedFile, checkpoint.shared);
   write(rank_file(rank), checkpoint.mine);
-  return sums_text(files);
+  return checksums_text(files);
 }
 
 /// Writes and publishes what is missing when every rank's files lie in `aside`.
 void complete(const fs::path& directory, const fs::path& aside, const Checkpoint& checkpoint,
               const std::vector<std::string>& sums, const KeepRule& keep) {
-  if (checkpoint.guard) std::ofstream(aside / kGuard).flush();
+  if (checkpoint.guard) std::ofstream(aside / kPeriodicMarker).flush();
   write_manifest(aside, checkpoint.step, checkpoint.fingerprint, sums);
   publish(directory, aside, checkpoint.step);
   prune(directory, keep, checkpoint.step);
@@ -110,12 +110,12 @@ std::string checkpoint_name(std::int64_t step) { return step < 0 ? "" : "checkpo
 std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
                             const KeepRule& keep, comm::Control& control) {
   const fs::path directory = checkpoints_of(run_directory);
-  const fs::path aside = directory / (kAside + step_name(checkpoint.step));
+  const fs::path aside = directory / (kPartialPrefix + step_name(checkpoint.step));
   const bool first = control.rank() == 0;
   try {
     all_or_none(control, [&] {
       if (!first) return;
-      clear_litter(directory);
+      remove_partial_checkpoints(directory);
       fs::create_directories(aside);
     });
     std::string own_sums;
@@ -136,16 +136,17 @@ std::string save_checkpoint(const std::string& run_directory, const Checkpoint& 
 std::string save_checkpoint_alone(const std::string& run_directory, const Checkpoint& checkpoint,
                                   const KeepRule& keep, int rank, int ranks) {
   const fs::path directory = checkpoints_of(run_directory);
-  const fs::path aside = directory / (kAside + step_name(checkpoint.step) + "-" + std::to_string(rank));
+  const fs::path aside =
+      directory / (kPartialPrefix + step_name(checkpoint.step) + "-" + std::to_string(rank));
   fs::create_directories(directory);
   const DirectoryLock lock(directory);
-  if (is_whole(directory / step_name(checkpoint.step))) return checkpoint_name(checkpoint.step);
+  if (is_intact(directory / step_name(checkpoint.step))) return checkpoint_name(checkpoint.step);
   try {
     fs::create_directories(aside);
     std::vector<std::string> sums{write_own_files(aside, checkpoint, 0)};
     for (int other = 1; other < ranks; ++other) {
       fs::copy_file(aside / rank_file(0), aside / rank_file(other));
-      sums.push_back(sums_text({aside / rank_file(other)}));
+      sums.push_back(checksums_text({aside / rank_file(other)}));
     }
     complete(directory, aside, checkpoint, sums, keep);
   } catch (...) {
@@ -159,13 +160,13 @@ std::string save_checkpoint_alone(const std::string& run_directory, const Checkp
 void keep_checkpoint(const std::string& run_directory, std::int64_t step, const KeepRule& keep) {
   const fs::path directory = checkpoints_of(run_directory);
   std::error_code ignored;
-  fs::remove(directory / step_name(step) / kGuard, ignored);
+  fs::remove(directory / step_name(step) / kPeriodicMarker, ignored);
   prune(directory, keep, step);
 }
 
 void add_to_checkpoint(const std::string& run_directory, std::int64_t step, const StateMap& later) {
   const fs::path place = checkpoints_of(run_directory) / step_name(step);
-  const fs::path aside = place / (kAside + std::string(kLater));
+  const fs::path aside = place / (kPartialPrefix + std::string(kLater));
   write_state_file(aside.string(), later);
   fs::rename(aside, place / kLater);
 }
@@ -185,7 +186,7 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
     const Failure failure = first_failure(
         control, [&] { checkpoint = read_part(directory / name, control.rank(), control.size()); });
     if (failure.text.empty()) {
-      checkpoint.shared = pass_on(std::move(checkpoint.shared), 0, control);
+      checkpoint.shared = broadcast_state(std::move(checkpoint.shared), 0, control);
       if (checkpoint.ranks != control.size())
         notes.push_back("the checkpoint was written by " + std::to_string(checkpoint.ranks) +
                         " ranks, this run has " + std::to_string(control.size()));
@@ -200,7 +201,7 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
 StateMap state_of_rank(const Checkpoint& checkpoint, int old, comm::Control& control) {
   const int reader = old % control.size();
   const auto part = static_cast<std::size_t>(old / control.size());
-  return pass_on(control.rank() == reader ? checkpoint.parts[part] : StateMap(), reader, control);
+  return broadcast_state(control.rank() == reader ? checkpoint.parts[part] : StateMap(), reader, control);
 }
 
 std::string shared_state_file(const std::string& path) {

@@ -28,7 +28,7 @@ std::int64_t step_of(const fs::path& path) {
 
 bool is_guard(const fs::path& directory, std::int64_t step) {
   std::error_code error;
-  return fs::exists(directory / step_name(step) / kGuard, error);
+  return fs::exists(directory / step_name(step) / kPeriodicMarker, error);
 }
 
 bool is_copied_link(const fs::path& link) {
@@ -85,7 +85,7 @@ std::vector<std::int64_t> steps_in(const fs::path& directory) {
   return steps;
 }
 
-bool is_whole(const fs::path& place) {
+bool is_intact(const fs::path& place) {
   try {
     if (!fs::exists(place)) return false;
     const Manifest manifest = complete_manifest(place);
@@ -101,7 +101,7 @@ std::optional<std::int64_t> newest_step(const fs::path& directory) {
   // link.
   const auto linked = linked_step(directory / "latest");
   for (const std::int64_t step : steps_in(directory))
-    if (!linked || step == *linked || is_whole(directory / step_name(step))) return step;
+    if (!linked || step == *linked || is_intact(directory / step_name(step))) return step;
   return std::nullopt;
 }
 
@@ -124,9 +124,9 @@ ResolvedCheckpoint resolve_checkpoint(const fs::path& path) {
 void restore_links(const fs::path& directory) {
   for (const char* name : {"latest", "best"}) {
     const fs::path copy = directory / name;
-    if (!is_copied_link(copy) || !is_whole(copy)) continue;
+    if (!is_copied_link(copy) || !is_intact(copy)) continue;
     const std::int64_t step = complete_manifest(copy).step;
-    if (const fs::path place = directory / step_name(step); !is_whole(place)) {
+    if (const fs::path place = directory / step_name(step); !is_intact(place)) {
       fs::remove_all(place);
       fs::rename(copy, place);
     }
@@ -155,7 +155,7 @@ void prune(const fs::path& directory, const KeepRule& keep, std::int64_t saved) 
 void publish(const fs::path& directory, const fs::path& aside, std::int64_t step) {
   sync_path(aside.string());
   const fs::path final_place = directory / step_name(step);
-  const fs::path old = directory / (std::string(kAside) + "old");
+  const fs::path old = directory / (std::string(kPartialPrefix) + "old");
   fs::remove_all(old);
   if (fs::exists(final_place)) fs::rename(final_place, old);  // it stays whole until the last moment
   fs::rename(aside, final_place);
@@ -164,10 +164,10 @@ void publish(const fs::path& directory, const fs::path& aside, std::int64_t step
   sync_path(directory.string());
 }
 
-void clear_litter(const fs::path& directory) {
+void remove_partial_checkpoints(const fs::path& directory) {
   std::error_code ignored;
   for (const fs::directory_entry& entry : fs::directory_iterator(directory, ignored)) {
-    if (entry.path().filename().string().starts_with(kAside)) fs::remove_all(entry.path(), ignored);
+    if (entry.path().filename().string().starts_with(kPartialPrefix)) fs::remove_all(entry.path(), ignored);
   }
 }
 

@@ -14,9 +14,9 @@
 namespace lockstep::trainer {
 
 /// Name prefix of a checkpoint that is still being written.
-inline constexpr const char* kAside = ".writing-";
+inline constexpr const char* kPartialPrefix = ".writing-";
 /// An empty file that marks a periodic checkpoint.
-inline constexpr const char* kGuard = "guard";
+inline constexpr const char* kPeriodicMarker = "guard";
 /// Run state of the same step that was recorded after the checkpoint was written.
 inline constexpr const char* kLater = "later.h5";
 
@@ -26,7 +26,7 @@ inline constexpr const char* kLater = "later.h5";
 [[nodiscard]] std::vector<std::int64_t> steps_in(const std::filesystem::path& directory);
 
 /// True if every file of the checkpoint in `place` matches its manifest. Reads all of them.
-[[nodiscard]] bool is_whole(const std::filesystem::path& place);
+[[nodiscard]] bool is_intact(const std::filesystem::path& place);
 /// The step of the newest checkpoint, if there is one.
 [[nodiscard]] std::optional<std::int64_t> newest_step(const std::filesystem::path& directory);
 
@@ -49,7 +49,7 @@ void prune(const std::filesystem::path& directory, const KeepRule& keep, std::in
 /// Renames the finished temporary directory `aside` to step-N and points `latest` at it.
 void publish(const std::filesystem::path& directory, const std::filesystem::path& aside, std::int64_t step);
 /// Removes partial checkpoints left by a killed process.
-void clear_litter(const std::filesystem::path& directory);
+void remove_partial_checkpoints(const std::filesystem::path& directory);
 
 /// A scoped inter-process lock on a directory, if the file system supports locks.
 class DirectoryLock {

@@ -37,7 +37,7 @@ constexpr InputKind kManifestFile{
     .fault = Fault::checkpoint,
     .what = "the manifest",
     .hint = "pass a run directory, or one of its checkpoints/step-N directories",
-    .most_bytes = kMostJsonBytes};
+    .most_bytes = kMaxJsonBytes};
 constexpr std::int64_t kMostSteps = 999'999'999'999'999'999;  // no run comes to more than 18 digits
 
 /// The whole number called `key`, between `least` and `most`.
@@ -108,7 +108,7 @@ void verify_file(const fs::path& directory, const Manifest& manifest, const std:
 
 std::string rank_file(int rank) { return "rank-" + std::to_string(rank) + ".h5"; }
 
-std::string sums_text(const std::vector<fs::path>& files) {
+std::string checksums_text(const std::vector<fs::path>& files) {
   Json sums = Json::array();
   for (const fs::path& file : files) sums.push_back(sum_json(file));
   return sums.dump();

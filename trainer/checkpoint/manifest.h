@@ -30,8 +30,8 @@ struct Manifest {
 void verify_file(const std::filesystem::path& directory, const Manifest& manifest, const std::string& name);
 
 /// The manifest entries of these files, serialised for sending to another rank.
-[[nodiscard]] std::string sums_text(const std::vector<std::filesystem::path>& files);
-/// Writes and flushes the manifest. `sums` has each rank's sums_text(), in rank order. Throws
+[[nodiscard]] std::string checksums_text(const std::vector<std::filesystem::path>& files);
+/// Writes and flushes the manifest. `sums` has each rank's checksums_text(), in rank order. Throws
 /// Fault::checkpoint.
 void write_manifest(const std::filesystem::path& directory, std::int64_t step, const std::string& fingerprint,
                     const std::vector<std::string>& sums);

@@ -43,7 +43,7 @@ void pass_bytes(std::vector<std::byte>& bytes, int root, comm::Control& control)
 
 }  // namespace
 
-StateMap pass_on(StateMap state, int root, comm::Control& control) {
+StateMap broadcast_state(StateMap state, int root, comm::Control& control) {
   if (control.size() == 1) return state;
   const bool gives = control.rank() == root;
   const std::string table = control.broadcast(gives ? table_of(state) : "", root);

@@ -7,6 +7,6 @@
 namespace lockstep::trainer {
 
 /// Collective, blocking. Returns the state of `root` on every rank; `state` is ignored on the other ranks.
-[[nodiscard]] StateMap pass_on(StateMap state, int root, comm::Control& control);
+[[nodiscard]] StateMap broadcast_state(StateMap state, int root, comm::Control& control);
 
 }  // namespace lockstep::trainer

@@ -160,8 +160,8 @@ class Relay {
 
 }  // namespace
 
-std::int64_t relay_parts(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
-                         std::unique_ptr<comm::Collectives> collectives, const comm::Topology& topology) {
+std::int64_t broadcast_files(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
+                             std::unique_ptr<comm::Collectives> collectives, const comm::Topology& topology) {
   const int rank = collectives->rank();
   return Relay(std::move(collectives), topology, rank).run(sources, copies);
 }

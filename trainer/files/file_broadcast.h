@@ -21,8 +21,8 @@ struct SourceFile {
 /// Collective. The first rank of each node passes `copies`; the others pass null and only synchronise.
 /// Returns the bytes that this rank read from the sources. Each copy is read back and verified by hash.
 /// Throws Fault::data for an unreadable source, a failed write or a corrupt copy.
-[[nodiscard]] std::int64_t relay_parts(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
-                                       std::unique_ptr<comm::Collectives> collectives,
-                                       const comm::Topology& topology);
+[[nodiscard]] std::int64_t broadcast_files(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
+                                           std::unique_ptr<comm::Collectives> collectives,
+                                           const comm::Topology& topology);
 
 }  // namespace lockstep::trainer

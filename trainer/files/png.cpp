@@ -34,7 +34,7 @@ std::string deflated(const std::string& data) {
 
 }  // namespace
 
-std::string png(const Picture& picture) {
+std::string png(const ReportImage& picture) {
   constexpr char kDepth = 8, kGrey = 0, kColours = 2;
   const std::string form{kDepth, picture.channels == 1 ? kGrey : kColours, 0, 0, 0};
   const auto row = static_cast<std::size_t>(picture.width * picture.channels);

@@ -74,7 +74,7 @@ std::optional<bool> known_to_live(const Holder& holder) {
   if (holder.job == me.job) {  // requeued: what ran before has ended
     return holder.restarts < me.restarts ? std::optional(false) : std::nullopt;
   }
-  const auto record = ask_slurm(holder.job);
+  const auto record = query_slurm_job(holder.job);
   if (!record || record->state.empty()) return std::nullopt;
   if (record->state == "SUSPENDED") return true;  // it does not beat, and will go on
   return record->over() ? std::optional(false) : std::nullopt;
@@ -109,10 +109,10 @@ Error in_use(const std::string& file, const std::optional<Holder>& holder) {
 
 }  // namespace
 
-RunClaim::RunClaim(ClaimOptions options) : options_(std::move(options)) {}
+RunLock::RunLock(RunLockOptions options) : options_(std::move(options)) {}
 
 /// True when no live process has the lock, as far as this machine knows.
-bool RunClaim::open() {
+bool RunLock::open() {
   descriptor_ = ::open(file_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666);
   writable_ = descriptor_ >= 0;
   if (!writable_) descriptor_ = ::open(file_.c_str(), O_RDONLY | O_CLOEXEC);  // enough to test the lock
@@ -124,7 +124,7 @@ bool RunClaim::open() {
 }
 
 /// False when another file lies in the place of this process's own.
-bool RunClaim::stands() const {
+bool RunLock::stands() const {
   struct stat mine {
   }, there{};
   const int look = ::open(file_.c_str(), O_RDONLY | O_CLOEXEC);  // file systems look anew when one opens
@@ -133,7 +133,7 @@ bool RunClaim::stands() const {
   return !seen || there.st_ino == mine.st_ino;
 }
 
-void RunClaim::write(std::int64_t beat) const {
+void RunLock::write(std::int64_t beat) const {
   const Holder& me = myself();
   const Json json{{"host", me.host},       {"boot", me.boot},         {"job", me.job},
                   {"cluster", me.cluster}, {"restarts", me.restarts}, {"beat", beat}};
@@ -144,7 +144,7 @@ void RunClaim::write(std::int64_t beat) const {
 }
 
 /// Puts a file of this process in the place of the claim.
-void RunClaim::replace() {
+void RunLock::replace() {
   const int previous = descriptor_;  // its lock keeps others out until the new file is in place
   const std::string place = file_;
   file_ += "-" + myself().host + "-" + std::to_string(::getpid());
@@ -159,7 +159,7 @@ void RunClaim::replace() {
               "ask its owner to remove it, or choose another directory with --run-dir");
 }
 
-void RunClaim::take(const std::string& directory) {
+void RunLock::take(const std::string& directory) {
   if (heart_.joinable()) return;
   if (::access(directory.c_str(), W_OK) != 0) return;  // reported by whoever tries to write there
   file_ = directory + "/.claim";
@@ -187,7 +187,7 @@ void RunClaim::take(const std::string& directory) {
   heart_ = std::thread([this] { keep(); });
 }
 
-void RunClaim::keep() {
+void RunLock::keep() {
   std::unique_lock guard(lock_);
   for (std::int64_t beat = 1;; ++beat) {
     if (wake_.wait_for(guard, std::chrono::duration<double>(options_.beat_s), [this] { return over_; }))
@@ -201,7 +201,7 @@ void RunClaim::keep() {
   }
 }
 
-RunClaim::~RunClaim() {
+RunLock::~RunLock() {
   {
     const std::lock_guard guard(lock_);
     over_ = true;

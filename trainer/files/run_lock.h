@@ -16,7 +16,7 @@
 
 namespace lockstep::trainer {
 
-struct ClaimOptions {
+struct RunLockOptions {
   double beat_s = 5;
   double patience_s = 60;  ///< the lock is stale after this long without a heartbeat
   /// Called from a background thread when another job takes over the directory. All writes to it must stop.
@@ -24,12 +24,12 @@ struct ClaimOptions {
 };
 
 /// Held until it is destroyed, or until the end of the process, however it ends.
-class RunClaim {
+class RunLock {
  public:
-  explicit RunClaim(ClaimOptions options = {});
-  RunClaim(const RunClaim&) = delete;
-  RunClaim& operator=(const RunClaim&) = delete;
-  ~RunClaim();
+  explicit RunLock(RunLockOptions options = {});
+  RunLock(const RunLock&) = delete;
+  RunLock& operator=(const RunLock&) = delete;
+  ~RunLock();
 
   /// Locks one directory; further calls do nothing. Takes over a stale lock with a warning, and blocks for up
   /// to `patience_s` to detect one. Throws Fault::busy if the job that holds `directory` is alive.
@@ -42,7 +42,7 @@ class RunClaim {
   void replace();
   void keep();
 
-  ClaimOptions options_;
+  RunLockOptions options_;
   std::string file_;
   int descriptor_ = -1;
   bool writable_ = false;  ///< false for another user's file

@@ -145,7 +145,7 @@ void ScratchFiles::read(std::size_t file, std::int64_t offset, std::span<std::by
   }
 }
 
-std::string ScratchFiles::lend_names() {
+std::string ScratchFiles::link_files() {
   make_folder();
   for (std::size_t file = 0; file < files_.size() && !named_; ++file) {
     const std::string nameless = "/proc/self/fd/" + std::to_string(descriptors_[file]);

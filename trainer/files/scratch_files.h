@@ -34,7 +34,7 @@ class ScratchFiles {
   void write(std::size_t file, std::int64_t offset, std::span<const std::byte> bytes) const;
   void read(std::size_t file, std::int64_t offset, std::span<std::byte> into) const;
   /// Links the files into a new directory, as in DIRECTORY/0/weather.h5, and returns the directory.
-  [[nodiscard]] std::string lend_names();
+  [[nodiscard]] std::string link_files();
   /// The path of a file in that directory.
   [[nodiscard]] static std::string path_in(const std::string& folder, std::size_t file,
                                            const std::string& name) {

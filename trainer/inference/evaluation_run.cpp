@@ -60,7 +60,7 @@ std::vector<std::int32_t> opening(const data::Tokenizer& tokenizer) {
 std::unique_ptr<data::Dataset> open_evaluated(const Config& config, const std::string& weights,
                                               const data::Dataset* known) {
   auto dataset = known != nullptr ? open_judged_set(config, *known) : open_evaluation_set(config);
-  require_same_meaning(weights, known != nullptr ? *known : *dataset, config.section("data"));
+  require_same_schema(weights, known != nullptr ? *known : *dataset, config.section("data"));
   return dataset;
 }
 
@@ -82,7 +82,7 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   const data::LoaderSpec spec = data::describe_samples(*dataset, config.section("data"), false);
   Replica replica(spec, replica_options(config, device_of(config, world), microbatch, false));
   std::vector<std::string> notes = load_trained_weights(config, file, replica.model(), replica.store());
-  if (std::string other = other_normalisation(file, *dataset, config.section("data")); !other.empty())
+  if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
     notes.push_back(std::move(other));
   const auto compute = compute_stream(config, replica.device());
   comm::Control control(host_collectives(config, world));

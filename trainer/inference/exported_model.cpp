@@ -22,7 +22,7 @@ namespace lockstep::trainer {
 namespace {
 
 /// What weights alone do not tell, named as the attributes of data sets. Settings override what files state.
-std::map<std::string, std::string> facts_beside(const data::KnownSamples& samples, const Options& settings) {
+std::map<std::string, std::string> facts_beside(const data::SampleSchema& samples, const Options& settings) {
   std::map<std::string, std::string> facts;
   const auto tell = [&](const char* key, const std::string& text) {
     if (!text.empty()) facts[key] = text;
@@ -61,7 +61,7 @@ void check_format(const ExportOptions& options, const std::string& model) {
   if (options.format != "safetensors" && options.format != "hdf5")
     throw Error(Fault::config, fmt::format("unknown export format '{}'", options.format),
                 "use safetensors, hdf5 or transformers");
-  data::check_ending(options.out, "weights as safetensors or HDF5", {".safetensors", ".h5", ".hdf5"});
+  data::check_extension(options.out, "weights as safetensors or HDF5", {".safetensors", ".h5", ".hdf5"});
   data::check_output(options.out, Fault::checkpoint);
 }
 
@@ -71,7 +71,7 @@ std::size_t export_model(const Config& config, const ExportOptions& options) {
   check_format(options, config.part_name("model"));
   const auto model = models::models().create(config.part_name("model"), config.part("model"));
   NamedTensors slots = read_all(open_model_state(shared_state_file(options.checkpoint)));
-  const auto samples = read_known_samples(options.run);
+  const auto samples = read_saved_schema(options.run);
   if (options.format == "transformers") {
     const models::Graph graph = graph_of(*model, slots);
     const std::string stored = samples ? samples->fact("tokenizer") : "";

@@ -18,7 +18,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-std::unique_ptr<data::Tokenizer> tokenizer_of(const data::KnownSamples& known) {
+std::unique_ptr<data::Tokenizer> tokenizer_of(const data::SampleSchema& known) {
   if (const std::string stored = known.fact("tokenizer"); !stored.empty())
     return data::tokenizer_from_text(stored);
   throw Error(Fault::config, "the model was trained on a token dataset without a tokenizer",
@@ -38,7 +38,7 @@ std::vector<std::string> token_names(const data::Tokenizer& tokenizer, std::int6
   return names;
 }
 
-AnswerForm form_of(const data::LoaderSpec& spec, const data::KnownSamples& samples) {
+PredictionSpec form_of(const data::LoaderSpec& spec, const data::SampleSchema& samples) {
   return {.classes = names_of_classes(samples, spec.classes),
           .shape = spec.target,
           .units = spec.target_units,
@@ -116,7 +116,7 @@ class Answerer {
 
 }  // namespace
 
-void predict(const Config& config, const std::string& file, const data::KnownSamples& samples,
+void predict(const Config& config, const std::string& file, const data::SampleSchema& samples,
              const PredictionOptions& options) {
   const Options settings = config.section("data");
   const std::int64_t microbatch = std::min(evaluation_microbatch(config), samples.size());
@@ -131,7 +131,7 @@ void predict(const Config& config, const std::string& file, const data::KnownSam
                                          .train = false,
                                          .refuse_nan = true,
                                          .allocate = allocate});
-  const auto writer = make_answer_writer(options.output, form_of(spec, samples));
+  const auto writer = make_prediction_writer(options.output, form_of(spec, samples));
   for (std::int64_t done = 0; done < samples.size();) {
     const data::Microbatch& fed = loader->next();
     model.read(fed);
@@ -141,13 +141,13 @@ void predict(const Config& config, const std::string& file, const data::KnownSam
   writer->finish();
 }
 
-void predict_next(const Config& config, const std::string& file, const data::KnownSamples& known,
+void predict_next(const Config& config, const std::string& file, const data::SampleSchema& known,
                   const std::vector<std::string>& texts, const std::string& encoding,
                   const PredictionOptions& options) {
   const auto tokenizer = tokenizer_of(known);
   const data::LoaderSpec spec = data::describe_samples(known, config.section("data"), false);
   NextTokenModel model(config, file, spec, options.note);
-  const auto writer = make_answer_writer(
+  const auto writer = make_prediction_writer(
       options.output, {.classes = token_names(*tokenizer, spec.classes), .samples = std::ssize(texts)});
   for (const std::string& path : texts) {
     std::string text;

@@ -11,19 +11,19 @@
 namespace lockstep::trainer {
 
 struct PredictionOptions {
-  std::string output;                                 ///< as make_answer_writer(); empty: the terminal
+  std::string output;                                 ///< as make_prediction_writer(); empty: the terminal
   std::function<void(const std::string&)> note = {};  ///< receives notes on loading the weights
 };
 
 /// Single process. Runs the model with the weights in `file` on the inputs that were passed to samples.ask().
 /// Throws Fault::checkpoint for weights of a different model and Fault::data for an unreadable sample,
 /// leaving no output behind.
-void predict(const Config& config, const std::string& file, const data::KnownSamples& samples,
+void predict(const Config& config, const std::string& file, const data::SampleSchema& samples,
              const PredictionOptions& options);
 
 /// The same for texts, one per file: the classes are the possible next tokens. `encoding` is as for
 /// data::TextFile.
-void predict_next(const Config& config, const std::string& file, const data::KnownSamples& known,
+void predict_next(const Config& config, const std::string& file, const data::SampleSchema& known,
                   const std::vector<std::string>& texts, const std::string& encoding,
                   const PredictionOptions& options);
 

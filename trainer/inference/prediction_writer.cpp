@@ -13,14 +13,14 @@ namespace {
 
 struct AnswerFormat {
   std::string_view ending;
-  std::unique_ptr<AnswerWriter> (*make)(const std::string& path, const AnswerForm& form);
+  std::unique_ptr<PredictionWriter> (*make)(const std::string& path, const PredictionSpec& form);
 };
 
-constexpr std::array<AnswerFormat, 5> kFormats{{{".csv", answers_as_csv},
-                                                {".jsonl", answers_as_json},
-                                                {".ndjson", answers_as_json},
-                                                {".h5", answers_as_hdf5},
-                                                {".hdf5", answers_as_hdf5}}};
+constexpr std::array<AnswerFormat, 5> kFormats{{{".csv", predictions_as_csv},
+                                                {".jsonl", predictions_as_json},
+                                                {".ndjson", predictions_as_json},
+                                                {".h5", predictions_as_hdf5},
+                                                {".hdf5", predictions_as_hdf5}}};
 
 const AnswerFormat& format_of(const std::string& path) {
   const auto found =
@@ -32,17 +32,18 @@ const AnswerFormat& format_of(const std::string& path) {
 
 }  // namespace
 
-void check_answer_file(const std::string& path) {
+void check_prediction_path(const std::string& path) {
   if (path.empty()) return;
   static_cast<void>(format_of(path));
   data::check_output(path, Fault::data);
 }
 
-std::unique_ptr<AnswerWriter> make_answer_writer(const std::string& path, const AnswerForm& form) {
-  return path.empty() ? answers_on_terminal(form) : format_of(path).make(path, form);
+std::unique_ptr<PredictionWriter> make_prediction_writer(const std::string& path,
+                                                         const PredictionSpec& form) {
+  return path.empty() ? predictions_on_terminal(form) : format_of(path).make(path, form);
 }
 
-std::vector<std::size_t> likeliest(std::span<const float> probabilities, std::size_t most) {
+std::vector<std::size_t> top_classes(std::span<const float> probabilities, std::size_t most) {
   std::vector<std::size_t> order(probabilities.size());
   std::iota(order.begin(), order.end(), std::size_t{0});
   const auto behind = order.begin() + static_cast<std::ptrdiff_t>(std::min(most, order.size()));

@@ -13,20 +13,20 @@
 namespace lockstep::trainer {
 
 /// Describes the prediction for each sample.
-struct AnswerForm {
+struct PredictionSpec {
   std::vector<std::string> classes;  ///< class names; empty for regression
   Shape shape;                       ///< labels or values per sample: [], [height, width], ...
   std::string units;                 ///< units of regression values; empty if unknown
-  std::string numbered_by;           ///< as data::NewSamples
+  std::string numbered_by;           ///< as data::UnlabelledSamples
   std::int64_t samples = 0;
 
   /// One class, or one number.
   [[nodiscard]] bool single() const noexcept { return shape.count() == 1; }
 };
 
-class AnswerWriter {
+class PredictionWriter {
  public:
-  virtual ~AnswerWriter() = default;
+  virtual ~PredictionWriter() = default;
   /// Adds the next sample's prediction: probabilities [classes, shape...], or values [shape...] in the units
   /// of the data.
   virtual void add(const data::Origin& origin, std::span<const float> values) = 0;
@@ -36,21 +36,24 @@ class AnswerWriter {
 
 /// Throws Fault::config for an unsupported extension, and Fault::data if writing to `path` would destroy
 /// other data. Modifies nothing.
-void check_answer_file(const std::string& path);
+void check_prediction_path(const std::string& path);
 
 /// Selects the format by the extension of `path`; an empty path means the terminal. Throws Fault::config if
 /// the format cannot represent these predictions.
-[[nodiscard]] std::unique_ptr<AnswerWriter> make_answer_writer(const std::string& path,
-                                                               const AnswerForm& form);
+[[nodiscard]] std::unique_ptr<PredictionWriter> make_prediction_writer(const std::string& path,
+                                                                       const PredictionSpec& form);
 
 /// The formats, each in its own file.
-[[nodiscard]] std::unique_ptr<AnswerWriter> answers_on_terminal(const AnswerForm& form);
-[[nodiscard]] std::unique_ptr<AnswerWriter> answers_as_csv(const std::string& path, const AnswerForm& form);
-[[nodiscard]] std::unique_ptr<AnswerWriter> answers_as_json(const std::string& path, const AnswerForm& form);
-[[nodiscard]] std::unique_ptr<AnswerWriter> answers_as_hdf5(const std::string& path, const AnswerForm& form);
+[[nodiscard]] std::unique_ptr<PredictionWriter> predictions_on_terminal(const PredictionSpec& form);
+[[nodiscard]] std::unique_ptr<PredictionWriter> predictions_as_csv(const std::string& path,
+                                                                   const PredictionSpec& form);
+[[nodiscard]] std::unique_ptr<PredictionWriter> predictions_as_json(const std::string& path,
+                                                                    const PredictionSpec& form);
+[[nodiscard]] std::unique_ptr<PredictionWriter> predictions_as_hdf5(const std::string& path,
+                                                                    const PredictionSpec& form);
 
 /// The top `most` classes of one prediction, in order of decreasing probability.
-[[nodiscard]] std::vector<std::size_t> likeliest(std::span<const float> probabilities, std::size_t most);
+[[nodiscard]] std::vector<std::size_t> top_classes(std::span<const float> probabilities, std::size_t most);
 
 /// The argmax class at each of `points` positions; `probabilities` is [classes, points].
 [[nodiscard]] std::vector<std::int32_t> best_classes(std::span<const float> probabilities,

@@ -20,9 +20,9 @@ Shape with_first(std::int64_t first, const Shape& shape) {
   return Shape(extents);
 }
 
-class Hdf5Writer final : public AnswerWriter {
+class Hdf5Writer final : public PredictionWriter {
  public:
-  Hdf5Writer(std::string path, const AnswerForm& form) : form_(form), path_(std::move(path)) {
+  Hdf5Writer(std::string path, const PredictionSpec& form) : form_(form), path_(std::move(path)) {
     file_ = data::Hdf5File::create(path_ + ".partial");
     file_->set_attribute("/", "format", "lockstep answers 1");
     const Shape rows = with_first(form_.samples, form_.shape);
@@ -81,7 +81,7 @@ class Hdf5Writer final : public AnswerWriter {
     file_.reset();
   }
 
-  AnswerForm form_;
+  PredictionSpec form_;
   std::string path_;
   std::optional<data::Hdf5File> file_;
   std::optional<data::Hdf5Array> values_, classes_;
@@ -91,7 +91,7 @@ class Hdf5Writer final : public AnswerWriter {
 
 }  // namespace
 
-std::unique_ptr<AnswerWriter> answers_as_hdf5(const std::string& path, const AnswerForm& form) {
+std::unique_ptr<PredictionWriter> predictions_as_hdf5(const std::string& path, const PredictionSpec& form) {
   return std::make_unique<Hdf5Writer>(path, form);
 }
 

@@ -22,9 +22,9 @@ using Json = nlohmann::ordered_json;
 constexpr std::size_t kMostColumns = 1000;
 constexpr std::size_t kLikeliestTold = 10;
 
-class LineWriter : public AnswerWriter {
+class LineWriter : public PredictionWriter {
  public:
-  LineWriter(std::string path, AnswerForm form) : form_(std::move(form)), path_(std::move(path)) {
+  LineWriter(std::string path, PredictionSpec form) : form_(std::move(form)), path_(std::move(path)) {
     if (!form_.single() && (!form_.classes.empty() || form_.shape.rank() != 1 ||
                             form_.shape.count() > static_cast<std::int64_t>(kMostColumns)))
       throw Error(
@@ -54,7 +54,7 @@ class LineWriter : public AnswerWriter {
   void put(const std::string& line) { file_ << line; }
   [[nodiscard]] bool all_told() const { return form_.classes.size() <= kMostColumns; }
 
-  AnswerForm form_;
+  PredictionSpec form_;
 
  private:
   [[nodiscard]] Error refused(const std::string& why) const {
@@ -66,7 +66,7 @@ class LineWriter : public AnswerWriter {
 
 class CsvWriter final : public LineWriter {
  public:
-  CsvWriter(const std::string& path, const AnswerForm& form) : LineWriter(path, form) {
+  CsvWriter(const std::string& path, const PredictionSpec& form) : LineWriter(path, form) {
     std::vector<std::string> names{"file"};
     if (!form_.numbered_by.empty()) names.push_back(form_.numbered_by);
     if (form_.single()) names.emplace_back("prediction");
@@ -82,7 +82,7 @@ class CsvWriter final : public LineWriter {
     std::vector<std::string> cells{origin.file};
     if (!form_.numbered_by.empty()) cells.push_back(std::to_string(origin.number));
     if (!form_.classes.empty()) {
-      const std::size_t best = likeliest(values, 1).front();
+      const std::size_t best = top_classes(values, 1).front();
       cells.push_back(form_.classes[best]);
       cells.push_back(fmt::format("{}", values[best]));
     }
@@ -102,7 +102,7 @@ class JsonWriter final : public LineWriter {
     if (form_.classes.empty()) {
       line["prediction"] = form_.single() ? Json(values.front()) : Json(values);
     } else {
-      const auto told = likeliest(values, all_told() ? values.size() : kLikeliestTold);
+      const auto told = top_classes(values, all_told() ? values.size() : kLikeliestTold);
       line["prediction"] = form_.classes[told.front()];
       line["probability"] = values[told.front()];
       for (const std::size_t each : told) line["probabilities"][form_.classes[each]] = values[each];
@@ -113,11 +113,11 @@ class JsonWriter final : public LineWriter {
 
 }  // namespace
 
-std::unique_ptr<AnswerWriter> answers_as_csv(const std::string& path, const AnswerForm& form) {
+std::unique_ptr<PredictionWriter> predictions_as_csv(const std::string& path, const PredictionSpec& form) {
   return std::make_unique<CsvWriter>(path, form);
 }
 
-std::unique_ptr<AnswerWriter> answers_as_json(const std::string& path, const AnswerForm& form) {
+std::unique_ptr<PredictionWriter> predictions_as_json(const std::string& path, const PredictionSpec& form) {
   return std::make_unique<JsonWriter>(path, form);
 }
 

@@ -18,9 +18,9 @@ constexpr std::int64_t kNumbersShown = 8;
 /// Longer names, such as a few of 50,000 tokens, do not widen the columns of all.
 constexpr std::size_t kWidestName = 24;
 
-class TerminalWriter final : public AnswerWriter {
+class TerminalWriter final : public PredictionWriter {
  public:
-  explicit TerminalWriter(const AnswerForm& form) : form_(form) {
+  explicit TerminalWriter(const PredictionSpec& form) : form_(form) {
     for (const std::string& name : form_.classes) width_ = std::max(width_, excerpt(name).size());
     width_ = std::min(width_, kWidestName);
   }
@@ -40,7 +40,7 @@ class TerminalWriter final : public AnswerWriter {
     const std::vector<float> shares =
         form_.single() ? std::vector(probabilities.begin(), probabilities.end()) : covered(probabilities);
     std::string line;
-    for (const std::size_t each : likeliest(shares, kClassesShown))
+    for (const std::size_t each : top_classes(shares, kClassesShown))
       line += fmt::format("{:<{}} {:5.1f} %   ", excerpt(form_.classes[each]), width_, 100 * shares[each]);
     line.erase(line.find_last_not_of(' ') + 1);
     return line;
@@ -64,13 +64,13 @@ class TerminalWriter final : public AnswerWriter {
                        sum / static_cast<double>(numbers.size()), units);
   }
 
-  AnswerForm form_;
+  PredictionSpec form_;
   std::size_t width_ = 0, place_width_ = 0;
 };
 
 }  // namespace
 
-std::unique_ptr<AnswerWriter> answers_on_terminal(const AnswerForm& form) {
+std::unique_ptr<PredictionWriter> predictions_on_terminal(const PredictionSpec& form) {
   return std::make_unique<TerminalWriter>(form);
 }
 

@@ -62,7 +62,7 @@ class Details {
   const data::Dataset& samples_;
   std::int64_t classes_;
   Confusion confusion_;
-  std::optional<ExampleKeeper> examples_;
+  std::optional<ExampleCollector> examples_;
 };
 
 /// Runs the microbatches of this rank's shard through the metric.
@@ -147,8 +147,8 @@ class Pass {
   const std::function<bool()>& give_up_;
   Stream& compute_;
   models::Pass pass_;
-  Views views_;
-  std::optional<LossOfScores> loss_of_scores_;  ///< for several views
+  TestTimeAugmentation views_;
+  std::optional<LossFromLogits> loss_of_scores_;  ///< for several views
   Evaluated batch_;
   std::vector<float> losses_, prediction_;
 };

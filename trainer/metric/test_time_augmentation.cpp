@@ -32,7 +32,8 @@ models::Graph loss_graph(const models::Graph& graph) {
 
 }  // namespace
 
-Views::Views(std::int64_t count, const data::LoaderSpec& spec, std::int64_t microbatch)
+TestTimeAugmentation::TestTimeAugmentation(std::int64_t count, const data::LoaderSpec& spec,
+                                           std::int64_t microbatch)
     : count_(count), microbatch_(microbatch), planes_(0), height_(0), width_(0) {
   if (count == 1) return;
   if (spec.input.rank() != 3 || spec.input_dtype != Dtype::f32 || spec.target.rank() != 0) {
@@ -46,12 +47,12 @@ Views::Views(std::int64_t count, const data::LoaderSpec& spec, std::int64_t micr
   width_ = spec.input[2];
 }
 
-float Views::weight(std::int64_t i) const noexcept {
+float TestTimeAugmentation::weight(std::int64_t i) const noexcept {
   if (count_ <= kUnshifted) return 1.0f / static_cast<float>(count_);
   return 0.5f / static_cast<float>(i < kUnshifted ? kUnshifted : count_ - kUnshifted);
 }
 
-const float* Views::view(std::int64_t i, const float* images) {
+const float* TestTimeAugmentation::view(std::int64_t i, const float* images) {
   if (i == 0) return images;
   view_.resize(static_cast<std::size_t>(planes_ * height_ * width_));
   const auto [mirrored, shift] = Part(i);
@@ -65,7 +66,7 @@ const float* Views::view(std::int64_t i, const float* images) {
   return view_.data();
 }
 
-const ImageView* Views::stored_view(std::int64_t i, const ImageView* whole) {
+const ImageView* TestTimeAugmentation::stored_view(std::int64_t i, const ImageView* whole) {
   const Part part(i);
   stored_.assign(whole, whole + microbatch_);
   for (ImageView& view : stored_) {
@@ -76,13 +77,13 @@ const ImageView* Views::stored_view(std::int64_t i, const ImageView* whole) {
   return stored_.data();
 }
 
-LossOfScores::LossOfScores(const models::Graph& graph)
+LossFromLogits::LossFromLogits(const models::Graph& graph)
     : graph_(loss_graph(graph)),
       backend_(models::make_backend("reference", {})),
       executor_(models::make_executor(graph_, *backend_, {.training = false})),
       stream_(make_stream(Device{})) {}
 
-void LossOfScores::losses(const float* scores, const void* target, std::int64_t rows, float* losses) {
+void LossFromLogits::losses(const float* scores, const void* target, std::int64_t rows, float* losses) {
   models::Pass pass;
   pass.mode = models::Mode::evaluate;
   pass.rows = rows;

@@ -13,11 +13,11 @@
 namespace lockstep::trainer {
 
 /// Generates the augmented views of a microbatch of images.
-class Views {
+class TestTimeAugmentation {
  public:
   /// `count`: 1, 2 (flipped) or 6 (also shifted). Throws Fault::config if `count` > 1 and the samples are not
   /// images with one label each.
-  Views(std::int64_t count, const data::LoaderSpec& spec, std::int64_t microbatch);
+  TestTimeAugmentation(std::int64_t count, const data::LoaderSpec& spec, std::int64_t microbatch);
   [[nodiscard]] std::int64_t count() const noexcept { return count_; }
   /// The weight of view `i` in the average; the weights sum to 1.
   [[nodiscard]] float weight(std::int64_t i) const noexcept;
@@ -33,10 +33,10 @@ class Views {
 };
 
 /// Computes the loss of logits that were produced outside the model's graph.
-class LossOfScores {
+class LossFromLogits {
  public:
   /// Uses the loss at the end of `graph`.
-  explicit LossOfScores(const models::Graph& graph);
+  explicit LossFromLogits(const models::Graph& graph);
   /// Like Executor::read_losses(). Only the first `rows` samples are valid.
   void losses(const float* scores, const void* target, std::int64_t rows, float* losses);
 

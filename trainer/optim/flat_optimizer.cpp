@@ -17,8 +17,8 @@ constexpr auto kFrozen = "frozen", kMissed = "missed";
 
 }  // namespace
 
-FlatOptimizer::FlatOptimizer(const SlotLayout& layout, Device device, std::vector<std::string> memories)
-    : whole_(layout), device_(device), names_(std::move(memories)) {}
+FlatOptimizer::FlatOptimizer(const SlotLayout& layout, Device device, std::vector<std::string> state_buffers)
+    : whole_(layout), device_(device), names_(std::move(state_buffers)) {}
 
 int FlatOptimizer::restore_step_counts(const StateReader& saved, std::int64_t updates) {
   const StateReader moments = saved.scope(names_.front()), frozen = saved.scope(kFrozen),
@@ -69,7 +69,7 @@ int FlatOptimizer::state_bytes_per_parameter() const noexcept {
 }
 
 /// A momentum of 0 keeps nothing from one update to the next.
-std::vector<FlatSpan> FlatOptimizer::memories() const {
+std::vector<FlatSpan> FlatOptimizer::state_buffers() const {
   if (momentum().kind == comm::MomentumKind::heavy_ball && momentum().share == 0) return {};
   std::vector<FlatSpan> spans;
   for (const FlatArray& memory : memories_) spans.push_back(memory.span);

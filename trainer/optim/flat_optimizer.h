@@ -17,7 +17,7 @@ namespace lockstep::trainer {
 class FlatOptimizer : public Optimizer {
  public:
   /// `memories` names the arrays it remembers, at most two: {"momentum"} or {"first", "second"}.
-  FlatOptimizer(const SlotLayout& layout, Device device, std::vector<std::string> memories);
+  FlatOptimizer(const SlotLayout& layout, Device device, std::vector<std::string> state_buffers);
 
   void scale_rates(RateFactors factors) final { factors_ = std::move(factors); }
   void scale_decays(const DecayFactors& factors) final { decays_ = factors; }
@@ -28,7 +28,7 @@ class FlatOptimizer : public Optimizer {
   void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
             FlatSpan working) final;
   [[nodiscard]] int state_bytes_per_parameter() const noexcept final;
-  [[nodiscard]] std::vector<FlatSpan> memories() const final;
+  [[nodiscard]] std::vector<FlatSpan> state_buffers() const final;
   void save(StateWriter& writer) const final;
   void load(const StateReader& reader) final;
 

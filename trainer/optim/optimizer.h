@@ -51,7 +51,7 @@ class Optimizer {
   [[nodiscard]] virtual int state_bytes_per_parameter() const noexcept = 0;
   /// What it remembers of the part it owns, one f32 array a momentum, the first moment first. Empty before
   /// allocate_state().
-  [[nodiscard]] virtual std::vector<FlatSpan> memories() const = 0;
+  [[nodiscard]] virtual std::vector<FlatSpan> state_buffers() const = 0;
   /// Of the slots it owns; load() finds them among others. Blocking; no stream may be using the optimizer.
   virtual void save(StateWriter& writer) const = 0;
   virtual void load(const StateReader& reader) = 0;

@@ -27,7 +27,7 @@ const std::int64_t kProcessStartMs = time_ms();
 
 class MlperfLog final : public RunLog {
  public:
-  explicit MlperfLog(const SinkPlace& place)
+  explicit MlperfLog(const SinkContext& place)
       : path_(place.directory + "/mlperf.log"), data_opened_ms_(time_ms(place.data_opened)) {
     file_.open(path_);
   }
@@ -139,7 +139,7 @@ class MlperfLog final : public RunLog {
 const SinkRegistry::Row kMlperf{"mlperf",
                                 "MLPerf :::MLLOG lines in mlperf.log",
                                 {},
-                                [](const Options&, const SinkPlace& place) -> std::unique_ptr<RunLog> {
+                                [](const Options&, const SinkContext& place) -> std::unique_ptr<RunLog> {
                                   return std::make_unique<MlperfLog>(place);
                                 }};
 

@@ -20,7 +20,7 @@ std::size_t columns_of(const std::string& text) {
 
 }  // namespace
 
-std::string small_curve(std::span<const float> values, std::size_t columns) {
+std::string sparkline(std::span<const float> values, std::size_t columns) {
   static constexpr std::array kBlocks{"▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"};
   std::vector<double> points;
   const std::size_t count = std::min(columns, values.size());

@@ -10,7 +10,7 @@ namespace lockstep::trainer {
 
 /// A sparkline of at most `columns` characters, scaled from the lowest value (1/8 block) to the highest (full
 /// block). Adjacent values are averaged if there are too many. NaN and Inf are skipped.
-[[nodiscard]] std::string small_curve(std::span<const float> values, std::size_t columns);
+[[nodiscard]] std::string sparkline(std::span<const float> values, std::size_t columns);
 
 /// A field of the line; `rank` is its priority, with 0 the highest.
 struct LinePart {

@@ -77,7 +77,7 @@ void make_writable(const fs::path& directory) {
 }  // namespace
 
 std::string make_run_directory(const std::string& wanted, const std::string& name, bool resume,
-                               const std::string& resolved_config, RunClaim* claim) {
+                               const std::string& resolved_config, RunLock* claim) {
   const fs::path directory = wanted.empty() ? fresh_directory(name) : fs::path(wanted);
   if (!resume && holds_run(directory)) {
     throw Error(Fault::config, "the run directory '" + directory.string() + "' already contains a run",

@@ -27,9 +27,9 @@ using Json = LogLine;
 using Clock = std::chrono::steady_clock;
 
 /// Which ranks the others waited for, the worst first.
-Json latecomers_json(const Lateness& late) {
+Json latecomers_json(const StragglerStatistics& late) {
   Json all = Json::array();
-  for (const Latecomer& each : late.worst(16))
+  for (const StragglerCost& each : late.worst(16))
     all.push_back({{"rank", each.rank}, {"last_in", late.share(each)}, {"cost_ms", late.cost_ms(each)}});
   return all;
 }
@@ -107,7 +107,8 @@ class TerminalLog final : public RunLog {
           (figures_.timed() ? speed_text(per_second) : ""));
     if (end.target) print("target   " + target_text(*end.target));
     if (end.energy_j >= 0) print(energy_text(end.energy_j, here_s));
-    for (const Latecomer& late : end.late.worst(1)) print("slowest  " + late_text(late, "", end.late));
+    for (const StragglerCost& late : end.late.worst(1))
+      print("slowest  " + straggler_text(late, "", end.late));
     if (noise_) note(noise_text(*noise_, facts_.global_batch));
     print("hash     parameters " + hash_text(end.parameter_hash) +
           (end.state_hash == 0 ? "" : ", state " + hash_text(end.state_hash)));
@@ -228,7 +229,7 @@ class TerminalLog final : public RunLog {
     const std::size_t columns = live_ ? terminal_columns() : std::string::npos;
     const std::vector<LinePart> parts{
         {fmt::format("step {:6d}/{}", done, facts_.steps), 0},
-        {live_ && blocks_ ? small_curve(losses_, std::min<std::size_t>(24, columns / 4)) : "", 3},
+        {live_ && blocks_ ? sparkline(losses_, std::min<std::size_t>(24, columns / 4)) : "", 3},
         {fmt::format("loss {:.4f}", result.loss), 1},
         {fmt::format("lr {:.2e}", result.rate), 6},
         {fmt::format("{:.1f} ms", 1e3 * record.seconds), 5},
@@ -259,7 +260,7 @@ class TerminalLog final : public RunLog {
   double shown_s_ = -1;        ///< when the terminal was told last
   std::optional<NoiseScale> noise_;
   bool waits_ = false;  ///< the disk takes no lines, and that was said
-  StepFigures figures_;
+  StepStatistics figures_;
   Json loss_;
   Json evaluation_ = Json::object();
   Json best_;

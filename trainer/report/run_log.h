@@ -70,7 +70,7 @@ struct RunEnd {
   std::uint64_t state_hash = 0;
   std::string checkpoint;       ///< newest, relative to the run directory; empty: none
   std::int64_t wire_bytes = 0;  ///< that rank 0 sent in all steps, also before the run was resumed
-  Lateness late = {};
+  StragglerStatistics late = {};
   std::optional<TargetEnd> target = {};
   double energy_j = -1;  ///< of all devices that computed, since the job began to train; negative: unknown
 };
@@ -102,13 +102,13 @@ class RunLog {
 /// The target (TargetEnd::text) that it has reached, by its summary; empty: none.
 [[nodiscard]] std::string reached_by(const std::string& directory);
 
-class RunClaim;
+class RunLock;
 /// Makes the run directory (and parents), claims it if asked to, and writes config.yaml into it, unless
 /// `resume` finds one there: that describes the checkpoints until the log starts. Empty `wanted`:
 /// runs/<name>-<number>, the first number that is free. Throws Fault::config when it cannot be
 /// written, or when it holds another run and `resume` is false, and Fault::busy when another job has claimed
 /// it.
 [[nodiscard]] std::string make_run_directory(const std::string& wanted, const std::string& name, bool resume,
-                                             const std::string& resolved_config, RunClaim* claim = nullptr);
+                                             const std::string& resolved_config, RunLock* claim = nullptr);
 
 }  // namespace lockstep::trainer

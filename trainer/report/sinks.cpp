@@ -58,7 +58,7 @@ const Setting& sinks_setting() {
 }
 
 std::unique_ptr<RunLog> with_sinks(std::unique_ptr<RunLog> first, const std::vector<std::string>& names,
-                                   const SinkPlace& place) {
+                                   const SinkContext& place) {
   if (names.empty()) return first;
   std::vector<std::unique_ptr<RunLog>> logs;
   logs.push_back(std::move(first));

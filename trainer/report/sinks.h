@@ -13,14 +13,14 @@
 
 namespace lockstep::trainer {
 
-struct SinkPlace {
+struct SinkContext {
   std::string directory;  ///< the run directory
   std::int64_t log_every = 1;
   /// When this process first accessed the dataset, which is before its logs are opened.
   std::chrono::system_clock::time_point data_opened = std::chrono::system_clock::now();
 };
 
-using SinkRegistry = Registry<RunLog, const SinkPlace&>;
+using SinkRegistry = Registry<RunLog, const SinkContext&>;
 [[nodiscard]] const SinkRegistry& sinks();
 extern const SinkRegistry::Row kTensorboard, kMlperf;
 
@@ -30,6 +30,6 @@ extern const SinkRegistry::Row kTensorboard, kMlperf;
 /// A log that forwards every event to `first` and to the sinks listed in `names`.
 [[nodiscard]] std::unique_ptr<RunLog> with_sinks(std::unique_ptr<RunLog> first,
                                                  const std::vector<std::string>& names,
-                                                 const SinkPlace& place);
+                                                 const SinkContext& place);
 
 }  // namespace lockstep::trainer

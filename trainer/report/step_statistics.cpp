@@ -22,7 +22,7 @@ double mean(const std::vector<double>& samples) {
 
 }  // namespace
 
-void StepFigures::note(const StepResult& result, double seconds, bool first) {
+void StepStatistics::note(const StepResult& result, double seconds, bool first) {
   if (!result.sent) return;
   const bool sampled = std::ranges::any_of(
       result.compressed, [](const comm::BucketReport& bucket) { return bucket.sample != nullptr; });
@@ -34,16 +34,16 @@ void StepFigures::note(const StepResult& result, double seconds, bool first) {
   if (result.agreed) ++meetings_;
 }
 
-double StepFigures::median_ms() const { return quantile(milliseconds_, 0.5); }
-double StepFigures::p95_ms() const { return quantile(milliseconds_, 0.95); }
-double StepFigures::mean_ms() const { return mean(milliseconds_); }
+double StepStatistics::median_ms() const { return quantile(milliseconds_, 0.5); }
+double StepStatistics::p95_ms() const { return quantile(milliseconds_, 0.95); }
+double StepStatistics::mean_ms() const { return mean(milliseconds_); }
 
-double StepFigures::wire_bytes() const {
+double StepStatistics::wire_bytes() const {
   const bool all = unsampled_wire_bytes_.empty() || !meet_always();
   return usual_of(all ? wire_bytes_ : unsampled_wire_bytes_);
 }
 
-double StepFigures::usual_of(const std::vector<double>& steps) const {
+double StepStatistics::usual_of(const std::vector<double>& steps) const {
   return meet_always() ? quantile(steps, 0.5) : mean(steps);
 }
 

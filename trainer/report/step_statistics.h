@@ -9,7 +9,7 @@
 
 namespace lockstep::trainer {
 
-class StepFigures {
+class StepStatistics {
  public:
   /// Ignores steps whose all-reduce was disabled for a measurement. `first`: the first step of this process.
   void note(const StepResult& result, double seconds, bool first);

@@ -36,7 +36,7 @@ std::vector<std::vector<StepWait>> gather(const std::vector<StepWait>& mine, com
 
 }  // namespace
 
-Lateness& Lateness::operator+=(const Lateness& more) {
+StragglerStatistics& StragglerStatistics::operator+=(const StragglerStatistics& more) {
   steps += more.steps;
   seconds += more.seconds;
   if (ranks.empty()) ranks.resize(more.ranks.size());
@@ -48,24 +48,24 @@ Lateness& Lateness::operator+=(const Lateness& more) {
   return *this;
 }
 
-std::vector<Latecomer> Lateness::worst(std::size_t count) const {
-  std::vector<Latecomer> sorted;
+std::vector<StragglerCost> StragglerStatistics::worst(std::size_t count) const {
+  std::vector<StragglerCost> sorted;
   std::ranges::copy_if(ranks, std::back_inserter(sorted),
-                       [](const Latecomer& each) { return each.cost_s > 0; });
-  std::ranges::stable_sort(sorted, std::greater(), &Latecomer::cost_s);
+                       [](const StragglerCost& each) { return each.cost_s > 0; });
+  std::ranges::stable_sort(sorted, std::greater(), &StragglerCost::cost_s);
   if (sorted.size() > count) sorted.resize(count);
   return sorted;
 }
 
-double Lateness::share(const Latecomer& late) const noexcept {
+double StragglerStatistics::share(const StragglerCost& late) const noexcept {
   return static_cast<double>(late.steps) / static_cast<double>(steps);
 }
-double Lateness::cost_ms(const Latecomer& late) const noexcept {
+double StragglerStatistics::cost_ms(const StragglerCost& late) const noexcept {
   return 1e3 * late.cost_s / static_cast<double>(steps);
 }
 
-Lateness lateness_of(const std::vector<std::vector<StepWait>>& waits) {
-  Lateness found{.steps = static_cast<std::int64_t>(waits.front().size())};
+StragglerStatistics straggler_statistics(const std::vector<std::vector<StepWait>>& waits) {
+  StragglerStatistics found{.steps = static_cast<std::int64_t>(waits.front().size())};
   for (int rank = 0; rank < static_cast<int>(waits.size()); ++rank) found.ranks.push_back({.rank = rank});
   for (std::size_t step = 0; step < waits.front().size(); ++step) {
     const auto waited = [&](const std::vector<StepWait>& rank) {
@@ -76,7 +76,7 @@ Lateness lateness_of(const std::vector<std::vector<StepWait>>& waits) {
     for (const std::vector<StepWait>& rank : waits) cost += waited(rank) - waited(*last);
     cost /= static_cast<double>(std::max<std::size_t>(waits.size() - 1, 1));
     const auto seconds = static_cast<double>(waits.front()[step].seconds);  // rank 0's clock is everyone's
-    Latecomer& late = found.ranks[static_cast<std::size_t>(last - waits.begin())];
+    StragglerCost& late = found.ranks[static_cast<std::size_t>(last - waits.begin())];
     late.cost_s += cost;
     if (cost > kFelt * seconds) ++late.steps;
     found.seconds += seconds;
@@ -84,7 +84,8 @@ Lateness lateness_of(const std::vector<std::vector<StepWait>>& waits) {
   return found;
 }
 
-std::string late_text(const Latecomer& late, const std::string& host, const Lateness& in) {
+std::string straggler_text(const StragglerCost& late, const std::string& host,
+                           const StragglerStatistics& in) {
   return fmt::format(
       "rank {}{} was the straggler in {:.0f} % of {} steps: the other ranks waited {:.1f} ms per step for it "
       "({:.0f} % of the step time)",
@@ -92,24 +93,24 @@ std::string late_text(const Latecomer& late, const std::string& host, const Late
       in.seconds > 0 ? 100 * late.cost_s / in.seconds : 0);
 }
 
-void Latecomers::note(const StepWait& wait) {
+void StragglerDetector::note(const StepWait& wait) {
   // The first step of a process allocates and warms caches.
   if (std::exchange(warm_, true) && waits_.size() < kRemembered && comm::records_calls())
     waits_.push_back(wait);
 }
 
-std::string Latecomers::compare(comm::Control& control) {
+std::string StragglerDetector::compare(comm::Control& control) {
   if (control.size() == 1 || waits_.empty()) return {};
-  const Lateness found = lateness_of(gather(waits_, control));
+  const StragglerStatistics found = straggler_statistics(gather(waits_, control));
   waits_.clear();
   so_far_ += found;
-  const Latecomer late = *std::ranges::max_element(found.ranks, {}, &Latecomer::cost_s);
+  const StragglerCost late = *std::ranges::max_element(found.ranks, {}, &StragglerCost::cost_s);
   const bool persistent = static_cast<double>(late.steps) > kMostly * static_cast<double>(found.steps) &&
                           late.cost_s > kNotable * found.seconds;
   if (!persistent || std::ranges::find(named_, late.rank) != named_.end()) return {};
   named_.push_back(late.rank);
   const std::vector<std::string> hosts = control.gather(this_host());
-  return late_text(late, hosts[static_cast<std::size_t>(late.rank)], found);
+  return straggler_text(late, hosts[static_cast<std::size_t>(late.rank)], found);
 }
 
 }  // namespace lockstep::trainer

@@ -19,33 +19,34 @@ struct StepWait {
 };
 
 /// The delay that one rank caused.
-struct Latecomer {
+struct StragglerCost {
   int rank = 0;
   std::int64_t steps = 0;  ///< steps in which it was last and cost the others 1 % of the step
   double cost_s = 0;       ///< total wait for it, averaged over the other ranks
 };
 
 /// Straggler statistics over a range of steps.
-struct Lateness {
+struct StragglerStatistics {
   std::int64_t steps = 0;
-  double seconds = 0;            ///< total duration of the steps
-  std::vector<Latecomer> ranks;  ///< by rank
-  Lateness& operator+=(const Lateness& more);
+  double seconds = 0;                ///< total duration of the steps
+  std::vector<StragglerCost> ranks;  ///< by rank
+  StragglerStatistics& operator+=(const StragglerStatistics& more);
   /// Up to `count` ranks that caused a delay, sorted by decreasing delay.
-  [[nodiscard]] std::vector<Latecomer> worst(std::size_t count) const;
+  [[nodiscard]] std::vector<StragglerCost> worst(std::size_t count) const;
   /// The fraction of steps in which this rank was last.
-  [[nodiscard]] double share(const Latecomer& late) const noexcept;
+  [[nodiscard]] double share(const StragglerCost& late) const noexcept;
   /// The other ranks' mean wait for this rank, per step.
-  [[nodiscard]] double cost_ms(const Latecomer& late) const noexcept;
+  [[nodiscard]] double cost_ms(const StragglerCost& late) const noexcept;
 };
 
 /// `waits` is indexed [rank][step]; all ranks have the same number of steps.
-[[nodiscard]] Lateness lateness_of(const std::vector<std::vector<StepWait>>& waits);
+[[nodiscard]] StragglerStatistics straggler_statistics(const std::vector<std::vector<StepWait>>& waits);
 
 /// "rank 2 on n2 was the straggler in 80 % of 400 steps: the other ranks waited 12.1 ms per step ...".
-[[nodiscard]] std::string late_text(const Latecomer& late, const std::string& host, const Lateness& in);
+[[nodiscard]] std::string straggler_text(const StragglerCost& late, const std::string& host,
+                                         const StragglerStatistics& in);
 
-class Latecomers {
+class StragglerDetector {
  public:
   /// A persistent straggler is reported once it costs this fraction of the step time.
   static constexpr double kNotable = 0.05;
@@ -56,12 +57,12 @@ class Latecomers {
   /// been a persistent straggler since the last call; otherwise empty. The result is the same on all ranks.
   [[nodiscard]] std::string compare(comm::Control& control);
   /// Totals over all steps compared so far.
-  [[nodiscard]] const Lateness& so_far() const noexcept { return so_far_; }
+  [[nodiscard]] const StragglerStatistics& so_far() const noexcept { return so_far_; }
 
  private:
   std::vector<StepWait> waits_;
   bool warm_ = false;  ///< the first step of the process is done
-  Lateness so_far_;
+  StragglerStatistics so_far_;
   std::vector<int> named_;
 };
 

@@ -69,7 +69,7 @@ double wall_time_s() {
 /// A file for each process of the run, so a resumed run adds one.
 class TensorboardLog final : public RunLog {
  public:
-  explicit TensorboardLog(SinkPlace place) : place_(std::move(place)) {}
+  explicit TensorboardLog(SinkContext place) : place_(std::move(place)) {}
 
   void start(const RunFacts& facts) override {
     facts_ = facts;
@@ -110,7 +110,7 @@ class TensorboardLog final : public RunLog {
     file_.close();
   }
 
-  SinkPlace place_;
+  SinkContext place_;
   RunFacts facts_;
   std::string path_;
   std::ofstream file_;
@@ -160,7 +160,7 @@ std::string scalars_event(double wall_time, std::int64_t step,
 const SinkRegistry::Row kTensorboard{"tensorboard",
                                      "TensorBoard event files in the run directory",
                                      {},
-                                     [](const Options&, const SinkPlace& place) -> std::unique_ptr<RunLog> {
+                                     [](const Options&, const SinkContext& place) -> std::unique_ptr<RunLog> {
                                        return std::make_unique<TensorboardLog>(place);
                                      }};
 

@@ -47,24 +47,24 @@ std::string age_text(const std::string& place) {
 
 }  // namespace
 
-Saver::Saver(const Subject& run)
+Checkpointer::Checkpointer(const Subject& run)
     : run_(run),
       every_s_(60 * run.config.section("checkpoint").real("every_minutes")),
       background_(run.config.section("checkpoint").boolean("background")) {}
 
-bool Saver::due() const {
+bool Checkpointer::due() const {
   return run_.control.rank() == 0 && every_s_ > 0 && !writing_ &&
          seconds_since(last_) >= std::max(every_s_, kShare * save_s_);
 }
 
-KeepRule Saver::rule(const Progress& at) const {
+KeepRule Checkpointer::rule(const Progress& at) const {
   const Options& settings = run_.config.section("checkpoint");
   KeepRule keep{settings.integer("keep"), std::nullopt};
   if (settings.boolean("best")) keep.best = at.best_step;
   return keep;
 }
 
-Checkpoint Saver::gather(const Progress& at, bool guard, bool alone, StateMap::Entries spare) const {
+Checkpoint Checkpointer::gather(const Progress& at, bool guard, bool alone, StateMap::Entries spare) const {
   Checkpoint checkpoint;
   checkpoint.shared.spare = std::move(spare);
   checkpoint.step = at.done;
@@ -81,14 +81,14 @@ Checkpoint Saver::gather(const Progress& at, bool guard, bool alone, StateMap::E
   return checkpoint;
 }
 
-double Saver::write(const Progress& at, const Checkpoint& checkpoint) const {
+double Checkpointer::write(const Progress& at, const Checkpoint& checkpoint) const {
   const auto start = Clock::now();
   static_cast<void>(save_checkpoint(run_.directory, checkpoint, rule(at), run_.control));
   return seconds_since(start);
 }
 
 /// Where all that differs per rank is what updates change, the copy can be made while the next step runs.
-void Saver::begin(bool guard) {
+void Checkpointer::begin(bool guard) {
   const bool held = run_.control.rank() == 0 && run_.engine.saves_alone() && run_.engine.hold_updates();
   Checkpoint checkpoint;
   if (!held) checkpoint = gather(run_.at, guard, false, std::move(spare_));
@@ -106,7 +106,7 @@ void Saver::begin(bool guard) {
   writing_ = {run_.at.done, std::async(std::launch::async, std::move(work)).share()};
 }
 
-void Saver::close(std::int64_t step, double seconds) {
+void Checkpointer::close(std::int64_t step, double seconds) {
   run_.at.saved = step;
   save_s_ = std::max(save_s_, seconds);
   run_.log.checkpoint(step, checkpoint_name(step), seconds);
@@ -114,13 +114,13 @@ void Saver::close(std::int64_t step, double seconds) {
   newest_ = step;
 }
 
-void Saver::finish_writing() {
+void Checkpointer::finish_writing() {
   const auto start = Clock::now();
   await_writing();
   blocked_s_ += seconds_since(start);
 }
 
-void Saver::await_writing() {
+void Checkpointer::await_writing() {
   if (!writing_) return;
   const Writing written = *writing_;
   try {
@@ -135,32 +135,32 @@ void Saver::await_writing() {
   last_ = Clock::now();
 }
 
-void Saver::look() {
+void Checkpointer::look() {
   if (writing_ && writing_->seconds.wait_for(std::chrono::seconds(0)) == std::future_status::ready)
     finish_writing();
 }
 
-void Saver::save(Occasion occasion) {
+void Checkpointer::save(SaveReason occasion) {
   const auto start = Clock::now();
   save_now(occasion);
   blocked_s_ += seconds_since(start);
 }
 
-void Saver::save_now(Occasion occasion) {
+void Checkpointer::save_now(SaveReason occasion) {
   await_writing();
   if (run_.at.done == 0) return;  // what a new run begins with
   if (run_.at.saved == run_.at.done) {
-    if (occasion != Occasion::guard && run_.control.rank() == 0)
+    if (occasion != SaveReason::guard && run_.control.rank() == 0)
       keep_checkpoint(run_.directory, run_.at.done, rule(run_.at));
     return;
   }
   run_.compute.synchronize();
-  if (occasion == Occasion::last) return close(run_.at.done, write(run_.at, gather(run_.at, false, false)));
-  begin(occasion == Occasion::guard);
+  if (occasion == SaveReason::last) return close(run_.at.done, write(run_.at, gather(run_.at, false, false)));
+  begin(occasion == SaveReason::guard);
   if (!background_) await_writing();
 }
 
-void Saver::add_evaluation() {
+void Checkpointer::add_evaluation() {
   if (run_.at.saved != run_.at.done || run_.control.rank() != 0) return;
   StateMap later;
   StateWriter progress = StateWriter(later).scope("progress");
@@ -172,12 +172,12 @@ void Saver::add_evaluation() {
   }
 }
 
-void Saver::write_alone(const Progress& at, const Checkpoint& checkpoint) const {
+void Checkpointer::write_alone(const Progress& at, const Checkpoint& checkpoint) const {
   static_cast<void>(
       save_checkpoint_alone(run_.directory, checkpoint, rule(at), run_.control.rank(), run_.control.size()));
 }
 
-void Saver::save_alone() noexcept {
+void Checkpointer::save_alone() noexcept {
   if (run_.at.saved == run_.at.done || run_.at.done == 0 || !run_.engine.saves_alone()) return;
   try {
     write_alone(run_.at, gather(run_.at, true, true));
@@ -188,7 +188,7 @@ void Saver::save_alone() noexcept {
 }
 
 /// Blocks until what save() began has ended: the step of the newest checkpoint then.
-std::int64_t Saver::newest() const {
+std::int64_t Checkpointer::newest() const {
   std::unique_lock guard(lock_);
   const std::optional<Writing> begun = writing_;
   const std::int64_t before = newest_;
@@ -201,7 +201,7 @@ std::int64_t Saver::newest() const {
   }
 }
 
-std::string Saver::save_meanwhile(Progress at) noexcept {
+std::string Checkpointer::save_concurrently(Progress at) noexcept {
   constexpr std::chrono::milliseconds kPatience{500};
   try {
     at.saved = std::max(at.saved, newest());
@@ -221,7 +221,7 @@ std::string Saver::save_meanwhile(Progress at) noexcept {
   return kept_text(at);
 }
 
-std::string Saver::kept_text(const Progress& at) const {
+std::string Checkpointer::kept_text(const Progress& at) const {
   if (at.done == 0) return "no step was completed: --resume starts from the beginning";
   if (at.saved < 0) return "no checkpoint was written yet";
   const std::string place = run_.directory + "/" + checkpoint_name(at.saved);

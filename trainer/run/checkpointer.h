@@ -21,13 +21,13 @@
 namespace lockstep::trainer {
 
 /// Why a checkpoint is written.
-enum class Occasion : std::uint8_t {
+enum class SaveReason : std::uint8_t {
   guard,  ///< periodic or before an evaluation
   asked,  ///< scheduled by a setting
   last,   ///< final: a write error fails the run
 };
 
-class Saver {
+class Checkpointer {
  public:
   /// Non-owning references to the run's components.
   struct Subject {
@@ -40,7 +40,7 @@ class Saver {
     Progress& at;
     const StateMap& constants;  ///< stored in every checkpoint of this run
   };
-  explicit Saver(const Subject& run);
+  explicit Checkpointer(const Subject& run);
 
   /// True on rank 0 once `checkpoint.every_minutes` have passed since the newest checkpoint. The interval is
   /// extended if necessary so that saving takes at most 5 % of the time.
@@ -48,7 +48,7 @@ class Saver {
   /// Collective; no step may be in flight. Waits for the previous write, then starts saving the last
   /// completed step unless it is already saved. The final save blocks and throws on failure; other failures
   /// are logged by finish_writing(), and training continues.
-  void save(Occasion occasion);
+  void save(SaveReason occasion);
   /// Blocks until the write started by save() has completed or failed.
   void finish_writing();
   /// Non-blocking finish_writing(): does nothing while the write is in progress.
@@ -60,7 +60,7 @@ class Saver {
   void save_alone() noexcept;
   /// Called on rank 0 from another thread while steps run. Saves the model as of the last update and returns
   /// the resulting kept_text(). `at`: the run's progress when those steps started.
-  [[nodiscard]] std::string save_meanwhile(Progress at) noexcept;
+  [[nodiscard]] std::string save_concurrently(Progress at) noexcept;
   /// Describes the newest checkpoint (path, steps and age) for a message.
   [[nodiscard]] std::string kept_text() const { return kept_text(run_.at); }
   /// Duration of the longest save in seconds; 0 before the first.
@@ -83,7 +83,7 @@ class Saver {
   void write_alone(const Progress& at, const Checkpoint& checkpoint) const;
   [[nodiscard]] std::int64_t newest() const;
   void begin(bool guard);
-  void save_now(Occasion occasion);
+  void save_now(SaveReason occasion);
   void await_writing();
   void close(std::int64_t step, double seconds);
   [[nodiscard]] double write(const Progress& at, const Checkpoint& checkpoint) const;

@@ -6,13 +6,13 @@ namespace lockstep::trainer {
 
 namespace {
 
-double passed_s(Ending::Clock::time_point start) {
-  return std::chrono::duration<double>(Ending::Clock::now() - start).count();
+double passed_s(EarlyStopping::Clock::time_point start) {
+  return std::chrono::duration<double>(EarlyStopping::Clock::now() - start).count();
 }
 
 }  // namespace
 
-Ending::Ending(const Config& config, const Progress& at, Clock::time_point began)
+EarlyStopping::EarlyStopping(const Config& config, const Progress& at, Clock::time_point began)
     : target_(config.section("train.until")),
       patience_(config.section("train").integer("patience")),
       began_(Clock::now()),
@@ -21,7 +21,7 @@ Ending::Ending(const Config& config, const Progress& at, Clock::time_point began
 }
 
 /// Steps take what nothing else took.
-void Ending::spend(Progress& at, double data_s, double saving_s) const {
+void EarlyStopping::spend(Progress& at, double data_s, double saving_s) const {
   if (target_.text().empty()) return;
   const double rest = passed_s(began_) - data_s - evaluation_s_ - saving_s;
   at.spent = before_;
@@ -31,29 +31,29 @@ void Ending::spend(Progress& at, double data_s, double saving_s) const {
   at.spent.saving += saving_s;
 }
 
-void Ending::step(Progress& at, double data_s, double saving_s) const {
+void EarlyStopping::step(Progress& at, double data_s, double saving_s) const {
   at.reached.clear();
   spend(at, data_s, saving_s);
 }
 
-void Ending::judge(Progress& at, const Evaluation& found, double data_s, double saving_s) {
+void EarlyStopping::judge(Progress& at, const Evaluation& found, double data_s, double saving_s) {
   if (reached(at)) return;  // by a process before this one, which told the time
   evaluation_s_ += found.seconds;
   at.reached = target_.reached(found.values) ? target_.text() : "";
   spend(at, data_s, saving_s);
 }
 
-bool Ending::reached(const Progress& at) const {
+bool EarlyStopping::reached(const Progress& at) const {
   return at.judged == at.done && !at.reached.empty() && at.reached == target_.text();
 }
 
-std::string Ending::reason(const Progress& at) const {
+std::string EarlyStopping::reason(const Progress& at) const {
   if (reached(at)) return "reached the target " + at.reached + " (train.until)";
   if (!at.out_of_patience(patience_)) return "";
   return fmt::format("no improvement since step {} (train.patience)", at.best_step.value_or(0));
 }
 
-std::optional<TargetEnd> Ending::target(const Progress& at) const {
+std::optional<TargetEnd> EarlyStopping::target(const Progress& at) const {
   if (target_.text().empty()) return std::nullopt;
   return TargetEnd{target_.text(), reached(at), at.spent};
 }

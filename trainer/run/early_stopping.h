@@ -12,11 +12,11 @@
 
 namespace lockstep::trainer {
 
-class Ending {
+class EarlyStopping {
  public:
   using Clock = std::chrono::steady_clock;
   /// `began`: the start time of this process; `at`: the progress it resumes from.
-  Ending(const Config& config, const Progress& at, Clock::time_point began);
+  EarlyStopping(const Config& config, const Progress& at, Clock::time_point began);
 
   /// Call after each step. `data_s`, `saving_s`: this process's total waits for data and for checkpoints.
   void step(Progress& at, double data_s, double saving_s) const;

@@ -15,22 +15,22 @@ constexpr std::chrono::milliseconds kLoopsTurn{150};
 
 }  // namespace
 
-UrgentSaver::UrgentSaver(Saver& saver, std::function<std::string()> reason)
+EmergencyCheckpointer::EmergencyCheckpointer(Checkpointer& saver, std::function<std::string()> reason)
     : saver_(saver), reason_(std::move(reason)), thread_([this] { watch(); }) {}
 
-void UrgentSaver::begin(const Progress& at) {
+void EmergencyCheckpointer::begin(const Progress& at) {
   const std::lock_guard guard(lock_);
   at_ = at;
   finished(at);
   running_ = true;
 }
 
-void UrgentSaver::end() {
+void EmergencyCheckpointer::end() {
   const std::lock_guard guard(lock_);
   running_ = false;
 }
 
-void UrgentSaver::call_off() {
+void EmergencyCheckpointer::call_off() {
   {
     const std::lock_guard guard(lock_);
     over_ = true;
@@ -39,14 +39,14 @@ void UrgentSaver::call_off() {
   thread_.join();
 }
 
-void UrgentSaver::watch() {
+void EmergencyCheckpointer::watch() {
   std::unique_lock guard(lock_);
   const auto over = [this] { return over_; };
   while (!over_ && reason_().empty()) wake_.wait_for(guard, kLook, over);
   if (wake_.wait_for(guard, kLoopsTurn, over) || !running_) return;
   at_.done = done_;
   at_.wire_bytes = wire_bytes_;
-  const std::string kept = saver_.save_meanwhile(at_);
+  const std::string kept = saver_.save_concurrently(at_);
   log::warn("asked to stop by {} during a step; {}", reason_(), kept);
 }
 

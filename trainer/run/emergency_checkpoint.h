@@ -16,13 +16,13 @@
 
 namespace lockstep::trainer {
 
-class UrgentSaver {
+class EmergencyCheckpointer {
  public:
   /// `reason` is polled by the thread and returns the reason to stop, or an empty string.
-  UrgentSaver(Saver& saver, std::function<std::string()> reason);
-  ~UrgentSaver() { call_off(); }
-  UrgentSaver(const UrgentSaver&) = delete;
-  UrgentSaver& operator=(const UrgentSaver&) = delete;
+  EmergencyCheckpointer(Checkpointer& saver, std::function<std::string()> reason);
+  ~EmergencyCheckpointer() { call_off(); }
+  EmergencyCheckpointer(const EmergencyCheckpointer&) = delete;
+  EmergencyCheckpointer& operator=(const EmergencyCheckpointer&) = delete;
 
   /// Call before a sequence of steps starts.
   void begin(const Progress& at);
@@ -38,7 +38,7 @@ class UrgentSaver {
   void watch();
   void call_off();
 
-  Saver& saver_;
+  Checkpointer& saver_;
   std::function<std::string()> reason_;
   std::mutex lock_;  ///< held while saving
   std::condition_variable wake_;

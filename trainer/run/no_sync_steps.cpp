@@ -2,7 +2,7 @@
 
 namespace lockstep::trainer {
 
-void UnsentSteps::before(std::int64_t step, StepEngine& engine, Stream& compute) {
+void NoSyncSteps::before(std::int64_t step, StepEngine& engine, Stream& compute) {
   if (from_ < 0 || step < from_) return;
   const bool sends = (step - from_) / kUnsentTurn % 2 == 0;
   if (!sends && model_.entries.empty()) {
@@ -13,7 +13,7 @@ void UnsentSteps::before(std::int64_t step, StepEngine& engine, Stream& compute)
   engine.set_sending(sends);
 }
 
-void UnsentSteps::end(StepEngine& engine) {
+void NoSyncSteps::end(StepEngine& engine) {
   engine.set_sending(true);
   if (model_.entries.empty()) return;
   engine.load(StateReader(model_));

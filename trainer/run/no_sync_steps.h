@@ -15,10 +15,10 @@ namespace lockstep::trainer {
 /// Steps per block. The first step of a block is still affected by the previous block.
 inline constexpr std::int64_t kUnsentTurn = 6;
 
-class UnsentSteps {
+class NoSyncSteps {
  public:
   /// `debug`: the section of the config.
-  explicit UnsentSteps(const Options& debug) : from_(debug.integer("unsent_from")) {}
+  explicit NoSyncSteps(const Options& debug) : from_(debug.integer("unsent_from")) {}
 
   /// Collective. Before `step` is enqueued.
   void before(std::int64_t step, StepEngine& engine, Stream& compute);

@@ -116,7 +116,7 @@ std::string unseen_text(const Config& config, const std::string& run_directory, 
       seen, wanted, plan.global, done_after(run_directory) + left);
 }
 
-std::string judge_text(const Config& config, const data::LoaderSpec& samples) {
+std::string evaluation_criterion(const Config& config, const data::LoaderSpec& samples) {
   const std::string metric = config.part_name("metric");
   std::string text = (metric == "auto" ? automatic_metric(judged_samples(samples)) : metric) + " of " +
                      config.section("eval").text("split");

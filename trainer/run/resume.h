@@ -46,7 +46,7 @@ void save_batching(StateWriter& shared, const Config& config, const BatchPlan& p
                                       const BatchPlan& plan);
 
 /// Identifies the evaluation metric and split: "accuracy of test". Stored in checkpoints and compared.
-[[nodiscard]] std::string judge_text(const Config& config, const data::LoaderSpec& samples);
+[[nodiscard]] std::string evaluation_criterion(const Config& config, const data::LoaderSpec& samples);
 
 /// A note on the learning rate if a run that finished after `done` steps is extended; otherwise empty.
 [[nodiscard]] std::string longer_text(const Config& config, const std::string& run_directory,

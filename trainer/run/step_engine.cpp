@@ -19,7 +19,7 @@ static_assert(sizeof(StepScalars) <= kBeforeNorm);
 /// What the streams fill in while a step is on its way.
 struct StepEngine::Record {
   StepResult result;
-  Memory scalars;  ///< where the device's StepScalars are copied to, and behind them what OwnNorm measured
+  Memory scalars;  ///< where the device's StepScalars are copied to, and behind them what LocalNorm measured
   [[nodiscard]] void* own_norm() const { return static_cast<std::byte*>(scalars.data()) + kBeforeNorm; }
   bool finished = false;
 };
@@ -57,7 +57,7 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
       synchroniser_(make_synchroniser(options, site_, exchange_, agreement_, model_)),
       labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(options_, *synchroniser_)
                                            : nullptr),
-      own_norm_(options.own_norm ? std::make_unique<OwnNorm>(site_) : nullptr),
+      own_norm_(options.own_norm ? std::make_unique<LocalNorm>(site_) : nullptr),
       microbatches_(site_, agreement_, own_norm_.get(), options),
       recordings_(site_) {
   decide_recording();  // before anything is enqueued: it may refuse
@@ -88,7 +88,7 @@ void StepEngine::decide_recording() {
 }
 
 std::shared_ptr<StepEngine::Record> StepEngine::open_record(const StepOpening& opening,
-                                                            const StepAsks& asks) {
+                                                            const StepRequests& asks) {
   auto record = std::make_shared<Record>();
   record->result.step = opening.step;
   record->result.rate = opening.rate;
@@ -118,7 +118,7 @@ void StepEngine::close_record(const std::shared_ptr<Record>& record) {
   flights_.push_back({record, site_.compute.record()});
 }
 
-void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, const StepAsks& asks) {
+void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& asks) {
   // A launcher that ends a job leaves a second: what is asked while the step runs must not wait for the next.
   const bool asks_late = site_.replica.device() == Device{};
   const bool stop = !asks_late && asks.stop && asks.stop();
@@ -132,7 +132,7 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
     site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });
   const std::vector<LossWeight> weights =
       labels_ ? labels_->weights(step, loader) : std::vector<LossWeight>();
-  const auto record = open_record(opening, asks_late ? asks : StepAsks{});
+  const auto record = open_record(opening, asks_late ? asks : StepRequests{});
   for (std::int64_t j = 0; j < options_.microbatches; ++j) {
     microbatches_.feed(loader);
     if (labels_) microbatches_.weigh(weights[static_cast<std::size_t>(j)]);
@@ -198,18 +198,18 @@ void StepEngine::acknowledge() {
   synchroniser_->skipped();
 }
 
-void StepEngine::settle() {
-  if (!synchroniser_->apart() || !own_model_.entries.empty()) return;
+void StepEngine::average_replicas() {
+  if (!synchroniser_->out_of_sync() || !own_model_.entries.empty()) return;
   StateWriter own(own_model_);
   save_replica(own);
   exchange_.stream().synchronize();
   const std::int64_t of_steps = sent_bytes();
-  synchroniser_->settle();
+  synchroniser_->average_replicas();
   site_.compute.synchronize();
   counted_bytes_ += sent_bytes() - of_steps;
 }
 
-void StepEngine::part() {
+void StepEngine::restore_local() {
   if (own_model_.entries.empty()) return;
   load_replica(StateReader(own_model_));
   own_model_.entries.clear();

@@ -37,7 +37,7 @@ class StepEngine {
 
   /// Enqueues step number `step` with learning rate `rate`, taking its microbatches from the loader. Blocks
   /// only for data and for buffers in use.
-  void enqueue(std::int64_t step, float rate, data::Loader& loader, const StepAsks& asks = {});
+  void enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& asks = {});
   /// Waits for the oldest step in flight and returns its result. Rethrows its error, if any.
   [[nodiscard]] StepResult collect();
   /// Steps enqueued and not yet collected.
@@ -59,19 +59,19 @@ class StepEngine {
   /// Steps between reductions of the loss and flags; the steps in between send nothing.
   [[nodiscard]] std::int64_t agrees_every() const noexcept { return synchroniser_->agrees_every(); }
   /// Steps between blocking parameter exchanges; 0 if there are none.
-  [[nodiscard]] std::int64_t meets_every() const noexcept {
-    return synchroniser_->meets() ? synchroniser_->agrees_every() : 0;
+  [[nodiscard]] std::int64_t exchange_interval() const noexcept {
+    return synchroniser_->blocks_on_exchange() ? synchroniser_->agrees_every() : 0;
   }
   /// A log note on what the synchronisation rule sends and how often; may be empty.
   [[nodiscard]] std::string sync_text() const { return synchroniser_->text(); }
   /// Whether replicas may differ after the steps enqueued so far; the same on every rank.
-  [[nodiscard]] bool apart() const noexcept { return synchroniser_->apart(); }
+  [[nodiscard]] bool out_of_sync() const noexcept { return synchroniser_->out_of_sync(); }
   /// Collective, blocking; no step may be in flight. Merges all replicas into one model until
   /// restore_local(). That model is evaluated, hashed and saved; each rank's local replica goes into
   /// save_own().
-  void settle();
+  void average_replicas();
   /// Restores each replica to its state before average_replicas().
-  void part();
+  void restore_local();
 
   /// The EMA weights. Unless empty, evaluation and export use them instead of the model.
   [[nodiscard]] const MovingAverage& ema() const noexcept { return model_.ema(); }
@@ -109,7 +109,7 @@ class StepEngine {
   void save_replica(StateWriter& writer) const;
   void load_replica(const StateReader& reader);
   /// Enqueues the start of a step.
-  std::shared_ptr<Record> open_record(const StepOpening& opening, const StepAsks& asks);
+  std::shared_ptr<Record> open_record(const StepOpening& opening, const StepRequests& asks);
   /// Enqueues reading back the step's results.
   void close_record(const std::shared_ptr<Record>& record);
   /// Enqueues microbatch j, or replays its CUDA graph.
@@ -117,16 +117,16 @@ class StepEngine {
   /// Bytes sent by this rank since construction.
   [[nodiscard]] std::int64_t sent_bytes() const;
 
-  StepSite site_;
+  StepContext site_;
   StepOptions options_;
   comm::BucketExchange exchange_;
-  Agreement agreement_;
+  StepReduction agreement_;
   ModelUpdate model_;
   std::unique_ptr<Synchroniser> synchroniser_;
   std::unique_ptr<LabelCounts> labels_;  ///< null if no labels are masked
-  std::unique_ptr<OwnNorm> own_norm_;
+  std::unique_ptr<LocalNorm> own_norm_;
   Microbatches microbatches_;
-  Recordings recordings_;
+  CudaGraphs recordings_;
   bool records_ = false;
   std::string why_not_recorded_;
   StateMap own_model_;              ///< the local replica, for restore_local(); may be empty

@@ -75,7 +75,7 @@ Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job
   if (!job) return end;
   std::optional<std::int64_t> told = job->end;
   if (!told || at_wall_clock(*told) <= Clock::now()) {  // a limit may have been raised since the job began
-    if (const auto record = ask_slurm(job->id)) told = record->end;
+    if (const auto record = query_slurm_job(job->id)) told = record->end;
   }
   return told ? std::min(end, at_wall_clock(*told)) : end;
 }

@@ -51,7 +51,7 @@ class Training final : public PreparedRun {
     require_none(model_conflicts(config, run_plan_, store.all_parameters(), world.size()));
     stage_in_.release();
     require_same_storage(replica_.store().layout(), control_);
-    start_from_data(replica_, *train_set_, config.section("data"), control_);
+    initialise_from_data(replica_, *train_set_, config.section("data"), control_);
     if (resumed.empty()) load_weights();
     optimizer_ = make_optimizer(config, store.all_parameters(), store.layout(), replica_.device());
     if (!chooses_schedule(config)) join(run_plan_.all_reduce);
@@ -175,9 +175,9 @@ void Training::load_weights() {
   const std::string weights = config_.section("init").text("weights");
   if (weights.empty()) return;
   const Options settings = config_.section("data");
-  const std::string difference = other_meaning(weights, *train_set_, settings);
+  const std::string difference = schema_mismatch(weights, *train_set_, settings);
   if (!difference.empty()) weight_notes_->push_back(difference + "; the weights were trained on the latter");
-  weight_notes_->push_back(other_normalisation(weights, *train_set_, settings));
+  weight_notes_->push_back(normalisation_mismatch(weights, *train_set_, settings));
 }
 
 /// Collective. The weights of a run would answer with its old classes, and be fed what they never learned.
@@ -188,13 +188,13 @@ void Training::require_same_data() {
     return control_.broadcast(world_.rank() == 0 ? compare(run, *train_set_, config_.section("data"))
                                                  : std::string());
   };
-  const std::string difference = ask(other_meaning);
+  const std::string difference = ask(schema_mismatch);
   if (!difference.empty()) {
     throw Error(
         Fault::data, difference,
         "restore the original dataset, or start a new run from these weights: --set init.weights=" + run);
   }
-  tell(ask(other_normalisation));
+  tell(ask(normalisation_mismatch));
 }
 
 /// Where the run goes on.
@@ -218,7 +218,7 @@ Progress Training::resume() {
   make_engine(shared, found ? found->step : 0);
   Progress at;
   at.global_batch = plan_.global;
-  at.judged_by = judge_text(config_, loader_->spec());
+  at.judged_by = evaluation_criterion(config_, loader_->spec());
   if (found) engine_->load(shared);
   check_replicas_agree(replica_.store(), found ? found->step : 0, control_);
   if (!found) {
@@ -241,7 +241,7 @@ void Training::introduce(const Progress& from) {
   facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());
   facts.compressor = compression_text(config_, choice_.compressor);
   log_->start(facts);
-  if (world_.rank() == 0) keep_known_samples(options_.run_directory, *train_set_, config_.section("data"));
+  if (world_.rank() == 0) write_saved_schema(options_.run_directory, *train_set_, config_.section("data"));
   tell(stage_in_.text());
   tell(rate_.note());
   tell(engine_->ema().warning(plan_.steps));

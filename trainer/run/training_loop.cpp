@@ -35,7 +35,7 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
       saver_({run.config, run.options.run_directory, run.log, run.saving, run.compute, run.engine, at_,
               run.constants}),
       trace_(run.config.section("run"), run.plan.steps),
-      exchanges_(run.engine.meets_every()),
+      exchanges_(run.engine.exchange_interval()),
       straggler_(run.config.section("debug"), run.control.rank(), run.control.size()),
       unsent_(run.config.section("debug")),
       ending_(run.config, from, run.options.began),
@@ -51,7 +51,7 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
 Outcome TrainingLoop::run() {
   try {
     const Outcome outcome = work();
-    tell_standing();
+    report_progress();
     return outcome;
   } catch (const Error& error) {
     rescue(error.fault());
@@ -92,10 +92,10 @@ void TrainingLoop::tell(const std::string& note) {
 }
 
 Outcome TrainingLoop::work() {
-  heed_stop();  // starting takes time: whoever was asked by then begins no step
-  if (!stop_ && at_.judged != at_.done) look_around();  // it ended before it came to that
+  check_stop_request();  // starting takes time: whoever was asked by then begins no step
+  if (!stop_ && at_.judged != at_.done) run_periodic_tasks();  // it ended before it came to that
   while (at_.done < run_.plan.steps && !stop_ && ending_.reason(at_).empty()) {
-    clock_.go_on(now_s());
+    clock_.restart(now_s());
     const std::int64_t boundary = next_boundary();
     if (urgent_saver_) urgent_saver_->begin(at_);
     advance(boundary);
@@ -103,32 +103,32 @@ Outcome TrainingLoop::work() {
     unsent_.end(run_.engine);
     if (stop_) break;
     if (guard_due_) {
-      save_guard();
+      save_periodic_checkpoint();
       tell(latecomers_.compare(run_.control));
     }
-    if (at_.done == boundary) look_around();
+    if (at_.done == boundary) run_periodic_tasks();
   }
-  settle();
+  average_replicas();
   if (const std::string reason = ending_.reason(at_); !reason.empty())
     tell("early stopping after " + std::to_string(at_.done) + " steps: " + reason);
   if (!stop_ && (at_.judged != at_.done || evaluation_.values.empty())) evaluate_now();
-  saver_.save(Occasion::last);
+  saver_.save(SaveReason::last);
   if (stop_) run_.log.note(saver_.kept_text());
   return close(stop_ ? "stopped" : "done");
 }
 
 /// Between steps, where ranks may wait for each other.
-void TrainingLoop::heed_stop() {
+void TrainingLoop::check_stop_request() {
   if (run_.control.maximum(stop_reason().empty() ? 0 : 1) > 0) stop();
 }
 
 /// Makes all replicas one model. Where they train by themselves, one may have stood still since ranks agreed
 /// last, which all learn first.
-void TrainingLoop::settle() {
+void TrainingLoop::average_replicas() {
   at_.wire_bytes += run_.engine.drain();
-  if (run_.engine.apart()) {
+  if (run_.engine.out_of_sync()) {
     if (run_.control.maximum(bad_step_ ? 1 : 0) > 0) handle_nonfinite(at_.done - 1);
-    run_.engine.settle();
+    run_.engine.average_replicas();
   }
   refit_average();
 }
@@ -147,24 +147,24 @@ void TrainingLoop::refit_average() {
   refitted_ = at_.done;
 }
 
-void TrainingLoop::save_guard() {
-  settle();
-  saver_.save(Occasion::guard);
-  run_.engine.part();
+void TrainingLoop::save_periodic_checkpoint() {
+  average_replicas();
+  saver_.save(SaveReason::guard);
+  run_.engine.restore_local();
   guard_due_ = false;
   guarded_ = at_.done;
 }
 
 /// Does what is due at this step.
-void TrainingLoop::look_around() {
+void TrainingLoop::run_periodic_tasks() {
   if (at_.done == 0) return;
-  settle();
+  average_replicas();
   check_replicas_agree(run_.replica.store(), at_.done, run_.control);
   tell(latecomers_.compare(run_.control));
-  if (at_.due(run_.config.section("checkpoint").integer("every_steps"))) saver_.save(Occasion::asked);
+  if (at_.due(run_.config.section("checkpoint").integer("every_steps"))) saver_.save(SaveReason::asked);
   if (at_.done < run_.plan.steps && at_.due(run_.config.section("eval").integer("every_steps")))
     evaluate_now();
-  run_.engine.part();
+  run_.engine.restore_local();
 }
 
 std::int64_t TrainingLoop::next_boundary() const {
@@ -241,10 +241,10 @@ void TrainingLoop::rescue(Fault fault) noexcept {
   } catch (const std::exception&) {  // the step that failed and those behind it changed nothing
   }
   if (leaves_weights_whole(fault, run_.replica.device())) saver_.save_alone();
-  tell_standing();
+  report_progress();
 }
 
-void TrainingLoop::tell_standing() const {
+void TrainingLoop::report_progress() const {
   if (run_.options.standing != nullptr)
     *run_.options.standing = {at_.done, checkpoint_name(at_.saved), saver_.save_s()};
 }
@@ -267,7 +267,7 @@ void TrainingLoop::handle_nonfinite(std::int64_t step) {
   bad_step_.reset();
   at_.done = at_.next = step + 1;
   run_.loader.seek(at_.next);
-  clock_.go_on(now_s());
+  clock_.restart(now_s());
 }
 
 void TrainingLoop::measure_noise(bool last) {
@@ -275,7 +275,7 @@ void TrainingLoop::measure_noise(bool last) {
 }
 
 void TrainingLoop::evaluate_now() {
-  saver_.save(Occasion::guard);
+  saver_.save(SaveReason::guard);
   saver_.finish_writing();
   EvaluationOptions options = evaluation_options(run_.config, run_.plan.microbatch);
   options.images = run_.eval_images;
@@ -286,13 +286,13 @@ void TrainingLoop::evaluate_now() {
   const Evaluation found = evaluate(run_.replica, values, run_.eval_set, run_.config.section("data"), options,
                                     run_.control, run_.compute);
   run_.replica.refresh_working(run_.replica.store().values(), run_.compute);
-  if (found.values.empty()) return heed_stop();  // a resumed run evaluates
+  if (found.values.empty()) return check_stop_request();  // a resumed run evaluates
   evaluation_ = found;
   const bool best = at_.note_evaluation(evaluation_.values.front().second, evaluation_.larger_is_better);
   ending_.judge(at_, found, run_.loader.waited_s(), saver_.blocked_s());
   run_.log.evaluation(at_.done, evaluation_, best);
   saver_.add_evaluation();
-  if (best && run_.config.section("checkpoint").boolean("best")) saver_.save(Occasion::asked);
+  if (best && run_.config.section("checkpoint").boolean("best")) saver_.save(SaveReason::asked);
 }
 
 Outcome TrainingLoop::close(const std::string& status) {

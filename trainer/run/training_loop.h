@@ -58,37 +58,37 @@ class TrainingLoop {
  private:
   [[nodiscard]] std::string stop_reason() const;
   [[nodiscard]] Outcome work();
-  void heed_stop();
+  void check_stop_request();
   void stop();
   void plan_end();
-  void look_around();
+  void run_periodic_tasks();
   [[nodiscard]] std::int64_t next_boundary() const;
   void advance(std::int64_t boundary);
   void finish_step();
   void handle_nonfinite(std::int64_t step);
-  void settle();
+  void average_replicas();
   void refit_average();
-  void save_guard();
+  void save_periodic_checkpoint();
   void evaluate_now();
   void rescue(Fault fault) noexcept;
   void tell(const std::string& note);
-  void tell_standing() const;
+  void report_progress() const;
   void measure_noise(bool last);
   [[nodiscard]] Outcome close(const std::string& status);
 
   Parts run_;
   Progress at_;
-  Saver saver_;
-  std::optional<UrgentSaver> urgent_saver_;
+  Checkpointer saver_;
+  std::optional<EmergencyCheckpointer> urgent_saver_;
   TraceWindow trace_;
   StepClock clock_;
-  Latecomers latecomers_;
+  StragglerDetector latecomers_;
   ExchangeMeter exchanges_;
   std::optional<NoiseMeter> noise_;
   Straggler straggler_;
-  UnsentSteps unsent_;
+  NoSyncSteps unsent_;
   Evaluation evaluation_;
-  Ending ending_;
+  EarlyStopping ending_;
   EnergyUse energy_;
   std::shared_ptr<TimeLimit> limit_;  ///< shared with steps still in flight after an error
   double step_s_ = 0;                 ///< duration of the slowest recent step

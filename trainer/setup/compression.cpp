@@ -172,7 +172,7 @@ bool check_compressors(comm::CompressionOptions options, const std::set<std::str
     options.rules.push_back(name + "=" + name);
   }
   const SlotLayout layout(matrices);
-  return comm::Compression(layout, comm::cut_buckets(layout, 1, 1), ranks, options).plain();
+  return comm::Compression(layout, comm::split_into_buckets(layout, 1, 1), ranks, options).plain();
 }
 
 }  // namespace lockstep::trainer

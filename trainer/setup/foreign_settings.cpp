@@ -49,7 +49,7 @@ constexpr std::pair<std::string_view, std::string_view> kNames[] = {
 
 }  // namespace
 
-std::vector<std::pair<std::string_view, std::string_view>> names_elsewhere() {
+std::vector<std::pair<std::string_view, std::string_view>> foreign_settings() {
   return {std::begin(kNames), std::end(kNames)};
 }
 

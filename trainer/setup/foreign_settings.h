@@ -8,6 +8,6 @@
 namespace lockstep::trainer {
 
 /// Pairs of (foreign name, Lockstep key).
-[[nodiscard]] std::vector<std::pair<std::string_view, std::string_view>> names_elsewhere();
+[[nodiscard]] std::vector<std::pair<std::string_view, std::string_view>> foreign_settings();
 
 }  // namespace lockstep::trainer

@@ -158,7 +158,7 @@ void RunPlanner::check_components() {
   if (const Options run = config_.section("run"); !run.text("time_limit").empty())
     attempt([&] { static_cast<void>(duration_s(run.text("time_limit"), run.where("time_limit"))); });
   attempt([&] {
-    static_cast<void>(comm::cut_buckets({}, exchange_.bucket_bytes, exchange_.first_bucket_bytes));
+    static_cast<void>(comm::split_into_buckets({}, exchange_.bucket_bytes, exchange_.first_bucket_bytes));
   });
 }
 
@@ -322,9 +322,9 @@ std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, co
   for (const auto& [name, slots] : comm::SlotRules(exchange.compression).deal(trainable.slots()))
     used.insert(name);
   collect(conflicts, [&] { check_compressors(exchange.compression, used, ranks); });
-  const auto buckets =
-      std::min(std::ssize(trainable.slots()),
-               std::ssize(comm::cut_buckets(parameters, exchange.bucket_bytes, exchange.first_bucket_bytes)));
+  const auto buckets = std::min(
+      std::ssize(trainable.slots()),
+      std::ssize(comm::split_into_buckets(parameters, exchange.bucket_bytes, exchange.first_bucket_bytes)));
   if (const std::int64_t fragments = plan.sync.traits.fragments; fragments > 1 && buckets < fragments) {
     conflicts.emplace_back(Fault::config,
                            fmt::format("{}: {} buckets cannot be split into {} fragments",

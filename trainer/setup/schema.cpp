@@ -311,7 +311,7 @@ Schema config_schema() {
                   metrics().schema("auto"),          allreduce_kind(),
                   comm::transports().schema("auto"), comm::compressors().schema("none"),
                   synchronisers().schema("bulk"),    device_kind()};
-  schema.known_elsewhere = names_elsewhere();
+  schema.known_elsewhere = foreign_settings();
   return schema;
 }
 

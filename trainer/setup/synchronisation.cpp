@@ -14,7 +14,7 @@ int optimizer_buffers(const Config& config) {
   const auto optimizer =
       optimizers().create(config.part_name("optimizer"), config.part("optimizer"), no_slots, Device{});
   optimizer->allocate_state({});
-  return static_cast<int>(optimizer->memories().size());
+  return static_cast<int>(optimizer->state_buffers().size());
 }
 
 }  // namespace
@@ -31,7 +31,7 @@ void fit_buckets(StepOptions& options, const SlotLayout& trainable) {
   comm::ExchangeOptions& exchange = options.exchange;
   const std::int64_t wanted =
       std::min<std::int64_t>(options.sync.traits.fragments, std::ssize(trainable.slots()));
-  while (std::ssize(comm::cut_buckets(trainable, exchange.bucket_bytes, exchange.first_bucket_bytes)) <
+  while (std::ssize(comm::split_into_buckets(trainable, exchange.bucket_bytes, exchange.first_bucket_bytes)) <
          wanted) {
     exchange.bucket_bytes = (exchange.bucket_bytes + 1) / 2;
     exchange.first_bucket_bytes = std::min(exchange.first_bucket_bytes, exchange.bucket_bytes);

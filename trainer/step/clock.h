@@ -7,7 +7,7 @@ namespace lockstep::trainer {
 class StepClock {
  public:
   /// Training starts or continues at `host_s`.
-  void go_on(double host_s) noexcept {
+  void restart(double host_s) noexcept {
     paused_ = true;
     began_s_ = host_s;
   }

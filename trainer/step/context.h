@@ -10,7 +10,7 @@
 namespace lockstep::trainer {
 
 /// Owned by the engine. Components read `trace` each time they enqueue work.
-struct StepSite {
+struct StepContext {
   Replica& replica;
   comm::Collectives& collectives;
   Stream& compute;

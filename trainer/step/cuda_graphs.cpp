@@ -2,7 +2,7 @@
 
 namespace lockstep::trainer {
 
-bool Recordings::run(std::int64_t key, const std::function<void()>& work) {
+bool CudaGraphs::run(std::int64_t key, const std::function<void()>& work) {
   Recorded& recorded = recorded_[key];
   const bool known = recorded.work != nullptr;
   if (known) {

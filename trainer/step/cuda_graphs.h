@@ -11,10 +11,10 @@
 
 namespace lockstep::trainer {
 
-class Recordings {
+class CudaGraphs {
  public:
   /// `site` must outlive it.
-  explicit Recordings(const StepSite& site) : site_(site) {}
+  explicit CudaGraphs(const StepContext& site) : site_(site) {}
 
   /// Runs the operations that `work` enqueues on the compute stream. The first call with a given key captures
   /// the graph. Returns true if an existing graph was replayed, in which case `work` was not called.
@@ -28,7 +28,7 @@ class Recordings {
     std::int64_t bytes = 0;  ///< sent per replay
   };
 
-  const StepSite& site_;
+  const StepContext& site_;
   std::map<std::int64_t, Recorded> recorded_;
   std::int64_t sent_bytes_ = 0;
 };

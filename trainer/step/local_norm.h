@@ -9,10 +9,10 @@
 
 namespace lockstep::trainer {
 
-class OwnNorm {
+class LocalNorm {
  public:
   /// Enqueues nothing. `site` must outlive it.
-  explicit OwnNorm(const StepSite& site);
+  explicit LocalNorm(const StepContext& site);
 
   /// Enqueues the sum of squares of newly completed gradients. Elements [0, end) of `gradients` are now
   /// complete; `whole` means that all are.
@@ -25,7 +25,7 @@ class OwnNorm {
   [[nodiscard]] double sum(const void* host) const;
 
  private:
-  const StepSite& site_;
+  const StepContext& site_;
   FlatArray parts_;  ///< f64 sums of squares, one per add() call of a step
   std::int64_t part_ = 0, begun_ = 0;
 };

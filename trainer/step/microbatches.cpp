@@ -7,7 +7,7 @@
 
 namespace lockstep::trainer {
 
-Microbatches::Microbatches(const StepSite& site, Agreement& agreement, OwnNorm* own_norm,
+Microbatches::Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm,
                            const StepOptions& options)
     : site_(site), agreement_(agreement), own_norm_(own_norm), options_(options) {
   if (options.mask.host != nullptr) weight_ = allocate(site.replica.device(), sizeof(LossWeight));
@@ -71,7 +71,7 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
   if (is_last(j)) synchroniser.begin({.step = opening.step, .rate = opening.rate, .scale = opening.mean});
   if (!pass.accumulate) agreement_.begin_losses(statistics, j == 0);
   executor.forward(pass, site_.compute);
-  float* const loss = Agreement::loss_in(statistics);
+  float* const loss = StepReduction::loss_in(statistics);
   executor.add_loss(weight() == nullptr ? loss : &weight()->loss, site_.compute);
   if (weight() != nullptr) site_.kernels.add_weighted(loss, weight(), site_.compute);
   if (statistics_tree_) statistics_tree_->complete(index, statistics.count, site_.compute);

@@ -18,7 +18,8 @@ namespace lockstep::trainer {
 class Microbatches {
  public:
   /// `own_norm` may be null. The referenced objects must outlive this one. Enqueues nothing.
-  Microbatches(const StepSite& site, Agreement& agreement, OwnNorm* own_norm, const StepOptions& options);
+  Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm,
+               const StepOptions& options);
 
   /// Enqueues feeding the loader's next microbatch. Blocks for data and for buffers in use.
   void feed(data::Loader& loader);
@@ -36,9 +37,9 @@ class Microbatches {
   void gradients_ready(std::int64_t j, int complete, Synchroniser& synchroniser);
   [[nodiscard]] LossWeight* weight() const noexcept { return static_cast<LossWeight*>(weight_.data()); }
 
-  const StepSite& site_;
-  Agreement& agreement_;
-  OwnNorm* own_norm_;
+  const StepContext& site_;
+  StepReduction& agreement_;
+  LocalNorm* own_norm_;
   StepOptions options_;
   Memory weight_;              ///< one LossWeight, if labels are masked
   std::int64_t unscaled_ = 0;  ///< gradients of this step that were divided by the loss scale

@@ -37,7 +37,7 @@ std::string sharding_text(const Optimizer& optimizer, const SlotLayout& layout, 
          " per rank, sharded across " + std::to_string(ranks) + " rank(s)";
 }
 
-ModelUpdate::ModelUpdate(const StepSite& site, Optimizer& optimizer, const Agreement& agreement,
+ModelUpdate::ModelUpdate(const StepContext& site, Optimizer& optimizer, const StepReduction& agreement,
                          const StepOptions& options)
     : site_(site),
       optimizer_(optimizer),

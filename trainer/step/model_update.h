@@ -21,7 +21,7 @@ namespace lockstep::trainer {
 class ModelUpdate {
  public:
   /// The referenced objects must outlive this one. Enqueues nothing.
-  ModelUpdate(const StepSite& site, Optimizer& optimizer, const Agreement& agreement,
+  ModelUpdate(const StepContext& site, Optimizer& optimizer, const StepReduction& agreement,
               const StepOptions& options);
 
   /// Enqueues the initialisation from the current parameters that the first step needs.
@@ -46,7 +46,7 @@ class ModelUpdate {
   /// The state that updates modify besides parameters and running statistics: the EMA weights and the
   /// optimizer's state buffers, starting with the first moment.
   [[nodiscard]] const MovingAverage& ema() const noexcept { return ema_; }
-  [[nodiscard]] std::vector<FlatSpan> memories() const { return optimizer_.memories(); }
+  [[nodiscard]] std::vector<FlatSpan> state_buffers() const { return optimizer_.state_buffers(); }
   [[nodiscard]] bool sharded() const noexcept { return !parts_.empty(); }
 
   /// Saves the replicated state, excluding frozen parameters. Like the next two, blocks and enqueues nothing.
@@ -60,7 +60,7 @@ class ModelUpdate {
   /// All-gathers the parameter shards.
   void gather_values(Stream& communication);
 
-  const StepSite& site_;
+  const StepContext& site_;
   Optimizer& optimizer_;
   StepScalars* scalars_;
   FlatSpan statistics_;            ///< new batch-norm statistics, summed over ranks

@@ -13,7 +13,7 @@ constexpr auto kAverageScope = "average", kAverageFrom = "average_from";
 
 }  // namespace
 
-MovingAverage::MovingAverage(const StepSite& site, const EmaRule& rule) : site_(site), rule_(rule) {
+MovingAverage::MovingAverage(const StepContext& site, const EmaRule& rule) : site_(site), rule_(rule) {
   if (rule.decay == 0) return;
   const ParameterStore& store = site.replica.store();
   values_ = make_array(store.device(), Dtype::f32, store.values().count);

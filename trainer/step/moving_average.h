@@ -13,7 +13,7 @@ namespace lockstep::trainer {
 class MovingAverage {
  public:
   /// `site` must outlive it. With a decay of 0 it holds and does nothing.
-  MovingAverage(const StepSite& site, const EmaRule& rule);
+  MovingAverage(const StepContext& site, const EmaRule& rule);
 
   /// Enqueues starting the average at the current model.
   void begin();
@@ -31,7 +31,7 @@ class MovingAverage {
   void load(const StateReader& reader);
 
  private:
-  const StepSite& site_;
+  const StepContext& site_;
   EmaRule rule_;
   FlatArray values_, state_;
 };

@@ -72,7 +72,7 @@ struct StepResult {
 };
 
 /// Requests that a rank sends to all ranks in a step.
-struct StepAsks {
+struct StepRequests {
   bool save = false;                ///< for rank 0
   std::function<bool()> stop = {};  ///< optional; called once, as late as possible, from any thread
 };

@@ -14,7 +14,7 @@ StepTail* tail_of(FlatSpan statistics) noexcept {
 
 }  // namespace
 
-Agreement::Agreement(const StepSite& site, const StepRule& rule)
+StepReduction::StepReduction(const StepContext& site, const StepRule& rule)
     : site_(site),
       rule_(rule),
       statistics_(
@@ -26,45 +26,45 @@ Agreement::Agreement(const StepSite& site, const StepRule& rule)
   copy_from_host(&start, scalars_.span);
 }
 
-void Agreement::open(const StepOpening& opening, std::function<bool()> asks_late) {
+void StepReduction::open(const StepOpening& opening, std::function<bool()> asks_late) {
   asks_late_ = std::move(asks_late);
   site_.kernels.open(scalars(), opening, site_.compute);
 }
 
-void Agreement::begin_losses(FlatSpan statistics, bool first) {
+void StepReduction::begin_losses(FlatSpan statistics, bool first) {
   site_.kernels.begin_tail(tail_of(statistics), scalars(), first, site_.compute);
 }
 
-float* Agreement::loss_in(FlatSpan statistics) noexcept { return &tail_of(statistics)->loss; }
+float* StepReduction::loss_in(FlatSpan statistics) noexcept { return &tail_of(statistics)->loss; }
 
-void Agreement::sum(Stream& stream, FlatSpan nonfinite, comm::Collectives* among) {
+void StepReduction::sum(Stream& stream, FlatSpan nonfinite, comm::Collectives* among) {
   stream.wait(site_.compute.record());
   if (nonfinite.count > 0)
     site_.kernels.poison(tail_of(statistics_.span), static_cast<const std::int64_t*>(nonfinite.data), stream);
   add_up(statistics_.span, stream, among != nullptr ? *among : site_.collectives);
 }
 
-void Agreement::sum_copy(FlatSpan copy, Stream& stream) {
+void StepReduction::sum_copy(FlatSpan copy, Stream& stream) {
   vector::cast(statistics_.span, copy, site_.compute);
   stream.wait(site_.compute.record());
   add_up(copy, stream, site_.collectives);
 }
 
-void Agreement::add_up(FlatSpan statistics, Stream& stream, comm::Collectives& among) {
+void StepReduction::add_up(FlatSpan statistics, Stream& stream, comm::Collectives& among) {
   ask(statistics, stream);
   const Trace::Span span(site_.trace, "communication", "statistics and loss", stream,
                          static_cast<std::int64_t>(statistics.bytes()));
   among.sum(statistics, stream);
 }
 
-void Agreement::ask(FlatSpan statistics, Stream& stream) {
+void StepReduction::ask(FlatSpan statistics, Stream& stream) {
   if (!asks_late_) return;
   stream.host([tail = tail_of(statistics), ask = std::exchange(asks_late_, nullptr)] {
     if (ask()) tail->asked += kAskStop;
   });
 }
 
-void Agreement::agree(Stream& stream, std::int64_t microbatches, comm::Collectives* across) {
+void StepReduction::agree(Stream& stream, std::int64_t microbatches, comm::Collectives* across) {
   const FlatSpan sums = statistics_.span.part(statistics_.span.count - kTailElements, kTailElements);
   StepTail* tail = tail_of(statistics_.span);
   begin_wait();
@@ -79,27 +79,27 @@ void Agreement::agree(Stream& stream, std::int64_t microbatches, comm::Collectiv
   site_.kernels.agree(scalars(), tail, 1.0f / static_cast<float>(microbatches), site_.compute);
 }
 
-void Agreement::begin_wait() { site_.kernels.begin_wait(scalars(), site_.compute); }
-void Agreement::end_wait() { site_.kernels.end_wait(scalars(), site_.compute); }
+void StepReduction::begin_wait() { site_.kernels.begin_wait(scalars(), site_.compute); }
+void StepReduction::end_wait() { site_.kernels.end_wait(scalars(), site_.compute); }
 
-void Agreement::add_first_squares(FlatSpan gradients) {
+void StepReduction::add_first_squares(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(0, 1), site_.compute);
 }
 
-void Agreement::decide(FlatSpan gradients) {
+void StepReduction::decide(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(1, 1), site_.compute);
   site_.kernels.finish(scalars(), static_cast<const double*>(squares_.span.data), tail_of(statistics_.span),
                        rule_, site_.compute);
 }
 
-void Agreement::read(StepScalars* host) { site_.kernels.read(scalars(), host, site_.compute); }
+void StepReduction::read(StepScalars* host) { site_.kernels.read(scalars(), host, site_.compute); }
 
-void Agreement::acknowledge() {
+void StepReduction::acknowledge() {
   site_.kernels.acknowledge(scalars(), site_.compute);
   site_.compute.synchronize();
 }
 
-void Agreement::save(StateWriter& writer) const {
+void StepReduction::save(StateWriter& writer) const {
   if (!rule_.scaling.dynamic) return;
   StepScalars now;
   copy_to_host(scalars_.span, &now);
@@ -108,7 +108,7 @@ void Agreement::save(StateWriter& writer) const {
   scaling.integer("good_steps", now.good_steps);
 }
 
-void Agreement::load(const StateReader& reader) {
+void StepReduction::load(const StateReader& reader) {
   const StateReader scaling = reader.scope("loss_scaling");
   if (!rule_.scaling.dynamic || !scaling.any()) return;
   StepScalars now;

@@ -20,10 +20,10 @@ namespace lockstep::trainer {
 /// Elements of a StepTail.
 inline constexpr std::int64_t kTailElements = sizeof(StepTail) / sizeof(float);
 
-class Agreement {
+class StepReduction {
  public:
   /// `site` must outlive it.
-  Agreement(const StepSite& site, const StepRule& rule);
+  StepReduction(const StepContext& site, const StepRule& rule);
 
   /// The step's scalars in device memory, for kernels.
   [[nodiscard]] StepScalars* scalars() const noexcept {
@@ -73,7 +73,7 @@ class Agreement {
   void ask(FlatSpan statistics, Stream& stream);
   void add_up(FlatSpan statistics, Stream& stream, comm::Collectives& among);
 
-  const StepSite& site_;
+  const StepContext& site_;
   StepRule rule_;
   FlatArray statistics_;
   FlatArray scalars_;                ///< one StepScalars as bytes

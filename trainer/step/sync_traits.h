@@ -24,7 +24,7 @@ struct SyncRequest {
 };
 
 /// For forecasts: how often a rule all-reduces, and how much of that overlaps computation.
-struct Rhythm {
+struct SyncPattern {
   bool with_backward = true;  ///< in every step, during backward; then the other fields are neutral
   std::int64_t period = 1;    ///< steps between exchanges
   double hidden_steps = 0;    ///< steps that compute while an exchange is in flight
@@ -46,7 +46,7 @@ struct SyncTraits {
   float residual_decay = 1;       ///< of compressed deltas
   bool capturable = true;         ///< in a CUDA graph
   bool cpu_only = false;
-  std::optional<Rhythm> rhythm = Rhythm{};  ///< none: the rule has no forecast model
+  std::optional<SyncPattern> rhythm = SyncPattern{};  ///< none: the rule has no forecast model
   /// Bytes that rank 0 sends for a step; null: WireCosts::gradient_step().
   std::function<std::int64_t(const WireCosts&, std::int64_t step)> bytes = {};
 

@@ -18,11 +18,11 @@
 namespace lockstep::trainer {
 
 /// The components that a rule uses; all of them outlive it.
-struct SyncSite {
-  const StepSite& step;
+struct SyncContext {
+  const StepContext& step;
   /// Over all ranks, for arrays that are laid out like the gradients.
   comm::BucketExchange& exchange;
-  Agreement& agreement;
+  StepReduction& agreement;
   ModelUpdate& model;
   bool reproducible = false;             ///< results must not depend on the bucket size
   std::int64_t microbatches = 1;         ///< of this rank in a step
@@ -64,9 +64,9 @@ class Synchroniser {
   [[nodiscard]] virtual std::string text() const { return ""; }
 
   /// Whether ranks block on a parameter exchange in the steps of agrees_in(), and wait less in other steps.
-  [[nodiscard]] virtual bool meets() const noexcept { return false; }
-  /// Thread-safe. Bytes sent by this rank over the rule's own connections, which StepSite::collectives does
-  /// not count.
+  [[nodiscard]] virtual bool blocks_on_exchange() const noexcept { return false; }
+  /// Thread-safe. Bytes sent by this rank over the rule's own connections, which StepContext::collectives
+  /// does not count.
   [[nodiscard]] virtual std::int64_t sent_bytes() const noexcept { return 0; }
   /// Maximum steps between a gradient and its update. Its all-reduce stays in flight, even between steps.
   [[nodiscard]] virtual std::int64_t delay() const noexcept { return 0; }
@@ -76,12 +76,12 @@ class Synchroniser {
   [[nodiscard]] virtual std::int64_t reports_age() const noexcept { return 0; }
   /// Whether replicas may differ in model or other state after the steps enqueued so far. The same on every
   /// rank.
-  [[nodiscard]] virtual bool apart() const noexcept { return false; }
+  [[nodiscard]] virtual bool out_of_sync() const noexcept { return false; }
   /// Called once all ranks know that the last synchronised step was skipped on every rank.
   virtual void skipped() {}
   /// Collective; no step may be in flight. Enqueues merging all replicas into one model, including all state
   /// of ModelUpdate and the state that the rule saves.
-  virtual void settle() {}
+  virtual void average_replicas() {}
   /// Saves the rule's state. Blocking; nothing is enqueued.
   virtual void save(StateWriter& /*writer*/) const {}
   virtual void load(const StateReader& /*reader*/) {}

@@ -33,10 +33,10 @@ constexpr Setting kBoundedStalenessSettings[] = {
      "[0,inf)"},
 };
 
-class BoundedStaleness final : public LateGradients {
+class BoundedStaleness final : public DelayedGradients {
  public:
-  BoundedStaleness(const Options& options, const SyncSite& site)
-      : LateGradients(site, options.integer("bound"), options.integer("warmup_steps")) {}
+  BoundedStaleness(const Options& options, const SyncContext& site)
+      : DelayedGradients(site, options.integer("bound"), options.integer("warmup_steps")) {}
   ~BoundedStaleness() override { newest_summed_.wait(); }
 
   [[nodiscard]] std::int64_t reports_age() const noexcept override { return staleness(); }
@@ -87,14 +87,14 @@ void BoundedStaleness::receive_losses(bool applies) {
 }
 
 void BoundedStaleness::drop() {
-  LateGradients::drop();
+  DelayedGradients::drop();
   newest_summed_.wait();
   losses_.clear();
 }
 
 /// All but what ranks asked of each other: to save was a part of that.
 void BoundedStaleness::save(StateWriter& writer) const {
-  LateGradients::save(writer);
+  DelayedGradients::save(writer);
   for (std::size_t i = 0; i < losses_.size(); ++i) {
     std::vector<float> values(static_cast<std::size_t>(received().count));
     copy_to_host(losses_[i].span, values.data());
@@ -104,7 +104,7 @@ void BoundedStaleness::save(StateWriter& writer) const {
 }
 
 void BoundedStaleness::load(const StateReader& reader) {
-  LateGradients::load(reader);
+  DelayedGradients::load(reader);
   const Saved saved = saved_in(reader);
   for (std::int64_t i = saved.first; i < saved.end; ++i) {
     std::vector<float> values = reader.floats("losses " + std::to_string(i), {received().count - 1});

@@ -11,7 +11,7 @@ namespace {
 
 class Bulk final : public Synchroniser {
  public:
-  Bulk(const Options& /*options*/, const SyncSite& site) : site_(site) {}
+  Bulk(const Options& /*options*/, const SyncContext& site) : site_(site) {}
 
   [[nodiscard]] bool recordable_in(std::int64_t step) const noexcept override {
     return compression().plain_in(step);
@@ -71,7 +71,7 @@ class Bulk final : public Synchroniser {
     return first;
   }
 
-  SyncSite site_;
+  SyncContext site_;
 };
 
 SyncTraits describe_bulk(const SyncRequest& /*request*/) { return {}; }

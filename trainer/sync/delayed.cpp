@@ -15,10 +15,10 @@ constexpr Setting kDelayedSettings[] = {
      "[0,inf)"},
 };
 
-class Delayed final : public LateGradients {
+class Delayed final : public DelayedGradients {
  public:
-  Delayed(const Options& options, const SyncSite& site)
-      : LateGradients(site, options.integer("steps"), options.integer("warmup_steps")) {}
+  Delayed(const Options& options, const SyncContext& site)
+      : DelayedGradients(site, options.integer("steps"), options.integer("warmup_steps")) {}
 
  private:
   void send_losses() override {
@@ -37,7 +37,7 @@ SyncTraits describe_delayed(const SyncRequest& request) {
   return {.delay = steps,
           .warmup_steps = request.settings.integer("warmup_steps"),
           .capturable = false,
-          .rhythm = Rhythm{.with_backward = false, .hidden_steps = 1}};
+          .rhythm = SyncPattern{.with_backward = false, .hidden_steps = 1}};
 }
 
 }  // namespace

@@ -10,27 +10,27 @@
 
 namespace lockstep::trainer {
 
-LateGradients::LateGradients(const SyncSite& site, std::int64_t delay, std::int64_t warmup)
+DelayedGradients::DelayedGradients(const SyncContext& site, std::int64_t delay, std::int64_t warmup)
     : site_(site), undelayed_(kBulk.make({}, site)), delay_(delay), warmup_(warmup) {}
 
-LateGradients::~LateGradients() { LateGradients::drop(); }
+DelayedGradients::~DelayedGradients() { DelayedGradients::drop(); }
 
-FlatArray LateGradients::make_gradients() const {
+FlatArray DelayedGradients::make_gradients() const {
   return make_array(site_.step.replica.device(), gradients().dtype, gradients().count);
 }
 
-void LateGradients::drop() {
+void DelayedGradients::drop() {
   for (const Sum& sum : sums_) sum.summed.wait();
   sums_.clear();
 }
 
-void LateGradients::await(const Event& event) {
+void DelayedGradients::await(const Event& event) {
   site_.agreement.begin_wait();
   site_.step.compute.wait(event);
   site_.agreement.end_wait();
 }
 
-void LateGradients::begin(const comm::StepNumbers& numbers) {
+void DelayedGradients::begin(const comm::StepNumbers& numbers) {
   numbers_ = numbers;
   staleness_ = 0;
   if (loaded_) std::ranges::for_each(sums_, [&](Sum& sum) { sum.step += numbers.step; });
@@ -40,25 +40,25 @@ void LateGradients::begin(const comm::StepNumbers& numbers) {
   undelayed_->begin(numbers);
 }
 
-void LateGradients::losses_ready() { warms_up() ? undelayed_->losses_ready() : send_losses(); }
+void DelayedGradients::losses_ready() { warms_up() ? undelayed_->losses_ready() : send_losses(); }
 
-void LateGradients::gradients_ready(int slots, const Event& ready) {
+void DelayedGradients::gradients_ready(int slots, const Event& ready) {
   if (warms_up()) undelayed_->gradients_ready(slots, ready);
 }
 
-void LateGradients::update() {
+void DelayedGradients::update() {
   if (warms_up()) return undelayed_->update();
   FlatArray free = std::ssize(sums_) < delay_ ? apply_nothing() : apply_oldest();
   send(std::move(free));
 }
 
 /// Steps without a delay may have left squares of their first gradients.
-void LateGradients::decide(FlatSpan gradients) {
+void DelayedGradients::decide(FlatSpan gradients) {
   site_.agreement.add_first_squares(gradients.part(0, 0));
   site_.agreement.decide(gradients);
 }
 
-FlatArray LateGradients::apply_nothing() {
+FlatArray DelayedGradients::apply_nothing() {
   site_.model.idle(numbers_.step);
   receive_losses(false);
   decide(gradients().part(0, 0));
@@ -66,7 +66,7 @@ FlatArray LateGradients::apply_nothing() {
 }
 
 /// Gradients that are older than the delay never come to this: it would take a step that was left out.
-void LateGradients::judge_oldest() {
+void DelayedGradients::check_oldest() {
   staleness_ = numbers_.step - sums_.front().step;
   if (staleness_ <= delay_) return;
   throw Error(Fault::internal,
@@ -76,8 +76,8 @@ void LateGradients::judge_oldest() {
               "");
 }
 
-FlatArray LateGradients::apply_oldest() {
-  judge_oldest();
+FlatArray DelayedGradients::apply_oldest() {
+  check_oldest();
   await(sums_.front().summed);
   receive_losses(true);
   Sum oldest = std::move(sums_.front());
@@ -88,14 +88,14 @@ FlatArray LateGradients::apply_oldest() {
 }
 
 /// Begins the sum of this step's gradients.
-void LateGradients::send(FlatArray place) {
+void DelayedGradients::send(FlatArray place) {
   vector::cast(gradients(), place.span, site_.step.compute);
   site_.exchange.begin(place.span, numbers_);
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, site_.step.compute.record());
   sums_.push_back({numbers_.step, std::move(place), site_.exchange.stream().record()});
 }
 
-void LateGradients::save(StateWriter& writer) const {
+void DelayedGradients::save(StateWriter& writer) const {
   writer.integer("microbatches", site_.global_microbatches);
   writer.integer("sums", std::ssize(sums_));
   for (std::size_t i = 0; i < sums_.size(); ++i) {
@@ -105,7 +105,7 @@ void LateGradients::save(StateWriter& writer) const {
   }
 }
 
-LateGradients::Saved LateGradients::saved_in(const StateReader& reader) const {
+DelayedGradients::Saved DelayedGradients::saved_in(const StateReader& reader) const {
   if (!reader.has("sums")) return {};
   const std::int64_t count = reader.integer("sums");
   return {.first = std::max<std::int64_t>(count - delay_, 0),
@@ -114,7 +114,7 @@ LateGradients::Saved LateGradients::saved_in(const StateReader& reader) const {
                    static_cast<float>(reader.integer("microbatches"))};
 }
 
-void LateGradients::load(const StateReader& reader) {
+void DelayedGradients::load(const StateReader& reader) {
   drop();
   const Saved saved = saved_in(reader);
   for (std::int64_t i = saved.first; i < saved.end; ++i) {

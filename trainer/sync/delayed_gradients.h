@@ -14,11 +14,11 @@
 
 namespace lockstep::trainer {
 
-class LateGradients : public Synchroniser {
+class DelayedGradients : public Synchroniser {
  public:
   /// `warmup`: steps without delay.
-  LateGradients(const SyncSite& site, std::int64_t delay, std::int64_t warmup);
-  ~LateGradients() override;
+  DelayedGradients(const SyncContext& site, std::int64_t delay, std::int64_t warmup);
+  ~DelayedGradients() override;
 
   /// A CUDA graph cannot wait for work that an earlier graph started.
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept final { return false; }
@@ -47,7 +47,7 @@ class LateGradients : public Synchroniser {
   /// and are applied; otherwise the step updates nothing and the delay grows by one.
   virtual void receive_losses(bool applies) = 0;
 
-  [[nodiscard]] const SyncSite& site() const noexcept { return site_; }
+  [[nodiscard]] const SyncContext& site() const noexcept { return site_; }
   /// Enqueues a wait for `event`, which counts in the step's reported wait time.
   void await(const Event& event);
   /// The range [first, end) of saved gradients that are within the allowed delay.
@@ -70,11 +70,11 @@ class LateGradients : public Synchroniser {
   [[nodiscard]] FlatArray make_gradients() const;
   void decide(FlatSpan gradients);
   [[nodiscard]] FlatArray apply_nothing();
-  void judge_oldest();
+  void check_oldest();
   [[nodiscard]] FlatArray apply_oldest();
   void send(FlatArray place);
 
-  SyncSite site_;
+  SyncContext site_;
   std::unique_ptr<Synchroniser> undelayed_;
   std::int64_t delay_;
   std::int64_t warmup_;

@@ -63,7 +63,7 @@ std::vector<Error> fragment_conflicts(const Options& options, std::int64_t perio
 
 class Diloco final : public LocalSteps {
  public:
-  Diloco(const Options& options, const SyncSite& site)
+  Diloco(const Options& options, const SyncContext& site)
       : LocalSteps(site, site.period / options.integer("fragments")),
         rule_(outer_rule(options)),
         fragments_(options.integer("fragments")),
@@ -82,9 +82,9 @@ class Diloco final : public LocalSteps {
   [[nodiscard]] bool recordable_in(std::int64_t step) const noexcept override {
     return LocalSteps::recordable_in(step) && !(arriving_ && arriving_->due == step);
   }
-  [[nodiscard]] bool meets() const noexcept override { return fragments_ == 1 && delay_ == 0; }
+  [[nodiscard]] bool blocks_on_exchange() const noexcept override { return fragments_ == 1 && delay_ == 0; }
   [[nodiscard]] std::string text() const override;
-  void settle() override;
+  void average_replicas() override;
   void save(StateWriter& writer) const override;
   void load(const StateReader& reader) override;
 
@@ -145,7 +145,7 @@ bool Diloco::meet(const comm::StepNumbers& numbers) {
   send(fragment, numbers.step);
   arriving_ = {fragment, numbers.step + delay_};
   if (delay_ == 0) receive();
-  return fragments_ == 1 && delay_ == 0 && blend_ == 0 && site().model.memories().empty() &&
+  return fragments_ == 1 && delay_ == 0 && blend_ == 0 && site().model.state_buffers().empty() &&
          site().model.ema().values().count == 0;
 }
 
@@ -210,9 +210,9 @@ void Diloco::apply(std::int64_t fragment) {
 }
 
 /// What compression remembers is saved by its last verdict.
-void Diloco::settle() {
+void Diloco::average_replicas() {
   if (arriving_) accept_compression();
-  LocalSteps::settle();
+  LocalSteps::average_replicas();
 }
 
 std::string Diloco::text() const {

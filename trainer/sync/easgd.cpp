@@ -19,7 +19,7 @@ constexpr Setting kEasgdSettings[] = {
 
 class Easgd final : public LocalSteps {
  public:
-  Easgd(const Options& options, const SyncSite& site)
+  Easgd(const Options& options, const SyncContext& site)
       : LocalSteps(site, site.period),
         beta_(static_cast<float>(options.real("beta"))),
         centre_(site, "centre"),

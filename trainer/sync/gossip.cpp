@@ -45,19 +45,19 @@ std::vector<int> distances(const std::string& graph, int ranks, std::int64_t exc
 
 class Gossip final : public LocalSteps {
  public:
-  Gossip(const Options& options, const SyncSite& site)
+  Gossip(const Options& options, const SyncContext& site)
       : LocalSteps(site, kAgreeEvery), graph_(options.text("graph")), every_(site.period) {
     if (graph_ == "directed") follow(read_links(options, "links", site.step.collectives.size()));
     const auto ranks = static_cast<float>(site.step.collectives.size());
     pace_ = ranks * static_cast<float>(site.microbatches) / static_cast<float>(site.global_microbatches) /
             weight_;
-    mean().count_for(weight_ / ranks);
+    mean().set_share(weight_ / ranks);
   }
   ~Gossip() override { mixed_by_.wait(); }
 
   /// Whom a rank hears changes from step to step.
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept override { return false; }
-  [[nodiscard]] bool meets() const noexcept override { return false; }
+  [[nodiscard]] bool blocks_on_exchange() const noexcept override { return false; }
 
   /// The values stay as they are until the update.
   void begin(const comm::StepNumbers& numbers) override {
@@ -90,12 +90,12 @@ class Gossip final : public LocalSteps {
 
   /// All messages at once, so that nobody waits for a neighbour's neighbour.
   void mix(Stream& communication) {
-    while (heard_.size() < neighbours_.hears.size()) heard_.push_back(make_values(site()));
+    while (heard_.size() < neighbours_.receives_from.size()) heard_.push_back(make_values(site()));
     if (mixed_.span.count == 0) mixed_ = make_values(site());
     std::vector<comm::Send> sends;
     std::vector<comm::Recv> receives;
     for (const int rank : neighbours_.sends_to) sends.push_back({rank, values()});
-    for (const int rank : neighbours_.hears) receives.push_back({rank, heard_[receives.size()].span});
+    for (const int rank : neighbours_.receives_from) receives.push_back({rank, heard_[receives.size()].span});
     site().step.collectives.exchange(sends, receives, communication);
     vector::cast(values(), mixed_.span, communication);
     vector::scale(neighbours_.own, mixed_.span, communication);

@@ -66,10 +66,12 @@ OuterRule owner_rule(const Options& options) {
 
 class Hybrid final : public LocalSteps {
  public:
-  Hybrid(const Options& options, const SyncSite& site);
+  Hybrid(const Options& options, const SyncContext& site);
 
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override { return microbatches_; }
-  [[nodiscard]] bool meets() const noexcept override { return agrees_every() > 1 || places_.members == 1; }
+  [[nodiscard]] bool blocks_on_exchange() const noexcept override {
+    return agrees_every() > 1 || places_.members == 1;
+  }
   [[nodiscard]] std::int64_t sent_bytes() const noexcept override {
     return group_->traffic().bytes + across_->traffic().bytes;
   }
@@ -116,7 +118,7 @@ class Hybrid final : public LocalSteps {
   FlatArray newest_, momentum_;    ///< of what this rank owns
 };
 
-Hybrid::Hybrid(const Options& options, const SyncSite& site)
+Hybrid::Hybrid(const Options& options, const SyncContext& site)
     : LocalSteps(site, site.period),
       places_(places_of(site.replica_ranks, site.step.collectives)),
       rule_(owner_rule(options)),
@@ -169,7 +171,7 @@ void Hybrid::gradients_ready(int slots, const Event& ready) {
 }
 
 void Hybrid::decide(bool agrees) {
-  Agreement& agreement = site().agreement;
+  StepReduction& agreement = site().agreement;
   agreement.begin_wait();
   site().step.compute.wait(site().exchange.stream().record());
   agreement.end_wait();

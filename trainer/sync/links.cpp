@@ -77,7 +77,7 @@ Neighbours neighbours_at(std::span<const int> distances, int rank, int ranks) {
   found.own = 1.0f / static_cast<float>(distances.size() + 1);
   for (const int distance : distances) {
     found.sends_to.push_back((rank + distance) % ranks);
-    found.hears.push_back((rank + ranks - distance) % ranks);
+    found.receives_from.push_back((rank + ranks - distance) % ranks);
     found.weights.push_back(found.own);
   }
   return found;
@@ -88,7 +88,7 @@ Neighbours neighbours_in(const Links& links, std::span<const double> weights, in
   Neighbours found{.sends_to = links[self], .own = static_cast<float>(part_of(links[self]))};
   for (std::size_t other = 0; other < links.size(); ++other) {
     if (std::ranges::find(links[other], rank) == links[other].end()) continue;
-    found.hears.push_back(static_cast<int>(other));
+    found.receives_from.push_back(static_cast<int>(other));
     found.weights.push_back(static_cast<float>(part_of(links[other]) * weights[other] / weights[self]));
   }
   return found;

@@ -27,7 +27,7 @@ using Links = std::vector<std::vector<int>>;
 
 /// A rank's peers and mixing weights: the result is own * x + sum of weights * received.
 struct Neighbours {
-  std::vector<int> sends_to, hears;
+  std::vector<int> sends_to, receives_from;
   std::vector<float> weights;  ///< one per rank that it receives from
   float own = 1;
 };

@@ -21,20 +21,20 @@ constexpr Setting kSettings[] = {
 
 class LocalSgd final : public LocalSteps {
  public:
-  LocalSgd(const Options& options, const SyncSite& site)
+  LocalSgd(const Options& options, const SyncContext& site)
       : LocalSteps(site, site.period), momentum_(options.text("momentum")) {}
 
  private:
   bool meet(const comm::StepNumbers& /*numbers*/) override {
     mean().average_model();
-    const std::vector<FlatSpan> memories = site().model.memories();
+    const std::vector<FlatSpan> state_buffers = site().model.state_buffers();
     if (momentum_ == "average") {
-      for (const FlatSpan memory : memories) mean().average(memory);
-    } else if (momentum_ == "reset" && !memories.empty()) {
-      reset(memories.front());
+      for (const FlatSpan memory : state_buffers) mean().average(memory);
+    } else if (momentum_ == "reset" && !state_buffers.empty()) {
+      reset(state_buffers.front());
     }
-    const bool all = momentum_ == "average" || (momentum_ == "reset" && memories.size() < 2);
-    return (all || memories.empty()) && site().model.ema().values().count == 0;
+    const bool all = momentum_ == "average" || (momentum_ == "reset" && state_buffers.size() < 2);
+    return (all || state_buffers.empty()) && site().model.ema().values().count == 0;
   }
 
   /// Unless a number was not finite.

@@ -7,7 +7,7 @@ namespace lockstep::trainer {
 void LocalSteps::begin(const comm::StepNumbers& numbers) { numbers_ = numbers; }
 
 void LocalSteps::decide(bool agrees) {
-  Agreement& agreement = site_.agreement;
+  StepReduction& agreement = site_.agreement;
   agreement.begin_wait();  // for nothing: a step's time ends here
   agreement.end_wait();
   agreement.decide(site_.step.replica.store().gradients());
@@ -15,7 +15,7 @@ void LocalSteps::decide(bool agrees) {
 }
 
 void LocalSteps::update() {
-  Agreement& agreement = site_.agreement;
+  StepReduction& agreement = site_.agreement;
   const bool agrees = agrees_in(numbers_.step);
   decide(agrees);
   site_.model.run(site_.step.replica.store().gradients(), site_.exchange.stream());
@@ -27,11 +27,11 @@ void LocalSteps::update() {
   agreement.end_wait();
 }
 
-void LocalSteps::settle() {
+void LocalSteps::average_replicas() {
   mean_.average_model();
   mean_.average(site_.model.ema().values());
   mean_.average_state(site_.model.ema().state());
-  for (const FlatSpan memory : site_.model.memories()) mean_.average(memory);
+  for (const FlatSpan memory : site_.model.state_buffers()) mean_.average(memory);
 }
 
 SyncTraits periodic_traits(const SyncRequest& request,

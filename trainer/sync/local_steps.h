@@ -12,20 +12,20 @@ namespace lockstep::trainer {
 
 class LocalSteps : public Synchroniser {
  public:
-  LocalSteps(const SyncSite& site, std::int64_t period) : site_(site), mean_(site), period_(period) {}
+  LocalSteps(const SyncContext& site, std::int64_t period) : site_(site), mean_(site), period_(period) {}
 
   [[nodiscard]] bool recordable_in(std::int64_t step) const noexcept override { return !agrees_in(step); }
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override { return site_.microbatches; }
   [[nodiscard]] std::int64_t agrees_every() const noexcept final { return period_; }
-  [[nodiscard]] bool meets() const noexcept override { return true; }
-  [[nodiscard]] bool apart() const noexcept final { return apart_; }
+  [[nodiscard]] bool blocks_on_exchange() const noexcept override { return true; }
+  [[nodiscard]] bool out_of_sync() const noexcept final { return apart_; }
 
   void begin(const comm::StepNumbers& numbers) override;
   void update() final;
   void replayed() final { apart_ = true; }
   void skipped() override { apart_ = true; }
   /// Averages the parameters and optimizer state of all replicas.
-  void settle() override;
+  void average_replicas() override;
 
  protected:
   /// Enqueues the step's decision, which is the same on all ranks if `agrees` is true.
@@ -36,13 +36,13 @@ class LocalSteps : public Synchroniser {
   /// identical, including their optimizer state.
   [[nodiscard]] virtual bool meet(const comm::StepNumbers& numbers) = 0;
 
-  [[nodiscard]] const SyncSite& site() const noexcept { return site_; }
+  [[nodiscard]] const SyncContext& site() const noexcept { return site_; }
   /// The replica's parameters.
   [[nodiscard]] FlatSpan values() const { return site_.step.replica.store().values(); }
   [[nodiscard]] ReplicaMean& mean() noexcept { return mean_; }
 
  private:
-  SyncSite site_;
+  SyncContext site_;
   ReplicaMean mean_;
   std::int64_t period_;
   comm::StepNumbers numbers_;  ///< of the step that is being enqueued

@@ -4,7 +4,7 @@
 
 namespace lockstep::trainer {
 
-FlatArray make_values(const SyncSite& site) {
+FlatArray make_values(const SyncContext& site) {
   return make_array(site.step.replica.device(), Dtype::f32, site.step.replica.store().values().count);
 }
 

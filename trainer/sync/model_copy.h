@@ -11,7 +11,7 @@ namespace lockstep::trainer {
 class ModelCopy {
  public:
   /// `name` is its scope in a checkpoint. The copy is empty until begin() or load().
-  ModelCopy(const SyncSite& site, std::string_view name) : site_(site), name_(name) {}
+  ModelCopy(const SyncContext& site, std::string_view name) : site_(site), name_(name) {}
 
   [[nodiscard]] bool any() const noexcept { return values_.span.count > 0; }
   /// f32, laid out like the parameters; empty until initialised.
@@ -24,12 +24,12 @@ class ModelCopy {
   void load(const StateReader& reader);
 
  private:
-  SyncSite site_;
+  SyncContext site_;
   std::string_view name_;
   FlatArray values_;
 };
 
 /// An f32 array of the same size as the parameters.
-[[nodiscard]] FlatArray make_values(const SyncSite& site);
+[[nodiscard]] FlatArray make_values(const SyncContext& site);
 
 }  // namespace lockstep::trainer

@@ -5,7 +5,7 @@
 namespace lockstep::trainer {
 
 /// New values are made aside, because only the last pass over an array knows whether the step counts.
-void outer_step(const StepSite& site, const OuterRule& rule, const OuterArrays& arrays,
+void outer_step(const StepContext& site, const OuterRule& rule, const OuterArrays& arrays,
                 const StepScalars* scalars) {
   const FlatSpan work = arrays.work;
   Stream& stream = site.compute;

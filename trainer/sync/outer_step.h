@@ -26,7 +26,7 @@ struct OuterArrays {
 };
 
 /// Enqueues one outer step on the compute stream; it is skipped if `scalars` report NaN or Inf.
-void outer_step(const StepSite& site, const OuterRule& rule, const OuterArrays& arrays,
+void outer_step(const StepContext& site, const OuterRule& rule, const OuterArrays& arrays,
                 const StepScalars* scalars);
 
 }  // namespace lockstep::trainer

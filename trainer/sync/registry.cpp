@@ -15,19 +15,19 @@ std::int64_t period_of(std::string_view name, std::int64_t asked) {
   return asked > 0 ? asked : synchronisers().row(name).traits.period;
 }
 
-std::unique_ptr<Synchroniser> make_synchroniser(const StepOptions& options, const StepSite& step,
-                                                comm::BucketExchange& exchange, Agreement& agreement,
+std::unique_ptr<Synchroniser> make_synchroniser(const StepOptions& options, const StepContext& step,
+                                                comm::BucketExchange& exchange, StepReduction& agreement,
                                                 ModelUpdate& model) {
   const SyncOptions& sync = options.sync;
-  const SyncSite site{.step = step,
-                      .exchange = exchange,
-                      .agreement = agreement,
-                      .model = model,
-                      .reproducible = options.reproducible,
-                      .microbatches = options.microbatches,
-                      .global_microbatches = options.global_microbatches,
-                      .period = sync.period,
-                      .replica_ranks = sync.traits.replica_ranks};
+  const SyncContext site{.step = step,
+                         .exchange = exchange,
+                         .agreement = agreement,
+                         .model = model,
+                         .reproducible = options.reproducible,
+                         .microbatches = options.microbatches,
+                         .global_microbatches = options.global_microbatches,
+                         .period = sync.period,
+                         .replica_ranks = sync.traits.replica_ranks};
   if (sync.traits.bulk()) return kBulk.make({}, site);
   return synchronisers().create(sync.name, sync.traits.adapted.value_or(sync.settings), site);
 }

@@ -12,7 +12,7 @@ struct lockstep::RowTraits<lockstep::trainer::Synchroniser> {
 
 namespace lockstep::trainer {
 
-using SyncRegistry = Registry<Synchroniser, const SyncSite&>;
+using SyncRegistry = Registry<Synchroniser, const SyncContext&>;
 [[nodiscard]] const SyncRegistry& synchronisers();
 
 /// Steps between synchronisations of rule `name`: `asked`, or the rule's default if that is 0. Throws as
@@ -21,8 +21,8 @@ using SyncRegistry = Registry<Synchroniser, const SyncSite&>;
 
 /// Collective. Creates the rule for validated `options`. With its neutral settings, every rule is `bulk`.
 [[nodiscard]] std::unique_ptr<Synchroniser> make_synchroniser(const StepOptions& options,
-                                                              const StepSite& step,
+                                                              const StepContext& step,
                                                               comm::BucketExchange& exchange,
-                                                              Agreement& agreement, ModelUpdate& model);
+                                                              StepReduction& agreement, ModelUpdate& model);
 
 }  // namespace lockstep::trainer

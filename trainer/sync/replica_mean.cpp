@@ -4,7 +4,7 @@
 
 namespace lockstep::trainer {
 
-ReplicaMean::ReplicaMean(const SyncSite& site)
+ReplicaMean::ReplicaMean(const SyncContext& site)
     : site_(site),
       share_(static_cast<float>(site.microbatches) / static_cast<float>(site.global_microbatches)) {}
 

@@ -10,7 +10,7 @@ namespace lockstep::trainer {
 class ReplicaMean {
  public:
   /// Everything that `site` refers to must outlive this object.
-  explicit ReplicaMean(const SyncSite& site);
+  explicit ReplicaMean(const SyncContext& site);
 
   /// Collective. Enqueues array = keep * array + (1 - keep) * mean over ranks, unless a number was not
   /// finite. `array` is f32 and laid out like the parameters, or empty. Overwrites the gradients.
@@ -25,7 +25,7 @@ class ReplicaMean {
   /// This rank's weight in the mean; by default its fraction of a step's microbatches.
   [[nodiscard]] float share() const noexcept { return share_; }
   /// Overrides the weight. The weights of all ranks must add up to 1.
-  void count_for(float share) noexcept { share_ = share; }
+  void set_share(float share) noexcept { share_ = share; }
   /// f32 device scratch, valid between the update and the next backward pass; reuses the gradients if
   /// possible. It corresponds to elements [first, first + count) of the parameter layout. Padding between
   /// tensors must stay zero, because gradient norms include it.
@@ -38,7 +38,7 @@ class ReplicaMean {
   void weigh(FlatSpan array, FlatSpan place);
   void sum(FlatSpan array);
 
-  SyncSite site_;
+  SyncContext site_;
   float share_;
   FlatArray own_;    ///< used if the gradient array cannot be reused
   FlatArray state_;  ///< for the mean of running statistics

@@ -7,7 +7,7 @@
 namespace lockstep::trainer {
 
 template <class Rule>
-std::unique_ptr<Synchroniser> make_rule(const Options& options, const SyncSite& site) {
+std::unique_ptr<Synchroniser> make_rule(const Options& options, const SyncContext& site) {
   return std::make_unique<Rule>(options, site);
 }
 

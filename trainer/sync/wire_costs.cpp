@@ -24,8 +24,8 @@ WireCosts::WireCosts(const models::Executor& model, Dtype gradients, const StepO
       sharded_(options.shard),
       ranks_(ranks),
       schedule_(std::move(schedule)),
-      buckets_(
-          comm::cut_buckets(layout(), options.exchange.bucket_bytes, options.exchange.first_bucket_bytes)),
+      buckets_(comm::split_into_buckets(layout(), options.exchange.bucket_bytes,
+                                        options.exchange.first_bucket_bytes)),
       compression_(layout(), buckets_, ranks, without_auto(options.exchange.compression)) {}
 
 std::int64_t WireCosts::bytes_in(std::int64_t step) const {

@@ -68,7 +68,7 @@ std::string quoted(const std::string& text) {
 
 }  // namespace
 
-void refuse_foreign(const std::string& path) {
+void reject_unsupported_format(const std::string& path) {
   const std::string start = weight_file_start(path, 2048);
   if (const auto kind = recognise(start)) {
     const std::string made = std::filesystem::path(path).replace_extension(".safetensors").string();

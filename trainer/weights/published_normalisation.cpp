@@ -47,7 +47,7 @@ std::optional<InputScale> read_published_scale(const std::string& file, decltype
   std::error_code unknown;
   if (!std::filesystem::is_regular_file(file, unknown)) return std::nullopt;
   const std::string text =
-      read_file(file, {.fault = Fault::checkpoint, .what = "the model config", .most_bytes = kMostJsonBytes});
+      read_file(file, {.fault = Fault::checkpoint, .what = "the model config", .most_bytes = kMaxJsonBytes});
   const auto config = parse_json(text);
   if (config.is_discarded() && text.find("mean\"") == std::string::npos) return std::nullopt;  // unrelated
   try {

@@ -133,7 +133,7 @@ WeightFile open_torch_zip(const std::string& path) {
   const auto archive = std::make_shared<data::ZipArchive>(path, Fault::checkpoint);
   const auto pickled = std::ranges::find_if(
       archive->members(), [](const data::ZipMember& member) { return member.name.ends_with("/data.pkl"); });
-  if (pickled == archive->members().end()) refuse_foreign(path);
+  if (pickled == archive->members().end()) reject_unsupported_format(path);
   const std::string folder = pickled->name.substr(0, pickled->name.rfind('/')), storages = folder + "/data/";
   const std::uint64_t file_bytes = std::filesystem::file_size(path);
   const auto records = std::make_shared<TorchRecords>();

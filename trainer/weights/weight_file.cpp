@@ -77,7 +77,8 @@ WeightFile open_file(const std::string& path) {
   if (looks_like_hdf5(path)) return {path, open_state_dict(path)};
   if (path.ends_with(".index.json")) return {path, open_index(path)};
   const bool torch = looks_like_torch_file(path);
-  if (!torch && !looks_like_safetensors(path) && !path.ends_with(".safetensors")) refuse_foreign(path);
+  if (!torch && !looks_like_safetensors(path) && !path.ends_with(".safetensors"))
+    reject_unsupported_format(path);
   if (const std::string index = index_of_shard(path); !index.empty()) {
     throw Error(Fault::checkpoint, fmt::format("'{}' is one shard of a larger model", path),
                 fmt::format("pass its index '{}', or the directory", index));
@@ -103,7 +104,7 @@ std::string model_folder(const std::string& path) {
   return standard || models_in(folder) == std::vector{(folder / name).string()} ? folder.string() : "";
 }
 
-std::map<std::string, std::string> facts_beside_weights(const std::string& path) {
+std::map<std::string, std::string> read_export_metadata(const std::string& path) {
   std::error_code unknown;
   if (!fs::is_regular_file(path, unknown)) return {};
   const bool hdf5 = looks_like_hdf5(path);

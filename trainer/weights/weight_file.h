@@ -28,7 +28,7 @@ struct WeightFile {
 
 /// The metadata that `lockstep export` stored with the weights, keyed like dataset attributes; empty if there
 /// is none or the file is not an export. Throws Fault::checkpoint for a corrupt file.
-[[nodiscard]] std::map<std::string, std::string> facts_beside_weights(const std::string& path);
+[[nodiscard]] std::map<std::string, std::string> read_export_metadata(const std::string& path);
 
 /// The tensors of all shards that a *.index.json lists. Throws Fault::checkpoint naming the
 /// index or the shard.
@@ -39,7 +39,7 @@ struct WeightFile {
 
 /// Throws Fault::checkpoint for an unsupported file, with its format and, if available, Python code that
 /// converts it to safetensors.
-[[noreturn]] void refuse_foreign(const std::string& path);
+[[noreturn]] void reject_unsupported_format(const std::string& path);
 
 /// Up to `size` bytes from the start of a file, to detect its format. Empty if the file cannot be read.
 [[nodiscard]] std::string weight_file_start(const std::string& path, std::size_t size);

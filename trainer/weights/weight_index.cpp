@@ -21,7 +21,7 @@ namespace {
 
 namespace fs = std::filesystem;
 constexpr InputKind kIndexFile{
-    .fault = Fault::checkpoint, .what = "the index of weight files", .most_bytes = kMostJsonBytes};
+    .fault = Fault::checkpoint, .what = "the index of weight files", .most_bytes = kMaxJsonBytes};
 
 Error not_an_index(const std::string& path, const std::string& what) {
   return {Fault::checkpoint, fmt::format("'{}' is not an index of weight files: {}", path, what),

@@ -22,7 +22,7 @@ constexpr std::size_t kLeastShare = 3;
 /// For each prefix the places that names behind it fill.
 using Coverage = std::map<std::string_view, std::set<std::size_t>>;
 
-Coverage coverage_of(const std::vector<std::string_view>& names, const std::vector<Place>& places) {
+Coverage coverage_of(const std::vector<std::string_view>& names, const std::vector<WeightTarget>& places) {
   std::multimap<std::string_view, std::size_t> wanted;
   for (std::size_t i = 0; i < places.size(); ++i) {
     for (const auto& candidate : places[i].candidates) wanted.emplace(candidate.theirs, i);
@@ -96,13 +96,13 @@ std::vector<std::string> aliases_of(const std::string& name) {
 
 }  // namespace
 
-std::vector<Place> places_of(const models::Model& model, const ParameterStore& store, bool ours) {
-  std::vector<Place> places;
+std::vector<WeightTarget> weight_targets(const models::Model& model, const ParameterStore& store, bool ours) {
+  std::vector<WeightTarget> places;
   for (const SlotLayout* layout : {&store.all_parameters(), &store.state_layout()}) {
     for (const Slot& slot : layout->slots()) places.push_back({slot.name, slot.shape, {}, {}});
   }
   const auto foreign = model.foreign_names();
-  for (Place& place : places) {
+  for (WeightTarget& place : places) {
     for (const auto& name : foreign) {
       if (name.ours != place.name) continue;
       place.length_setting = name.length_setting;
@@ -115,13 +115,13 @@ std::vector<Place> places_of(const models::Model& model, const ParameterStore& s
   return places;
 }
 
-void add_other_names(std::vector<Place>& places, const StoredTensors& tensors) {
+void add_other_names(std::vector<WeightTarget>& places, const StoredTensors& tensors) {
   const auto is_there = [&](const std::string& name) {  // after any prefix
     const std::string dotted = "." + name;
     return std::ranges::any_of(
         tensors, [&](const auto& each) { return each.first == name || each.first.ends_with(dotted); });
   };
-  for (Place& place : places) {
+  for (WeightTarget& place : places) {
     if (is_there(place.name)) continue;
     for (const std::string& alias : aliases_of(place.name))
       if (is_there(alias)) place.candidates.push_back({place.name, alias});
@@ -138,7 +138,8 @@ std::string existing_prefix(const WeightFile& file, std::string wanted) {
   return "";
 }
 
-std::string find_prefix(const WeightFile& file, const std::vector<Place>& places, const std::string& wanted) {
+std::string find_prefix(const WeightFile& file, const std::vector<WeightTarget>& places,
+                        const std::string& wanted) {
   std::vector<std::string_view> names;
   for (const auto& [name, tensor] : file.tensors)
     if (name.starts_with(file.scope)) names.emplace_back(name);
@@ -167,7 +168,7 @@ std::string find_prefix(const WeightFile& file, const std::vector<Place>& places
 }
 
 std::vector<std::string> copies_among(const std::vector<std::string>& names,
-                                      const std::vector<Place>& places) {
+                                      const std::vector<WeightTarget>& places) {
   const Coverage coverage = coverage_of({names.begin(), names.end()}, places);
   std::vector<std::string> copies;
   std::ranges::copy_if(names, std::back_inserter(copies), [&](const std::string& name) {

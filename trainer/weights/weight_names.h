@@ -13,7 +13,7 @@
 namespace lockstep::trainer {
 
 /// A parameter or buffer and its possible names in a file.
-struct Place {
+struct WeightTarget {
   std::string name;
   Shape shape;
   std::vector<models::Model::ForeignName> candidates;
@@ -22,12 +22,12 @@ struct Place {
 };
 
 /// All parameters and buffers. If `ours`, the file uses the model's own names.
-[[nodiscard]] std::vector<Place> places_of(const models::Model& model, const ParameterStore& store,
-                                           bool ours);
+[[nodiscard]] std::vector<WeightTarget> weight_targets(const models::Model& model,
+                                                       const ParameterStore& store, bool ours);
 
 /// Adds the names that other libraries (timm, transformers, CIFAR scripts) use for the layers of ResNet and
 /// VGG, where the file has such a tensor and none under the model's own name.
-void add_other_names(std::vector<Place>& places, const StoredTensors& tensors);
+void add_other_names(std::vector<WeightTarget>& places, const StoredTensors& tensors);
 
 /// `wanted` with its final dot if names begin with it, at the top of the file or inside its scope. Otherwise
 /// empty.
@@ -36,13 +36,13 @@ void add_other_names(std::vector<Place>& places, const StoredTensors& tensors);
 /// The prefix under which most parameters are found within the file's scope: it ends in a dot or is empty. A
 /// non-empty `wanted` overrides the detection. Throws Fault::checkpoint if the file contains the model under
 /// several prefixes.
-[[nodiscard]] std::string find_prefix(const WeightFile& file, const std::vector<Place>& places,
+[[nodiscard]] std::string find_prefix(const WeightFile& file, const std::vector<WeightTarget>& places,
                                       const std::string& wanted);
 
 /// The `names` that form a second copy of the model (such as EMA weights): at least half of the parameters
 /// under a separate prefix.
 [[nodiscard]] std::vector<std::string> copies_among(const std::vector<std::string>& names,
-                                                    const std::vector<Place>& places);
+                                                    const std::vector<WeightTarget>& places);
 
 /// "'a', 'b' and 7 more".
 [[nodiscard]] std::string listing(const std::vector<std::string>& names);

@@ -196,7 +196,7 @@ class Conventions {
 
 }  // namespace
 
-void follow_conventions(const Hdf5File& file, const std::string& path, StoredTensor& tensor) {
+void apply_cf_conventions(const Hdf5File& file, const std::string& path, StoredTensor& tensor) {
   const Conventions conventions(file, path);
   TensorSpec& spec = tensor.spec;
   spec.units = file.attribute(path, "units").value_or("");

@@ -13,7 +13,7 @@ namespace lockstep::data {
 /// Applies the attributes of the HDF5 dataset `path` to its tensor: unpacks values to f32 in physical units,
 /// marks missing values (data/schema/missing.h) and records the units. Data over [latitude, longitude]
 /// becomes a single-channel field. Throws Fault::data naming an invalid attribute.
-void follow_conventions(const Hdf5File& file, const std::string& path, StoredTensor& tensor);
+void apply_cf_conventions(const Hdf5File& file, const std::string& path, StoredTensor& tensor);
 
 /// Whether the NetCDF library wrote the file.
 [[nodiscard]] bool is_netcdf(const Hdf5File& file);

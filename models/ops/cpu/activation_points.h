@@ -56,7 +56,7 @@ LOCKSTEP_INLINE Point at(float x, float parameter) {
 /// The derivative from the tensor saved for backward (see reads_input()). For ReLUs the output gives the same
 /// derivative as the input.
 template <Activation A>
-LOCKSTEP_INLINE float slope_of_kept(float kept, float parameter) {
+LOCKSTEP_INLINE float derivative_from_saved(float kept, float parameter) {
   if constexpr (A == Activation::squared_relu) return 2 * std::sqrt(kept);
   if constexpr (A == Activation::soft_cap) return 1.0F - (kept / parameter) * (kept / parameter);
   return at<A>(kept, parameter).slope;

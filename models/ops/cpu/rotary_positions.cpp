@@ -141,7 +141,7 @@ class RotaryKernel final : public CpuKernel {
   std::int64_t positions_;
   Rows rows_;
   Cut blocks_;
-  RotaryTurns turns_;
+  RotaryTable turns_;
 };
 
 }  // namespace

@@ -94,7 +94,7 @@ LOCKSTEP_HOT_LOOP void gradient_block(const ActivationBackward<T>& b, std::int64
   T* dx = b.dx + first;
 #pragma GCC ivdep
   for (std::int64_t i = 0; i < count; ++i) {
-    const float d = widen(dy[i]) * slope_of_kept<A>(widen(kept[i]), parameter);
+    const float d = widen(dy[i]) * derivative_from_saved<A>(widen(kept[i]), parameter);
     dx[i] = narrow<T>(kAdd ? widen(dx[i]) + d : d);
   }
 }

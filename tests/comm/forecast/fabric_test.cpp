@@ -99,13 +99,13 @@ TEST(Fabrics, swing_suits_a_torus_better_than_halving_doubling) {
 }
 
 TEST(Link, is_read_as_people_write_it) {
-  EXPECT_DOUBLE_EQ(link_called("100Gbit,2us").s_per_byte, 8e-11);
-  EXPECT_DOUBLE_EQ(link_called("100Gbit,2us").latency_s, 2e-6);
-  EXPECT_DOUBLE_EQ(link_called("12.5GB,1.5us").s_per_byte, 8e-11);
-  EXPECT_DOUBLE_EQ(link_called("25Gbit").latency_s, kUsualLatency_s);
+  EXPECT_DOUBLE_EQ(parse_link("100Gbit,2us").s_per_byte, 8e-11);
+  EXPECT_DOUBLE_EQ(parse_link("100Gbit,2us").latency_s, 2e-6);
+  EXPECT_DOUBLE_EQ(parse_link("12.5GB,1.5us").s_per_byte, 8e-11);
+  EXPECT_DOUBLE_EQ(parse_link("25Gbit").latency_s, kDefaultLatency_s);
   for (const char* text :
        {"", "100", "100Gbit,", "100Gbit,2", "0Gbit", "-1Gbit", "100Gbits", "Gbit,2us", "1Gbit,2us,3"})
-    EXPECT_THROW(static_cast<void>(link_called(text)), Error) << text;
+    EXPECT_THROW(static_cast<void>(parse_link(text)), Error) << text;
 }
 
 }  // namespace

@@ -113,7 +113,7 @@ void expect_plain(const VirtualNetwork& network, const std::string& on) {
     for (const std::int64_t count : {1, 5, 97, 1021}) {
       for (const std::vector<double>& start : {std::vector<double>(at(ranks)), stragglers(ranks)}) {
         const auto wanted = PlainTime(network).ends(*each.schedule, count, start);
-        const auto found = sum_ends_s(*each.schedule, network, count, start);
+        const auto found = allreduce_finish_times_s(*each.schedule, network, count, start);
         for (std::size_t rank = 0; rank < wanted.size(); ++rank)
           ASSERT_NEAR(found[rank], wanted[rank], 1e-12 * wanted[rank])
               << each.name << ", " << count << " elements, rank " << rank << " of " << ranks << ", " << on;
@@ -139,7 +139,7 @@ TEST(SumTime, is_that_of_all_messages_through_fabrics) {
 TEST(SumTime, of_a_late_rank_is_another) {  // negative control
   const VirtualNetwork network = uneven(8, 1, "full");
   const auto ring = schedule_named("ring");
-  EXPECT_GT(sum_ends_s(*ring, network, 97, stragglers(8))[0],
+  EXPECT_GT(allreduce_finish_times_s(*ring, network, 97, stragglers(8))[0],
             2 * PlainTime(network).ends(*ring, 97, std::vector<double>(8))[0]);
 }
 

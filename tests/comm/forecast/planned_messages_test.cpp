@@ -53,7 +53,7 @@ std::vector<Rounds> sent(const NamedSchedule& chosen, int ranks, std::int64_t co
 /// The same from the plans.
 std::vector<Rounds> simulated(const NamedSchedule& chosen, int ranks, std::int64_t count) {
   const Topology topology(ranks);
-  PlannedSum sum(*chosen.schedule, topology, count);
+  PlannedAllreduce sum(*chosen.schedule, topology, count);
   std::vector<Rounds> all(static_cast<std::size_t>(ranks), Rounds(static_cast<std::size_t>(sum.rounds())));
   for (std::size_t i = 0; i < static_cast<std::size_t>(sum.rounds()); ++i) {
     for (const OneMessage& message : messages_of(sum.round(static_cast<std::int64_t>(i))))

@@ -15,7 +15,7 @@ namespace lockstep::comm {
 namespace {
 
 /// The sends of each rank, as a plan states them.
-std::vector<Cost> costs_of(PlannedSum& sum, int ranks) {
+std::vector<Cost> costs_of(PlannedAllreduce& sum, int ranks) {
   std::vector<Cost> costs(static_cast<std::size_t>(ranks), Cost{.rounds = sum.rounds()});
   for (std::int64_t index = 0; index < sum.rounds(); ++index) {
     for (const OneMessage& message : messages_of(sum.round(index))) {
@@ -28,7 +28,7 @@ std::vector<Cost> costs_of(PlannedSum& sum, int ranks) {
 }
 
 void expect_messages_of_plans(const NamedSchedule& each, const Topology& topology, std::int64_t count) {
-  PlannedSum sum(*each.schedule, topology, count);
+  PlannedAllreduce sum(*each.schedule, topology, count);
   const std::vector<Cost> costs = costs_of(sum, topology.ranks());
   for (int rank = 0; rank < topology.ranks(); ++rank) {
     const Plan plan = each.schedule->plan(rank, topology, count);
@@ -37,7 +37,7 @@ void expect_messages_of_plans(const NamedSchedule& each, const Topology& topolog
   }
 }
 
-TEST(PlannedSum, has_the_messages_and_bytes_of_the_plans_at_1_to_17_ranks) {
+TEST(PlannedAllreduce, has_the_messages_and_bytes_of_the_plans_at_1_to_17_ranks) {
   for (const NamedSchedule& each : all_schedules()) {
     for (int ranks = 1; ranks <= 17; ++ranks)
       for (const std::int64_t count : {0, 1, 97, 4096}) expect_messages_of_plans(each, ranks, count);
@@ -45,9 +45,9 @@ TEST(PlannedSum, has_the_messages_and_bytes_of_the_plans_at_1_to_17_ranks) {
   }
 }
 
-TEST(PlannedSum, a_lost_message_would_be_seen) {  // negative control
+TEST(PlannedAllreduce, a_lost_message_would_be_seen) {  // negative control
   const auto ring = schedule_named("ring");
-  PlannedSum shorter(*ring, 4, 96);
+  PlannedAllreduce shorter(*ring, 4, 96);
   EXPECT_NE(costs_of(shorter, 4)[0], ring->plan(0, 4, 97).cost());
 }
 
@@ -156,7 +156,7 @@ TEST(SumTime, waits_for_the_last_rank_and_no_longer_than_a_whole_sum) {
     const double alone = sum_s(*each.schedule, network, 10'000);
     std::vector<double> start(8, 0);
     start[5] = 1;
-    for (const double end : sum_ends_s(*each.schedule, network, 10'000, start)) {
+    for (const double end : allreduce_finish_times_s(*each.schedule, network, 10'000, start)) {
       EXPECT_GT(end, 1) << each.name;
       EXPECT_LE(end, 1 + alone * 1.0001) << each.name;
     }

@@ -18,7 +18,8 @@ SlotLayout one_matrix() { return SlotLayout({{"weight", {512, 512}}}); }
 
 WireShares shares_of(std::string_view name) {
   const SlotLayout layout = one_matrix();
-  return wire_shares(layout, cut_buckets(layout, 1 << 30, 1 << 30).front(), {.name = std::string(name)});
+  return wire_shares(layout, split_into_buckets(layout, 1 << 30, 1 << 30).front(),
+                     {.name = std::string(name)});
 }
 
 /// The mean over steps.

@@ -74,8 +74,8 @@ class ImageFormats : public testing::Test {
     ASSERT_EQ(set->sample()[0].dtype, dtype_of<T>);
     EXPECT_EQ(stored<T>(*set, "image"), values);
     std::vector<T> predicted(values.size());
-    open_new_samples({folder_.file("in/a/1")}, KnownSamples(*set, loader_options()),
-                     {.settings = loader_options()})
+    open_unlabelled_samples({folder_.file("in/a/1")}, SampleSchema(*set, loader_options()),
+                            {.settings = loader_options()})
         ->read(0, reinterpret_cast<std::byte*>(predicted.data()));
     EXPECT_EQ(predicted, values);
     EXPECT_THROW(require_same_depth("other.h5", {"image", Dtype::u8, Shape{}}, true, *set), Error);

@@ -87,7 +87,8 @@ TEST(Text, files_of_one_set_are_in_the_same_tokens) {
   EXPECT_EQ(open({first, more}), 9) << "what both have means the same";
   const auto error = error_of([&] { (void)open({first, import("other", "abdd")}); });
   EXPECT_EQ(error.fault(), Fault::data);
-  EXPECT_TRUE(mentions(error, "other.h5' is in other tokens than") && mentions(error, "2 is 'd', not 'c'"))
+  EXPECT_TRUE(mentions(error, "other.h5' uses a different vocabulary from") &&
+              mentions(error, "2 is 'd', not 'c'"))
       << error.what();
 }
 

@@ -35,41 +35,41 @@ TEST(TestWrite, a_folder_that_takes_nothing_is_refused) {
 
 TEST(JudgeDisks, a_full_disk_is_named_with_its_host) {
   const Disk good{.size = 9 * kGiB, .free = 5 * kGiB, .bytes_per_s = 2e8};
-  EXPECT_EQ(judge_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, good}), kTwo).state, State::ok);
+  EXPECT_EQ(assess_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, good}), kTwo).state, State::ok);
   std::vector<Answer<Disk>> full = answers_of<Disk>({good, {}});
   full[1].error = "cannot write in '/tmp': No space left on device";
-  const Finding found = judge_disks(Folder::scratch, "/tmp", full, kTwo);
+  const Finding found = assess_disks(Folder::scratch, "/tmp", full, kTwo);
   EXPECT_EQ(found.state, State::bad);
   EXPECT_PRED2(holds, found.value, "n2: cannot write in '/tmp': No space left");
   EXPECT_PRED2(holds, found.cure, "--scratch");
   const Disk little{.size = 9 * kGiB, .free = kGiB / 2, .bytes_per_s = 2e8};
-  EXPECT_EQ(judge_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, little}), kTwo).state, State::note);
+  EXPECT_EQ(assess_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, little}), kTwo).state, State::note);
 }
 
 TEST(JudgeDisks, the_run_folder_must_be_the_same_on_every_node) {
   const Disk good{.size = 9 * kGiB, .free = 5 * kGiB, .bytes_per_s = 2e8};
   Disk apart = good;
   apart.shared = false;
-  EXPECT_EQ(judge_disks(Folder::run, "runs", answers_of<Disk>({good, apart}), kTwo).state, State::bad);
-  EXPECT_EQ(judge_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, apart}), kTwo).state, State::ok);
+  EXPECT_EQ(assess_disks(Folder::run, "runs", answers_of<Disk>({good, apart}), kTwo).state, State::bad);
+  EXPECT_EQ(assess_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, apart}), kTwo).state, State::ok);
 }
 
 TEST(JudgeSharedMemory, counts_the_ranks_of_a_node) {
   const std::vector<Answer<Disk>> docker =
       answers_of<Disk>({{.size = 64 << 20, .free = 60 << 20}, {}, {}, {}, {}});
-  EXPECT_EQ(judge_shared_memory(docker, places_of({"n1", "n1", "n2", "n3", "n4"})).state, State::ok);
-  EXPECT_EQ(judge_shared_memory(docker, places_of({"n1", "n1", "n1", "n1", "n1"})).state, State::bad);
+  EXPECT_EQ(assess_shared_memory(docker, places_of({"n1", "n1", "n2", "n3", "n4"})).state, State::ok);
+  EXPECT_EQ(assess_shared_memory(docker, places_of({"n1", "n1", "n1", "n1", "n1"})).state, State::bad);
 }
 
 TEST(JudgeFiles, data_that_one_node_cannot_read_is_named) {
   const Files set{.count = 2, .bytes = 1000};
-  EXPECT_EQ(judge_files(answers_of<Files>({set, set}), kTwo).state, State::ok);
+  EXPECT_EQ(assess_files(answers_of<Files>({set, set}), kTwo).state, State::ok);
   std::vector<Answer<Files>> unreadable = answers_of<Files>({set, {}});
   unreadable[1].error = "no file '/data/a.h5'";
-  const Finding found = judge_files(unreadable, kTwo);
+  const Finding found = assess_files(unreadable, kTwo);
   EXPECT_EQ(found.state, State::bad);
   EXPECT_PRED2(holds, found.value, "n2: no file '/data/a.h5'");
-  const Finding other = judge_files(answers_of<Files>({set, {.count = 2, .bytes = 900}}), kTwo);
+  const Finding other = assess_files(answers_of<Files>({set, {.count = 2, .bytes = 900}}), kTwo);
   EXPECT_EQ(other.state, State::bad);
   EXPECT_PRED2(holds, other.value, "900 bytes, but n1: 2 file(s), 1000 bytes");
 }
@@ -86,21 +86,21 @@ TEST(ReadFiles, counts_them_and_names_one_that_is_missing_or_empty) {
 
 TEST(JudgeFeed, the_rank_that_waits_most_is_told) {
   const Finding plenty =
-      judge_feed(answers_of<Feed>({{.loaded = 50, .computed = 10}, {.loaded = 30, .computed = 10}}), kTwo);
+      assess_feed(answers_of<Feed>({{.loaded = 50, .computed = 10}, {.loaded = 30, .computed = 10}}), kTwo);
   EXPECT_EQ(plenty.state, State::ok);
   EXPECT_PRED2(holds, plenty.value, "rank 1");
   const Finding scarce =
-      judge_feed(answers_of<Feed>({{.loaded = 5, .computed = 10}, {.loaded = 30, .computed = 10}}), kTwo);
+      assess_feed(answers_of<Feed>({{.loaded = 5, .computed = 10}, {.loaded = 30, .computed = 10}}), kTwo);
   EXPECT_EQ(scarce.state, State::note);
   EXPECT_PRED2(holds, scarce.value, "rank 0 on n1: 5.0 microbatches/s loaded, 10.0 computed");
 }
 
 TEST(JudgeTime, a_limit_too_short_for_saving_is_bad) {
-  EXPECT_EQ(judge_time({}, {}).state, State::ok);
-  EXPECT_EQ(judge_time(3600, {}).state, State::ok);
-  EXPECT_EQ(judge_time(60, {}).state, State::bad);
-  EXPECT_EQ(judge_time(3600, 400).state, State::bad) << "10 saves take 4000 s";
-  EXPECT_EQ(judge_time(3600, 300).state, State::ok);
+  EXPECT_EQ(assess_time({}, {}).state, State::ok);
+  EXPECT_EQ(assess_time(3600, {}).state, State::ok);
+  EXPECT_EQ(assess_time(60, {}).state, State::bad);
+  EXPECT_EQ(assess_time(3600, 400).state, State::bad) << "10 saves take 4000 s";
+  EXPECT_EQ(assess_time(3600, 300).state, State::ok);
 }
 
 TEST(SaveSeconds, are_those_of_the_newest_checkpoint) {
@@ -135,15 +135,15 @@ TEST(Report, tells_the_exit_code_and_the_nodes_to_leave_out) {
 }
 
 TEST(Within, gives_up_what_hangs) {
-  EXPECT_EQ(within(5, [] { return 7; }), 7);
+  EXPECT_EQ(run_with_timeout(5, [] { return 7; }), 7);
   const auto end = std::make_shared<std::atomic<bool>>(false);
-  EXPECT_THROW(within(0.05,
-                      [end] {
-                        end->wait(false);
-                        return 0;
-                      }),
-               Late);
-  EXPECT_EQ(given_up, 1);
+  EXPECT_THROW(run_with_timeout(0.05,
+                                [end] {
+                                  end->wait(false);
+                                  return 0;
+                                }),
+               TimeoutError);
+  EXPECT_EQ(timed_out_calls, 1);
   *end = true;
   end->notify_all();
 }

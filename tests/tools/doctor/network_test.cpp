@@ -47,13 +47,13 @@ TEST(Interfaces, settings_come_from_the_variables_of_open_mpi) {
 TEST(JudgeInterfaces, one_of_containers_is_named_with_the_settings_that_avoid_it) {
   const Places two = places_of({"n1", "n2"});
   const std::vector<std::vector<Interface>> docker{{kLoopback, kEthernet}, {kLoopback, kDocker, kEthernet}};
-  const Finding wrong = judge_interfaces(docker, {}, two);
+  const Finding wrong = assess_interfaces(docker, {}, two);
   EXPECT_EQ(wrong.state, State::note);
   EXPECT_PRED2(holds, wrong.value, "on n2: docker0=172.17.0.1");
   EXPECT_PRED2(holds, wrong.cure, "MPI may select docker0");
   EXPECT_PRED2(holds, wrong.cure, "OMPI_MCA_btl_tcp_if_include=eth0 NCCL_SOCKET_IFNAME=eth0");
-  EXPECT_EQ(judge_interfaces(docker, {.include = "eth0"}, two).state, State::ok);
-  EXPECT_EQ(judge_interfaces({{kDocker}}, {}, places_of({"n1", "n1"})).state, State::ok)
+  EXPECT_EQ(assess_interfaces(docker, {.include = "eth0"}, two).state, State::ok);
+  EXPECT_EQ(assess_interfaces({{kDocker}}, {}, places_of({"n1", "n1"})).state, State::ok)
       << "no message leaves a node";
 }
 
@@ -88,28 +88,28 @@ std::vector<Link> links_of_four(const std::set<std::pair<int, int>>& slow) {
 const Places kFour = places_of({"n1", "n2", "n3", "n4"});
 
 TEST(JudgeLinks, equal_links_are_fine) {
-  const Finding equal = judge_links(links_of_four({}), kFour);
+  const Finding equal = assess_links(links_of_four({}), kFour);
   EXPECT_EQ(equal.state, State::ok);
   EXPECT_PRED2(holds, equal.value, "6 of 6 pair(s) of nodes, 110 MB/s");
   EXPECT_EQ(equal.details.size(), 6U);
 }
 
 TEST(JudgeLinks, one_slow_link_of_six_is_named_and_one_node_left_out) {
-  const Finding slow = judge_links(links_of_four({{1, 3}}), kFour);
+  const Finding slow = assess_links(links_of_four({{1, 3}}), kFour);
   EXPECT_EQ(slow.state, State::bad);
   EXPECT_PRED2(holds, slow.value, "n2-n4 11 MB/s");
   EXPECT_EQ(slow.avoid, std::vector<std::string>{"n4"});
 }
 
 TEST(JudgeLinks, a_node_with_slow_links_only_is_the_one_to_leave_out) {
-  EXPECT_EQ(judge_links(links_of_four({{0, 1}, {1, 2}, {1, 3}}), kFour).avoid,
+  EXPECT_EQ(assess_links(links_of_four({{0, 1}, {1, 2}, {1, 3}}), kFour).avoid,
             std::vector<std::string>{"n2"});
   const std::vector<Link> three{{0, 1, 1e-5, 10e6}, {0, 2, 1e-5, 110e6}, {1, 2, 1e-5, 10e6}};
-  EXPECT_EQ(judge_links(three, places_of({"n1", "n2", "n3"})).avoid, std::vector<std::string>{"n2"});
+  EXPECT_EQ(assess_links(three, places_of({"n1", "n2", "n3"})).avoid, std::vector<std::string>{"n2"});
 }
 
 TEST(JudgeLinks, a_slow_network_is_a_note) {
-  const Finding slow = judge_links({{0, 1, 1e-4, 11e6}}, places_of({"n1", "n2"}));
+  const Finding slow = assess_links({{0, 1, 1e-4, 11e6}}, places_of({"n1", "n2"}));
   EXPECT_EQ(slow.state, State::note);
   EXPECT_TRUE(slow.avoid.empty());
 }

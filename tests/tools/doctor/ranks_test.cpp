@@ -14,17 +14,17 @@ namespace {
 const Places kTwoNodes = places_of({"n1", "n1", "n2", "n2"});
 
 TEST(JudgeRanks, as_many_as_were_started_are_fine) {
-  EXPECT_EQ(judge_ranks({.launcher = Launcher::srun, .ranks = 4}, kTwoNodes).state, State::ok);
-  EXPECT_EQ(judge_ranks({}, places_of({"desk"})).state, State::ok);
+  EXPECT_EQ(assess_ranks({.launcher = Launcher::srun, .ranks = 4}, kTwoNodes).state, State::ok);
+  EXPECT_EQ(assess_ranks({}, places_of({"desk"})).state, State::ok);
 }
 
 TEST(JudgeRanks, singletons_are_named_with_the_way_to_start_them) {
-  const Finding slurm = judge_ranks({.launcher = Launcher::srun, .ranks = 4}, places_of({"n1"}));
+  const Finding slurm = assess_ranks({.launcher = Launcher::srun, .ranks = 4}, places_of({"n1"}));
   EXPECT_EQ(slurm.state, State::bad);
   EXPECT_EQ(slurm.value, "MPI sees 1 rank(s)");
   EXPECT_PRED2(holds, slurm.limit, "4 started by srun");
   EXPECT_PRED2(holds, slurm.cure, "--mpi=pmix");
-  const Finding foreign = judge_ranks({.launcher = Launcher::mpirun, .ranks = 2}, places_of({"n1"}));
+  const Finding foreign = assess_ranks({.launcher = Launcher::mpirun, .ranks = 2}, places_of({"n1"}));
   EXPECT_EQ(foreign.state, State::bad);
   EXPECT_PRED2(holds, foreign.cure, "use the mpirun of the MPI library");
 }
@@ -36,18 +36,18 @@ Cores cores(std::uint64_t own, std::uint64_t usable, int threads = 1) {
 
 TEST(JudgeCores, a_core_for_each_thread_is_fine) {
   const Places node = places_of({"n1", "n1"});
-  EXPECT_EQ(judge_cores(answers_of<Cores>({cores(0b01, 0b11), cores(0b10, 0b11)}), node).state, State::ok);
-  EXPECT_EQ(judge_cores(answers_of<Cores>({cores(0b11, 0b11), cores(0b11, 0b11)}), node).state, State::ok)
+  EXPECT_EQ(assess_cores(answers_of<Cores>({cores(0b01, 0b11), cores(0b10, 0b11)}), node).state, State::ok);
+  EXPECT_EQ(assess_cores(answers_of<Cores>({cores(0b11, 0b11), cores(0b11, 0b11)}), node).state, State::ok)
       << "ranks that were not bound share all cores, and there are enough";
 }
 
 TEST(JudgeCores, ranks_bound_to_one_core_while_others_idle_are_bad) {
   const Finding shared =
-      judge_cores(answers_of<Cores>({cores(1, 0b1111), cores(1, 0b1111)}), places_of({"n1", "n1"}));
+      assess_cores(answers_of<Cores>({cores(1, 0b1111), cores(1, 0b1111)}), places_of({"n1", "n1"}));
   EXPECT_EQ(shared.state, State::bad);
   EXPECT_PRED2(holds, shared.value, "rank 1 on n1 shares cores");
   EXPECT_PRED2(holds, shared.value, "1 of 4 cores");
-  const Finding starved = judge_cores(answers_of<Cores>({cores(1, 0b1111, 4)}), places_of({"n1"}));
+  const Finding starved = assess_cores(answers_of<Cores>({cores(1, 0b1111, 4)}), places_of({"n1"}));
   EXPECT_EQ(starved.state, State::bad);
   EXPECT_PRED2(holds, starved.value, "1 core(s) for 4 threads");
   EXPECT_PRED2(holds, starved.cure, "slot:PE");
@@ -55,20 +55,20 @@ TEST(JudgeCores, ranks_bound_to_one_core_while_others_idle_are_bad) {
 
 TEST(JudgeCores, more_ranks_than_cores_is_a_note) {
   const Finding many =
-      judge_cores(answers_of<Cores>({cores(0b11, 0b11), cores(0b11, 0b11), cores(0b11, 0b11)}),
-                  places_of({"n1", "n1", "n1"}));
+      assess_cores(answers_of<Cores>({cores(0b11, 0b11), cores(0b11, 0b11), cores(0b11, 0b11)}),
+                   places_of({"n1", "n1", "n1"}));
   EXPECT_EQ(many.state, State::note);
   EXPECT_PRED2(holds, many.cure, "fewer ranks");
 }
 
 TEST(JudgeSignals, a_blocked_warning_is_bad_and_an_ignored_one_a_note) {
   const Places two = places_of({"n1", "n2"});
-  EXPECT_EQ(judge_signals(answers_of<Signals>({{}, {}}), two).state, State::ok);
+  EXPECT_EQ(assess_signals(answers_of<Signals>({{}, {}}), two).state, State::ok);
   const std::uint64_t usr1 = std::uint64_t{1} << (SIGUSR1 - 1);
-  const Finding blocked = judge_signals(answers_of<Signals>({{}, {.blocked = usr1}}), two);
+  const Finding blocked = assess_signals(answers_of<Signals>({{}, {.blocked = usr1}}), two);
   EXPECT_EQ(blocked.state, State::bad);
   EXPECT_PRED2(holds, blocked.value, "rank 1 on n2 was started with SIGUSR1 blocked");
-  EXPECT_EQ(judge_signals(answers_of<Signals>({{.ignored = usr1}, {}}), two).state, State::note);
+  EXPECT_EQ(assess_signals(answers_of<Signals>({{.ignored = usr1}, {}}), two).state, State::note);
 }
 
 TEST(OwnSignals, reads_what_this_thread_blocks) {
@@ -105,31 +105,31 @@ TEST(GpuHealth, lines_of_the_driver_are_read) {
 
 TEST(JudgeGpus, a_duplicate_mask_names_both_ranks) {
   const std::vector<std::vector<GpuHealth>> unknown(2);
-  EXPECT_EQ(judge_gpus({"GPU-1", "GPU-2", "GPU-1", "GPU-2"}, unknown, kTwoNodes).state, State::ok)
+  EXPECT_EQ(assess_gpus({"GPU-1", "GPU-2", "GPU-1", "GPU-2"}, unknown, kTwoNodes).state, State::ok)
       << "equal names on other nodes are other GPUs";
-  const Finding shared = judge_gpus({"GPU-1", "GPU-2", "GPU-3", "GPU-3"}, unknown, kTwoNodes);
+  const Finding shared = assess_gpus({"GPU-1", "GPU-2", "GPU-3", "GPU-3"}, unknown, kTwoNodes);
   EXPECT_EQ(shared.state, State::bad);
   EXPECT_EQ(shared.value, "ranks 2 and 3 share GPU-3 on n2");
   EXPECT_TRUE(shared.avoid.empty()) << "the node is not to blame";
-  EXPECT_EQ(judge_gpus({"GPU-1", "GPU-2", "GPU-3", "GPU-3"}, unknown, kTwoNodes, true).state, State::ok);
+  EXPECT_EQ(assess_gpus({"GPU-1", "GPU-2", "GPU-3", "GPU-3"}, unknown, kTwoNodes, true).state, State::ok);
 }
 
 TEST(JudgeGpus, missing_faulty_and_hot_gpus_are_named) {
   const std::vector<std::vector<GpuHealth>> health(2, read_gpu_health(kHealth));
   const Places two = places_of({"n1", "n2"});
-  EXPECT_EQ(judge_gpus({kGood, kGood}, health, two).state, State::ok);
-  EXPECT_PRED2(holds, judge_gpus({kGood, ""}, health, two).value, "rank 1 on n2 sees no GPU");
-  const Finding faulty = judge_gpus({kGood, kFaulty}, health, two);
+  EXPECT_EQ(assess_gpus({kGood, kGood}, health, two).state, State::ok);
+  EXPECT_PRED2(holds, assess_gpus({kGood, ""}, health, two).value, "rank 1 on n2 sees no GPU");
+  const Finding faulty = assess_gpus({kGood, kFaulty}, health, two);
   EXPECT_PRED2(holds, faulty.value, "3 uncorrectable ECC memory errors");
   EXPECT_EQ(faulty.avoid, std::vector<std::string>{"n2"});
-  EXPECT_PRED2(holds, judge_gpus({kHot, kGood}, health, two).value, "throttled");
+  EXPECT_PRED2(holds, assess_gpus({kHot, kGood}, health, two).value, "throttled");
 }
 
 TEST(JudgeSpeed, equal_ranks_are_fine_and_a_throttled_one_is_named) {
   const Places four = places_of({"n1", "n2", "n3", "n4"});
-  EXPECT_EQ(judge_speed(answers_of<Speed>({{1e11}, {0.8e11}, {1.1e11}, {0.9e11}}), four, false).state,
+  EXPECT_EQ(assess_speed(answers_of<Speed>({{1e11}, {0.8e11}, {1.1e11}, {0.9e11}}), four, false).state,
             State::ok);
-  const Finding slow = judge_speed(answers_of<Speed>({{1e11}, {1e11}, {0.5e11}, {1e11}}), four, false);
+  const Finding slow = assess_speed(answers_of<Speed>({{1e11}, {1e11}, {0.5e11}, {1e11}}), four, false);
   EXPECT_EQ(slow.state, State::bad);
   EXPECT_PRED2(holds, slow.value, "rank 2 on n3: 50 GFLOP/s with 100 % of its core; the median is 100");
   EXPECT_PRED2(holds, slow.cure, "throttled");
@@ -137,34 +137,34 @@ TEST(JudgeSpeed, equal_ranks_are_fine_and_a_throttled_one_is_named) {
 }
 
 TEST(JudgeSpeed, of_two_ranks_the_slower_one_is_named_with_what_disturbs_it) {
-  const Finding slow = judge_speed(answers_of<Speed>({{.flops_per_s = 5e10, .share = 0.5}, {1e11}}),
-                                   places_of({"n1", "n1"}), false);
+  const Finding slow = assess_speed(answers_of<Speed>({{.flops_per_s = 5e10, .share = 0.5}, {1e11}}),
+                                    places_of({"n1", "n1"}), false);
   EXPECT_PRED2(holds, slow.value, "rank 0 on n1");
   EXPECT_PRED2(holds, slow.cure, "other processes");
 }
 
 TEST(JudgeSpeed, on_a_busy_machine_no_rank_is_blamed) {
-  const Finding busy = judge_speed(answers_of<Speed>({{5e10, 0.5}, {2e10, 0.2}, {5e10, 0.5}}),
-                                   places_of({"n1", "n2", "n3"}), false);
+  const Finding busy = assess_speed(answers_of<Speed>({{5e10, 0.5}, {2e10, 0.2}, {5e10, 0.5}}),
+                                    places_of({"n1", "n2", "n3"}), false);
   EXPECT_EQ(busy.state, State::note);
   EXPECT_TRUE(busy.avoid.empty());
   EXPECT_PRED2(holds, busy.cure, "other processes");
   const Places two = places_of({"n1", "n2"});
-  EXPECT_EQ(judge_speed(answers_of<Speed>({{6e10, 0.6}, {1e10, 0.1}}), two, false).state, State::bad)
+  EXPECT_EQ(assess_speed(answers_of<Speed>({{6e10, 0.6}, {1e10, 0.1}}), two, false).state, State::bad)
       << "much slower all the same";
 }
 
 TEST(JudgeSpeed, a_rank_that_cannot_compute_is_bad) {
   std::vector<Answer<Speed>> speeds = answers_of<Speed>({{1e11}, {}});
   speeds[1].error = "no GPU";
-  const Finding found = judge_speed(speeds, places_of({"n1", "n2"}), false);
+  const Finding found = assess_speed(speeds, places_of({"n1", "n2"}), false);
   EXPECT_EQ(found.state, State::bad);
   EXPECT_PRED2(holds, found.value, "rank 1 on n2: no GPU");
 }
 
 TEST(JudgeSpeed, more_ranks_than_cores_blame_nobody) {
   const Finding crowded =
-      judge_speed(answers_of<Speed>({{1e11}, {5e10}, {5e10}}), places_of({"n1", "n1", "n1"}), true);
+      assess_speed(answers_of<Speed>({{1e11}, {5e10}, {5e10}}), places_of({"n1", "n1", "n1"}), true);
   EXPECT_NE(crowded.state, State::bad);
   EXPECT_TRUE(crowded.avoid.empty());
 }

@@ -93,7 +93,7 @@ TEST_F(Doctor, a_throttled_rank_is_named) {
 }
 
 TEST_F(Doctor, words_that_make_no_sense_are_errors_of_the_command_line) {
-  expect_refused(shell("$L doctor --time-limit 0"), 2, {"--time-limit takes 1 to 3600 seconds"});
+  expect_refused(shell("$L doctor --time-limit 0"), 2, {"--time-limit must be between 1 and 3600 seconds"});
   expect_refused(shell("$L doctor gone.yaml"), 2, {"gone.yaml"});
   write_text(file("precious.json"), "[1, 2]");
   expect_refused(shell("$L doctor --json " + file("precious.json")), 2, {"was not written by Lockstep"});

@@ -49,8 +49,8 @@ double forecast_of(const Published& each) {
                         "train: {steps: 1, gradients: " + each.gradients +
                         "}\nrate: {peak: 0.1}\nexchange: {bucket_mib: 64}\n",
                     "published", {}, config_schema());
-  const Machine machine{.across = comm::link_called(each.link),
-                        .inside = comm::link_called(each.inside),
+  const Machine machine{.across = comm::parse_link(each.link),
+                        .inside = comm::parse_link(each.inside),
                         .ranks_per_node = each.ranks_per_node,
                         .compute_s = each.compute_ms * 1e-3,
                         .jitter = kJitter};

@@ -25,7 +25,7 @@ TEST(ClassResults, tell_what_a_class_is_taken_for) {
   const auto results = class_results(read_text(kSmall));
   ASSERT_EQ(results.size(), 2U);
   EXPECT_EQ(results[0].right, 3);
-  EXPECT_EQ(results[0].taken_for, "<b>dog");
+  EXPECT_EQ(results[0].confused_with, "<b>dog");
   EXPECT_EQ(results[1].samples, 8);
   EXPECT_EQ(results[1].taken, 4);
 }

@@ -8,7 +8,7 @@
 namespace lockstep::scaling {
 namespace {
 
-Outlook made_outlook(double compute_ms, double step_ms, double gain) {
+StudyForecast made_outlook(double compute_ms, double step_ms, double gain) {
   return {
       .machine = "links of 10Gbit",
       .points = {{.mode = Mode::weak,
@@ -30,14 +30,14 @@ Outlook made_outlook(double compute_ms, double step_ms, double gain) {
       .notes = {}};
 }
 
-std::string last_words(const Outlook& outlook) { return words_of(outlook).back(); }
+std::string last_words(const StudyForecast& outlook) { return forecast_findings(outlook).back(); }
 
-TEST(Outlook, names_what_limits_the_most_ranks_and_the_setting_that_helps) {
+TEST(StudyForecast, names_what_limits_the_most_ranks_and_the_setting_that_helps) {
   const std::string sums = last_words(made_outlook(50, 100, 1.6));
   EXPECT_PRED2(
       holds, sums,
       "1024 ranks (weak scaling): efficiency 0.50 relative to 1 rank. Communication would be the bottleneck");
-  const std::vector<std::string> headers = outlook_tables(made_outlook(50, 100, 1.6)).front().headers;
+  const std::vector<std::string> headers = forecast_tables(made_outlook(50, 100, 1.6)).front().headers;
   EXPECT_EQ(std::ranges::count(headers, "efficiency vs 1 rank"), 1) << "others are against the first row";
   EXPECT_PRED2(holds, sums, "(50 %)");
   EXPECT_PRED2(holds, sums, "compress.name=int8: 1.60 times");
@@ -47,15 +47,15 @@ TEST(Outlook, names_what_limits_the_most_ranks_and_the_setting_that_helps) {
   EXPECT_PRED2(holds, none, "No setting is expected to gain 5 %");
 }
 
-TEST(Outlook, of_a_study_is_kept_in_its_file) {
+TEST(StudyForecast, of_a_study_is_kept_in_its_file) {
   Study study;
   EXPECT_FALSE(holds(study_text(study), "forecast"));
   study.outlook = made_outlook(50, 100, 1.6);
   const std::string text = study_text(study);
   const Study back = read_study(text, "a");
   EXPECT_EQ(study_text(back), text);
-  EXPECT_EQ(words_of(back.outlook), words_of(study.outlook));
-  EXPECT_TRUE(outlook_tables(Outlook{}).empty());
+  EXPECT_EQ(forecast_findings(back.outlook), forecast_findings(study.outlook));
+  EXPECT_TRUE(forecast_tables(StudyForecast{}).empty());
 }
 
 }  // namespace

@@ -53,10 +53,10 @@ TEST(RunRecord, tells_samples_and_time_also_of_runs_that_did_not_log_them) {
     std::ofstream(scratch.path() + "/summary.json") << summary;
     return read_run(scratch.path()).steps.back().at;
   };
-  const RunPlace old = last_place("", R"({"samples_per_s": 80.01, "step_ms": {"median": 100}})");
+  const RunPosition old = last_place("", R"({"samples_per_s": 80.01, "step_ms": {"median": 100}})");
   EXPECT_EQ(old.samples, 88);
   EXPECT_DOUBLE_EQ(old.seconds, 2);
-  const RunPlace logged = last_place(",\"samples\":132,\"elapsed_s\":7", "");
+  const RunPosition logged = last_place(",\"samples\":132,\"elapsed_s\":7", "");
   EXPECT_EQ(logged.samples, 132);
   EXPECT_EQ(logged.seconds, 7);
 }

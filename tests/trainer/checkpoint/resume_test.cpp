@@ -78,7 +78,7 @@ TEST(ResumeControl, data_with_other_classes_are_refused_and_told_beside_initial_
     }
   }
   const Config config = tiny_config(scratch.path(), "images");
-  EXPECT_NE(other_meaning(run + "/checkpoints/latest", *open_dataset(config), config.section("data")), "");
+  EXPECT_NE(schema_mismatch(run + "/checkpoints/latest", *open_dataset(config), config.section("data")), "");
   name_classes("ant\nbee\ncow");
   EXPECT_EQ(run_part(scratch.path(), run, {}, 0, true).exit_code, 0);
 }
@@ -93,7 +93,7 @@ TEST(ResumeControl, inputs_normalised_by_other_numbers_are_told) {
                                    {.run_directory = scratch.path(), .resume = true}, record));
     std::ofstream(scratch.path() + "/config.yaml")
         << tiny_config(scratch.path(), "images", overrides).resolved();
-    return record.noted("learned with data.mean=[0.25]");
+    return record.noted("was trained with data.mean=[0.25]");
   };
   EXPECT_FALSE(told("1", "0.25"));
   EXPECT_FALSE(told("2", "0.25"));

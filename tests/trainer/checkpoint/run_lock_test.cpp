@@ -38,7 +38,7 @@ class Claims : public testing::Test {
         << R"( "beat": )" << beat << "}\n";
   }
   /// Quick enough for a test: a beat each 20 ms, dead after 400.
-  static ClaimOptions quick(std::function<void()> on_loss = {}) {
+  static RunLockOptions quick(std::function<void()> on_loss = {}) {
     return {.beat_s = 0.02, .patience_s = 0.4, .on_loss = std::move(on_loss)};
   }
 
@@ -47,32 +47,32 @@ class Claims : public testing::Test {
 };
 
 TEST_F(Claims, of_a_live_job_refuses_others_and_stays_as_it_was) {
-  RunClaim first(quick());
+  RunLock first(quick());
   first.take(directory());
   for (int attempt = 0; attempt < 2; ++attempt) {
-    RunClaim second(quick());
-    expect_error(Fault::busy, {"another job is at work", directory()}, [&] { second.take(directory()); });
+    RunLock second(quick());
+    expect_error(Fault::busy, {"another job is using", directory()}, [&] { second.take(directory()); });
   }
   EXPECT_NE(text().find("\"beat\""), std::string::npos) << "a refused claim wiped it";
 }
 
 TEST_F(Claims, ends_with_its_job_or_its_process) {
-  { RunClaim(quick()).take(directory()); }
+  { RunLock(quick()).take(directory()); }
   EXPECT_EQ(text(), "");
   const pid_t child = fork();
   if (child == 0) {
-    RunClaim claim(quick());
+    RunLock claim(quick());
     claim.take(directory());
     std::ofstream(directory() + "/taken").put('x').flush();
     pause();
   }
   while (!fs::exists(directory() + "/taken")) std::this_thread::sleep_for(std::chrono::milliseconds(5));
-  RunClaim next(quick());
+  RunLock next(quick());
   EXPECT_THROW(next.take(directory()), Error);
   kill(child, SIGKILL);
   waitpid(child, nullptr, 0);
   EXPECT_NE(text(), "") << "nobody tidied up";
-  RunClaim last(quick());
+  RunLock last(quick());
   last.take(directory());
 }
 
@@ -81,12 +81,12 @@ TEST_F(Claims, of_a_dead_node_is_taken_over_even_while_its_lock_stays) {
   const int lock = ::open(file().c_str(), O_RDWR);
   ASSERT_EQ(::flock(lock, LOCK_EX | LOCK_NB), 0);
   testing::internal::CaptureStderr();
-  RunClaim claim(quick());
+  RunLock claim(quick());
   claim.take(directory());
   const std::string said = testing::internal::GetCapturedStderr();
   EXPECT_NE(said.find("took over the run directory"), std::string::npos) << said;
   EXPECT_NE(said.find("node7"), std::string::npos) << said;
-  RunClaim other(quick());
+  RunLock other(quick());
   EXPECT_THROW(other.take(directory()), Error) << "the new claim does not hold";
   ::close(lock);
 }
@@ -101,8 +101,8 @@ TEST_F(Claims, of_a_live_job_on_another_node_refuses) {
       write_far_claim(beat);
     }
   });
-  RunClaim claim(quick());
-  expect_error(Fault::busy, {"another job is at work", "node7"}, [&] { claim.take(directory()); });
+  RunLock claim(quick());
+  expect_error(Fault::busy, {"another job is using", "node7"}, [&] { claim.take(directory()); });
   over = true;
   far.join();
   EXPECT_NE(text().find("node7"), std::string::npos) << "its claim was touched";
@@ -110,7 +110,7 @@ TEST_F(Claims, of_a_live_job_on_another_node_refuses) {
 
 TEST_F(Claims, tells_a_job_that_another_has_taken_its_place) {
   std::atomic<bool> lost{false};
-  RunClaim suspended(quick([&] { lost = true; }));
+  RunLock suspended(quick([&] { lost = true; }));
   suspended.take(directory());
   std::this_thread::sleep_for(std::chrono::milliseconds(100));
   EXPECT_FALSE(lost);

@@ -250,12 +250,12 @@ TEST_F(Saving, run_that_is_done_goes_on_to_more_steps_and_says_what_changes) {
 
 TEST(StepClock, two_steps_that_the_host_sees_at_once_have_their_own_times) {
   StepClock clock;
-  clock.go_on(100);
+  clock.restart(100);
   // The device's clock is 90 s behind, and each step takes 2 s; the host looks at 102, 106 and 106.
   EXPECT_DOUBLE_EQ(clock.took(12, 102), 2);
   EXPECT_DOUBLE_EQ(clock.took(14, 106), 2);
   EXPECT_DOUBLE_EQ(clock.took(16, 106), 2);
-  clock.go_on(110);  // an evaluation of four seconds
+  clock.restart(110);  // an evaluation of four seconds
   EXPECT_DOUBLE_EQ(clock.took(23, 113), 3);
 }
 

@@ -99,7 +99,7 @@ TEST_F(Sea, other_files_are_normalised_as_the_training_data) {
   const Overrides stated{"data.mean=[]", "data.deviation=[]"};
   ASSERT_EQ(train(1, "run", stated).exit_code, 0);
   const std::string run = scratch_.path() + "/run";
-  const data::KnownSamples known(*open_dataset(config(stated)), config(stated).section("data"));
+  const data::SampleSchema known(*open_dataset(config(stated)), config(stated).section("data"));
   const auto world = comm::make_self_world();
   const auto error = [&](const std::string& path) {
     const Config asked = config({stated[0], stated[1], "data.files=[" + path + "]"});

@@ -24,7 +24,7 @@ TEST(Examples, of_masks_have_the_mean_loss_of_the_pixels_that_count) {
   const Options settings = config.section("data");
   const data::LoaderSpec spec = data::describe_samples(*samples, settings, false);
 
-  ExampleKeeper keeper(*samples, spec, settings, 1);
+  ExampleCollector keeper(*samples, spec, settings, 1);
   const std::vector<float> input(12), losses{1, 1, 1, 1, /**/ -1, -1, -1, -1, /**/ -1, 3, -1, -1};
   const std::vector<std::int32_t> labels(12);
   keeper.look({.losses = losses, .target = labels.data(), .target_shape = {3, 2, 2}, .rows = 3},

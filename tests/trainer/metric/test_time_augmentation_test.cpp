@@ -14,10 +14,10 @@ namespace {
 
 data::LoaderSpec images(const Shape& shape) { return {.input = shape, .target = Shape{}, .classes = 3}; }
 
-TEST(Views, are_the_image_its_mirror_image_and_both_shifted) {
+TEST(TestTimeAugmentation, are_the_image_its_mirror_image_and_both_shifted) {
   const std::vector<float> image{1, 2, 3,  //
                                  4, 5, 6};
-  Views views(6, images({1, 2, 3}), 1);
+  TestTimeAugmentation views(6, images({1, 2, 3}), 1);
   const std::vector<std::vector<float>> expected{{1, 2, 3, 4, 5, 6}, {3, 2, 1, 6, 5, 4},  //
                                                  {5, 4, 5, 2, 1, 2}, {5, 4, 5, 2, 1, 2},  //
                                                  {5, 6, 5, 2, 3, 2}, {5, 6, 5, 2, 3, 2}};
@@ -67,12 +67,13 @@ TEST_F(EvaluatedViews, are_the_same_at_any_number_of_ranks) {
   }
 }
 
-TEST(Views, of_samples_that_are_no_images_are_refused) {
+TEST(TestTimeAugmentation, of_samples_that_are_no_images_are_refused) {
   const data::LoaderSpec rows{.input = {8}, .target = Shape{}, .classes = 3};
   const data::LoaderSpec masks{.input = {1, 4, 4}, .target = {4, 4}, .classes = 3};
   for (const data::LoaderSpec& spec : {rows, masks})
-    expect_error(Fault::config, {"eval.views 2"}, [&] { static_cast<void>(Views(2, spec, 1)); });
-  EXPECT_EQ(Views(1, rows, 1).count(), 1);
+    expect_error(Fault::config, {"eval.views 2"},
+                 [&] { static_cast<void>(TestTimeAugmentation(2, spec, 1)); });
+  EXPECT_EQ(TestTimeAugmentation(1, rows, 1).count(), 1);
 }
 
 }  // namespace

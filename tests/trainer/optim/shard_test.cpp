@@ -159,8 +159,8 @@ TEST_P(ShardedAdam, plan_tells_what_a_rank_keeps) {
   const auto plan = [&](const Overrides& more) {
     return describe_plan(tiny_config(scratch_.path(), "tokens", join(optimizer(), more)), 2, true);
   };
-  EXPECT_EQ(plan({}).find("sharded over"), std::string::npos);
-  EXPECT_NE(plan(kShard).find("sharded over 2"), std::string::npos) << plan(kShard);
+  EXPECT_EQ(plan({}).find("sharded across"), std::string::npos);
+  EXPECT_NE(plan(kShard).find("sharded across 2"), std::string::npos) << plan(kShard);
   EXPECT_NE(plan(kShard).find("updated parameters: rank 0 sends"), std::string::npos);
 }
 

@@ -113,7 +113,7 @@ StepResult first_step(const std::string& directory, const Overrides& overrides, 
 }
 
 /// The first microbatch of a step holds the same samples whatever the step has besides.
-TEST(OwnNorm, is_that_of_a_step_with_the_first_microbatch_alone) {
+TEST(LocalNorm, is_that_of_a_step_with_the_first_microbatch_alone) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
   const auto square_with = [&](const Overrides& more, int ranks) {
@@ -133,7 +133,7 @@ TEST(OwnNorm, is_that_of_a_step_with_the_first_microbatch_alone) {
     }
 }
 
-TEST(OwnNorm, is_refused_where_there_is_nothing_to_compare) {
+TEST(LocalNorm, is_refused_where_there_is_nothing_to_compare) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
   const auto train_with = [&](const Overrides& overrides) {

@@ -78,9 +78,9 @@ TEST_F(PlanText, counts_of_an_mlp_are_those_by_hand) {
   EXPECT_EQ(columns_of(text, "fc2"), (Words{"linear", "[96,", "300]", "150300", "28.83", "112.5", "KiB"}));
   EXPECT_EQ(columns_of(text, "fc3"), (Words{"linear", "[96,", "3]", "903", "0.17", "1.1", "KiB"}));
   // ReLUs: one operation an element. Backward: two products a layer, but none for the image's gradient.
-  EXPECT_EQ(line_of(text, "work "), "0.033 GFLOP forward, 0.062 GFLOP backward a microbatch of 96");
+  EXPECT_EQ(line_of(text, "compute "), "0.033 GFLOP forward, 0.062 GFLOP backward per microbatch of 96");
   EXPECT_EQ(line_of(text, "batch "),
-            "96 samples a step in 1 microbatches, 1 of them on rank 0; 5 steps, 1 an epoch");
+            "96 samples per step in 1 microbatches, 1 of them on rank 0; 5 steps, 1 per epoch");
 }
 
 /// Bytes of the mlp's flat array: every slot ends on a multiple of 256 bytes.
@@ -101,7 +101,7 @@ TEST_F(PlanText, memory_is_the_padded_arrays_and_what_the_optimizer_remembers) {
     return plan(kMlp, all);
   };
   const std::string text = memory({});
-  EXPECT_EQ(line_of(text, "  values "), kib(kMlpBytes));
+  EXPECT_EQ(line_of(text, "  weights "), kib(kMlpBytes));
   EXPECT_EQ(line_of(text, "  gradients "), kib(kMlpBytes) + " (1 arrays)");
   EXPECT_EQ(line_of(text, "  optimizer "), kib(kMlpBytes)) << "momentum";
   EXPECT_EQ(line_of(memory({"optimizer.name=adamw"}), "  optimizer "), kib(2 * kMlpBytes)) << "two moments";
@@ -123,14 +123,14 @@ TEST_F(PlanText, ring_of_four_sends_three_halves_of_the_array_in_six_messages) {
   write({1, 6, 6}, 96, 3);
   const Overrides ring{"batch.global=96", "batch.microbatch=6", "allreduce.name=ring"};
   const std::string four = plan(kMlp, ring, 4);
-  EXPECT_EQ(line_of(four, "exchange by "), "ring over 4 rank(s), 1 bucket(s)");
-  EXPECT_EQ(line_of(four, "  bucket 0: "), "slots 0 to 5, " + kib(kMlpBytes) + "; rank 0 sends " +
+  EXPECT_EQ(line_of(four, "all-reduce algorithm "), "ring over 4 rank(s), 1 bucket(s)");
+  EXPECT_EQ(line_of(four, "  bucket 0: "), "parameter tensors 0 to 5, " + kib(kMlpBytes) + "; rank 0 sends " +
                                                kib(1.5 * kMlpBytes) + " in 6 messages, 6 rounds");
-  EXPECT_EQ(
-      line_of(plan(kMlp, ring, 2), "  bucket 0: "),
-      "slots 0 to 5, " + kib(kMlpBytes) + "; rank 0 sends " + kib(kMlpBytes) + " in 2 messages, 2 rounds");
+  EXPECT_EQ(line_of(plan(kMlp, ring, 2), "  bucket 0: "), "parameter tensors 0 to 5, " + kib(kMlpBytes) +
+                                                              "; rank 0 sends " + kib(kMlpBytes) +
+                                                              " in 2 messages, 2 rounds");
   EXPECT_EQ(line_of(plan(kMlp, ring, 1), "  bucket 0: "),
-            "slots 0 to 5, " + kib(kMlpBytes) + "; rank 0 sends 0 B in 0 messages, 0 rounds");
+            "parameter tensors 0 to 5, " + kib(kMlpBytes) + "; rank 0 sends 0 B in 0 messages, 0 rounds");
 }
 
 TEST_F(PlanText, recursive_doubling_sends_the_array_once_a_round) {
@@ -141,7 +141,7 @@ TEST_F(PlanText, recursive_doubling_sends_the_array_once_a_round) {
     char wanted[128];
     std::snprintf(wanted, sizeof wanted, "; rank 0 sends %s in %d messages, %d rounds",
                   kib(rounds * kMlpBytes).c_str(), rounds, rounds);
-    EXPECT_EQ(line_of(text, "  bucket 0: "), "slots 0 to 5, " + kib(kMlpBytes) + wanted);
+    EXPECT_EQ(line_of(text, "  bucket 0: "), "parameter tensors 0 to 5, " + kib(kMlpBytes) + wanted);
   }
 }
 
@@ -150,18 +150,18 @@ TEST_F(PlanText, buckets_hold_whole_slots_in_the_order_of_completion) {
   const Overrides small{"exchange.bucket_mib=0.001", "exchange.first_bucket_mib=0.001"};
   const std::string text = plan(kMlp, small, 2);
   // No two neighbours fit into 1 KiB together. Backward completes the last layer first.
-  EXPECT_EQ(line_of(text, "exchange by "), "shared over 2 rank(s), 6 bucket(s)");
+  EXPECT_EQ(line_of(text, "all-reduce algorithm "), "shared over 2 rank(s), 6 bucket(s)");
   const std::vector<double> bytes{3840, 256, 600064, 1280, 72192, 2048};
   for (std::size_t i = 0; i < bytes.size(); ++i) {
     const std::string slot = std::to_string(i);
     const std::string size = bytes[i] < 1024 ? "256 B" : kib(bytes[i]);
-    EXPECT_TRUE(
-        line_of(text, "  bucket " + slot + ": ").starts_with("slots " + slot + " to " + slot + ", " + size))
+    EXPECT_TRUE(line_of(text, "  bucket " + slot + ": ")
+                    .starts_with("parameter tensors " + slot + " to " + slot + ", " + size))
         << line_of(text, "  bucket " + slot + ": ");
   }
-  EXPECT_EQ(
-      line_of(plan(kMlp, {"exchange.bucket_mib=0.6", "exchange.first_bucket_mib=0.004"}, 2), "exchange by "),
-      "shared over 2 rank(s), 3 bucket(s)");
+  EXPECT_EQ(line_of(plan(kMlp, {"exchange.bucket_mib=0.6", "exchange.first_bucket_mib=0.004"}, 2),
+                    "all-reduce algorithm "),
+            "shared over 2 rank(s), 3 bucket(s)");
 }
 
 TEST_F(PlanText, resnet20_has_its_published_size_at_cifar_shapes) {
@@ -176,7 +176,7 @@ TEST_F(PlanText, resnet20_has_its_published_size_at_cifar_shapes) {
             (std::vector<std::string>{"linear", "[2,", "10]", "650", "0.00", "80", "B"}));
   // 40.55 M multiply-adds a sample in convolutions and the head (He et al.), 2 samples, norms and ReLUs
   // besides
-  EXPECT_EQ(line_of(text, "work "), "0.165 GFLOP forward, 0.326 GFLOP backward a microbatch of 2");
+  EXPECT_EQ(line_of(text, "compute "), "0.165 GFLOP forward, 0.326 GFLOP backward per microbatch of 2");
   EXPECT_EQ(line_of(plan("{name: resnet, resnet: {shortcut: B}}", {}), "parameters "), "272474");
 }
 
@@ -184,7 +184,7 @@ TEST_F(PlanText, vgg16_is_planned_at_its_full_size) {
   write({3, 224, 224}, 2, 1000);
   const std::string text = plan("vgg16", {"batch.global=2", "batch.microbatch=1"});
   EXPECT_EQ(line_of(text, "parameters "), "138357544");
-  EXPECT_EQ(line_of(text, "  values "), "527.8 MiB");
+  EXPECT_EQ(line_of(text, "  weights "), "527.8 MiB");
 }
 
 TEST_F(PlanText, wider_batch_changes_activations_and_work_but_no_parameters) {
@@ -193,8 +193,8 @@ TEST_F(PlanText, wider_batch_changes_activations_and_work_but_no_parameters) {
   const std::string narrow = plan("resnet", {"batch.global=64", "batch.microbatch=4"});
   const std::string wide = plan("resnet", {"batch.global=64", "batch.microbatch=16"});
   EXPECT_EQ(line_of(wide, "parameters "), line_of(narrow, "parameters "));
-  EXPECT_EQ(line_of(wide, "  values "), line_of(narrow, "  values "));
-  EXPECT_NEAR(number(line_of(wide, "work ")), 4 * number(line_of(narrow, "work ")), 0.003);
+  EXPECT_EQ(line_of(wide, "  weights "), line_of(narrow, "  weights "));
+  EXPECT_NEAR(number(line_of(wide, "compute ")), 4 * number(line_of(narrow, "compute ")), 0.003);
   EXPECT_NEAR(number(line_of(wide, "  activations ")), 4 * number(line_of(narrow, "  activations ")), 0.3);
 }
 
@@ -208,8 +208,8 @@ TEST_F(PlanText, sharded_optimizer_remembers_its_part_only) {
   // Whole slots: one rank has the layer of 600,064 bytes, whatever the other has.
   EXPECT_GE(std::stod(line_of(part, "  optimizer ")), 2 * 600064.0 / (1 << 20) - 0.1);
   EXPECT_LT(line_of(part, "  optimizer "), line_of(whole, "  optimizer "));
-  EXPECT_FALSE(line_of(part, "  updated values: ").empty());
-  EXPECT_TRUE(line_of(whole, "  updated values: ").empty());
+  EXPECT_FALSE(line_of(part, "  updated parameters: ").empty());
+  EXPECT_TRUE(line_of(whole, "  updated parameters: ").empty());
 }
 
 }  // namespace

@@ -9,11 +9,11 @@ namespace lockstep::trainer {
 namespace {
 
 TEST(SmallCurve, goes_from_an_eighth_to_a_whole_block) {
-  EXPECT_EQ(small_curve(std::vector<float>{8, 4, 1, 1}, 10), "█▄▁▁");
-  EXPECT_EQ(small_curve(std::vector<float>{8, 8, 4, 5, 1, 1}, 3), "█▅▁") << "neighbours are averaged";
-  EXPECT_EQ(small_curve(std::vector<float>{2, 2}, 10), "▁▁");
-  EXPECT_EQ(small_curve(std::vector<float>{1, NAN, INFINITY, 2}, 10), "▁█");
-  EXPECT_EQ(small_curve({}, 10), "");
+  EXPECT_EQ(sparkline(std::vector<float>{8, 4, 1, 1}, 10), "█▄▁▁");
+  EXPECT_EQ(sparkline(std::vector<float>{8, 8, 4, 5, 1, 1}, 3), "█▅▁") << "neighbours are averaged";
+  EXPECT_EQ(sparkline(std::vector<float>{2, 2}, 10), "▁▁");
+  EXPECT_EQ(sparkline(std::vector<float>{1, NAN, INFINITY, 2}, 10), "▁█");
+  EXPECT_EQ(sparkline({}, 10), "");
 }
 
 TEST(FittedLine, keeps_what_is_wanted_most_in_its_place) {

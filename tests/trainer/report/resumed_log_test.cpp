@@ -238,17 +238,17 @@ TEST(RunDirectory, of_a_job_at_work_is_refused_whole_until_it_ends) {
     std::ifstream file(scratch.path() + "/config.yaml");
     return std::string(std::istreambuf_iterator<char>(file), {});
   };
-  auto first = std::make_unique<RunClaim>();
+  auto first = std::make_unique<RunLock>();
   static_cast<void>(make_run_directory(scratch.path(), "n", false, "first", first.get()));
   for (const bool resume : {false, true}) {
-    RunClaim second;
+    RunLock second;
     expect_error(Fault::busy, {"another job", scratch.path()}, [&] {
       static_cast<void>(make_run_directory(scratch.path(), "n", resume, "second", &second));
     });
   }
   EXPECT_EQ(config(), "first");
   first.reset();
-  RunClaim third;
+  RunLock third;
   EXPECT_EQ(make_run_directory(scratch.path(), "n", true, "third", &third), scratch.path());
   EXPECT_EQ(config(), "first");  // it describes the checkpoints until the log starts
 }

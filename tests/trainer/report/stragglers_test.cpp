@@ -14,27 +14,27 @@
 namespace lockstep::trainer {
 namespace {
 
-TEST(Lateness, the_rank_that_waits_least_is_the_last_and_costs_what_the_others_wait_longer) {
+TEST(StragglerStatistics, the_rank_that_waits_least_is_the_last_and_costs_what_the_others_wait_longer) {
   // Steps of 100 ms. The exchange itself takes 1 ms; in the first step rank 2 keeps the others waiting.
-  const Lateness found = lateness_of(
+  const StragglerStatistics found = straggler_statistics(
       {{{0.1f, 0.021f}, {0.1f, 0.001f}}, {{0.1f, 0.031f}, {0.1f, 0.001f}}, {{0.1f, 0.001f}, {0.1f, 0.001f}}});
   EXPECT_EQ(found.steps, 2);
   EXPECT_NEAR(found.seconds, 0.2, 1e-6);
-  const std::vector<Latecomer> worst = found.worst(9);
+  const std::vector<StragglerCost> worst = found.worst(9);
   ASSERT_EQ(worst.size(), 1U) << "nobody else cost anything";
   EXPECT_EQ(worst[0].rank, 2);
   EXPECT_EQ(worst[0].steps, 1);
   EXPECT_NEAR(worst[0].cost_s, 0.025, 1e-6);
 }
 
-TEST(Lateness, of_several_stretches_is_their_sum) {
-  Lateness all;
-  for (int stretch = 0; stretch < 3; ++stretch) all += lateness_of({{{1, 0.5f}}, {{1, 0}}});
+TEST(StragglerStatistics, of_several_stretches_is_their_sum) {
+  StragglerStatistics all;
+  for (int stretch = 0; stretch < 3; ++stretch) all += straggler_statistics({{{1, 0.5f}}, {{1, 0}}});
   EXPECT_EQ(all.steps, 3);
   ASSERT_EQ(all.worst(1).size(), 1U);
   EXPECT_EQ(all.worst(1)[0].rank, 1);
   EXPECT_NEAR(all.worst(1)[0].cost_s, 1.5, 1e-6);
-  EXPECT_EQ(late_text(all.worst(1)[0], "n2", all),
+  EXPECT_EQ(straggler_text(all.worst(1)[0], "n2", all),
             "rank 1 on n2 was the straggler in 100 % of 3 steps: the other ranks waited 500.0 ms per step "
             "for it (50 % of the step time)");
 }
@@ -47,7 +47,7 @@ std::vector<std::string> told(int stretches, const std::function<int(int)>& late
   comm::run_ranks_as_threads(3, [&](comm::World& world) {
     comm::Control control(comm::make_collectives(world.transport(60),
                                                  comm::schedules().create("recursive_doubling", Options())));
-    Latecomers latecomers;
+    StragglerDetector latecomers;
     latecomers.note({9, 9});  // the first step says nothing
     for (int stretch = 0; stretch < stretches; ++stretch) {
       for (int step = 0; step < 10; ++step)
@@ -61,7 +61,7 @@ std::vector<std::string> told(int stretches, const std::function<int(int)>& late
   return said;
 }
 
-TEST(Latecomers, persistent_one_is_named_once_with_its_host) {
+TEST(StragglerDetector, persistent_one_is_named_once_with_its_host) {
   const std::vector<std::string> said = told(2, [](int) { return 1; });
   EXPECT_EQ(said[0], "rank 1 on " + this_host() +
                          " was the straggler in 100 % of 10 steps: the other ranks waited 19.0 ms per step "
@@ -69,7 +69,7 @@ TEST(Latecomers, persistent_one_is_named_once_with_its_host) {
   EXPECT_EQ(said[1], "");
 }
 
-TEST(Latecomers, ranks_that_take_turns_are_not_named) {
+TEST(StragglerDetector, ranks_that_take_turns_are_not_named) {
   EXPECT_EQ(told(1, [](int step) { return step % 3; }), std::vector<std::string>{""});
 }
 

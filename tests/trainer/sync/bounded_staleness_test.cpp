@@ -135,7 +135,8 @@ TEST(BoundedStaleness, loss_that_is_not_finite_is_told_with_its_step_and_samples
     FAIL() << "trained on a NaN";
   } catch (const Error& error) {
     EXPECT_EQ(error.fault(), Fault::diverged) << error.what();
-    EXPECT_NE(std::string(error.what()).find("step 3 is not finite"), std::string::npos) << error.what();
+    EXPECT_NE(std::string(error.what()).find("step 3 produced NaN or Inf"), std::string::npos)
+        << error.what();
     EXPECT_NE(std::string(error.what()).find("60, 61"), std::string::npos) << error.what();
   }
   overrides.emplace_back("train.on_nonfinite=skip");

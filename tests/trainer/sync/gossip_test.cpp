@@ -91,7 +91,7 @@ std::pair<double, double> trained_on_unequal_shares(const std::vector<float>& fa
     const auto self = static_cast<std::size_t>(rank);
     for (int step = 0; step < 800; ++step) bench.step(0.02f * factors[self], 1, 3 * squared(rank));
     replicas[self] = bench.value();
-    bench.rule().settle();
+    bench.rule().average_replicas();
     bench.step(0, 0);
     settled[self] = bench.value();
   });

@@ -49,11 +49,11 @@ TEST(LocalSgd, replicas_are_apart_after_a_step_that_was_replayed) {
   const auto one = [](int /*rank*/) { return 1.0f; };
   on_benches(2, local(2), one, [](RuleBench& bench, int /*rank*/) {
     bench.step(0.5f, 0.5f);
-    EXPECT_TRUE(bench.rule().apart());
+    EXPECT_TRUE(bench.rule().out_of_sync());
     bench.step(0.5f, 0.5f);
-    EXPECT_FALSE(bench.rule().apart());  // they have met
+    EXPECT_FALSE(bench.rule().out_of_sync());  // they have met
     bench.rule().replayed();
-    EXPECT_TRUE(bench.rule().apart());
+    EXPECT_TRUE(bench.rule().out_of_sync());
   });
 }
 
@@ -154,7 +154,7 @@ TEST(LocalSgd, number_that_is_not_finite_on_one_rank_is_met_by_all) {
       FAIL() << "trained on a NaN";
     } catch (const Error& error) {
       EXPECT_EQ(error.fault(), Fault::diverged) << error.what();
-      EXPECT_NE(std::string(error.what()).find("step 0 is not finite: rank 1"), std::string::npos)
+      EXPECT_NE(std::string(error.what()).find("step 0 produced NaN or Inf: rank 1"), std::string::npos)
           << error.what();
     }
     overrides.emplace_back("train.on_nonfinite=skip");

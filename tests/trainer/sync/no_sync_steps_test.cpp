@@ -15,7 +15,7 @@
 namespace lockstep::trainer {
 namespace {
 
-TEST(UnsentSteps, give_back_the_model_of_the_last_step_before_them) {
+TEST(NoSyncSteps, give_back_the_model_of_the_last_step_before_them) {
   const Overrides plain{"rate_shape.name=constant"};
   Overrides before = plain, measured = plain;
   before.emplace_back("train.steps=9");  // 3, and a turn of 6
@@ -28,7 +28,7 @@ TEST(UnsentSteps, give_back_the_model_of_the_last_step_before_them) {
   EXPECT_NE(train_once("images", control, 2).parameters, expected.parameters);
 }
 
-TEST(UnsentSteps, are_marked_and_send_less) {
+TEST(NoSyncSteps, are_marked_and_send_less) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
   const Config config =
@@ -50,7 +50,7 @@ TEST(UnsentSteps, are_marked_and_send_less) {
   EXPECT_GT(sent, 2 * unsent);
 }
 
-TEST(UnsentSteps, are_refused_where_replicas_train_by_themselves) {
+TEST(NoSyncSteps, are_refused_where_replicas_train_by_themselves) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
   const Config config = tiny_config(scratch.path(), "images", {"debug.unsent_from=5", "sync.name=local_sgd"});

@@ -26,7 +26,7 @@ class RuleBench {
   /// The first value of the model; all are equal.
   [[nodiscard]] float value() const;
   [[nodiscard]] comm::BucketExchange& exchange() noexcept { return exchange_; }
-  [[nodiscard]] Agreement& agreement() noexcept { return agreement_; }
+  [[nodiscard]] StepReduction& agreement() noexcept { return agreement_; }
   [[nodiscard]] Synchroniser& rule() const noexcept { return *rule_; }
   /// Called when losses of a step are on their way and gradients are not.
   std::function<void()> before_gradients;
@@ -41,9 +41,9 @@ class RuleBench {
   std::unique_ptr<Optimizer> optimizer_;
   std::unique_ptr<Stream> compute_;
   StepOptions options_;
-  StepSite site_;
+  StepContext site_;
   comm::BucketExchange exchange_;
-  Agreement agreement_;
+  StepReduction agreement_;
   ModelUpdate model_;
   std::unique_ptr<Synchroniser> rule_;
   std::int64_t step_ = 0;

@@ -119,7 +119,7 @@ TEST_P(EveryRule, number_that_is_not_finite_on_one_rank_is_met_by_all) {
     FAIL() << "trained on a NaN";
   } catch (const Error& error) {
     EXPECT_EQ(error.fault(), Fault::diverged) << error.what();
-    EXPECT_NE(std::string(error.what()).find("step 0 is not finite: rank 1"), std::string::npos)
+    EXPECT_NE(std::string(error.what()).find("step 0 produced NaN or Inf: rank 1"), std::string::npos)
         << error.what();
   }
   EXPECT_EQ(run("/run", {"data.shuffle=false", "train.on_nonfinite=skip"}).exit_code, 0);
@@ -161,7 +161,7 @@ TEST_P(EveryRule, says_so_where_replicas_do_not_meet_before_the_end) {
     const Overrides overrides = with({"train.steps=4", period});
     static_cast<void>(
         run_recorded(scratch_.path(), overrides, 2, {.run_directory = scratch_.path()}, record));
-    return record.noted("sync.period lets replicas meet every 5 steps");
+    return record.noted("sync.period synchronises replicas every 5 steps");
   };
   EXPECT_EQ(says("sync.period=5"), period_of(GetParam(), 0) > 0 && GetParam() != "bulk" &&
                                        GetParam() != "delayed" && GetParam() != "bounded_staleness");

@@ -107,16 +107,16 @@ TEST(SharedRun, claim_holds_against_a_user_who_cannot_write_or_read_it) {
     const ScratchDirectory scratch;
     fs::permissions(scratch.path(), fs::perms::all);
     const auto expect_busy = [&] {
-      expect_error(Fault::busy, {"another job"}, [&] { RunClaim().take(scratch.path()); });
+      expect_error(Fault::busy, {"another job"}, [&] { RunLock().take(scratch.path()); });
     };
     {
-      RunClaim owner;
+      RunLock owner;
       owner.take(scratch.path());
       fs::permissions(scratch.path() + "/.claim", mode);
       const UnprivilegedAccess colleague;
       expect_busy();
     }
-    RunClaim successor;
+    RunLock successor;
     {
       const UnprivilegedAccess colleague;
       successor.take(scratch.path());

@@ -14,7 +14,7 @@ using models::fields;
 using models::images;
 using models::tokens;
 
-const WeightOptions kNewHead{Misfits::new_head, ""}, kNewSlots{Misfits::new_slots, ""};
+const WeightOptions kNewHead{MismatchPolicy::new_head, ""}, kNewSlots{MismatchPolicy::new_slots, ""};
 
 /// Starts `into` from `tensors`; what was told.
 std::string start(const NamedTensors& tensors, Subject& into, const WeightOptions& options = kNewHead) {

@@ -29,7 +29,7 @@ TEST(PretrainedNames, transformers_and_timm_names_reach_the_right_parameters) {
       {"fc.weight", "classifier.1.weight"},
       {"classifier.0.weight", "pre_logits.fc1.weight"}};
   NamedTensors tensors;
-  std::vector<Place> places{{"layer3.2.conv3.weight", {1, 2}, {}, {}}};  // not in the file
+  std::vector<WeightTarget> places{{"layer3.2.conv3.weight", {1, 2}, {}, {}}};  // not in the file
   for (const auto& [ours, theirs] : names) {
     tensors[theirs] = {theirs.starts_with("pre_logits") ? Shape{1, 2, 1, 1} : Shape{1, 2}, {1, 2}};
     places.push_back({ours, {1, 2}, {{ours, ours}}, {}});
@@ -59,9 +59,9 @@ TEST(PretrainedChannels, rgb_filters_are_summed_for_grey_and_repeated_for_more_c
   const auto load = [&](Replica& into, const WeightOptions& options) {
     return assign_weights(tensors, "w", into.model(), into.store(), options).at(0);
   };
-  expect_says(load(grey, {Misfits::new_head}), "summed over RGB");
+  expect_says(load(grey, {MismatchPolicy::new_head}), "summed over RGB");
   EXPECT_EQ(grey.store().read("conv1.weight")[9 + 4], filters[27 + 4] + filters[36 + 4] + filters[45 + 4]);
-  expect_says(load(four, {Misfits::new_head}), "repeated");
+  expect_says(load(four, {MismatchPolicy::new_head}), "repeated");
   EXPECT_EQ(four.store().read("conv1.weight")[36 + 27 + 4], 0.75F * filters[27 + 4]);
   expect_says(load(grey, {.grey_from_rgb = true}), "summed over RGB");
   expect_says(refusal([&] { load(grey, {}); }), "conv1.weight");
@@ -91,10 +91,10 @@ class PretrainedNormalisation : public testing::Test {
   void record_run(const Config& used) const {
     std::filesystem::create_directories(at("run/checkpoints/step-1"));
     std::ofstream(at("run/config.yaml")) << used.resolved();
-    keep_known_samples(at("run"), *open_dataset(used), used.section("data"));
+    write_saved_schema(at("run"), *open_dataset(used), used.section("data"));
   }
   [[nodiscard]] std::string warning(const Config& used) const {
-    return other_normalisation(at("hub"), *open_dataset(used), used.section("data"));
+    return normalisation_mismatch(at("hub"), *open_dataset(used), used.section("data"));
   }
   static Numbers mean(const Config& used) { return used.section("data").reals("mean"); }
   const Numbers published_{0.25, 0.5, 0.75};

@@ -86,7 +86,7 @@ TEST_F(TorchFile, floating_point_types_and_byte_orders_are_converted) {
 }
 
 TEST_F(TorchFile, model_entry_of_a_training_checkpoint_is_the_default) {
-  const std::vector<Place> places{{"w", {6}, {{"w", "w"}}, {}}};
+  const std::vector<WeightTarget> places{{"w", {6}, {{"w", "w"}}, {}}};
   const auto prefix = [&](const char* key, const char* wanted) {
     const std::string content =
         pickled_dict({{key, pickled_dict({{"net", one()}})}, {"ema", one()}, {"epoch", "K\3"}});

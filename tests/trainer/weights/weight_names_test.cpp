@@ -53,7 +53,7 @@ class PublishedGpt2 : public testing::Test {
   PublishedGpt2() { export_safetensors(at("model.safetensors"), *from_.model, from_.store); }
   [[nodiscard]] std::string at(const std::string& name) const { return folder_.path() + "/" + name; }
   [[nodiscard]] std::vector<std::string> load(const std::string& config, const std::string& path,
-                                              Misfits misfits = Misfits::refuse) const {
+                                              MismatchPolicy misfits = MismatchPolicy::refuse) const {
     std::ofstream(at("config.json")) << config;
     Subject into = gpt2(2);
     auto notes = load_weights(path, *into.model, into.store, {misfits});
@@ -65,7 +65,8 @@ class PublishedGpt2 : public testing::Test {
 };
 
 TEST_F(PublishedGpt2, other_heads_than_its_config_says_are_refused_with_the_setting) {
-  for (const Misfits misfits : {Misfits::refuse, Misfits::new_head, Misfits::new_slots}) {
+  for (const MismatchPolicy misfits :
+       {MismatchPolicy::refuse, MismatchPolicy::new_head, MismatchPolicy::new_slots}) {
     for (const std::string& path : {folder_.path(), at("model.safetensors")}) {
       EXPECT_EQ(joined(load(R"({"n_head": 2, "n_layer": 2})", path, misfits)), "");
       try {
@@ -109,11 +110,11 @@ TEST(WeightNames, averaged_copy_beside_bare_names_is_passed_over_and_can_be_chos
   expect_says(joined(assign_weights(tensors, "w", *into.model, into.store)), "ignored unexpected keys");
   EXPECT_EQ(into.store.parameter_hash(), from.store.parameter_hash());
   for (const char* prefix : {"ema", "ema."}) {
-    assign_weights(tensors, "w", *into.model, into.store, {Misfits::refuse, prefix});
+    assign_weights(tensors, "w", *into.model, into.store, {MismatchPolicy::refuse, prefix});
     EXPECT_EQ(into.store.parameter_hash(), averaged.store.parameter_hash());
   }
   expect_says(refusal([&] {
-                assign_weights(tensors, "w", *into.model, into.store, {Misfits::refuse, "teacher"});
+                assign_weights(tensors, "w", *into.model, into.store, {MismatchPolicy::refuse, "teacher"});
               }),
               "no tensor name in 'w' begins with 'teacher.'");
 }

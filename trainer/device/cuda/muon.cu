@@ -127,8 +127,8 @@ MuonMatrices::MuonMatrices(const SlotLayout& layout, Device device, const RateFa
   scales_ = allocate(device_, matrices.size() * sizeof(float));
 }
 
-std::vector<EqualMatrices> MuonMatrices::place(std::vector<MuonMatrix>& matrices) {
-  std::vector<EqualMatrices> shapes;
+std::vector<MatrixBatch> MuonMatrices::place(std::vector<MuonMatrix>& matrices) {
+  std::vector<MatrixBatch> shapes;
   std::int64_t elements = 0;
   for (MuonMatrix& matrix : matrices) {
     if (shapes.empty() || shapes.back().rows != matrix.rows || shapes.back().columns != matrix.columns)

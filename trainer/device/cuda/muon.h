@@ -35,7 +35,7 @@ class MuonMatrices {
   void step(const UpdateArrays& arrays, const MuonRule& rule, const StepScalars* scalars, Stream& stream);
 
  private:
-  [[nodiscard]] std::vector<EqualMatrices> place(std::vector<MuonMatrix>& matrices);
+  [[nodiscard]] std::vector<MatrixBatch> place(std::vector<MuonMatrix>& matrices);
   void make_tiles(std::vector<MuonMatrix>& matrices);
   template <class Element, class Gradient>
   void load(const UpdateArrays& arrays, const MuonRule& rule, const StepScalars* scalars, Stream& stream);

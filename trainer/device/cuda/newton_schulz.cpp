@@ -17,7 +17,7 @@ using models::cuda::ProductSpec;
 constexpr std::size_t kMostLanes = 4;  // each with a product's workspace
 
 /// Elements of the square matrix on the shorter side.
-std::int64_t gram_size(const EqualMatrices& m) {
+std::int64_t gram_size(const MatrixBatch& m) {
   const std::int64_t side = std::min(m.rows, m.columns);
   return side * padded_row(side);
 }
@@ -26,14 +26,14 @@ std::int64_t gram_size(const EqualMatrices& m) {
 
 std::int64_t padded_row(std::int64_t columns) { return round_up(columns, std::int64_t{8}); }
 
-NewtonSchulz::NewtonSchulz(const std::vector<EqualMatrices>& shapes, Dtype dtype, Device device)
+NewtonSchulz::NewtonSchulz(const std::vector<MatrixBatch>& shapes, Dtype dtype, Device device)
     : dtype_(dtype), device_(device) {
-  for (const EqualMatrices& matrices : shapes) shapes_.push_back(planned(matrices));
+  for (const MatrixBatch& matrices : shapes) shapes_.push_back(planned(matrices));
   make_lanes();
 }
 
 /// The square matrix stands on the shorter side: x x' to the left of x, or x' x to its right.
-NewtonSchulz::Shape NewtonSchulz::planned(const EqualMatrices& matrices) const {
+NewtonSchulz::Shape NewtonSchulz::planned(const MatrixBatch& matrices) const {
   const std::int64_t rows = matrices.rows, columns = matrices.columns;
   const std::int64_t side = std::min(rows, columns), deep = std::max(rows, columns);
   const bool wide = rows <= columns;

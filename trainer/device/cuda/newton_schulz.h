@@ -14,7 +14,7 @@
 namespace lockstep::trainer::cuda {
 
 /// Matrices of the same shape, contiguous in scratch memory from element `place`.
-struct EqualMatrices {
+struct MatrixBatch {
   std::int64_t rows = 0, columns = 0, place = 0, count = 0;
 };
 
@@ -24,14 +24,14 @@ struct EqualMatrices {
 class NewtonSchulz {
  public:
   /// Allocates, so do not call during CUDA graph capture.
-  NewtonSchulz(const std::vector<EqualMatrices>& shapes, Dtype dtype, Device device);
+  NewtonSchulz(const std::vector<MatrixBatch>& shapes, Dtype dtype, Device device);
   /// Enqueues `iterations` iterations on all matrices in x, whose norms must be at most 1. Leaves the results
   /// in x, divided by kSchulzA^iterations. `next` is scratch memory of the same size. Row padding stays zero.
   void run(Memory& x, Memory& next, int iterations, Stream& stream);
 
  private:
   struct Shape {
-    EqualMatrices matrices;
+    MatrixBatch matrices;
     models::cuda::Product gram, square, apply;
   };
   /// Small GEMMs leave most of a GPU idle, so shapes are distributed over a few streams.
@@ -39,7 +39,7 @@ class NewtonSchulz {
     Memory gram, square, workspace;
     std::unique_ptr<Stream> stream;  ///< null: use the step's stream
   };
-  [[nodiscard]] Shape planned(const EqualMatrices& matrices) const;
+  [[nodiscard]] Shape planned(const MatrixBatch& matrices) const;
   void make_lanes();
   void iterate(const Shape& shape, const Lane& lane, const Memory& x, const Memory& next, int iterations,
                Stream& stream) const;

@@ -103,7 +103,7 @@ class WinogradConvolution final : public ConvolutionPlan {
   }
 
   void run(const WinogradTiles& tiles, Taps taps, const void* source, const void* weight,
-           const WinogradEnd& end, void* result, void* scratch) const {
+           const WinogradEpilogue& end, void* result, void* scratch) const {
     auto* points_of_weight = static_cast<float*>(scratch);
     const Cut rows = cut(tiles.in, 8);
     parallel_for(threads_, rows.pieces, [&](std::int64_t i) {

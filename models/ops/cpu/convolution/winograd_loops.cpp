@@ -43,7 +43,7 @@ LOCKSTEP_INLINE void transform_input(const WinogradTiles& g, std::int64_t tile, 
 /// The result of one tile from its products [36, step, out].
 template <int kLanes>
 LOCKSTEP_INLINE void transform_output(const WinogradTiles& g, std::int64_t tile, const float* products,
-                                      std::int64_t step, const WinogradEnd& end, float* result,
+                                      std::int64_t step, const WinogradEpilogue& end, float* result,
                                       float* beyond) {
   using V = typename Wide<kLanes>::Value;
   float* pixels[16];
@@ -122,7 +122,7 @@ std::int64_t block_floats(const WinogradTiles& g, std::int64_t block) {
 }
 
 void convolve_tiles(const WinogradTiles& g, const Range& range, std::int64_t block, const float* source,
-                    const float* points, const WinogradEnd& end, float* result, float* scratch) {
+                    const float* points, const WinogradEpilogue& end, float* result, float* scratch) {
   float* sources = scratch;
   float* products = sources + kWinogradPoints * block * g.in;
   float *zeros = products + kWinogradPoints * block * g.out, *beyond = zeros + g.in;

@@ -37,7 +37,7 @@ void transform_filter(const float* weight, std::int64_t in, std::int64_t out, Ta
                       float* points);
 
 /// The epilogue: adds the bias, then multiplies negative values by `slope`.
-struct WinogradEnd {
+struct WinogradEpilogue {
   const float* bias = nullptr;
   float slope = 1;
 };
@@ -45,7 +45,7 @@ struct WinogradEnd {
 [[nodiscard]] std::int64_t block_floats(const WinogradTiles& g, std::int64_t block);
 /// result = convolution of source, for the tiles of the range, `block` at a time.
 void convolve_tiles(const WinogradTiles& g, const Range& range, std::int64_t block, const float* source,
-                    const float* points, const WinogradEnd& end, float* result, float* scratch);
+                    const float* points, const WinogradEpilogue& end, float* result, float* scratch);
 
 /// A block of transformed tiles: sources [36, step, in] and gradients [36, step, out], the latter in an
 /// internal layout. `zeros` has max(in, out) elements.

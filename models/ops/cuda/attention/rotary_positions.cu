@@ -98,7 +98,7 @@ class RotaryKernel final : public CudaKernel {
   explicit RotaryKernel(const Site& site)
       : CudaKernel(site), op_(std::get<RotaryPositions>(site.request.node->spec)) {
     const Shape& x = site.input();
-    const RotaryTurns turns = rotary_turns(op_, x[1]);
+    const RotaryTable turns = rotary_turns(op_, x[1]);
     cosine_ = on_device(turns.cosine, device());
     sine_ = on_device(turns.sine, device());
     rows_ = {.tokens = x[0] * x[1],
