@@ -5,7 +5,7 @@
 
 #include "core/config/config_text.h"
 #include "core/config/yaml_text.h"
-#include "trainer/builtin/input_paths.h"
+#include "trainer/setup/input_paths.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::programs {

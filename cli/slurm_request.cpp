@@ -15,7 +15,7 @@
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/sweep.h"
-#include "trainer/builtin/input_paths.h"
+#include "trainer/setup/input_paths.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::programs {

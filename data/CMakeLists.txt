@@ -49,7 +49,7 @@ lockstep_library(
     hdf5/hdf5_open.cpp
     schema/check_labels.cpp
     schema/class_labels.cpp
-    hdf5/globs.cpp
+    io/globs.cpp
     hdf5/hdf5_scales.cpp
     hdf5/hdf5_texts.cpp
     hdf5/hdf5_types.cpp

@@ -73,7 +73,7 @@ lockstep_library(
     builtin/stage_in.cpp
     setup/synchronisation.cpp
     setup/tune.cpp
-    builtin/weight_match.cpp
+    weights/weight_match.cpp
     step/step_reduction.cpp
     step/microbatches.cpp
     step/model_update.cpp
@@ -121,18 +121,18 @@ lockstep_library(
     run/training_loop.cpp
     run/no_sync_steps.cpp
     run/emergency_checkpoint.cpp
-    weights/transformers_folder.cpp
+    inference/transformers_folder.cpp
     inference/exported_model.cpp
-    builtin/weight_metadata.cpp
+    weights/weight_metadata.cpp
     weights/pickle.cpp
     weights/torch_file.cpp
     weights/torch_tensors.cpp
     weights/published_normalisation.cpp
-    builtin/input_paths.cpp
+    setup/input_paths.cpp
     run/refit_statistics.cpp
     setup/duration.cpp
   ALONE device/backends.cpp setup/batch_plan.cpp metric/rmse.cpp optim/adamw.cpp optim/lars.cpp optim/muon.cpp optim/onebit_adam.cpp optim/sgd.cpp setup/placement.cpp
-        builtin/example_images.cpp builtin/predictions.cpp builtin/weights.cpp
+        builtin/example_images.cpp inference/prediction_file.cpp weights/weights.cpp
   LINKS lockstep::comm lockstep::data lockstep::models
   PRIVATE_LINKS nlohmann_json::nlohmann_json ZLIB::ZLIB lockstep_hdf5)
 

@@ -4,9 +4,9 @@
 #include <cstring>
 
 #include "tests/cli/program_test.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::programs {
 namespace {

@@ -36,7 +36,7 @@ lockstep_test(
   comm_compress
   LABELS sanitize threads
   SOURCES compress/compress_bitmap_test.cpp compress/compress_codec_test.cpp compress/compress_conformance_test.cpp compress/compress_lab.cpp
-          compress/compress_laws_test.cpp compress/compress_momentum_test.cpp compress/compress_rig.cpp
+          compress/compress_laws_test.cpp compress/compress_momentum_test.cpp ../support/compress_rig.cpp
           compress/compress_select_test.cpp
   ALONE compress/compress_math_test.cpp
   ONE_THREAD compress/compress_codec_test.cpp
@@ -44,7 +44,7 @@ lockstep_test(
 lockstep_mpi_test(
   comm_compress_mpi
   RANKS 1 2 3 4
-  SOURCES ../support/mpi_main.cpp mpi/compress_mpi_test.cpp compress/compress_rig.cpp
+  SOURCES ../support/mpi_main.cpp mpi/compress_mpi_test.cpp ../support/compress_rig.cpp
   LINKS lockstep::comm)
 lockstep_test(
   comm_autotune

@@ -46,7 +46,7 @@ lockstep_test(
   LINKS lockstep::data)
 lockstep_test(
   data_codec_absent
-  SOURCES codec_absent_test.cpp ${PROJECT_SOURCE_DIR}/data/codec/no_jpeg.cpp
+  SOURCES no_codecs/codec_absent_test.cpp ${PROJECT_SOURCE_DIR}/data/codec/no_jpeg.cpp
           ${PROJECT_SOURCE_DIR}/data/codec/no_png.cpp ${PROJECT_SOURCE_DIR}/data/codec/no_tiff.cpp
           ${PROJECT_SOURCE_DIR}/data/codec/no_webp.cpp ${PROJECT_SOURCE_DIR}/data/codec/no_bmp.cpp
   LINKS lockstep::data)

@@ -52,7 +52,7 @@ lockstep_test(models_onnx LABELS sanitize SOURCES ${onnx_sources} LINKS ${onnx_l
 target_compile_definitions(test_models_onnx PRIVATE LOCKSTEP_ONNX_BACKEND="reference")
 
 # What one operation of a backend is held to, for every backend.
-set(op_case_sources op_cases.cpp op_cases_convolution.cpp op_cases_image.cpp op_cases_loss.cpp op_cases_sequence.cpp twin.cpp)
+set(op_case_sources ../support/ops/op_cases.cpp ../support/ops/op_cases_convolution.cpp ../support/ops/op_cases_image.cpp ../support/ops/op_cases_loss.cpp ../support/ops/op_cases_sequence.cpp ../support/ops/twin.cpp)
 
 # The operations on oneDNN against the reference. Not sanitized: oneDNN and OpenMP are not instrumented.
 if(dnnl_FOUND)
@@ -65,7 +65,7 @@ if(dnnl_FOUND)
             cpu/cpu_rows_test.cpp
             cpu/cpu_winograd_test.cpp
             cpu/cpu_wide_loss_test.cpp
-            train_once.cpp
+            ../support/ops/train_once.cpp
             ${op_case_sources}
     ALONE cpu/cpu_models_test.cpp
     LINKS lockstep::models)

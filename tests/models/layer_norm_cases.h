@@ -2,7 +2,7 @@
 // around the norm.
 #pragma once
 
-#include "twin.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 

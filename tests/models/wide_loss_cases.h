@@ -1,7 +1,7 @@
 // Softmax cross-entropy over thousands of classes.
 #pragma once
 
-#include "twin.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 

@@ -18,7 +18,7 @@
 #include "tools/bench/bench_rig.h"
 #include "tools/doctor/gpus.h"
 #include "trainer/builtin/generated_data.h"
-#include "trainer/builtin/input_paths.h"
+#include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/run_plan.h"

@@ -12,12 +12,12 @@
 #include "core/random.h"
 #include "core/system/log.h"
 #include "data/text/tokenizer.h"
-#include "trainer/builtin/predictions.h"
 #include "trainer/builtin/saved_schema.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/inference/next_token_model.h"
+#include "trainer/inference/prediction_file.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 

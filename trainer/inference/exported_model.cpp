@@ -11,12 +11,12 @@
 #include "data/text/tokenizer.h"
 #include "models/zoo/model.h"
 #include "trainer/builtin/saved_schema.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/inference/transformers_folder.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
-#include "trainer/weights/transformers_folder.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -2,9 +2,9 @@
 
 #include <algorithm>
 
-#include "trainer/builtin/weights.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 

@@ -7,12 +7,12 @@
 #include "data/text/text_reader.h"
 #include "data/text/tokenizer.h"
 #include "trainer/builtin/examples.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/inference/evaluation_run.h"
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_writer.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 

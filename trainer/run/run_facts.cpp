@@ -1,8 +1,8 @@
 #include "trainer/run/run_facts.h"
 
 #include "comm/device_transport.h"
-#include "trainer/builtin/input_paths.h"
 #include "trainer/run/training.h"
+#include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 

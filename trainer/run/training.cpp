@@ -7,7 +7,6 @@
 #include "trainer/builtin/data_weights.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/stage_in.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/report/progress.h"
 #include "trainer/run/diagnose.h"
@@ -21,6 +20,7 @@
 #include "trainer/setup/run_plan.h"
 #include "trainer/setup/synchronisation.h"
 #include "trainer/setup/tune.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 

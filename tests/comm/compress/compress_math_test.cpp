@@ -11,9 +11,9 @@
 #include "comm/compress/trial.h"
 #include "comm/worlds.h"
 #include "tests/comm/compress/compress_lab.h"
-#include "tests/comm/compress/compress_rig.h"
 #include "tests/comm/sums.h"
 #include "tests/core/backwards_padded.h"
+#include "tests/support/compress_rig.h"
 
 namespace lockstep::comm::compress {
 namespace {

@@ -3,7 +3,7 @@ lockstep_mpi_test(
   comm_device
   RANKS 1 2
   LABELS gpu
-  SOURCES ../../support/mpi_main.cpp autotune_device_test.cpp device_transport_test.cpp peer_test.cpp
+  SOURCES ../../support/mpi_main.cpp mpi/autotune_device_test.cpp mpi/device_transport_test.cpp mpi/peer_test.cpp
   LINKS lockstep::comm)
 
 # Compression: the codecs alone, and whole exchanges.
@@ -16,14 +16,14 @@ lockstep_mpi_test(
   comm_compress_device
   RANKS 1 2
   LABELS gpu
-  SOURCES ../../support/mpi_main.cpp ../compress/compress_rig.cpp compress_exchange_test.cpp
+  SOURCES ../../support/mpi_main.cpp ../../support/compress_rig.cpp mpi/compress_exchange_test.cpp
   LINKS lockstep::comm)
 
 # Without NCCL's library: the tests bring their own.
 lockstep_test(
   comm_nccl_watch
   LABELS gpu
-  SOURCES communicator_test.cpp fake_nccl.cpp watch_test.cpp ${PROJECT_SOURCE_DIR}/comm/nccl/communicator.cpp
+  SOURCES fake_nccl/communicator_test.cpp fake_nccl/fake_nccl.cpp fake_nccl/watch_test.cpp ${PROJECT_SOURCE_DIR}/comm/nccl/communicator.cpp
           ${PROJECT_SOURCE_DIR}/comm/nccl/family.cpp ${PROJECT_SOURCE_DIR}/comm/nccl/watch.cpp
           ${PROJECT_SOURCE_DIR}/comm/transport/report.cpp
   LINKS lockstep::core)

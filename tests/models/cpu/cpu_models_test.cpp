@@ -6,7 +6,7 @@
 #include <cmath>
 
 #include "tests/models/needs_cpu_backend.h"
-#include "tests/models/train_once.h"
+#include "tests/support/ops/train_once.h"
 
 namespace lockstep::models {
 namespace {

@@ -5,7 +5,7 @@
 
 #include "core/error.h"
 #include "tests/models/needs_cpu_backend.h"
-#include "tests/models/twin.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 namespace {

@@ -3,7 +3,7 @@
 // This file holds the promises and the refusals; the cases lie in op_cases_*.cpp.
 #include "core/error.h"
 #include "tests/models/needs_cpu_backend.h"
-#include "tests/models/op_cases.h"
+#include "tests/support/ops/op_cases.h"
 
 namespace lockstep::models::testing {
 

@@ -3,7 +3,7 @@
 
 #include "core/cpu_dispatch.h"
 #include "models/ops/cpu/convolution/winograd_loops.h"
-#include "tests/models/twin.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 namespace {

@@ -12,6 +12,6 @@ lockstep_test(
           ops_test.cpp
           speed_test.cpp
           wide_loss_test.cpp
-          ../train_once.cpp
+          ../../support/ops/train_once.cpp
   LINKS lockstep::models)
 target_include_directories(test_models_cuda PRIVATE ${CMAKE_CURRENT_SOURCE_DIR}/..)

@@ -1,7 +1,7 @@
 // Attention with dropout in 16 bits where its masks are drawn in turns, a few samples at a time, beside f32's
 // products, which draw where they are used.
 #include "gpu.h"
-#include "tests/models/twin.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 namespace {

@@ -7,11 +7,11 @@
 #include <cstring>
 
 #include "../model_cases.h"
-#include "../twin.h"
 #include "core/cuda/cuda.h"
 #include "core/cuda/on_device.h"
 #include "core/random.h"
 #include "gpu.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 namespace {

@@ -1,8 +1,8 @@
 // A small GPT-2 with heads that cuDNN's fused attention takes and a vocabulary that is padded, in every
 // precision against the reference in double; and the same bits again.
 #include "../model_cases.h"
-#include "../twin.h"
 #include "gpu.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 namespace {

@@ -11,10 +11,10 @@
 #include "core/random.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 namespace {

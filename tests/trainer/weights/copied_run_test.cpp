@@ -8,9 +8,9 @@
 
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/files/run_lock.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -4,8 +4,8 @@
 
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/weights/weights_subject.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/weights/safetensors.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 namespace {

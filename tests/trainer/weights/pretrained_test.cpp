@@ -9,9 +9,9 @@
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/weights/weights_subject.h"
 #include "trainer/builtin/saved_schema.h"
-#include "trainer/builtin/weight_match.h"
 #include "trainer/setup/parts.h"
 #include "trainer/weights/published_normalisation.h"
+#include "trainer/weights/weight_match.h"
 
 namespace lockstep::trainer {
 namespace {

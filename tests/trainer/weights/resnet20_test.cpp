@@ -15,7 +15,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "models/graph/executor.h"
 #include "tests/models/model_support.h"
-#include "trainer/builtin/weights.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -6,7 +6,7 @@
 
 #include "tests/support/scratch_directory.h"
 #include "tests/trainer/weights/weights_subject.h"
-#include "trainer/builtin/weights.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 namespace {

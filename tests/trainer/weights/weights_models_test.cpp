@@ -11,9 +11,9 @@
 
 #include "models/zoo/model.h"
 #include "tests/trainer/weights/weights_subject.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 namespace {

@@ -1,5 +1,5 @@
 // Weights by name into and out of models: round trips through files, foreign names, and precise refusals.
-#include "trainer/builtin/weights.h"
+#include "trainer/weights/weights.h"
 
 #include <gtest/gtest.h>
 

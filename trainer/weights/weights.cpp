@@ -1,5 +1,5 @@
 // What becomes of a file's tensors once they are matched to slots: taken, drawn anew, or refused.
-#include "trainer/builtin/weights.h"
+#include "trainer/weights/weights.h"
 
 #include <spdlog/fmt/fmt.h>
 
@@ -10,10 +10,10 @@
 #include <utility>
 
 #include "core/error.h"
-#include "trainer/builtin/weight_match.h"
-#include "trainer/builtin/weight_metadata.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/weights/safetensors.h"
+#include "trainer/weights/weight_match.h"
+#include "trainer/weights/weight_metadata.h"
 
 namespace lockstep::trainer {
 namespace {

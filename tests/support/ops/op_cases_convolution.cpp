@@ -1,5 +1,5 @@
 // Cases of convolutions, plain and transposed, at channel counts around the blocks of libraries.
-#include "op_cases.h"
+#include "tests/support/ops/op_cases.h"
 
 namespace lockstep::models::testing {
 namespace {

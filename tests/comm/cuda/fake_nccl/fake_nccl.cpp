@@ -1,4 +1,4 @@
-#include "tests/comm/cuda/fake_nccl.h"
+#include "tests/comm/cuda/fake_nccl/fake_nccl.h"
 
 using lockstep::comm::fake_nccl;
 

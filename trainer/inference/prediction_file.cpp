@@ -1,6 +1,6 @@
 // Ranks evaluate neighbouring ranges of microbatches. In round k rank 0 takes the k-th one of every rank;
 // which samples those are follows from the share, so nothing but the numbers themselves is sent.
-#include "trainer/builtin/predictions.h"
+#include "trainer/inference/prediction_file.h"
 
 #include <algorithm>
 #include <filesystem>

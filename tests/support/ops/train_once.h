@@ -7,7 +7,7 @@
 #include <string_view>
 #include <vector>
 
-#include "model_cases.h"
+#include "tests/models/model_cases.h"
 
 namespace lockstep::models {
 

@@ -1,4 +1,4 @@
-#include "op_cases.h"
+#include "tests/support/ops/op_cases.h"
 
 namespace lockstep::models::testing {
 

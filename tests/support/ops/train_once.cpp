@@ -1,4 +1,4 @@
-#include "train_once.h"
+#include "tests/support/ops/train_once.h"
 
 #include <gtest/gtest.h>
 

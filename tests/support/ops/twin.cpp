@@ -1,4 +1,4 @@
-#include "twin.h"
+#include "tests/support/ops/twin.h"
 
 #include <gtest/gtest.h>
 

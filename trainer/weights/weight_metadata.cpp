@@ -1,4 +1,4 @@
-#include "trainer/builtin/weight_metadata.h"
+#include "trainer/weights/weight_metadata.h"
 
 #include <spdlog/fmt/fmt.h>
 

@@ -9,7 +9,7 @@
 #include <thread>
 
 #include "core/error.h"
-#include "tests/comm/cuda/fake_nccl.h"
+#include "tests/comm/cuda/fake_nccl/fake_nccl.h"
 
 namespace lockstep::comm {
 namespace {

@@ -1,4 +1,4 @@
-#include "trainer/builtin/weight_match.h"
+#include "trainer/weights/weight_match.h"
 
 #include <spdlog/fmt/fmt.h>
 

@@ -3,7 +3,7 @@
 #include <gtest/gtest.h>
 
 #include "data/codec/codec.h"
-#include "data_files.h"
+#include "tests/data/data_files.h"
 
 namespace lockstep::data {
 namespace {

@@ -5,8 +5,8 @@
 #include <vector>
 
 #include "models/zoo/model.h"
-#include "trainer/builtin/weights.h"
 #include "trainer/weights/weight_file.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 

@@ -3,8 +3,8 @@
 #include <cmath>
 
 #include "comm/device_transport.h"
-#include "tests/comm/compress/compress_rig.h"
 #include "tests/comm/cuda/twins.h"
+#include "tests/support/compress_rig.h"
 #include "tests/support/mpi_main.h"
 
 namespace lockstep::comm::compress {

@@ -4,7 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "core/error.h"
-#include "tests/comm/cuda/fake_nccl.h"
+#include "tests/comm/cuda/fake_nccl/fake_nccl.h"
 
 namespace lockstep::comm {
 namespace {

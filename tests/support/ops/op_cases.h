@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "twin.h"
+#include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing {
 

@@ -1,4 +1,4 @@
-#include "trainer/builtin/input_paths.h"
+#include "trainer/setup/input_paths.h"
 
 #include <algorithm>
 #include <cstdlib>

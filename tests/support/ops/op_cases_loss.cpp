@@ -1,5 +1,5 @@
 // Cases of losses.
-#include "op_cases.h"
+#include "tests/support/ops/op_cases.h"
 
 namespace lockstep::models::testing {
 

@@ -1,4 +1,4 @@
-#include "trainer/weights/transformers_folder.h"
+#include "trainer/inference/transformers_folder.h"
 
 #include <spdlog/fmt/fmt.h>
 

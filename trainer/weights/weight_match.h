@@ -4,8 +4,8 @@
 #include <string>
 #include <vector>
 
-#include "trainer/builtin/weights.h"
 #include "trainer/weights/weight_names.h"
+#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 

@@ -35,7 +35,7 @@ struct WeightOptions {
 /// the file was adapted. Throws Fault::checkpoint with the tensor's name and both shapes, leaving the store
 /// unchanged, if a tensor is missing, unexpected or of the wrong shape (unless `options` allow it), not
 /// floating-point, or stored twice with different values; also if config.json describes a different model
-/// (trainer/builtin/weight_metadata.h). Blocking: no stream may use the store.
+/// (trainer/weights/weight_metadata.h). Blocking: no stream may use the store.
 std::vector<std::string> assign_weights(const WeightFile& file, const models::Model& model,
                                         ParameterStore& store, const WeightOptions& options = {});
 std::vector<std::string> assign_weights(const NamedTensors& tensors, const std::string& origin,
