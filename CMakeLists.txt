@@ -1,28 +1,29 @@
-# Lockstep: MPI-native distributed data-parallel training. One target per folder; links go down only
-# (core <- comm, data, models <- trainer <- lockstep; core <- slurm <- lockstep); tests/layering checks the includes.
+# Lockstep: MPI-native distributed data-parallel training. One library per top-level directory; links point down only
+# (core <- comm, data, models <- trainer <- tools <- cli; core <- slurm <- cli). tests/project/layering.sh checks the includes.
 cmake_minimum_required(VERSION 3.25)
-project(lockstep VERSION 0.1.0 LANGUAGES C CXX)
+project(lockstep VERSION 0.3.0 LANGUAGES C CXX)
 
 if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release CACHE STRING "Build type" FORCE)
 endif()
 
 option(LOCKSTEP_TESTS "Build the tests" ON)
-# Half the time of compiling them; without these a compiler sees that each source includes what it uses.
-option(LOCKSTEP_JOIN_LIBRARY "Compile several sources of a room at once" OFF)
-option(LOCKSTEP_JOIN_TESTS "Compile several sources of a test program at once" OFF)
+# With these off, the compiler checks that each source includes what it uses, and takes several times as long.
+option(LOCKSTEP_JOIN_LIBRARY "Unity build of the libraries, with precompiled headers" OFF)
+option(LOCKSTEP_JOIN_TESTS "Unity build of the tests, with a precompiled header" OFF)
 option(LOCKSTEP_BENCH "Build the micro-benchmarks (needs Google Benchmark)" OFF)
-option(LOCKSTEP_CUDA "Build the CUDA folders" OFF)
+option(LOCKSTEP_CUDA "Build the CUDA backend" OFF)
 option(LOCKSTEP_EMULATED_GPU "With LOCKSTEP_CUDA: run its tests on a GPU that the host emulates" OFF)
 option(LOCKSTEP_ONEDNN "Build the CPU ops on oneDNN" ON)
 option(LOCKSTEP_WERROR "Treat warnings as errors" OFF)
 option(LOCKSTEP_COVERAGE "Instrument for gcov" OFF)
-option(LOCKSTEP_TIDY "Run clang-tidy beside the compiler" OFF)
+option(LOCKSTEP_TIDY "Run clang-tidy during compilation" OFF)
 set(LOCKSTEP_SANITIZE "" CACHE STRING "Sanitizer: empty, address (with undefined) or thread")
 
 list(APPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cmake")
-include(LockstepCompile)       # lockstep_library(), warnings, sanitizers
+include(LockstepCompile)       # warnings, sanitizers
 include(LockstepDependencies)  # find_package of everything, with a clear message for what is missing
+include(LockstepLibrary)       # lockstep_library()
 if(LOCKSTEP_CUDA AND LOCKSTEP_EMULATED_GPU)
   include(LockstepEmulatedGpu)
 elseif(LOCKSTEP_CUDA)
@@ -35,8 +36,7 @@ add_subdirectory(data)
 add_subdirectory(models)
 add_subdirectory(slurm)
 add_subdirectory(trainer)
-add_subdirectory(tools/doctor)
-add_subdirectory(tools/scaling)
+add_subdirectory(tools)
 add_subdirectory(cli)
 include(LockstepInstall)  # what is installed and packaged
 

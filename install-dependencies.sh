@@ -9,7 +9,7 @@ packages=(
   liblzf-dev libzstd-dev hdf5-filter-plugin hdf5-filter-plugin-blosc-serial
   libhdf5-dev libdnnl-dev ocl-icd-opencl-dev
   libcxxopts-dev libspdlog-dev libyaml-cpp-dev nlohmann-json3-dev
-  libpcre2-dev zlib1g-dev liblzma-dev libzstd-dev libzip-dev
+  libpcre2-dev zlib1g-dev liblzma-dev libzip-dev
   libjpeg-dev libpng-dev libtiff-dev libwebp-dev libstb-dev
   libgtest-dev iproute2
 )

@@ -143,7 +143,7 @@ def print_table(name, recipe, folder, seeds):
     found = {label: {seed: run for seed in seeds if (run := done(folder / label / f"seed-{seed}"))}
              for label in labels}
     print(f"\n{name}: {' '.join(recipe['settings'])}\n")
-    print(f"| compressor | {recipe['unit']} | standard deviation | against exact | seeds | wire bytes a step | ms a step |")
+    print(f"| compressor | {recipe['unit']} | standard deviation | vs. uncompressed | seeds | wire bytes per step | ms per step |")
     print("|---|---|---|---|---|---|---|")
     for label in labels:
         if found[label]:
@@ -154,18 +154,18 @@ def print_table(name, recipe, folder, seeds):
 def parse():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--program", type=pathlib.Path, default=ROOT / "build/release/lockstep")
-    parser.add_argument("--folder", type=pathlib.Path, required=True, help="of the runs")
-    parser.add_argument("--fashion", type=pathlib.Path, help="data of the CNN; without it the CNN is left out")
-    parser.add_argument("--text", type=pathlib.Path, help="data of the GPT; without it the GPT is left out")
+    parser.add_argument("--folder", type=pathlib.Path, required=True, help="directory for the runs")
+    parser.add_argument("--fashion", type=pathlib.Path, help="dataset of the CNN; without it the CNN is skipped")
+    parser.add_argument("--text", type=pathlib.Path, help="dataset of the GPT; without it the GPT is skipped")
     parser.add_argument("--cnn-steps", type=int, default=600)
     parser.add_argument("--gpt-steps", type=int, default=1000)
     parser.add_argument("--ranks", type=int, default=4)
-    parser.add_argument("--seeds", type=int, default=5, help="seeds 1 to this")
-    parser.add_argument("--jobs", type=int, default=1, help="runs at a time, each on as many cores as it has ranks")
-    parser.add_argument("--only", nargs="+", help="compressors")
-    parser.add_argument("--label", help="folder of a trial with --set, instead of the compressor's name")
+    parser.add_argument("--seeds", type=int, default=5, help="number of seeds")
+    parser.add_argument("--jobs", type=int, default=1, help="concurrent runs, with one core per rank")
+    parser.add_argument("--only", nargs="+", help="run only these compressors")
+    parser.add_argument("--label", help="directory name of a trial with --set, instead of the compressor's name")
     parser.add_argument("--set", nargs="+", default=[], metavar="KEY=VALUE", help="settings of a trial; needs --label")
-    parser.add_argument("--table", action="store_true", help="train nothing")
+    parser.add_argument("--table", action="store_true", help="only print the table of existing runs")
     arguments = parser.parse_args()
     if arguments.set and not (arguments.label and arguments.only and len(arguments.only) == 1):
         parser.error("--set needs --label, and --only with one compressor")

@@ -94,7 +94,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--program", required=True)
     parser.add_argument("--data", required=True)
-    parser.add_argument("--mbit", type=int, nargs="+", default=[25, 50, 100], help="of the links; 0: not limited")
+    parser.add_argument("--mbit", type=int, nargs="+", default=[25, 50, 100], help="link bandwidths in Mbit/s; 0: unlimited")
     words = parser.parse_args()
     os.environ.update(OMPI_ALLOW_RUN_AS_ROOT="1", OMPI_ALLOW_RUN_AS_ROOT_CONFIRM="1", OMP_NUM_THREADS="1")
     errors = []

@@ -156,7 +156,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=pathlib.Path, help="the lockstep program")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies all sizes")
-    parser.add_argument("--only", nargs="+", choices=IMPORTS, default=list(IMPORTS), help="these imports alone")
+    parser.add_argument("--only", nargs="+", choices=IMPORTS, default=list(IMPORTS), help="run only these imports")
     parser.add_argument("--make", choices=IMPORTS, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.make:

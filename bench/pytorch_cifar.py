@@ -196,7 +196,7 @@ def main() -> None:
         print(f"{'warm-up' if run == 0 else run}: accuracy {found[-1]:.4f} in {seconds[-1]:.2f} s", flush=True)
     found, seconds = found[1:], seconds[1:]
     spread = statistics.stdev(found) if words.runs > 1 else 0
-    print(f"accuracy {statistics.fmean(found):.4f} (deviation {spread:.4f}) in {statistics.fmean(seconds):.3f} s "
+    print(f"accuracy {statistics.fmean(found):.4f} (std {spread:.4f}) in {statistics.fmean(seconds):.3f} s "
           f"({min(seconds):.3f} to {max(seconds):.3f})")
 
 

@@ -64,7 +64,7 @@ def main() -> None:
     parser.add_argument("data")
     parser.add_argument("--accuracy", type=float, default=0.92)
     parser.add_argument("--every", type=int, default=468, help="steps between evaluations")
-    parser.add_argument("--compile", action="store_true", help="by torch.compile")
+    parser.add_argument("--compile", action="store_true", help="use torch.compile")
     words = parser.parse_args()
     dist.init_process_group("gloo")
     rank, ranks = dist.get_rank(), dist.get_world_size()

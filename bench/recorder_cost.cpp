@@ -13,9 +13,9 @@
 
 #include "comm/flight_records.h"
 #include "comm/worlds.h"
+#include "trainer/builtin/config_schema.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/report/run_log.h"
-#include "trainer/run/training.h"
-#include "trainer/setup/schema.h"
 
 namespace {
 

@@ -24,9 +24,9 @@ RULES = {
 }
 # What is slow: nothing; rank 1, by 1 to 3 times; a rank drawn in every step, by twice.
 SLOW = {
-    "none is slow": [],
-    "one rank, 1 to 3 times as long": ["debug.straggler_rank=1", "debug.straggler_jitter=1"],
-    "by turns, twice as long": ["debug.straggler_rank=-2"],
+    "no straggler": [],
+    "fixed straggler, 1x to 3x step time": ["debug.straggler_rank=1", "debug.straggler_jitter=1"],
+    "rotating straggler, 2x step time": ["debug.straggler_rank=-2"],
 }
 
 
@@ -47,7 +47,7 @@ def main() -> None:
     """Rules by turns, so that a drift of the machine meets all."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--program", required=True)
-    parser.add_argument("--folder", required=True, help="for runs; must be empty")
+    parser.add_argument("--folder", required=True, help="directory for the runs; must be empty")
     parser.add_argument("--repeat", type=int, default=2)
     parser.add_argument("data", help="Fashion-MNIST as Lockstep imports it")
     words = parser.parse_args()

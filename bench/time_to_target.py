@@ -150,7 +150,7 @@ class Study:
             median = statistics.median(good) if len(good) == len(steps) else None
             rows.append((rule, step_ms, good, len(steps), median and median * step_ms / 1e3))
         bulk = next(row[4] for row in rows if row[0] == "`bulk`")
-        text = "| rule | a step (ms) | steps to the target | time (s) | `bulk` takes |\n|---|---|---|---|---|\n"
+        text = "| rule | step time (ms) | steps to the target | time (s) | `bulk` takes |\n|---|---|---|---|---|\n"
         for rule, step_ms, good, tried, seconds in sorted(rows, key=lambda row: row[4] or float("inf")):
             span = f"{good[0]:.0f} to {good[-1]:.0f}" if len(good) == tried else f"reached by {len(good)} of {tried}"
             ratio = f"{bulk / seconds:.1f} times as long" if bulk and seconds else "-"
@@ -162,11 +162,11 @@ def main() -> None:
     """Measures what is missing, then prints a table for each recipe."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--program", required=True, type=os.path.abspath)
-    parser.add_argument("--folder", required=True, help="for runs and results")
+    parser.add_argument("--folder", required=True, help="directory for runs and results")
     parser.add_argument("--seeds", type=int, default=3)
-    parser.add_argument("--threads", type=int, default=1, help="of a rank, where one training runs alone")
-    parser.add_argument("--device", choices=["cpu", "cuda"], default="cpu", help="of whole trainings")
-    parser.add_argument("--jobs", type=int, default=1, help="whole trainings at once")
+    parser.add_argument("--threads", type=int, default=1, help="threads per rank when only one run is active")
+    parser.add_argument("--device", choices=["cpu", "cuda"], default="cpu", help="device of the full training runs")
+    parser.add_argument("--jobs", type=int, default=1, help="concurrent full training runs")
     parser.add_argument("data", nargs="+", metavar="RECIPE=FILE", help=", ".join(RECIPES))
     words = parser.parse_args()
     words.data = {name: os.path.abspath(file) for name, file in (pair.split("=", 1) for pair in words.data)}

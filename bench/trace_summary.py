@@ -55,7 +55,7 @@ def summarise(spans):
     kernels = [(b, e) for name, track, b, e in spans if track == "compute" and name not in ("wait for sums", "feed")]
     buckets = [(b, e) for name, _, b, e in spans if name.startswith("bucket")]
     both = length(kernels) + length(buckets) - length(kernels + buckets)
-    return kinds, {"kernels": length(kernels), "communication": length(buckets), "beside kernels": both,
+    return kinds, {"kernels": length(kernels), "communication": length(buckets), "overlapped with kernels": both,
                    "compute waits": kinds.get("wait for sums", 0.0)}
 
 
@@ -73,7 +73,7 @@ def medians(path):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("trace", type=pathlib.Path)
-    parser.add_argument("--beside", type=pathlib.Path, help="trace of one rank with as many samples a rank")
+    parser.add_argument("--beside", type=pathlib.Path, help="single-rank baseline trace with the same batch size per rank")
     arguments = parser.parse_args()
     kinds, totals, steps = medians(arguments.trace)
     other = medians(arguments.beside) if arguments.beside else None

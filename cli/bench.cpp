@@ -20,10 +20,11 @@
 #include "models/zoo/model.h"
 #include "tools/bench/bench_averaging.h"
 #include "tools/bench/bench_step.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/graph_replica.h"
 #include "trainer/optim/optimizer.h"
 #include "trainer/optim/parameter_rates.h"
-#include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::programs {
@@ -204,11 +205,10 @@ int bench_step(Context& context) {
     std::printf("%s\n", made.c_str());
   const auto dataset = trainer::open_dataset(config);
   const trainer::BatchPlan plan = trainer::plan_of(config, *dataset, 0, 1);
-  const trainer::ReplicaOptions options =
-      trainer::replica_options(config, trainer::lone_device(config), plan.microbatch, true);
-  const auto model = models::models().create(options.model, options.model_settings);
+  const models::ModuleOptions options =
+      trainer::module_options(config, trainer::lone_device(config), plan.microbatch, true);
   const data::LoaderSpec samples = data::describe_samples(*dataset, config.section("data"), true);
-  const models::Graph graph = trainer::graph_of(*model, samples, options);
+  const models::Graph graph = trainer::graph_of(config, samples, options);
   const auto backend = models::make_backend(options.backend, options.backend_options);
   const models::StepBench bench = models::bench_step(graph, *backend,
                                                      {.compute = options.backend_options.compute,

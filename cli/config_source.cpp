@@ -5,8 +5,8 @@
 
 #include "core/config/config_text.h"
 #include "core/config/yaml_text.h"
+#include "trainer/builtin/config_schema.h"
 #include "trainer/setup/input_paths.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::programs {
 

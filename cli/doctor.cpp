@@ -15,7 +15,7 @@
 #include "tools/doctor/process.h"
 #include "tools/doctor/report.h"
 #include "tools/doctor/watchdog.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
 namespace lockstep::programs {
 

@@ -5,8 +5,8 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/trained_model.h"
+#include "trainer/builtin/config_schema.h"
 #include "trainer/inference/exported_model.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::programs {
 
@@ -34,7 +34,7 @@ cxxopts::Options export_usage() {
 }
 
 /// The config that names the checkpoint's model.
-std::string config_of(const std::string& checkpoint) {
+std::string checkpoint_config(const std::string& checkpoint) {
   std::error_code unknown;
   const std::string config = find_run_config(checkpoint);
   if (!config.empty()) return config;
@@ -61,10 +61,14 @@ bool may_mean_folder(const Config& config, const std::string& format, const std:
 int run_export(Context& context) {
   const auto words = parse_words(export_usage(), context);
   if (!words || !context.works_alone()) return 0;
+  if (words->count("checkpoint") == 0 || words->count("out") == 0)
+    throw Error(Fault::config,
+                words->count("checkpoint") == 0 ? "no checkpoint given" : "no output path given",
+                "run `lockstep export CHECKPOINT OUT`, such as `lockstep export runs/a model.safetensors`");
   const std::string checkpoint = path_word(*words, "checkpoint");
   const std::string out = path_word(*words, "out");
   const std::string named = path_word(*words, "config");
-  const std::string config_file = named.empty() ? config_of(checkpoint) : named;
+  const std::string config_file = named.empty() ? checkpoint_config(checkpoint) : named;
   const auto format = (*words)["format"].as<std::string>();
   const Config config = Config::load(config_file, {}, trainer::config_schema());
   const std::size_t tensors =

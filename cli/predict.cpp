@@ -7,10 +7,10 @@
 #include "core/error.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/prediction_run.h"
 #include "trainer/inference/prediction_writer.h"
-#include "trainer/setup/parts.h"
 
 namespace lockstep::programs {
 

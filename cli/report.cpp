@@ -14,6 +14,7 @@
 #include "tools/report/runs_page.h"
 #include "tools/report/runs_text.h"
 #include "tools/scaling/findings.h"
+#include "tools/scaling/study_page.h"
 
 namespace lockstep::programs {
 
@@ -122,11 +123,11 @@ void write_page(const std::string& output, const std::string& page) {
 }
 
 /// A page, and what the terminal is told of it.
-struct Report {
+struct RenderedReport {
   std::string page, summary = {};
 };
 
-Report report_of(const std::vector<std::string>& directories, bool compares) {
+RenderedReport report_of(const std::vector<std::string>& directories, bool compares) {
   if (compares) return {page_of_comparison(directories)};
   const auto study = std::ranges::find_if(
       directories, [](const std::string& directory) { return fs::exists(directory + "/scaling.json"); });
@@ -154,7 +155,7 @@ int run_report(Context& context) {
     output =
         directories.size() == 1 ? (fs::path(directories.front()) / "report.html").string() : "report.html";
   data::check_extension(output, "a report as HTML", {".html", ".htm"});
-  const Report report = report_of(directories, words->count("compare") > 0);
+  const RenderedReport report = report_of(directories, words->count("compare") > 0);
   write_page(output, report.page);
   std::printf("%swrote %s\n", report.summary.c_str(), output.c_str());
   return 0;

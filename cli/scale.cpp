@@ -21,13 +21,14 @@
 #include "tools/scaling/findings.h"
 #include "tools/scaling/forecast_text.h"
 #include "tools/scaling/machine.h"
+#include "tools/scaling/study_page.h"
 #include "tools/scaling/tables.h"
+#include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/metric/target.h"
 #include "trainer/setup/compression.h"
-#include "trainer/setup/run_plan.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::programs {
 
@@ -63,7 +64,7 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
       possible.push_back(settings);
     } catch (const Error& error) {
       refusal = error;
-      notes.push_back("Left out " + scaling::settings_text(settings) + ": " + error.what() + ".");
+      notes.push_back("Skipped " + scaling::settings_text(settings) + ": " + error.what() + ".");
     }
   }
   if (possible.empty() && refusal) throw Error(*refusal);
@@ -190,7 +191,7 @@ void describe(const Config& config, const std::string& name, const Rounds& round
   const int most = std::ranges::max_element(study.points, {}, &Point::ranks)->ranks;
   if (rounds.local_only && most > cores)
     study.add_note("Up to " + std::to_string(most) + " ranks shared " + std::to_string(cores) +
-                   " cores: beyond the cores a study shows no speed-up.");
+                   " cores: expect no speed-up with more ranks than cores.");
 }
 
 int stopped_by(const std::string& signal) {

@@ -4,7 +4,7 @@
 
 #include "cli/config_file.h"
 #include "slurm/shell_text.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
 namespace lockstep::programs {
 

@@ -17,10 +17,10 @@
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
 #include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/run/resume.h"
 #include "trainer/setup/input_paths.h"
-#include "trainer/setup/run_plan.h"
 #include "trainer/weights/weight_file.h"
 
 namespace lockstep::programs {

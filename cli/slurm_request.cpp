@@ -15,8 +15,8 @@
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/sweep.h"
+#include "trainer/builtin/config_schema.h"
 #include "trainer/setup/input_paths.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::programs {
 namespace {

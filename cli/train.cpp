@@ -12,6 +12,7 @@
 #include "core/system/log.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/metric/target.h"
 #include "trainer/report/sinks.h"
@@ -20,11 +21,9 @@
 #include "trainer/run/resume.h"
 #include "trainer/run/signals.h"
 #include "trainer/run/time_limit.h"
-#include "trainer/run/training.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "trainer/setup/run_plan.h"
 
 namespace lockstep::programs {
 
@@ -161,7 +160,8 @@ int train(comm::World& world, const Config& config, const cxxopts::ParseResult& 
   if (options.resume) options.run_directory = claim_existing(control, path_word(words, "run-dir"), claim);
   const auto data_opened = std::chrono::system_clock::now();
   // A run that is refused leaves no directory.
-  const auto run = trainer::prepare_run(config, world, options.run_directory);
+  const auto run =
+      trainer::prepare_run(config, world, trainer::builtin_workload(config), options.run_directory);
   if (!options.run_directory.empty() && nothing_left(control, options.run_directory, config, run->plan()))
     return 0;
   options.run_directory = agree_on_directory(control, config, words, claim);

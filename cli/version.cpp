@@ -5,7 +5,7 @@
 #include "comm/device_transport.h"
 #include "comm/worlds.h"
 #include "core/device/backends.h"
-#include "data/import/info.h"
+#include "data/hdf5/hdf5_file.h"
 #include "models/ops/cpu/backend.h"
 #include "models/versions.h"
 

@@ -19,12 +19,19 @@ target_compile_options(
             -Wno-missing-field-initializers
             -ffp-contract=off
             # Nobody reads errno after sqrt, and setting it keeps loops from becoming vector code.
-            -fno-math-errno>)
+            -fno-math-errno
+            # Likewise the floating-point exception flags. Neither option changes a result.
+            -fno-trapping-math
+            # Otherwise our copies of inline functions replace those within libstdc++.
+            -fvisibility-inlines-hidden
+            # Some dependencies add it, and a precompiled header is valid only with the same setting.
+            -pthread>)
+# By default g++ starts collecting garbage at 128 MiB, which costs an eighth of the compile time.
+target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=786432>)
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 13)
   # g++ 12 mistakes inlined std::string assignments for overlapping copies (GCC bug 105329).
   target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Wno-restrict>)
 endif()
-target_compile_definitions(lockstep_compile INTERFACE LOCKSTEP_VERSION="${PROJECT_VERSION}")
 if(LOCKSTEP_WERROR)
   target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Werror>)
 endif()
@@ -62,34 +69,3 @@ if(LOCKSTEP_TIDY)
   find_program(LOCKSTEP_CLANG_TIDY clang-tidy REQUIRED)
   set(CMAKE_CXX_CLANG_TIDY "${LOCKSTEP_CLANG_TIDY}")
 endif()
-
-# What most of the library's files include, read once a folder in sanitized builds. The other presets see that each file includes
-# what it uses.
-set(LOCKSTEP_COMMON_HEADERS <algorithm> <array> <chrono> <cmath> <cstdint> <filesystem> <fstream> <functional> <map> <memory> <mutex>
-                            <optional> <span> <string> <vector> <spdlog/fmt/fmt.h>)
-function(lockstep_precompile_headers target)
-  if(LOCKSTEP_SANITIZE)
-    target_precompile_headers(${target} PRIVATE ${LOCKSTEP_COMMON_HEADERS})
-    # A compiler cache reads what it is given with the precompiled header named in it.
-    target_compile_options(${target} PRIVATE $<$<AND:$<COMPILE_LANGUAGE:CXX>,$<CXX_COMPILER_ID:GNU>>:-fpch-preprocess>)
-  endif()
-endfunction()
-
-# lockstep_join_sources(target 8 c.cpp ...): compiles the target's sources eight at once, but for those given: they have own names (a
-# part's kSettings, a helper) that others have too.
-function(lockstep_join_sources target batch)
-  set_source_files_properties(${ARGN} PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
-  set_target_properties(${target} PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE ${batch})
-endfunction()
-
-# lockstep_library(core SOURCES a.cpp b.cpp [ALONE c.cpp] LINKS lockstep_core ...): the one target of a folder.
-function(lockstep_library room)
-  cmake_parse_arguments(arg "" "" "SOURCES;LINKS;PRIVATE_LINKS;ALONE" ${ARGN})
-  add_library(lockstep_${room} STATIC ${arg_SOURCES} ${arg_ALONE})
-  add_library(lockstep::${room} ALIAS lockstep_${room})
-  target_link_libraries(lockstep_${room} PUBLIC lockstep_compile ${arg_LINKS} PRIVATE ${arg_PRIVATE_LINKS})
-  lockstep_precompile_headers(lockstep_${room})
-  if(LOCKSTEP_JOIN_LIBRARY)
-    lockstep_join_sources(lockstep_${room} 8 ${arg_ALONE})
-  endif()
-endfunction()

@@ -28,7 +28,8 @@ add_custom_target(lockstep_translated_headers DEPENDS ${headers})
 add_library(lockstep_kernel_compile INTERFACE)
 target_include_directories(lockstep_kernel_compile INTERFACE "${translated}" "${emulated_gpu}/include" "${emulated_gpu}")
 target_include_directories(lockstep_kernel_compile SYSTEM INTERFACE ${CUDAToolkit_INCLUDE_DIRS})
-target_compile_options(lockstep_kernel_compile INTERFACE -include "${emulated_gpu}/kernel.h" -Wno-unknown-pragmas -Wno-unused -Wno-pedantic -Wno-maybe-uninitialized -fno-strict-aliasing)
+target_compile_options(lockstep_kernel_compile INTERFACE -include "${emulated_gpu}/kernel.h" -Wno-unknown-pragmas -Wno-unused -Wno-pedantic -Wno-maybe-uninitialized -Wno-uninitialized -Wno-array-bounds -Wno-sign-compare
+                                                         -fno-strict-aliasing)
 
 add_library(lockstep_emulated_gpu STATIC ${emulated_gpu}/block.cpp ${emulated_gpu}/libraries.cpp ${emulated_gpu}/runtime.cpp)
 target_link_libraries(lockstep_emulated_gpu PUBLIC lockstep_kernel_compile lockstep_compile Boost::context)
@@ -41,7 +42,7 @@ target_link_libraries(lockstep_cuda_runtime INTERFACE $<LINK_ONLY:lockstep_emula
 # As in LockstepCuda, without what libraries.cpp stands for.
 function(lockstep_cuda_folder room folder)
   cmake_parse_arguments(arg "" "" "SOURCES;LINKS" ${ARGN})
-  list(FILTER arg_SOURCES EXCLUDE REGEX "^(product|product_tune|attention_plan|convolution_cudnn|convolution_graph|cudnn_handle|versions)\\.cpp$")
+  list(FILTER arg_SOURCES EXCLUDE REGEX "(^|/)(product|product_tune|attention_plan|convolution_cudnn|convolution_graph|cudnn_handle|versions)\\.cpp$")
   list(FILTER arg_LINKS EXCLUDE REGEX "^(CUDA|cuDNN)::")
   file(RELATIVE_PATH here "${PROJECT_SOURCE_DIR}" "${CMAKE_CURRENT_SOURCE_DIR}")
   set(sources ${arg_SOURCES})

@@ -1,94 +1,76 @@
-# How tests are compiled and registered.
+# How tests are compiled and registered: one GoogleTest program per directory, one CTest test per suite.
 
-# What is tested is optimised and checked in its own target; the tests themselves only cost time to compile. Under AddressSanitizer,
-# whether each pointer they follow is null, aligned and of the right class, and whether their own locals still live, is left out.
-add_library(lockstep_test_compile INTERFACE)
-target_compile_options(lockstep_test_compile INTERFACE -O0)
+# Test code is not optimised: it takes longer to compile than to run. For the same reason AddressSanitizer builds omit some checks of the
+# tests' own pointers and locals. The libraries under test keep all of them.
+set(test_options -O0)
 if(LOCKSTEP_SANITIZE STREQUAL "address")
-  target_compile_options(lockstep_test_compile INTERFACE -fno-sanitize=null,alignment,vptr -fno-sanitize-address-use-after-scope)
+  list(APPEND test_options -fno-sanitize=null,alignment,vptr,pointer-overflow,object-size,nonnull-attribute -fno-sanitize-address-use-after-scope)
 endif()
+set(CMAKE_POSITION_INDEPENDENT_CODE OFF) # so that programs and libraries can share one precompiled header
+lockstep_profile(test OPTIONS ${test_options} LINKS GTest::gtest nlohmann_json::nlohmann_json HEADERS <random> <gtest/gtest.h> <nlohmann/json.hpp>)
+target_compile_definitions(
+  lockstep_test_options
+  INTERFACE LOCKSTEP_SOURCE="${PROJECT_SOURCE_DIR}"
+            LOCKSTEP_SHARED_DATA="${PROJECT_SOURCE_DIR}/../shared/data"
+            LOCKSTEP_MPIEXEC="${MPIEXEC_EXECUTABLE}"
+            LOCKSTEP_TEST_CPU=$<BOOL:${dnnl_FOUND}>
+            LOCKSTEP_TEST_SANITIZED=$<BOOL:${LOCKSTEP_SANITIZE}>
+            LOCKSTEP_TEST_DEVICE="$<IF:$<BOOL:${dnnl_FOUND}>,cpu,reference>")
 
-# One precompiled header for all test programs, in the builds that join sources.
-if(LOCKSTEP_JOIN_TESTS)
-  add_executable(lockstep_test_headers ${PROJECT_SOURCE_DIR}/tests/support/sanitizers.cpp)
-  target_link_libraries(lockstep_test_headers PRIVATE lockstep_compile lockstep_test_compile spdlog::spdlog GTest::gtest GTest::gtest_main)
-  target_precompile_headers(lockstep_test_headers PRIVATE ${LOCKSTEP_COMMON_HEADERS} <gtest/gtest.h>)
-  target_compile_options(lockstep_test_compile INTERFACE $<$<CXX_COMPILER_ID:GNU>:-fpch-preprocess> -Wno-error=invalid-pch)
-endif()
-
-# Makes `gpu_tests` build the program when its labels say so, and gives it CUDA's headers.
-function(lockstep_count_gpu_test name labels)
-  if("gpu" IN_LIST labels)
-    add_dependencies(gpu_tests test_${name})
-    target_link_libraries(test_${name} PRIVATE lockstep_cuda_runtime)
+# Makes target `group` build `program`.
+function(lockstep_add_to_group group program)
+  if(NOT TARGET ${group})
+    add_custom_target(${group})
   endif()
+  add_dependencies(${group} ${program})
 endfunction()
 
-# lockstep_test(name SOURCES a_test.cpp LINKS lockstep::core [LABELS sanitize] [ALONE b_test.cpp] [ONE_THREAD a_test.cpp]): one
-# GoogleTest program; ctest sees its cases.
-# Label `sanitize` puts it into the asan preset, `threads` into tsan's; label `gpu` keeps it out of every preset but cuda's (its cases skip
-# themselves where there is no GPU).
-# Sources whose tests start no thread show ThreadSanitizer nothing: listed under ONE_THREAD, they are not in its program.
+# lockstep_test(name [THREADS ...] [SOURCES ...] [UNSANITIZED ...] LINKS ... [LABELS gpu] [RANKS 1 2]): the program test_<name>.
+#   THREADS      run under ThreadSanitizer and AddressSanitizer
+#   SOURCES      single-threaded: run under AddressSanitizer
+#   UNSANITIZED  run under neither: they need MPI, oneDNN or a GPU, or take too long
+#   RANKS        the whole program runs under mpirun, once for each number of ranks
+# Targets sanitize_tests and thread_tests build the sanitized programs, sanitize_tests_comm and so on those of one top-level directory.
 function(lockstep_test name)
-  cmake_parse_arguments(arg "" "" "SOURCES;LINKS;LABELS;ALONE;ONE_THREAD" ${ARGN})
-  if(LOCKSTEP_SANITIZE STREQUAL "thread" AND arg_ONE_THREAD)
-    list(REMOVE_ITEM arg_SOURCES ${arg_ONE_THREAD})
-    list(REMOVE_ITEM arg_ALONE ${arg_ONE_THREAD})
+  cmake_parse_arguments(arg "" "" "THREADS;SOURCES;UNSANITIZED;LINKS;LABELS;RANKS" ${ARGN})
+  set(sources ${arg_THREADS} ${arg_SOURCES} ${arg_UNSANITIZED})
+  string(REGEX MATCH "^[a-z]+" layer ${name})
+  set(groups)
+  if(LOCKSTEP_SANITIZE STREQUAL "thread" AND arg_THREADS)
+    set(sources ${arg_THREADS})
+    set(groups thread_tests thread_tests_${layer})
+    list(APPEND arg_LABELS threads)
+  elseif(LOCKSTEP_SANITIZE STREQUAL "address" AND (arg_THREADS OR arg_SOURCES))
+    set(sources ${arg_THREADS} ${arg_SOURCES})
+    set(groups sanitize_tests sanitize_tests_${layer})
+    list(APPEND arg_LABELS sanitize)
+  elseif("gpu" IN_LIST arg_LABELS)
+    set(groups gpu_tests)
+    list(APPEND arg_LINKS lockstep_cuda_runtime)
   endif()
-  add_executable(test_${name} ${arg_SOURCES} ${arg_ALONE} ${PROJECT_SOURCE_DIR}/tests/support/sanitizers.cpp)
-  target_link_libraries(test_${name} PRIVATE ${arg_LINKS} GTest::gtest GTest::gtest_main lockstep_test_compile)
-  target_compile_definitions(test_${name} PRIVATE LOCKSTEP_SHARED_DATA="${PROJECT_SOURCE_DIR}/../shared/data")
-  if("sanitize" IN_LIST arg_LABELS)
-    add_dependencies(sanitize_tests test_${name})
-  endif()
-  if("threads" IN_LIST arg_LABELS)
-    add_dependencies(thread_tests test_${name})
-  endif()
-  lockstep_count_gpu_test(${name} "${arg_LABELS}")
-  if(LOCKSTEP_JOIN_TESTS)
-    lockstep_join_sources(test_${name} 12 ${arg_ALONE})
-    target_precompile_headers(test_${name} REUSE_FROM lockstep_test_headers)
-  endif()
-  lockstep_register_cases(test_${name} "${arg_LABELS}")
-endfunction()
 
-# ctest sees every case of the program; under a sanitizer, whose processes start slowly, shares of it.
-function(lockstep_register_cases program labels)
-  if(LOCKSTEP_SANITIZE)
-    lockstep_register_shares(${program} "${labels}")
+  add_executable(test_${name} ${sources})
+  lockstep_use_profile(test_${name} test ${LOCKSTEP_JOIN_TESTS})
+  target_link_libraries(test_${name} PRIVATE ${arg_LINKS} lockstep_sanitizer_defaults)
+  # The linker keeps the first copy of each template instance, which should be an optimised one.
+  target_link_options(test_${name} PRIVATE "LINKER:--whole-archive,$<TARGET_FILE:lockstep_core>,--no-whole-archive")
+  foreach(group IN LISTS groups)
+    lockstep_add_to_group(${group} test_${name})
+  endforeach()
+
+  if(arg_RANKS)
+    target_link_libraries(test_${name} PRIVATE lockstep_mpi_main)
+    foreach(ranks IN LISTS arg_RANKS)
+      add_test(NAME mpi.${name}.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --oversubscribe --bind-to none -n ${ranks} $<TARGET_FILE:test_${name}>)
+      lockstep_mpi_properties(mpi.${name}.${ranks} ${ranks} ${arg_LABELS})
+    endforeach()
     return()
   endif()
-  # gtest_discover_tests takes a list apart and would keep one label of several. Joined they are found alike: ctest searches.
-  # An empty list would make a label of the next word.
-  string(JOIN "," joined ${labels})
-  set(properties TIMEOUT 600)
-  if(joined)
-    list(APPEND properties LABELS "${joined}")
-  endif()
-  gtest_discover_tests(${program} DISCOVERY_TIMEOUT 60 PROPERTIES ${properties})
-endfunction()
-
-# A share is every fourth case, in one process, so that several cores are busy to the end. It counts as skipped when each of its cases
-# was and none failed, nor a sanitizer at exit: nothing may follow GoogleTest's list.
-function(lockstep_register_shares program labels)
-  # Under every optimizer the same threads run: ThreadSanitizer sees adamw's rows of a table.
-  set(filter)
-  if(LOCKSTEP_SANITIZE STREQUAL "thread")
-    set(filter ";GTEST_FILTER=-*/lamb:*/lars:*/muon:*/sgd")
-  endif()
-  set(shares 4)
-  math(EXPR last "${shares} - 1")
-  foreach(share RANGE ${last})
-    set(test ${program}.share_${share}_of_${shares})
-    add_test(NAME ${test} COMMAND ${program})
-    set_tests_properties(
-      ${test}
-      PROPERTIES LABELS "${labels}"
-                 TIMEOUT 1200
-                 ENVIRONMENT "GTEST_TOTAL_SHARDS=${shares};GTEST_SHARD_INDEX=${share}${filter}"
-                 SKIP_REGULAR_EXPRESSION
-                 "\\[  PASSED  \\] 0 tests.\n\\[  SKIPPED \\] [0-9]+ tests?, listed below:\n(\\[  SKIPPED \\] [^\n]*\n)+$")
-  endforeach()
+  target_link_libraries(test_${name} PRIVATE GTest::gtest_main)
+  set(script "${CMAKE_CURRENT_BINARY_DIR}/test_${name}_suites.cmake")
+  file(GENERATE OUTPUT "${script}" CONTENT "include([[${PROJECT_SOURCE_DIR}/cmake/LockstepSuites.cmake]])
+lockstep_add_suites(${name} [[$<TARGET_FILE:test_${name}>]] [[${arg_LABELS}]])\n")
+  set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES "${script}")
 endfunction()
 
 # What mpirun is told in a test; it gets a directory of its own, for those that start and end at once would take a common one from
@@ -103,22 +85,4 @@ function(lockstep_mpi_properties test ranks)
       ENVIRONMENT
       "OMPI_ALLOW_RUN_AS_ROOT=1;OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1;OMPI_MCA_mpi_yield_when_idle=1;OMPI_MCA_pml=ob1;OMPI_MCA_btl=^tcp,ofi,openib,uct;OMP_NUM_THREADS=1;OMPI_MCA_orte_tmpdir_base=${CMAKE_CURRENT_BINARY_DIR}/${test}"
   )
-endfunction()
-
-# lockstep_mpi_test(name RANKS 1 2 3 4 SOURCES ... LINKS ...): one program, run whole under mpirun once per rank count. Its main
-# must initialise MPI (tests/support/mpi_main.cpp).
-function(lockstep_mpi_test name)
-  cmake_parse_arguments(arg "" "" "SOURCES;LINKS;LABELS;RANKS;ALONE" ${ARGN})
-  add_executable(test_${name} ${arg_SOURCES} ${arg_ALONE})
-  target_link_libraries(test_${name} PRIVATE ${arg_LINKS} GTest::gtest lockstep_test_compile)
-  if(LOCKSTEP_JOIN_TESTS)
-    lockstep_join_sources(test_${name} 12 ${arg_ALONE})
-    target_precompile_headers(test_${name} REUSE_FROM lockstep_test_headers)
-  endif()
-  lockstep_count_gpu_test(${name} "${arg_LABELS}")
-  foreach(ranks IN LISTS arg_RANKS)
-    add_test(NAME mpi.${name}.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --oversubscribe --bind-to none -n ${ranks}
-                                               $<TARGET_FILE:test_${name}>)
-    lockstep_mpi_properties(mpi.${name}.${ranks} ${ranks} ${arg_LABELS})
-  endforeach()
 endfunction()

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 made_in=$(sed -n 's/^CMAKE_HOME_DIRECTORY:INTERNAL=//p' "build/$1/CMakeCache.txt" 2>/dev/null || true)
 fresh=()
 if [ -n "$made_in" ] && [ "$(realpath -m "$made_in")" != "$(realpath .)" ]; then
-  echo "build/$1 was configured in $made_in: configuring it anew for this folder"
+  echo "build/$1 was configured in $made_in: reconfiguring it for this directory"
   fresh=(--fresh)
 fi
 exec cmake "${fresh[@]}" --preset "$@"

@@ -39,9 +39,6 @@ inline constexpr std::size_t kMaxJsonValues = 4'000'000;
 
 /// Parses `text`. Returns a discarded value (which has no JSON type) if it is invalid or exceeds the limits.
 template <class Json = nlohmann::json>
-[[nodiscard]] Json parse_json(std::string_view text) {
-  if (!json_within_limits(text)) return Json(Json::value_t::discarded);
-  return Json::parse(text, nullptr, false);
-}
+[[nodiscard]] Json parse_json(std::string_view text);
 
 }  // namespace lockstep

@@ -26,7 +26,7 @@ struct TensorSpec {
   std::string name;
   Dtype dtype = Dtype::f32;
   Shape shape;
-  bool missing = false;                        ///< some elements may be missing (data/schema/missing.h)
+  bool missing = false;                        ///< some elements may be missing (data/elements.h)
   std::string units = {}, standard_name = {};  ///< "K", "air_temperature", as the file states them
   std::shared_ptr<const Grid> grid = {};       ///< coordinates (data/grid.h); null if there are none
   [[nodiscard]] std::size_t bytes() const { return static_cast<std::size_t>(shape.count()) * size_of(dtype); }

@@ -9,9 +9,26 @@
 #include <string>
 #include <vector>
 
-#include "data/loader/loader.h"
-
 namespace lockstep::data {
+
+/// A rank's part of every step: microbatches [first, first + count) of the `per_step` global ones.
+struct Shard {
+  std::int64_t first = 0;
+  std::int64_t count = 1;
+  std::int64_t per_step = 1;
+  int rank = 0;  ///< who takes it, of how many: only files pinned to ranks need to know
+  int ranks = 1;
+};
+/// Contiguous, as even as possible (the first ranks take one more). Throws Fault::config when there are more
+/// ranks than microbatches.
+[[nodiscard]] Shard shard_of(int rank, int ranks, std::int64_t microbatches_per_step);
+
+/// What becomes of the samples of an epoch that do not fill a step: `drop` them (the next epoch reshuffles),
+/// or `wrap`: the step takes the missing ones from the start of the same epoch's order.
+enum class Tail : std::uint8_t { drop, wrap };
+
+/// Steps of an epoch of `samples` when each takes `per_step` of them.
+[[nodiscard]] std::int64_t steps_of(std::int64_t samples, std::int64_t per_step, Tail tail);
 
 /// A permutation of [0, size).
 class EpochOrder {

@@ -66,7 +66,7 @@ std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys) {
     const std::size_t equals = key.find('=');
     if (equals == std::string::npos || equals == 0 || equals + 1 == key.size())
       throw Error(Fault::config, "the sweep '" + excerpt(key) + "' has no values",
-                  "use --array KEY=VALUE,VALUE,...");
+                  "write the sweep as KEY=VALUE,VALUE,...");
     std::vector<SweepTask> longer;
     for (const SweepTask& task : tasks) {
       for (const std::string& value : values_of(key.substr(equals + 1))) {

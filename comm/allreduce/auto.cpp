@@ -6,7 +6,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kAutoSettings[] = {
     {"schedule", SettingType::text, "",
      "all-reduce algorithm to use while tuning only the rest, e.g. \"ring:segment=65536\"; empty: autotune"},
     {"bucket_mib", SettingType::real, "0", "fixed gradient bucket size in MiB; 0: autotune", "[0,inf)"},
@@ -34,6 +34,6 @@ class Unchosen final : public Schedule {
 
 std::unique_ptr<Schedule> make_auto(const Options&) { return std::make_unique<Unchosen>(); }
 
-std::span<const Setting> auto_settings() noexcept { return kSettings; }
+std::span<const Setting> auto_settings() noexcept { return kAutoSettings; }
 
 }  // namespace lockstep::comm

@@ -7,7 +7,7 @@ namespace lockstep::comm {
 namespace {
 
 /// What is left after `halvings`; the lower half is the longer one when odd.
-Range part_of(unsigned halves, int halvings, std::int64_t count) {
+Range butterfly_part(unsigned halves, int halvings, std::int64_t count) {
   Range range{0, count};
   for (int step = 0; step < halvings; ++step)
     range = chunk_of(range, 2, static_cast<int>(halves >> step) & 1);
@@ -25,8 +25,8 @@ struct Step {
   Step(const Pairing& pairing, const Fold& fold, int step, std::int64_t count)
       : partner(pairing.partner(fold.member, fold.members, step)),
         rank(fold.rank_of(partner)),
-        kept(part_of(pairing.halves(fold.member, fold.members), step + 1, count)),
-        given(part_of(pairing.halves(partner, fold.members), step + 1, count)),
+        kept(butterfly_part(pairing.halves(fold.member, fold.members), step + 1, count)),
+        given(butterfly_part(pairing.halves(partner, fold.members), step + 1, count)),
         lower(partner < fold.member) {}
   [[nodiscard]] Round halving() const {
     Round round;

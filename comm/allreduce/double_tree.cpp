@@ -12,7 +12,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kDoubleTreeSettings[] = {
     {"segment", SettingType::integer, "0",
      "pipeline segment size in elements: smaller segments fill the pipeline sooner, larger ones need fewer "
      "messages; 0: eight segments per tree level",
@@ -149,6 +149,6 @@ std::unique_ptr<Schedule> make_double_tree(const Options& options) {
   return std::make_unique<DoubleTree>(options.integer("segment"));
 }
 
-std::span<const Setting> double_tree_settings() noexcept { return kSettings; }
+std::span<const Setting> double_tree_settings() noexcept { return kDoubleTreeSettings; }
 
 }  // namespace lockstep::comm

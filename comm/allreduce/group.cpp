@@ -7,7 +7,7 @@
 
 namespace lockstep::comm {
 
-void append(Plan& whole, const Plan& part, const Phase& phase) {
+void append(Plan& whole, const Plan& part, const GroupPhase& phase) {
   const auto moved = [&](Range range) { return Range{range.first + phase.offset, range.count}; };
   const auto rank = [&](int place) { return phase.ranks[static_cast<std::size_t>(place)]; };
   for (std::int64_t at = phase.from; at < phase.to; ++at) {

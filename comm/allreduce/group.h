@@ -8,14 +8,14 @@
 namespace lockstep::comm {
 
 /// Where a phase runs: its rank i is `ranks[i]`, its element 0 is element `offset`.
-struct Phase {
+struct GroupPhase {
   std::vector<int> ranks;
   std::int64_t offset = 0;
   std::int64_t from = 0;  ///< its rounds [from, to); those it does not have are rests
   std::int64_t to = 0;
 };
 /// Adds the rounds of `part`, which needs no workspace, to `whole`.
-void append(Plan& whole, const Plan& part, const Phase& phase);
+void append(Plan& whole, const Plan& part, const GroupPhase& phase);
 
 /// Ranks that share the work on an array of `count` elements: the first `owners` of them own a chunk each.
 struct Sharing {

@@ -9,7 +9,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kPeerSettings[] = {
     {"one_shot", SettingType::integer, "65536",
      "use one-shot all-reduce, which saves a barrier, when a rank reads at most this many elements from "
      "other ranks",
@@ -50,6 +50,6 @@ std::unique_ptr<Schedule> make_peer(const Options& options) {
                                          .blocks = static_cast<int>(options.integer("blocks"))});
 }
 
-std::span<const Setting> peer_settings() noexcept { return kSettings; }
+std::span<const Setting> peer_settings() noexcept { return kPeerSettings; }
 
 }  // namespace lockstep::comm

@@ -11,7 +11,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kRingSettings[] = {
     {"segment", SettingType::integer, "0",
      "segment size in elements sent per round; 0: the entire chunk. Smaller segments are reduced in the CPU "
      "cache, but each adds a round",
@@ -126,6 +126,6 @@ std::unique_ptr<Schedule> make_ring(const Options& options) {
   return std::make_unique<Ring>(options.integer("segment"));
 }
 
-std::span<const Setting> ring_settings() noexcept { return kSettings; }
+std::span<const Setting> ring_settings() noexcept { return kRingSettings; }
 
 }  // namespace lockstep::comm

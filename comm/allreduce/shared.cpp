@@ -9,7 +9,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kSharedSettings[] = {
     {"one_shot", SettingType::integer, "8192",
      "use one-shot all-reduce, which saves a barrier, when a rank reads at most this many elements from "
      "other ranks",
@@ -50,6 +50,6 @@ std::unique_ptr<Schedule> make_shared_plans(std::int64_t one_shot) {
   return std::make_unique<Shared>(one_shot);
 }
 
-std::span<const Setting> shared_memory_settings() noexcept { return kSettings; }
+std::span<const Setting> shared_memory_settings() noexcept { return kSharedSettings; }
 
 }  // namespace lockstep::comm

@@ -32,7 +32,7 @@ class OneShot final : public Schedule {
   bool layout_invariant() const noexcept override { return true; }
 };
 
-class TwoShot final : public Schedule {
+class TwoShotSchedule final : public Schedule {
  public:
   Plan plan(int rank, const Topology& topology, std::int64_t count) const override {
     return two_shot_plan(rank, topology.ranks(), count);
@@ -110,6 +110,6 @@ Cost two_shot_cost(int rank, int ranks, std::int64_t count) {
 }
 
 std::unique_ptr<Schedule> make_one_shot(const Options&) { return std::make_unique<OneShot>(); }
-std::unique_ptr<Schedule> make_two_shot(const Options&) { return std::make_unique<TwoShot>(); }
+std::unique_ptr<Schedule> make_two_shot(const Options&) { return std::make_unique<TwoShotSchedule>(); }
 
 }  // namespace lockstep::comm

@@ -12,15 +12,15 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kTorus2dSettings[] = {
     {"width", SettingType::integer, "0",
      "ranks per grid row; 0: the largest divisor of the rank count that does not exceed its square root",
      "[0,inf)"},
 };
 
 /// A rank's place in the grid.
-struct Grid {
-  Grid(int rank, int ranks, int wanted) : width(wanted) {
+struct TorusGrid {
+  TorusGrid(int rank, int ranks, int wanted) : width(wanted) {
     if (width == 0) {
       for (int each = 1; each * each <= ranks; ++each) width = ranks % each == 0 ? each : width;
     }
@@ -76,7 +76,7 @@ class Torus final : public Schedule {
   explicit Torus(std::int64_t width) : width_(static_cast<int>(width)) {}
 
   Plan plan(int rank, const Topology& topology, std::int64_t count) const override {
-    const Grid grid(rank, topology.ranks(), width_);
+    const TorusGrid grid(rank, topology.ranks(), width_);
     Plan whole;
     if (count == 0) return whole;
     const Plan along_row = ring_plan(grid.column, grid.width, count, 0);
@@ -91,7 +91,7 @@ class Torus final : public Schedule {
 
   bool tell_round(const Topology& topology, std::int64_t count, std::int64_t index,
                   WholeRound& round) const override {
-    const Grid grid(0, topology.ranks(), width_);
+    const TorusGrid grid(0, topology.ranks(), width_);
     const int step = static_cast<int>(index), along_rows = grid.width - 1,
               along_columns = 2 * (grid.height - 1);
     round.clear(topology.ranks());
@@ -107,7 +107,7 @@ class Torus final : public Schedule {
   }
 
   Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {
-    const Grid grid(rank, topology.ranks(), width_);
+    const TorusGrid grid(rank, topology.ranks(), width_);
     if (count == 0) return {};
     const Cost row = ring_cost(grid.column, grid.width, count, 0);
     const Cost column = ring_cost(grid.row, grid.height, grid.owned(count).count, 0);
@@ -128,6 +128,6 @@ std::unique_ptr<Schedule> make_torus2d(const Options& options) {
   return std::make_unique<Torus>(options.integer("width"));
 }
 
-std::span<const Setting> torus2d_settings() noexcept { return kSettings; }
+std::span<const Setting> torus2d_settings() noexcept { return kTorus2dSettings; }
 
 }  // namespace lockstep::comm

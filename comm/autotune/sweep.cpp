@@ -19,7 +19,7 @@ constexpr int kTurns = 5;  // the least disturbed counts
 
 /// Where the numbers are taken. A GPU's links show their speed later than a host's, and its work is timed in
 /// a row because what is enqueued alone is timed with its launch.
-struct Grid {
+struct SweepGrid {
   std::vector<std::int64_t> swaps;  ///< bytes
   std::int64_t added = 0;           ///< elements
   int in_a_row = 1;
@@ -27,13 +27,13 @@ struct Grid {
   std::int64_t whole_factor = 2;
 };
 
-const Grid& grid_of(Device device) {
-  static const Grid kHost{{4, 4096, 65'536, 1 << 20}, 1 << 18, 1, 64 << 10, 4 << 20, 64};
-  static const Grid kGpu{{4, 65'536, 1 << 20, 16 << 20}, 4 << 20, 8, 64 << 10, 64 << 20, 32};
+const SweepGrid& sweep_grid(Device device) {
+  static const SweepGrid kHost{{4, 4096, 65'536, 1 << 20}, 1 << 18, 1, 64 << 10, 4 << 20, 64};
+  static const SweepGrid kGpu{{4, 65'536, 1 << 20, 16 << 20}, 4 << 20, 8, 64 << 10, 64 << 20, 32};
   return device.kind == DeviceKind::cpu ? kHost : kGpu;
 }
 
-std::unique_ptr<Transport> messages_of(World& world, const SweepOptions& options) {
+std::unique_ptr<Transport> sweep_messages(World& world, const SweepOptions& options) {
   const auto [name, settings] = part_called(transports(), options.transport);
   return transports().create(name, settings, world, {options.device, options.deadline_s});
 }
@@ -43,8 +43,8 @@ class Sweep {
  public:
   Sweep(World& world, const SweepOptions& options)
       : device_(options.device),
-        grid_(grid_of(device_)),
-        transport_(messages_of(world, options)),
+        grid_(sweep_grid(device_)),
+        transport_(sweep_messages(world, options)),
         topology_(transport_->topology()),
         control_(make_collectives(world.transport(options.deadline_s),
                                   schedules().create("recursive_doubling", Options()))),
@@ -108,7 +108,7 @@ class Sweep {
   }
 
   Device device_;
-  const Grid& grid_;
+  const SweepGrid& grid_;
   std::unique_ptr<Transport> transport_;
   Topology topology_;
   Control control_;
@@ -120,7 +120,7 @@ class Sweep {
 
 /// A line for each sum that runs no plan.
 std::map<std::string, Line> measure_whole(World& world, const SweepOptions& options) {
-  const Grid& grid = grid_of(options.device);
+  const SweepGrid& grid = sweep_grid(options.device);
   const AllreduceBench bench{.min_bytes = grid.whole_from,
                              .max_bytes = grid.whole_to,
                              .factor = grid.whole_factor,

@@ -10,7 +10,7 @@ struct DeviceRow {
   const Kernels* kernels;
   std::unique_ptr<Codec> (*make_codec)(const CodecSpec&);
 };
-constexpr DeviceRow kRows[] = {
+constexpr DeviceRow kKernelRows[] = {
     {DeviceKind::cpu, &cpu_compress_kernels, make_cpu_codec},
 #ifdef LOCKSTEP_WITH_CUDA
     {DeviceKind::cuda, &cuda_compress_kernels, make_cuda_codec},
@@ -18,7 +18,7 @@ constexpr DeviceRow kRows[] = {
 };
 
 const DeviceRow& row_of(Device device) {
-  for (const DeviceRow& row : kRows) {
+  for (const DeviceRow& row : kKernelRows) {
     if (row.kind == device.kind) return row;
   }
   throw Error(Fault::device, "gradients on " + name_of(device) + " cannot be compressed in this build",

@@ -42,8 +42,8 @@ class Dense final : public TwoShot {
   CodecSpec spec_;
 };
 
-std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context,
-                                 const CodecSpec& spec) {
+std::unique_ptr<Compressor> make_dense(const Options& options, const CompressorContext& context,
+                                       const CodecSpec& spec) {
   return std::make_unique<Dense>(options, context, spec);
 }
 
@@ -52,18 +52,18 @@ Rounding rounding_of(const Options& options) {
 }
 
 std::unique_ptr<Compressor> make_bf16(const Options& options, const CompressorContext& context) {
-  return make(options, context, {.kind = CodecKind::bf16});
+  return make_dense(options, context, {.kind = CodecKind::bf16});
 }
 std::unique_ptr<Compressor> make_fp16(const Options& options, const CompressorContext& context) {
-  return make(options, context, {.kind = CodecKind::fp16});
+  return make_dense(options, context, {.kind = CodecKind::fp16});
 }
 std::unique_ptr<Compressor> make_int8(const Options& options, const CompressorContext& context) {
-  return make(
+  return make_dense(
       options, context,
       {.kind = CodecKind::int8, .rounding = rounding_of(options), .rotate = options.boolean("rotate")});
 }
 std::unique_ptr<Compressor> make_int4(const Options& options, const CompressorContext& context) {
-  return make(
+  return make_dense(
       options, context,
       {.kind = CodecKind::int4, .rounding = rounding_of(options), .rotate = options.boolean("rotate")});
 }
@@ -71,13 +71,13 @@ std::unique_ptr<Compressor> make_qsgd(const Options& options, const CompressorCo
   const std::int64_t bits = options.integer("bits");
   if (bits != 4 && bits != 8)
     throw Error(Fault::config, options.where("bits") + " is " + std::to_string(bits), "set it to 4 or 8");
-  return make(options, context,
-              {.kind = bits == 8 ? CodecKind::int8 : CodecKind::int4,
-               .rounding = Rounding::stochastic,
-               .scale = BlockScale::length});
+  return make_dense(options, context,
+                    {.kind = bits == 8 ? CodecKind::int8 : CodecKind::int4,
+                     .rounding = Rounding::stochastic,
+                     .scale = BlockScale::length});
 }
 std::unique_ptr<Compressor> make_natural(const Options& options, const CompressorContext& context) {
-  return make(options, context, {.kind = CodecKind::natural, .rounding = Rounding::stochastic});
+  return make_dense(options, context, {.kind = CodecKind::natural, .rounding = Rounding::stochastic});
 }
 
 }  // namespace

@@ -16,7 +16,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kDgcSettings[] = {
     {"density", SettingType::real, "0.01", "fraction of each gradient tensor's elements that is sent",
      "(0,1]"},
     {"warmup_steps", SettingType::integer, "200",
@@ -106,16 +106,16 @@ class Dgc final : public Compressor {
   RevertibleState velocity_, waiting_;  ///< u, v
 };
 
-std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context) {
+std::unique_ptr<Compressor> make_dgc(const Options& options, const CompressorContext& context) {
   return std::make_unique<Dgc>(options, context);
 }
 
-bool fits(const CompressorContext& context) { return context.momentum.kind == MomentumKind::heavy_ball; }
+bool dgc_fits(const CompressorContext& context) { return context.momentum.kind == MomentumKind::heavy_ball; }
 
 }  // namespace
 
 const CompressorRegistry::Row kDgc{
-    "dgc", "Deep Gradient Compression: top-k of the accumulated momentum, with warm-up", kSettings, make,
-    fits};
+    "dgc", "Deep Gradient Compression: top-k of the accumulated momentum, with warm-up", kDgcSettings,
+    make_dgc, dgc_fits};
 
 }  // namespace lockstep::comm

@@ -9,7 +9,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kEfSignSettings[] = {
     {"feedback", SettingType::boolean, "true",
      "error feedback: carry the quantisation error over to the next step"},
     {"momentum", SettingType::boolean, "true",
@@ -24,7 +24,7 @@ class EfSign final : public TwoShot {
   bool bursts() const noexcept override { return feedback(); }
 };
 
-std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context) {
+std::unique_ptr<Compressor> make_ef_sign(const Options& options, const CompressorContext& context) {
   const bool feedback = options.boolean("feedback");
   if (feedback && options.boolean("momentum") && context.momentum.kind == MomentumKind::average)
     return std::make_unique<MomentSigns>(context, MomentSigns::Kind{MomentumKind::refreshed, Start::exact});
@@ -34,6 +34,7 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 }  // namespace
 
 const CompressorRegistry::Row kEfSign{
-    "ef_sign", "EF-SignSGD: one sign bit per value and the mean magnitude of each block", kSettings, make};
+    "ef_sign", "EF-SignSGD: one sign bit per value and the mean magnitude of each block", kEfSignSettings,
+    make_ef_sign};
 
 }  // namespace lockstep::comm

@@ -7,7 +7,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr std::int64_t kWireAlignment = 256;
+constexpr std::int64_t kMappedAlignment = 256;
 
 /// Where the group begins in the gradient array, when its slots lie there as in the packed array.
 std::optional<std::int64_t> run_of(const Group& group) {
@@ -37,7 +37,7 @@ MappedTwoShot::MappedTwoShot(const CompressorContext& context, const Codec& code
       ranks_(context.ranks),
       bucket_(context.group.bucket),
       first_(first) {
-  const auto room = [&](int owner) { return round_up(codec_.payload(chunk(owner).count), kWireAlignment); };
+  const auto room = [&](int owner) { return round_up(codec_.payload(chunk(owner).count), kMappedAlignment); };
   std::int64_t most = 0, all = 0;
   for (int owner = 0; owner < ranks_; ++owner) {
     most = std::max(most, room(owner));

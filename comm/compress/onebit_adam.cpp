@@ -7,15 +7,21 @@
 namespace lockstep::comm {
 namespace {
 
-std::unique_ptr<Compressor> make(const Options& /*options*/, const CompressorContext& context) {
+std::unique_ptr<Compressor> make_onebit_adam(const Options& /*options*/, const CompressorContext& context) {
   return std::make_unique<MomentSigns>(context, MomentSigns::Kind{MomentumKind::average, Start::measured});
 }
 
-bool fits(const CompressorContext& context) { return context.momentum.kind == MomentumKind::frozen; }
+bool onebit_adam_fits(const CompressorContext& context) {
+  return context.momentum.kind == MomentumKind::frozen;
+}
 
 }  // namespace
 
 const CompressorRegistry::Row kOneBitAdam{
-    "onebit_adam", "1-bit Adam: signs of the first moment; requires optimizer onebit_adam", {}, make, fits};
+    "onebit_adam",
+    "1-bit Adam: signs of the first moment; requires optimizer onebit_adam",
+    {},
+    make_onebit_adam,
+    onebit_adam_fits};
 
 }  // namespace lockstep::comm

@@ -16,7 +16,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kPowersgdSettings[] = {
     {"rank", SettingType::integer, "16", "rank of the low-rank approximation (columns per factor)", "[1,64]"},
     {"min_ratio", SettingType::real, "2",
      "minimum compression ratio; tensors that would shrink less are sent uncompressed", "[1,inf)"},
@@ -224,13 +224,14 @@ class PowerSgd final : public Compressor {
   FlatArray places_, matrices_;  ///< only where some slot is stored in another order
 };
 
-std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context) {
+std::unique_ptr<Compressor> make_powersgd(const Options& options, const CompressorContext& context) {
   return std::make_unique<PowerSgd>(options, context);
 }
 
 }  // namespace
 
-const CompressorRegistry::Row kPowerSgd{
-    "powersgd", "PowerSGD: low-rank approximation by warm-started power iteration", kSettings, make};
+const CompressorRegistry::Row kPowerSgd{"powersgd",
+                                        "PowerSGD: low-rank approximation by warm-started power iteration",
+                                        kPowersgdSettings, make_powersgd};
 
 }  // namespace lockstep::comm

@@ -12,9 +12,9 @@ namespace {
 
 // A grid for a whole slot is too coarse where rows differ in scale, as an embedding's do. The magnitudes of
 // blocks of 1024 cost (p - 1) / 256 bytes an element.
-constexpr std::int64_t kBlock = 1024;
+constexpr std::int64_t kSharedGridBlock = 1024;
 
-constexpr Setting kSettings[] = {
+constexpr Setting kSharedGridSettings[] = {
     {"bits", SettingType::integer, "8", "bits per transmitted value: 8 or 16", "[8,16]"},
     {"rounding", SettingType::text, "nearest",
      "rounding mode: round to nearest, or unbiased stochastic rounding", "nearest|stochastic"},
@@ -41,7 +41,7 @@ class SharedGrid final : public Compressor {
   SharedGrid(const Options& options, const CompressorContext& context)
       : Compressor(context, options.boolean("feedback")),
         grid_(grid_of(options, context.ranks)),
-        runs_(make_runs(blocks(context.group, kBlock))),
+        runs_(make_runs(blocks(context.group, kSharedGridBlock))),
         largest_(floats(static_cast<std::int64_t>(runs_->list.size()))),
         everyones_(floats(largest_.span.count * context.ranks)),
         codes_(make_array(context.device, Dtype::i32, context.group.count * grid_.bits / 32)) {}
@@ -73,7 +73,7 @@ class SharedGrid final : public Compressor {
   FlatArray everyones_, codes_;
 };
 
-std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context) {
+std::unique_ptr<Compressor> make_shared_grid(const Options& options, const CompressorContext& context) {
   return std::make_unique<SharedGrid>(options, context);
 }
 
@@ -82,6 +82,6 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 const CompressorRegistry::Row kSharedGrid{
     "shared_grid",
     "integer quantisation with a scale shared by all ranks; the result is independent of reduction order",
-    kSettings, make};
+    kSharedGridSettings, make_shared_grid};
 
 }  // namespace lockstep::comm

@@ -21,9 +21,9 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr std::int64_t kBlock = 1024;  // as ef_sign's
+constexpr std::int64_t kVoteBlock = 1024;  // as ef_sign's
 
-constexpr Setting kSettings[] = {
+constexpr Setting kSignVoteSettings[] = {
     {"magnitude", SettingType::text, "mean",
      "magnitude given to each voted sign: the mean magnitude of its block of 1024 values, or 1", "mean|unit"},
     {"momentum", SettingType::boolean, "true",
@@ -38,7 +38,7 @@ class SignVote final : public TwoShot {
                 make_codec({.kind = CodecKind::ternary}, context.device)),
         unit_(options.text("magnitude") == "unit"),
         kind_(options.boolean("momentum") ? context.momentum.kind : MomentumKind::none),
-        runs_(make_runs(blocks(context.group, kBlock))),
+        runs_(make_runs(blocks(context.group, kVoteBlock))),
         magnitudes_(floats(static_cast<std::int64_t>(runs_->list.size()))) {
     if (kind_ != MomentumKind::none)
       momentum_ = RevertibleState(context.accepted, Dtype::f32, context.group.count);
@@ -111,7 +111,7 @@ class SignVote final : public TwoShot {
   RevertibleState momentum_;  ///< u
 };
 
-std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context) {
+std::unique_ptr<Compressor> make_sign_vote(const Options& options, const CompressorContext& context) {
   return std::make_unique<SignVote>(options, context);
 }
 
@@ -119,6 +119,6 @@ std::unique_ptr<Compressor> make(const Options& options, const CompressorContext
 
 const CompressorRegistry::Row kSignVote{
     "sign_vote", "signSGD with majority vote: 1 bit per value for the votes, 2 bits for the result",
-    kSettings, make};
+    kSignVoteSettings, make_sign_vote};
 
 }  // namespace lockstep::comm

@@ -22,17 +22,17 @@ constexpr Setting density(const char* fallback) {
   return {"density", SettingType::real, fallback, "fraction of each gradient tensor's elements that is sent",
           "(0,1]"};
 }
-constexpr Setting kFeedback = {"feedback", SettingType::boolean, "true",
-                               "error feedback: carry the unsent residual over to the next step"};
-constexpr Setting kTopK[] = {density("0.1"), kFeedback};
+constexpr Setting kSparseFeedback = {"feedback", SettingType::boolean, "true",
+                                     "error feedback: carry the unsent residual over to the next step"};
+constexpr Setting kTopK[] = {density("0.1"), kSparseFeedback};
 constexpr Setting kSharedTopK[] = {density("0.4"),
-                                   kFeedback,
+                                   kSparseFeedback,
                                    {"filter", SettingType::real, "1",
                                     "weight of the new error in the error-feedback residual; below 1 it "
                                     "low-pass filters the noise of large-batch training",
                                     "(0,1]"}};
 constexpr Setting kRandomK[] = {density("0.5"),
-                                kFeedback,
+                                kSparseFeedback,
                                 {"adam_feedback", SettingType::boolean, "false",
                                  "use error feedback with optimizer adamw too; if false, adamw gets the sent "
                                  "values scaled by 1/density instead"}};
@@ -160,19 +160,20 @@ class RandomK final : public SharedIndices {
 };
 
 template <class Part>
-std::unique_ptr<Compressor> make(const Options& options, const CompressorContext& context) {
+std::unique_ptr<Compressor> make_topk(const Options& options, const CompressorContext& context) {
   return std::make_unique<Part>(options, context);
 }
 
 }  // namespace
 
 const CompressorRegistry::Row kTopKRow{
-    "topk", "top-k sparsification: each rank sends its largest values and their indices", kTopK, make<TopK>};
+    "topk", "top-k sparsification: each rank sends its largest values and their indices", kTopK,
+    make_topk<TopK>};
 const CompressorRegistry::Row kSharedTopKRow{
     "shared_topk",
     "top-k with indices chosen by one rank (ScaleCom): traffic does not grow with the number of ranks",
-    kSharedTopK, make<SharedTopK>};
+    kSharedTopK, make_topk<SharedTopK>};
 const CompressorRegistry::Row kRandomKRow{
-    "random_k", "random-k sparsification with the same indices on all ranks", kRandomK, make<RandomK>};
+    "random_k", "random-k sparsification with the same indices on all ranks", kRandomK, make_topk<RandomK>};
 
 }  // namespace lockstep::comm

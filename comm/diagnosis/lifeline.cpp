@@ -67,7 +67,7 @@ std::vector<std::uint32_t> ways(const Contact& own, const Contact& other) {
   return addresses;
 }
 
-sockaddr_in place_of(std::uint32_t address, std::uint16_t port) {
+sockaddr_in lifeline_place(std::uint32_t address, std::uint16_t port) {
   sockaddr_in place{};
   place.sin_family = AF_INET;
   place.sin_addr.s_addr = address;
@@ -83,7 +83,7 @@ Lifeline::Lifeline(bool alone) : listener_(open_socket()), wake_(eventfd(0, EFD_
   this_host().copy(contact_.host.data(), contact_.host.size() - 1);
   contact_.process = getpid();
   if (!alone) contact_.addresses = own_addresses();
-  sockaddr_in place = place_of(htonl(alone ? INADDR_LOOPBACK : INADDR_ANY), 0);
+  sockaddr_in place = lifeline_place(htonl(alone ? INADDR_LOOPBACK : INADDR_ANY), 0);
   socklen_t length = sizeof place;
   if (bind(listener_, reinterpret_cast<const sockaddr*>(&place), length) == 0 && listen(listener_, 8) == 0 &&
       getsockname(listener_, reinterpret_cast<sockaddr*>(&place), &length) == 0) {
@@ -145,7 +145,7 @@ void Lifeline::call_next() {
   const Contact& other = contacts_[static_cast<std::size_t>((rank_ + 1) % ranks())];
   if (other.port == 0) return;
   for (const std::uint32_t address : ways(contacts_[static_cast<std::size_t>(rank_)], other)) {
-    const sockaddr_in place = place_of(address, other.port);
+    const sockaddr_in place = lifeline_place(address, other.port);
     Link link{open_socket(), true, Stage::calling};
     if (connect(link.socket, reinterpret_cast<const sockaddr*>(&place), sizeof place) == 0 ||
         errno == EINPROGRESS) {

@@ -54,7 +54,7 @@ std::string line_of(const Call& call, const WallClock& clock) {
 }
 
 std::mutex directory_mutex;
-std::string directory;  // NOLINT(cert-err58-cpp): an empty string does not throw
+std::string record_directory;  // NOLINT(cert-err58-cpp): an empty string does not throw
 std::atomic<bool> recording{true};
 
 }  // namespace
@@ -126,12 +126,12 @@ std::string record_text(int rank, const std::vector<Call>& calls, const std::vec
 
 void enable_flight_records(const std::string& folder) {
   const std::lock_guard lock(directory_mutex);
-  directory = folder + "/flight-records";
+  record_directory = folder + "/flight-records";
 }
 
 std::string flight_records_directory() {
   const std::lock_guard lock(directory_mutex);
-  return directory;
+  return record_directory;
 }
 
 void record_calls(bool on) noexcept { recording = on; }

@@ -5,7 +5,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kDragonflySettings[] = {
     {"group", SettingType::integer, "64", "nodes per group", "[1,inf)"},
     {"taper", SettingType::real, "2",
      "ratio of a group's total node bandwidth to its bandwidth to other groups", "(0,inf)"},
@@ -38,6 +38,6 @@ std::unique_ptr<Fabric> make_dragonfly(const Options& options, int nodes) {
 }  // namespace
 
 const FabricRegistry::Row kDragonfly{"dragonfly", "groups of nodes with one link between any two groups",
-                                     kSettings, make_dragonfly};
+                                     kDragonflySettings, make_dragonfly};
 
 }  // namespace lockstep::comm

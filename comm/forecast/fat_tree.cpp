@@ -5,7 +5,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kFatTreeSettings[] = {
     {"leaf", SettingType::integer, "16", "nodes per leaf switch", "[1,inf)"},
     {"oversubscription", SettingType::real, "1",
      "ratio of a leaf switch's total node bandwidth to its uplink bandwidth", "[1,inf)"},
@@ -40,6 +40,6 @@ std::unique_ptr<Fabric> make_fat_tree(const Options& options, int nodes) {
 }  // namespace
 
 const FabricRegistry::Row kFatTree{"fat_tree", "nodes on leaf switches whose uplinks may be oversubscribed",
-                                   kSettings, make_fat_tree};
+                                   kFatTreeSettings, make_fat_tree};
 
 }  // namespace lockstep::comm

@@ -7,6 +7,7 @@
 
 #include "comm/bench/bench_allreduce.h"
 #include "core/error.h"
+#include "core/json_text.h"
 
 namespace lockstep::comm {
 namespace {
@@ -61,7 +62,7 @@ double crowding_of(const std::vector<Message>& messages, const Line& line) {
 
 // A line through messages has the relative errors of the sums that they make up.
 MeasuredLink measured_link(const std::string& text, const std::string& file) try {
-  const auto measured = nlohmann::json::parse(text);
+  const auto measured = parse_json(text);
   const std::vector<Message> messages = messages_of(measured);
   std::vector<std::pair<double, double>> points;
   const auto alone = [](const Message& each) { return each.at_once <= 1; };

@@ -7,7 +7,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kTorusSettings[] = {
     {"x", SettingType::integer, "0", "nodes along x; 0: make the torus as close to a cube as possible",
      "[0,inf)"},
     {"y", SettingType::integer, "0", "nodes along y; 0: make the torus as close to a cube as possible",
@@ -70,6 +70,6 @@ std::unique_ptr<Fabric> make_torus3d(const Options& options, int nodes) {
 }  // namespace
 
 const FabricRegistry::Row kTorus{"torus", "3-D torus in which each node is linked only to its neighbours",
-                                 kSettings, make_torus3d};
+                                 kTorusSettings, make_torus3d};
 
 }  // namespace lockstep::comm

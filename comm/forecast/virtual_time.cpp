@@ -7,14 +7,14 @@
 namespace lockstep::comm {
 namespace {
 
-std::size_t at(int index) { return static_cast<std::size_t>(index); }
+std::size_t rank_index(int index) { return static_cast<std::size_t>(index); }
 
 /// The sender of message i.
 int sender(const SendGroup& each, int i) { return each.one_sender ? each.from : each.from + i; }
 
 /// What passes the links of nodes in a round, in one direction.
 struct NodeLoads {
-  explicit NodeLoads(int nodes) : seconds(at(nodes)), messages(at(nodes)) {}
+  explicit NodeLoads(int nodes) : seconds(rank_index(nodes)), messages(rank_index(nodes)) {}
   void clear() {
     std::ranges::fill(seconds, 0);
     std::ranges::fill(messages, 0);
@@ -35,10 +35,10 @@ class SharedLinks {
   explicit SharedLinks(const VirtualNetwork& network)
       : network_(network),
         fabric_(network.fabric && network.fabric->links() > 0 ? network.fabric.get() : nullptr),
-        ports_(at(network.topology.ranks())),
+        ports_(rank_index(network.topology.ranks())),
         out_(network.topology.nodes()),
         in_(network.topology.nodes()),
-        links_(fabric_ != nullptr ? at(fabric_->links()) : 0) {
+        links_(fabric_ != nullptr ? rank_index(fabric_->links()) : 0) {
     for (int link = 0; link < static_cast<int>(links_.size()); ++link)
       s_per_byte_.push_back(network.across.s_per_byte / fabric_->width(link));
   }
@@ -56,9 +56,9 @@ class SharedLinks {
   /// Of the busiest link that the message shares.
   [[nodiscard]] double busiest_s(int sender, int receiver) {
     const int from = node_of(sender), to = node_of(receiver);
-    if (from == to) return ports_[at(receiver)];
-    double busiest = std::max(out_.seconds[at(from)], in_.seconds[at(to)]);
-    for (const int link : way(from, to)) busiest = std::max(busiest, links_[at(link)]);
+    if (from == to) return ports_[rank_index(receiver)];
+    double busiest = std::max(out_.seconds[rank_index(from)], in_.seconds[rank_index(to)]);
+    for (const int link : way(from, to)) busiest = std::max(busiest, links_[rank_index(link)]);
     return busiest;
   }
   [[nodiscard]] const Line& line_of(int sender, int receiver) const {
@@ -69,15 +69,15 @@ class SharedLinks {
   void add(int sender, int receiver, double bytes) {
     const int from = node_of(sender), to = node_of(receiver);
     if (from == to) {
-      ports_[at(receiver)] += bytes * network_.inside.s_per_byte;
+      ports_[rank_index(receiver)] += bytes * network_.inside.s_per_byte;
       return;
     }
     const double seconds = bytes * network_.across.s_per_byte;
-    out_.seconds[at(from)] += seconds;
-    out_.messages[at(from)] += 1;
-    in_.seconds[at(to)] += seconds;
-    in_.messages[at(to)] += 1;
-    for (const int link : way(from, to)) links_[at(link)] += bytes * s_per_byte_[at(link)];
+    out_.seconds[rank_index(from)] += seconds;
+    out_.messages[rank_index(from)] += 1;
+    in_.seconds[rank_index(to)] += seconds;
+    in_.messages[rank_index(to)] += 1;
+    for (const int link : way(from, to)) links_[rank_index(link)] += bytes * s_per_byte_[rank_index(link)];
   }
   [[nodiscard]] int node_of(int rank) const { return network_.topology.node_of(rank); }
   const std::vector<int>& way(int from, int to) {
@@ -114,7 +114,7 @@ class OwnLinks {
     for (NodeLoads* each : {&out_, &in_}) each->crowd(network_.crowding);
   }
   [[nodiscard]] double busiest_s(int sender, int receiver) const {
-    return std::max(out_.seconds[at(sender)], in_.seconds[at(receiver)]);
+    return std::max(out_.seconds[rank_index(sender)], in_.seconds[rank_index(receiver)]);
   }
   [[nodiscard]] const Line& line_of(int /*sender*/, int /*receiver*/) const { return network_.across; }
 
@@ -122,8 +122,8 @@ class OwnLinks {
   /// Adds `amount` for every message at its sender and at its receiver.
   static void put(const SendGroup& each, double amount, std::vector<double>& senders,
                   std::vector<double>& receivers) {
-    double* const from = &senders[at(each.from)];
-    double* const to = &receivers[at(each.to)];
+    double* const from = &senders[rank_index(each.from)];
+    double* const to = &receivers[rank_index(each.to)];
     if (each.one_sender) *from += each.messages * amount;
     for (int i = 0; i < each.messages && !each.one_sender; ++i) from[i] += amount;
     for (int i = 0; i < each.messages; ++i) to[i] += amount;
@@ -138,7 +138,7 @@ template <class Links>
 class Clocks {
  public:
   Clocks(const VirtualNetwork& network, std::span<const double> start)
-      : network_(network), links_(network), now_(at(network.topology.ranks())) {
+      : network_(network), links_(network), now_(rank_index(network.topology.ranks())) {
     std::ranges::copy(start, now_.begin());
     sent_s_.resize(now_.size());
     arrived_.resize(now_.size());
@@ -158,33 +158,33 @@ class Clocks {
  private:
   /// The messages of one sender leave one after another.
   void spread(const SendGroup& each) {
-    const double bytes = network_.bytes_of(each.elements), now = now_[at(each.from)];
-    double sent_s = sent_s_[at(each.from)], last = now;
+    const double bytes = network_.bytes_of(each.elements), now = now_[rank_index(each.from)];
+    double sent_s = sent_s_[rank_index(each.from)], last = now;
     for (int i = 0; i < each.messages; ++i) {
       const Line& line = links_.line_of(each.from, each.to + i);
       sent_s += line.at(bytes);
       const double busiest_s = links_.busiest_s(each.from, each.to + i);
       const double arrived = now + std::max(sent_s, line.latency_s + busiest_s);
       last = std::max(last, arrived);
-      next_[at(each.to + i)] = std::max(next_[at(each.to + i)], arrived);
+      next_[rank_index(each.to + i)] = std::max(next_[rank_index(each.to + i)], arrived);
     }
-    sent_s_[at(each.from)] = sent_s;
-    next_[at(each.from)] = std::max(next_[at(each.from)], last);
+    sent_s_[rank_index(each.from)] = sent_s;
+    next_[rank_index(each.from)] = std::max(next_[rank_index(each.from)], last);
   }
 
   /// Every message has its own sender and receiver.
   void shift(const SendGroup& each) {
     const double bytes = network_.bytes_of(each.elements);
-    const double* const now = &now_[at(each.from)];
-    double* const sent_s = &sent_s_[at(each.from)];
+    const double* const now = &now_[rank_index(each.from)];
+    double* const sent_s = &sent_s_[rank_index(each.from)];
     for (int i = 0; i < each.messages; ++i) {
       const Line& line = links_.line_of(each.from + i, each.to + i);
       sent_s[i] += line.at(bytes);
       const double busiest_s = links_.busiest_s(each.from + i, each.to + i);
-      arrived_[at(i)] = now[i] + std::max(sent_s[i], line.latency_s + busiest_s);
+      arrived_[rank_index(i)] = now[i] + std::max(sent_s[i], line.latency_s + busiest_s);
     }
-    for (double* const next : {&next_[at(each.from)], &next_[at(each.to)]}) {
-      for (int i = 0; i < each.messages; ++i) next[i] = std::max(next[i], arrived_[at(i)]);
+    for (double* const next : {&next_[rank_index(each.from)], &next_[rank_index(each.to)]}) {
+      for (int i = 0; i < each.messages; ++i) next[i] = std::max(next[i], arrived_[rank_index(i)]);
     }
   }
 

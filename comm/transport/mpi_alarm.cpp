@@ -24,7 +24,7 @@ double seconds_since(std::int64_t steady_ns) {
   return std::chrono::duration<double>(now - std::chrono::nanoseconds(steady_ns)).count();
 }
 
-std::string text_of(const Contact& contact) {
+std::string contact_text(const Contact& contact) {
   return fmt::format("{}, process {}", contact.host.data(), contact.process);
 }
 
@@ -54,7 +54,7 @@ void MpiWatch::guard(const Topology& topology) {
 
 std::vector<std::string> MpiWatch::places() const {
   std::vector<std::string> texts;
-  for (const Contact& each : contacts_) texts.push_back(text_of(each));
+  for (const Contact& each : contacts_) texts.push_back(contact_text(each));
   return texts;
 }
 

@@ -8,7 +8,7 @@ namespace lockstep::comm {
 
 namespace {
 
-constexpr int kBuckets = 16;
+constexpr int kBaselineBuckets = 16;
 
 MPI_Datatype type_of(const FlatSpan& data) {
   if (const auto type = mpi_datatype(data.dtype)) return *type;
@@ -22,7 +22,7 @@ void blocking(MPI_Comm comm, const FlatSpan& data) {
 }
 
 void in_parts(MPI_Comm comm, const FlatSpan& data, int parts) {
-  std::array<MPI_Request, kBuckets> requests{};
+  std::array<MPI_Request, kBaselineBuckets> requests{};
   for (int part = 0; part < parts; ++part) {
     const Range range = chunk_of({0, data.count}, parts, part);
     check_mpi(MPI_Iallreduce(MPI_IN_PLACE, data.at(range.first), static_cast<int>(range.count), type_of(data),
@@ -55,7 +55,7 @@ std::vector<Baseline> mpi_baselines(MpiJob& job) {
   job.measured.push_back(comm);
   return {{"mpi_blocking", [comm](FlatSpan data) { blocking(comm, data); }},
           {"mpi_nonblocking", [comm](FlatSpan data) { in_parts(comm, data, 1); }},
-          {"mpi_16_buckets", [comm](FlatSpan data) { in_parts(comm, data, kBuckets); }}};
+          {"mpi_16_buckets", [comm](FlatSpan data) { in_parts(comm, data, kBaselineBuckets); }}};
 }
 
 }  // namespace lockstep::comm

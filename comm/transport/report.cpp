@@ -15,12 +15,12 @@ namespace lockstep::comm {
 
 namespace {
 
-std::string_view name_of(const Position& position) { return position.name.data(); }
+std::string_view operation_name_of(const Position& position) { return position.name.data(); }
 
 /// Where ranks may send different things in one operation, and one of them may take part in more than
 /// another.
 bool uneven(const Position& position) {
-  return name_of(position) == "exchange" || name_of(position) == "recorded work";
+  return operation_name_of(position) == "exchange" || operation_name_of(position) == "recorded work";
 }
 
 bool takes_part(std::size_t rank, const Operation& operation) {
@@ -60,7 +60,7 @@ std::string where(int rank, const std::optional<Position>& position, const Posit
   }
   return fmt::format("rank {} {} sequence {} in {}", rank,
                      position->inside ? "is still at" : "has not advanced beyond", position->sequence,
-                     name_of(*position));
+                     operation_name_of(*position));
 }
 
 /// Its own record of the call tells more than the operation.
@@ -152,7 +152,7 @@ Position position_in(const Operation& operation, bool inside, std::optional<Dtyp
 
 bool same_call(const Position& one, const Position& other) noexcept {
   if (one.group != other.group) return true;
-  if (name_of(one) != name_of(other)) return false;
+  if (operation_name_of(one) != operation_name_of(other)) return false;
   return uneven(one) || (agree(one.bytes, other.bytes, 0) && agree(one.bucket, other.bucket, -1) &&
                          agree(one.dtype, other.dtype, -1));
 }
@@ -160,7 +160,7 @@ bool same_call(const Position& one, const Position& other) noexcept {
 int signature_of(const Position& position) noexcept {
   if (position.sequence == 0) return 0;  // a message by itself, in no collective
   std::uint64_t hash = 0;
-  for (const char c : name_of(position)) hash = mix(hash, static_cast<unsigned char>(c));
+  for (const char c : operation_name_of(position)) hash = mix(hash, static_cast<unsigned char>(c));
   if (!uneven(position)) {
     for (const std::int64_t each :
          {position.sequence, position.bytes, position.bucket, std::int64_t{position.dtype}})
@@ -170,7 +170,7 @@ int signature_of(const Position& position) noexcept {
 }
 
 std::string call_text(const Position& position) {
-  std::string text(name_of(position));
+  std::string text(operation_name_of(position));
   if (position.bytes > 0) {
     text += fmt::format(" of {} {}", position.count(),
                         position.dtype < 0 ? "bytes" : lockstep::name_of(static_cast<Dtype>(position.dtype)));

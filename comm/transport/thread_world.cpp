@@ -39,7 +39,7 @@ class ThreadWorld final : public World {
   int local_size_;
 };
 
-std::string text_of(const std::exception_ptr& failure) {
+std::string exception_text(const std::exception_ptr& failure) {
   try {
     std::rethrow_exception(failure);
   } catch (const std::exception& error) {
@@ -54,7 +54,7 @@ std::exception_ptr root_cause(const ThreadJob& job, const std::vector<std::excep
   int nearest = 3;
   for (const std::exception_ptr& failure : failures) {
     if (failure == nullptr) continue;
-    const int distance = job.distance_from_cause(text_of(failure));
+    const int distance = job.distance_from_cause(exception_text(failure));
     if (distance < nearest) cause = failure;
     nearest = std::min(nearest, distance);
   }
@@ -76,7 +76,7 @@ void run_ranks_as_threads(const Topology& topology, const std::function<void(Wor
         body(world);
       } catch (...) {
         failure = std::current_exception();
-        job->fail(rank, text_of(failure));
+        job->fail(rank, exception_text(failure));
       }
       job->end(rank);
     });

@@ -20,7 +20,7 @@ const Setting* find(std::span<const Setting> settings, std::string_view key) {
 
 /// Given values were checked at the door, so only a fallback of the table can be malformed.
 template <class T>
-T parsed(std::optional<T> value, const std::string& where) {
+T parsed_setting(std::optional<T> value, const std::string& where) {
   if (!value) throw Error(Fault::internal, "the default of " + where + " has the wrong type");
   return *std::move(value);
 }
@@ -69,27 +69,27 @@ std::string Options::value(std::string_view key, SettingType type) const {
 }
 
 bool Options::boolean(std::string_view key) const {
-  return parsed(read_boolean(value(key, SettingType::boolean)), where(key));
+  return parsed_setting(read_boolean(value(key, SettingType::boolean)), where(key));
 }
 std::int64_t Options::integer(std::string_view key) const {
-  return parsed(read_integer(value(key, SettingType::integer)), where(key));
+  return parsed_setting(read_integer(value(key, SettingType::integer)), where(key));
 }
 double Options::real(std::string_view key) const {
-  return parsed(read_real(value(key, SettingType::real)), where(key));
+  return parsed_setting(read_real(value(key, SettingType::real)), where(key));
 }
 std::string Options::text(std::string_view key) const {
-  const std::string text = parsed(read_text(value(key, SettingType::text)), where(key));
+  const std::string text = parsed_setting(read_text(value(key, SettingType::text)), where(key));
   const std::string_view choices = find(settings_, key)->choices;
   return choices == kPath ? expand_path(text) : boolean_choice(choices, text);
 }
 std::vector<std::int64_t> Options::integers(std::string_view key) const {
-  return parsed(read_integers(value(key, SettingType::integers)), where(key));
+  return parsed_setting(read_integers(value(key, SettingType::integers)), where(key));
 }
 std::vector<double> Options::reals(std::string_view key) const {
-  return parsed(read_reals(value(key, SettingType::reals)), where(key));
+  return parsed_setting(read_reals(value(key, SettingType::reals)), where(key));
 }
 std::vector<std::string> Options::texts(std::string_view key) const {
-  std::vector<std::string> texts = parsed(read_texts(value(key, SettingType::texts)), where(key));
+  std::vector<std::string> texts = parsed_setting(read_texts(value(key, SettingType::texts)), where(key));
   if (find(settings_, key)->choices == kPath) std::ranges::transform(texts, texts.begin(), expand_path);
   return texts;
 }

@@ -110,6 +110,7 @@ class Config {
   /// A copy with more overrides. A `note` that is not empty is added to notes().
   [[nodiscard]] Config with(const std::vector<std::string>& overrides, const std::string& note = "") const;
 
+  [[nodiscard]] const Schema& schema() const noexcept { return schema_; }
   [[nodiscard]] Options section(std::string_view path) const;
   /// The selected name of a kind, and its scope.
   [[nodiscard]] std::string part_name(std::string_view kind) const;

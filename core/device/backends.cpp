@@ -17,7 +17,7 @@ constexpr std::array kBackends = {
 #endif
 };
 
-const Backend* find(DeviceKind kind) noexcept {
+const Backend* find_backend(DeviceKind kind) noexcept {
   const auto found = std::ranges::find_if(kBackends, [=](const Backend* each) { return each->kind == kind; });
   return found == kBackends.end() ? nullptr : *found;
 }
@@ -25,15 +25,15 @@ const Backend* find(DeviceKind kind) noexcept {
 }  // namespace
 
 const Backend& backend_of(Device device) {
-  if (const Backend* backend = find(device.kind)) return *backend;
+  if (const Backend* backend = find_backend(device.kind)) return *backend;
   throw Error(Fault::device, "device '" + name_of(device) + "' was requested, but this build has no CUDA",
               "set 'device: cpu', or build with the preset 'cuda'");
 }
 
-bool is_built(DeviceKind kind) noexcept { return find(kind) != nullptr; }
+bool is_built(DeviceKind kind) noexcept { return find_backend(kind) != nullptr; }
 
 int visible_devices(DeviceKind kind, std::string& why) {
-  const Backend* backend = find(kind);
+  const Backend* backend = find_backend(kind);
   if (backend != nullptr) return backend->visible(why);
   why = "this build has no CUDA";
   return 0;

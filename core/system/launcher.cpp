@@ -15,7 +15,8 @@ namespace {
 
 /// The first of the variables that is set and holds a number.
 template <typename Number = int>
-std::optional<Number> number(const Variables& variable, std::initializer_list<const char*> names) {
+std::optional<Number> environment_number(const Variables& variable,
+                                         std::initializer_list<const char*> names) {
   for (const char* name : names) {
     const char* text = variable(name);
     if (text == nullptr) continue;
@@ -59,9 +60,10 @@ constexpr LauncherVariables kProcessManagers[] = {
 std::optional<Launch> find_launch(const Variables& variable, std::span<const LauncherVariables> launchers) {
   for (const LauncherVariables& names : launchers) {
     if (text(variable, names.mark).empty()) continue;
-    const int rank = std::min(number(variable, {names.rank, "PMIX_RANK", "PMI_RANK", "PMI_ID"}).value_or(0),
-                              std::numeric_limits<int>::max() - 1);
-    const int ranks = number(variable, {names.ranks, names.local_ranks}).value_or(1);
+    const int rank =
+        std::min(environment_number(variable, {names.rank, "PMIX_RANK", "PMI_RANK", "PMI_ID"}).value_or(0),
+                 std::numeric_limits<int>::max() - 1);
+    const int ranks = environment_number(variable, {names.ranks, names.local_ranks}).value_or(1);
     return Launch{Launcher::mpirun, rank, std::max(ranks, rank + 1), names.mark};
   }
   return std::nullopt;
@@ -74,11 +76,13 @@ const char* environment_variable(const char* name) { return std::getenv(name); }
 Launch read_launch(const Variables& variable) {
   if (const auto launch = find_launch(variable, kLaunchers)) return *launch;
   const auto managed = find_launch(variable, kProcessManagers);
-  if (managed && managed->ranks > number(variable, {"SLURM_STEP_NUM_TASKS"}).value_or(0)) return *managed;
+  if (managed && managed->ranks > environment_number(variable, {"SLURM_STEP_NUM_TASKS"}).value_or(0))
+    return *managed;
   const int rank =
-      number(variable, {"OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID"}).value_or(0);
+      environment_number(variable, {"OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID"})
+          .value_or(0);
   // A batch script has SLURM_NTASKS too, and a SLURM_PROCID of 0.
-  const auto tasks = number(variable, {"SLURM_STEP_NUM_TASKS", "SLURM_NTASKS"});
+  const auto tasks = environment_number(variable, {"SLURM_STEP_NUM_TASKS", "SLURM_NTASKS"});
   if (!tasks) return {.rank = rank};
   return {.launcher = Launcher::srun, .rank = rank, .ranks = *tasks};
 }
@@ -101,11 +105,11 @@ void check_launch(const Launch& launch, int ranks_of_mpi) {
 }
 
 int reserved_cores(const Variables& variable) {
-  const int cores = std::max(1, number(variable, {"SLURM_CPUS_PER_TASK"}).value_or(1));
+  const int cores = std::max(1, environment_number(variable, {"SLURM_CPUS_PER_TASK"}).value_or(1));
   const Launch launch = read_launch(variable);
   if (launch.launcher != Launcher::mpirun) return cores;
   const long local_ranks =
-      number(variable, {"OMPI_COMM_WORLD_LOCAL_SIZE", "MPI_LOCALNRANKS", "PALS_LOCAL_SIZE"})
+      environment_number(variable, {"OMPI_COMM_WORLD_LOCAL_SIZE", "MPI_LOCALNRANKS", "PALS_LOCAL_SIZE"})
           .value_or(launch.ranks);
   const long node_cores =
       std::strtol(text(variable, "SLURM_JOB_CPUS_PER_NODE").c_str(), nullptr, 10);  // "8(x2)"
@@ -118,8 +122,8 @@ std::optional<SlurmJob> read_slurm_job(const Variables& variable) {
                .nodes = text(variable, "SLURM_JOB_NODELIST"),
                .cluster = text(variable, "SLURM_CLUSTER_NAME")};
   if (job.id.empty()) return std::nullopt;
-  job.restarts = number(variable, {"SLURM_RESTART_COUNT"}).value_or(0);
-  job.end = number<std::int64_t>(variable, {"SLURM_JOB_END_TIME"});
+  job.restarts = environment_number(variable, {"SLURM_RESTART_COUNT"}).value_or(0);
+  job.end = environment_number<std::int64_t>(variable, {"SLURM_JOB_END_TIME"});
   return job;
 }
 

@@ -33,7 +33,7 @@ struct Variable {
   std::size_t length = 0;  ///< of the text that stands for it
 };
 
-std::string value_of(const std::string& name, const std::string& path) {
+std::string variable_value(const std::string& name, const std::string& path) {
   const char* value = std::getenv(name.c_str());
   if (value != nullptr && *value != '\0') return value;
   throw Error(Fault::config, "'" + path + "' needs the environment variable " + name + ", which is not set",
@@ -45,7 +45,7 @@ std::string expand_part(std::string_view part, const std::string& path) {
   std::string expanded;
   while (!part.empty()) {
     const Variable variable(part.front() == '$' ? part : std::string_view());
-    expanded += variable.length > 0 ? value_of(variable.name, path) : std::string(1, part.front());
+    expanded += variable.length > 0 ? variable_value(variable.name, path) : std::string(1, part.front());
     part.remove_prefix(variable.length > 0 ? variable.length : 1);
   }
   return expanded;
@@ -70,7 +70,7 @@ std::string expand_path(const std::string& path) {
     const std::string part = path.substr(at, end - at);
     const bool home = at == 0 && part == "~";
     if ((home || part.find('$') != std::string::npos) && !exists_as_written(expanded + part)) {
-      expanded += home ? value_of("HOME", path) : expand_part(part, path);
+      expanded += home ? variable_value("HOME", path) : expand_part(part, path);
     } else {
       expanded += part;
     }

@@ -18,7 +18,7 @@ constexpr std::uint32_t kInfoBytes = 40, kRgbMasksEnd = 52, kAlphaMaskEnd = 56, 
 constexpr std::size_t kPaletteBytes = 1024;
 constexpr std::uint32_t kRle8 = 1, kRle4 = 2, kBitFields = 3;
 constexpr std::uint32_t kEndOfLine = 0, kEndOfBitmap = 1, kMove = 2;  ///< RLE escape codes
-constexpr std::int64_t kLongestSide = 1'000'000;                      ///< as in libpng
+constexpr std::int64_t kLongestBmpSide = 1'000'000;                   ///< as in libpng
 
 struct BmpFile {
   std::span<const std::byte> bytes;
@@ -94,7 +94,7 @@ std::vector<std::byte> canonical_file(const BmpFile& file) {
   const std::int64_t width = file.number(kWidthAt);
   const std::int64_t height = std::abs(std::int64_t{static_cast<std::int32_t>(file.number(kHeightAt))});
   const std::size_t start = file.number(kPixelsAt);
-  if (std::min(width, height) < 1 || std::max(width, height) > kLongestSide ||
+  if (std::min(width, height) < 1 || std::max(width, height) > kLongestBmpSide ||
       start < kInfoAt + file.number(kInfoAt) || start > file.bytes.size())
     throw damaged_image(file.path, "BMP", "its header is invalid");
   expect_room(file.path, height, width, 8 * width * height);

@@ -17,7 +17,7 @@ namespace {
 
 constexpr std::size_t kMostDeflated = 1032;  ///< bytes that one byte of a file can stand for
 
-struct Decompressor {
+struct PngDecompressor {
   png_structp codec = nullptr;
   png_infop info = nullptr;
   std::span<const std::byte> rest;  ///< not read yet
@@ -31,33 +31,33 @@ struct Decompressor {
 
   [[nodiscard]] std::int64_t stride() const { return (traits.dtype == Dtype::u16 ? 8 : 4) * width; }
 
-  Decompressor() = default;
-  Decompressor(const Decompressor&) = delete;
-  Decompressor& operator=(const Decompressor&) = delete;
-  ~Decompressor() { png_destroy_read_struct(&codec, &info, nullptr); }
+  PngDecompressor() = default;
+  PngDecompressor(const PngDecompressor&) = delete;
+  PngDecompressor& operator=(const PngDecompressor&) = delete;
+  ~PngDecompressor() { png_destroy_read_struct(&codec, &info, nullptr); }
 };
 
-[[noreturn]] void fail(png_structp codec, png_const_charp why) {
-  auto* decompressor = static_cast<Decompressor*>(png_get_error_ptr(codec));
+[[noreturn]] void on_png_error(png_structp codec, png_const_charp why) {
+  auto* decompressor = static_cast<PngDecompressor*>(png_get_error_ptr(codec));
   std::strncpy(decompressor->message.data(), why, decompressor->message.size() - 1);
   png_longjmp(codec, 1);
 }
 
 /// Chunks with a small first letter, such as iCCP, say nothing about pixels.
-void warn(png_structp codec, png_const_charp what) {
-  auto& warning = static_cast<Decompressor*>(png_get_error_ptr(codec))->traits.warning;
+void on_png_warning(png_structp codec, png_const_charp what) {
+  auto& warning = static_cast<PngDecompressor*>(png_get_error_ptr(codec))->traits.warning;
   if (warning.empty() && std::islower(static_cast<unsigned char>(*what)) == 0) warning = what;
 }
 
 void read(png_structp codec, png_bytep into, std::size_t count) {
-  auto& rest = static_cast<Decompressor*>(png_get_io_ptr(codec))->rest;
+  auto& rest = static_cast<PngDecompressor*>(png_get_io_ptr(codec))->rest;
   if (count > rest.size()) png_error(codec, "unexpected end of file");
   std::memcpy(into, rest.data(), count);
   rest = rest.subspan(count);
 }
 
 /// Asks for 8-bit or 16-bit RGBA of whatever the file holds.
-void read_header(Decompressor& decompressor) {
+void read_header(PngDecompressor& decompressor) {
   png_structp codec = decompressor.codec;
   png_read_info(codec, decompressor.info);
   const int kind = png_get_color_type(codec, decompressor.info);
@@ -75,7 +75,7 @@ void read_header(Decompressor& decompressor) {
 }
 
 /// Composites RGBA over the background. Overwrites `row`.
-void hand_over(Decompressor& decompressor, png_byte* row, RowReceiver& rows) {
+void hand_over(PngDecompressor& decompressor, png_byte* row, RowReceiver& rows) {
   if (decompressor.traits.dtype == Dtype::u8) {
     decompressor.traits.transparent |= flatten_rgba(row, decompressor.width, decompressor.background);
     return rows.row(row);
@@ -93,7 +93,7 @@ void hand_over(Decompressor& decompressor, png_byte* row, RowReceiver& rows) {
 }
 
 /// The passes of an interlaced image write into one another, so its rows are complete only at the end.
-void read_rows(Decompressor& decompressor, int passes, RowReceiver& rows) {
+void read_rows(PngDecompressor& decompressor, int passes, RowReceiver& rows) {
   const auto stride = static_cast<std::size_t>(decompressor.stride());
   const std::int64_t held = passes > 1 ? decompressor.height : 1;
   decompressor.pixels.resize(stride * static_cast<std::size_t>(held));
@@ -106,7 +106,7 @@ void read_rows(Decompressor& decompressor, int passes, RowReceiver& rows) {
     hand_over(decompressor, decompressor.pixels.data() + at, rows);
 }
 
-void read_orientation(Decompressor& decompressor) {
+void read_orientation(PngDecompressor& decompressor) {
   png_uint_32 bytes = 0;
   png_bytep exif = nullptr;
   if (png_get_eXIf_1(decompressor.codec, decompressor.info, &bytes, &exif) == 0) return;
@@ -114,7 +114,7 @@ void read_orientation(Decompressor& decompressor) {
 }
 
 /// Holds no object with a destructor, so that a jump out of it loses nothing. False: see message.
-bool decode(Decompressor& decompressor, const std::string& path, RowReceiver& rows) {
+bool read_png(PngDecompressor& decompressor, const std::string& path, RowReceiver& rows) {
   png_structp codec = decompressor.codec;
   if (setjmp(png_jmpbuf(codec)) != 0) return decompressor.all_rows;
   png_set_read_fn(codec, &decompressor, read);
@@ -136,12 +136,13 @@ bool decode(Decompressor& decompressor, const std::string& path, RowReceiver& ro
 
 ImageTraits decode_png(std::span<const std::byte> bytes, const std::string& path, std::uint8_t background,
                        RowReceiver& rows) {
-  Decompressor decompressor;
+  PngDecompressor decompressor;
   decompressor.rest = bytes;
   decompressor.background = background;
-  decompressor.codec = png_create_read_struct(PNG_LIBPNG_VER_STRING, &decompressor, fail, warn);
+  decompressor.codec =
+      png_create_read_struct(PNG_LIBPNG_VER_STRING, &decompressor, on_png_error, on_png_warning);
   if (decompressor.codec != nullptr) decompressor.info = png_create_info_struct(decompressor.codec);
-  if (decompressor.info == nullptr || !decode(decompressor, path, rows)) {
+  if (decompressor.info == nullptr || !read_png(decompressor, path, rows)) {
     throw damaged_image(path, "PNG", decompressor.message.data());
   }
   return decompressor.traits;

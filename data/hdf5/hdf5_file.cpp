@@ -46,7 +46,7 @@ std::string child_path(const std::string& parent, const std::string& name) {
 }
 
 /// Every prefix of the path must be a link, or H5Oexists complains; H5Oopen tells it in one go.
-H5I_type_t kind_of(hid_t file, const std::string& name) {
+H5I_type_t object_kind_of(hid_t file, const std::string& name) {
   const auto object = owned(H5Oopen(file, name.c_str(), H5P_DEFAULT), H5Oclose);
   return object.valid() ? H5Iget_type(object.id()) : H5I_BADID;
 }
@@ -54,12 +54,12 @@ H5I_type_t kind_of(hid_t file, const std::string& name) {
 std::vector<std::string> children(const Hdf5File::State& file, const std::string& parent, H5I_type_t kind) {
   std::vector<std::string> names;
   hsize_t start = 0;
-  if (kind_of(file.id(), parent) != H5I_GROUP) return names;
+  if (object_kind_of(file.id(), parent) != H5I_GROUP) return names;
   if (H5Literate_by_name(file.id(), parent.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start, collect_name, &names,
                          H5P_DEFAULT) < 0)
     throw cannot("list", file.path, parent);
   std::erase_if(names, [&](const std::string& name) {
-    const H5I_type_t found = kind_of(file.id(), child_path(parent, name));
+    const H5I_type_t found = object_kind_of(file.id(), child_path(parent, name));
     return (found == H5I_BADID ? H5I_DATASET : found) != kind;
   });
   return names;
@@ -215,12 +215,12 @@ const std::string& Hdf5File::path() const noexcept { return state_->path; }
 
 bool Hdf5File::has_group(const std::string& name) const {
   const Hdf5Guard guard;
-  return kind_of(state_->id(), name) == H5I_GROUP;
+  return object_kind_of(state_->id(), name) == H5I_GROUP;
 }
 
 bool Hdf5File::has_dataset(const std::string& name) const {
   const Hdf5Guard guard;
-  return kind_of(state_->id(), name) == H5I_DATASET;
+  return object_kind_of(state_->id(), name) == H5I_DATASET;
 }
 
 std::vector<std::string> Hdf5File::groups(const std::string& parent) const {

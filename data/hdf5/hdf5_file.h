@@ -16,6 +16,7 @@
 #include "core/device/flat_span.h"
 #include "core/dtype.h"
 #include "core/shape.h"
+#include "data/io/globs.h"
 
 namespace lockstep::data {
 
@@ -187,8 +188,7 @@ class Hdf5File {
 /// How many files stay open for reading. Further ones are closed, and reopened by name when needed.
 [[nodiscard]] std::size_t max_open_hdf5_files();
 
-/// The files that paths and globs name, in the order given, each glob sorted. Throws Fault::data for one that
-/// matches nothing.
-[[nodiscard]] std::vector<std::string> expand_globs(const std::vector<std::string>& patterns);
+/// "1.10.8": the HDF5 library that the program runs with.
+[[nodiscard]] std::string hdf5_version();
 
 }  // namespace lockstep::data

@@ -8,7 +8,7 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include "data/import/info.h"
+#include "data/hdf5/hdf5_file.h"
 
 namespace lockstep::data {
 namespace {
@@ -50,7 +50,7 @@ hid_t small_float(std::size_t exponent_bits, std::size_t bias) {
 
 bool is_big_endian(hid_t type) { return H5Tget_order(type) == H5T_ORDER_BE && H5Tget_size(type) > 1; }
 
-std::string number_text(hid_t type, const char* letter) {
+std::string number_type_text(hid_t type, const char* letter) {
   return fmt::format("{}{}{}", letter, 8 * H5Tget_size(type), is_big_endian(type) ? " big-endian" : "");
 }
 
@@ -188,9 +188,9 @@ std::optional<Dtype> dtype_of_type(hid_t type) {
 std::string type_text(hid_t type) {
   switch (H5Tget_class(type)) {
     case H5T_INTEGER:
-      return number_text(type, H5Tget_sign(type) == H5T_SGN_2 ? "i" : "u");
+      return number_type_text(type, H5Tget_sign(type) == H5T_SGN_2 ? "i" : "u");
     case H5T_FLOAT:
-      return dtype_of_type(type) == Dtype::bf16 ? "bf16" : number_text(type, "f");
+      return dtype_of_type(type) == Dtype::bf16 ? "bf16" : number_type_text(type, "f");
     case H5T_ENUM:
       return "enum";
     case H5T_STRING:

@@ -19,7 +19,7 @@ bool stored_elsewhere(hid_t group, const char* name) {
 
 /// 1 ends the visit.
 template <class Info>
-herr_t look(hid_t group, const char* name, const Info* link, void* found) {
+herr_t visit_link(hid_t group, const char* name, const Info* link, void* found) {
   const bool elsewhere =
       link->type == H5L_TYPE_EXTERNAL || (link->type == H5L_TYPE_HARD && stored_elsewhere(group, name));
   if (elsewhere) *static_cast<std::string*>(found) = "/" + std::string(name);
@@ -33,7 +33,7 @@ std::string find_external_object(const std::string& path) {
   const Hdf5Guard guard;
   const auto file = open_to_read(path);
   std::string found;
-  H5Lvisit(file.id(), H5_INDEX_NAME, H5_ITER_INC, look<H5L_info_t>, &found);
+  H5Lvisit(file.id(), H5_INDEX_NAME, H5_ITER_INC, visit_link<H5L_info_t>, &found);
   return found;
 }
 

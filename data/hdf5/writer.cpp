@@ -11,11 +11,11 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/elements.h"
 #include "data/grid.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/output_file.h"
 #include "data/hdf5/row_writer.h"
-#include "data/schema/missing.h"
 
 namespace lockstep::data {
 namespace {

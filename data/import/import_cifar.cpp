@@ -16,7 +16,7 @@ namespace {
 
 constexpr std::size_t kPixels = 3 * 32 * 32;
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kCifarOwnSettings[] = {
     {"train", SettingType::texts, nullptr, "files or globs of training records, raw, .gz or .xz", kPath},
     {"test", SettingType::texts, nullptr, "files or globs of test records", kPath},
     {"variant", SettingType::text, "cifar10",
@@ -24,7 +24,7 @@ constexpr Setting kOwnSettings[] = {
     {"class_names", SettingType::text, "", "text file with a class name per line; empty: none are stored",
      kPath},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kCifarSettings = with_output(kCifarOwnSettings);
 
 /// Writes the records of one file. The last byte before the pixels is the label that counts.
 void write_records(LabelledImageWriter& images, const std::string& path, std::size_t label_bytes) {
@@ -56,7 +56,7 @@ void write_records(LabelledImageWriter& images, const std::string& path, std::si
   }
 }
 
-std::vector<std::string> lines_of(const std::string& path) {
+std::vector<std::string> class_name_lines(const std::string& path) {
   std::vector<std::string> lines;
   if (path.empty()) return lines;
   const std::string text = read_text(path);
@@ -81,12 +81,12 @@ Written import_cifar(const Options& settings) {
   };
   const ChannelStatistics statistics = write_split("train");
   (void)write_split("test");
-  write_image_facts(writer, statistics, classes, lines_of(settings.text("class_names")));
+  write_image_facts(writer, statistics, classes, class_name_lines(settings.text("class_names")));
   return writer.finish();
 }
 
 }  // namespace
 
-const DataTool kCifarImporter{"cifar", "CIFAR-10 or CIFAR-100 binary records", kSettings, import_cifar};
+const DataTool kCifarImporter{"cifar", "CIFAR-10 or CIFAR-100 binary records", kCifarSettings, import_cifar};
 
 }  // namespace lockstep::data

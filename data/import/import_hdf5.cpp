@@ -8,6 +8,7 @@
 
 #include "core/error.h"
 #include "core/system/path_text.h"
+#include "data/elements.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/import/import_samples.h"
 #include "data/import/tools.h"
@@ -15,7 +16,6 @@
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/class_labels.h"
 #include "data/schema/layout.h"
-#include "data/schema/missing.h"
 #include "data/schema/read_targets.h"
 #include "data/schema/scales.h"
 #include "data/schema/split_tensors.h"
@@ -28,7 +28,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kHdf5OwnSettings[] = {
     {"input", SettingType::text, nullptr, "HDF5 file to read", kPath},
     {"tensors", SettingType::texts, "[]",
      "mapping of tensor names to HDF5 datasets: [field=/trefht] or [image=/x, label=/y]; [field=/t2m+/u10] "
@@ -53,7 +53,7 @@ constexpr Setting kOwnSettings[] = {
      "value",
      "refuse|fill"},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kHdf5Settings = with_output(kHdf5OwnSettings);
 
 /// One dataset on its way to becoming a tensor.
 struct Source {
@@ -328,6 +328,6 @@ Written import_hdf5(const Options& settings) {
 
 }  // namespace
 
-const DataTool kHdf5Importer{"hdf5", "datasets from any HDF5 file", kSettings, import_hdf5};
+const DataTool kHdf5Importer{"hdf5", "datasets from any HDF5 file", kHdf5Settings, import_hdf5};
 
 }  // namespace lockstep::data

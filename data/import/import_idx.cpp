@@ -15,16 +15,16 @@ namespace {
 
 constexpr int kUnsignedBytes = 0x08;  ///< third byte of the header: the element type
 /// A header can announce images of 2^64 bytes, of which one must fit into memory.
-constexpr std::int64_t kLongestSide = 16384;
+constexpr std::int64_t kLongestIdxSide = 16384;
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kIdxOwnSettings[] = {
     {"input", SettingType::text, nullptr,
      "directory with train-images-idx3-ubyte, train-labels-idx1-ubyte and the two t10k files, plain or .gz",
      kPath},
     {"class_names", SettingType::texts, "[]", "class names in label order; empty: none are stored"},
     {"classes", SettingType::integer, "0", "number of classes; 0: the largest label + 1", "[0,inf)"},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kIdxSettings = with_output(kIdxOwnSettings);
 
 /// An IDX file of bytes whose header was read.
 struct Idx {
@@ -113,13 +113,13 @@ Split open_split(const std::string& folder, const std::string& prefix) {
                             images.extents[0], labels.stream.path(), labels.extents[0]),
                 "download both files again");
   }
-  if (images.extents[1] > kLongestSide || images.extents[2] > kLongestSide)
+  if (images.extents[1] > kLongestIdxSide || images.extents[2] > kLongestIdxSide)
     throw images.bad(fmt::format("declares images of {} x {} pixels; the limit is {} per side",
-                                 images.extents[1], images.extents[2], kLongestSide));
+                                 images.extents[1], images.extents[2], kLongestIdxSide));
   return {std::move(images), labels.take(0, labels.elements)};
 }
 
-std::int64_t count_classes(const Options& settings, const Split& train) {
+std::int64_t count_idx_classes(const Options& settings, const Split& train) {
   if (const auto given = settings.integer("classes"); given > 0) return given;
   if (const auto names = settings.texts("class_names"); !names.empty()) {
     return static_cast<std::int64_t>(names.size());
@@ -150,7 +150,7 @@ Written import_idx(const Options& settings) {
   const std::string folder = settings.text("input");
   auto train = open_split(folder, "train");
   auto test = open_split(folder, "t10k");
-  const std::int64_t classes = count_classes(settings, train);
+  const std::int64_t classes = count_idx_classes(settings, train);
   SetWriter writer(settings);
   const ChannelStatistics statistics = write_split(writer, "train", train, classes);
   (void)write_split(writer, "test", test, classes);
@@ -160,6 +160,6 @@ Written import_idx(const Options& settings) {
 
 }  // namespace
 
-const DataTool kIdxImporter{"idx", "MNIST-style IDX files, plain or gzipped", kSettings, import_idx};
+const DataTool kIdxImporter{"idx", "MNIST-style IDX files, plain or gzipped", kIdxSettings, import_idx};
 
 }  // namespace lockstep::data

@@ -23,7 +23,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kImagesOwnSettings[] = {
     {"input", SettingType::text, nullptr,
      "directory with one subdirectory per class (ImageFolder layout), or with train, test and validation "
      "directories in that layout",
@@ -48,7 +48,7 @@ constexpr Setting kOwnSettings[] = {
     {"skip_broken", SettingType::boolean, "false", "skip and report images that cannot be read"},
     {"threads", SettingType::integer, "2", "number of decoding threads", "[1,256]"},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kImagesSettings = with_output(kImagesOwnSettings);
 constexpr std::size_t kBatch = 64;               ///< images decoded together
 constexpr std::size_t kBatchBytes = 256U << 20;  ///< fewer when large ones are stored
 constexpr std::size_t kSurveyedImages = 128;     ///< decide the stored type
@@ -223,6 +223,6 @@ Written import_images(const Options& settings) {
 }  // namespace
 
 const DataTool kImagesImporter{"images", "JPEG, PNG, TIFF, WebP or BMP images, one directory per class",
-                               kSettings, import_images};
+                               kImagesSettings, import_images};
 
 }  // namespace lockstep::data

@@ -20,7 +20,7 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kNumpyOwnSettings[] = {
     {"input", SettingType::texts, nullptr, ".npy or .npz files, globs or directories", kPath},
     {"labels", SettingType::texts, "[]", ".npy files with the labels or targets of the input", kPath},
     {"tensors", SettingType::texts, "[]",
@@ -38,7 +38,7 @@ constexpr Setting kOwnSettings[] = {
     {"ignore_label", SettingType::integer, "-100", "label to ignore, such as 255 in masks"},
     {"layout", SettingType::text, "auto", "axis order of images", "auto|channels_first|channels_last"},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kNumpySettings = with_output(kNumpyOwnSettings);
 
 std::vector<std::string> numpy_files(const std::vector<std::string>& patterns) {
   std::vector<std::string> files;
@@ -138,7 +138,7 @@ Options hdf5_settings(const Options& settings, const std::string& copy) {
     return yaml + "'";
   };
   std::vector<std::pair<std::string, std::string>> given{{"input", quote(copy)}};
-  for (const Setting& setting : kSettings) {
+  for (const Setting& setting : kNumpySettings) {
     const std::string_view key = setting.key;
     if (!settings.given(key)) continue;
     if (setting.type == SettingType::integer) given.emplace_back(key, std::to_string(settings.integer(key)));
@@ -199,6 +199,6 @@ Written import_numpy(const Options& settings) {
 
 }  // namespace
 
-const DataTool kNumpyImporter{"numpy", "NumPy arrays in .npy or .npz files", kSettings, import_numpy};
+const DataTool kNumpyImporter{"numpy", "NumPy arrays in .npy or .npz files", kNumpySettings, import_numpy};
 
 }  // namespace lockstep::data

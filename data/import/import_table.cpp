@@ -15,7 +15,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kTableOwnSettings[] = {
     {"input", SettingType::text, nullptr, "CSV or TSV file, plain or compressed (gzip, xz, zstd)", kPath},
     {"target", SettingType::text, nullptr,
      "column to predict: its name, or its 1-based position if the table has no header"},
@@ -38,10 +38,10 @@ constexpr Setting kOwnSettings[] = {
     {"encoding", SettingType::text, "auto",
      "text encoding: utf-8, windows-1252, utf-16, ...; auto: from the byte-order mark, otherwise utf-8"},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kTableSettings = with_output(kTableOwnSettings);
 constexpr std::size_t kBlockNumbers = std::size_t{1} << 20;  ///< written at a time
 
-TableFormat form_of(const Options& settings) {
+TableFormat table_format_of(const Options& settings) {
   return {.encoding = settings.text("encoding"),
           .delimiter = settings.text("delimiter"),
           .header = settings.text("header"),
@@ -137,7 +137,7 @@ Written import_table(const Options& settings) {
   };
   const TableColumnOptions wishes = wishes_of(settings);
   const TableSurvey survey =
-      survey_table(settings.text("input"), form_of(settings), {wishes.target}, trains, wishes.target);
+      survey_table(settings.text("input"), table_format_of(settings), {wishes.target}, trains, wishes.target);
   std::vector<std::string> notes;
   const TableSchema schema = infer_table_schema(survey, wishes, notes);
   SetWriter writer(settings);
@@ -145,7 +145,7 @@ Written import_table(const Options& settings) {
   TableWriter table(writer, schema);
   table.write("train", survey, trains);
   if (!test.empty()) {
-    table.write("test", survey_table(test, form_of(settings), {wishes.target}),
+    table.write("test", survey_table(test, table_format_of(settings), {wishes.target}),
                 [](std::int64_t) { return true; });
   } else if (drawn > 0) {
     table.write("test", survey, tests);
@@ -156,7 +156,7 @@ Written import_table(const Options& settings) {
 
 }  // namespace
 
-const DataTool kTableImporter{"table", "a table (CSV, TSV) with a column to predict", kSettings,
+const DataTool kTableImporter{"table", "a table (CSV, TSV) with a column to predict", kTableSettings,
                               import_table};
 
 }  // namespace lockstep::data

@@ -15,7 +15,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kTextOwnSettings[] = {
     {"input", SettingType::texts, nullptr, "text or JSON Lines files, or globs, concatenated in order",
      kPath},
     {"validation", SettingType::texts, "[]",
@@ -38,9 +38,9 @@ constexpr Setting kOwnSettings[] = {
     {"text_key", SettingType::texts, "[]",
      "JSON keys that contain the text; empty: 'text', 'content' or the only key"},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kTextSettings = with_output(kTextOwnSettings);
 
-TextFormat form_of(const Options& settings) {
+TextFormat text_format_of(const Options& settings) {
   const bool bytes = settings.text("tokenizer") == "bytes";
   const std::string encoding = settings.text("encoding"), ends = settings.text("line_ends");
   const bool text = !bytes && encoding != "binary";
@@ -61,9 +61,9 @@ struct Text {
 };
 
 /// Reads the files that `key` names and marks their characters, by code point, when there is room for them.
-Text survey(const Options& settings, const char* key, std::vector<bool>& characters) {
+Text survey_text(const Options& settings, const char* key, std::vector<bool>& characters) {
   Text found{expand_globs(settings.texts(key)), 0, false, {}};
-  TextReader reader(found.paths, form_of(settings));
+  TextReader reader(found.paths, text_format_of(settings));
   std::string text;
   for (std::size_t seen = 0; reader.read(text);) {
     found.documents = found.documents || text.find(kEndOfText) != std::string::npos;
@@ -104,10 +104,10 @@ std::unique_ptr<Tokenizer> gpt2(const Options& settings) {
 /// Writes both splits and returns how many marks of documents became tokens.
 std::int64_t write_splits(SetWriter& writer, const Tokenizer& tokenizer, const Text& input,
                           const Text& held_back, const Options& settings) {
-  TextWriter text(writer, tokenizer, TextReader(input.paths, form_of(settings)));
+  TextWriter text(writer, tokenizer, TextReader(input.paths, text_format_of(settings)));
   if (held_back.bytes > 0) {
     text.write("train", input.bytes);
-    TextWriter other(writer, tokenizer, TextReader(held_back.paths, form_of(settings)));
+    TextWriter other(writer, tokenizer, TextReader(held_back.paths, text_format_of(settings)));
     other.write("validation", held_back.bytes);
     return text.documents() + other.documents();
   }
@@ -150,8 +150,8 @@ Written import_text(const Options& settings) {
   }
   auto tokenizer = kind == "gpt2" ? gpt2(settings) : byte_tokenizer();
   std::vector<bool> characters(kind == "characters" ? 0x110000 : 0);
-  const Text input = survey(settings, "input", characters);
-  const Text held_back = survey(settings, "validation", characters);
+  const Text input = survey_text(settings, "input", characters);
+  const Text held_back = survey_text(settings, "validation", characters);
   if (held_back.bytes == 0 && !settings.texts("validation").empty()) {
     throw Error(Fault::data, "the validation text is empty",
                 "set validation to another file, or omit it to hold out the end of the input");
@@ -160,7 +160,7 @@ Written import_text(const Options& settings) {
   SetWriter writer(settings);
   const std::int64_t documents = write_splits(writer, *tokenizer, input, held_back, settings);
   for (const Text* text : {&input, &held_back})
-    note_changes(writer, text->changes, form_of(settings).unify_line_ends);
+    note_changes(writer, text->changes, text_format_of(settings).unify_line_ends);
   if (input.documents || held_back.documents) note_documents(writer, *tokenizer, documents);
   writer.fact("classes", tokenizer->vocabulary_size());
   writer.fact("tokenizer", tokenizer->to_text());
@@ -170,6 +170,6 @@ Written import_text(const Options& settings) {
 }  // namespace
 
 const DataTool kTextImporter{"text", "text or JSON Lines, tokenized as bytes, characters or GPT-2 BPE",
-                             kSettings, import_text};
+                             kTextSettings, import_text};
 
 }  // namespace lockstep::data

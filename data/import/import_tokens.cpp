@@ -15,7 +15,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kTokensOwnSettings[] = {
     {"train", SettingType::texts, nullptr,
      "token files or globs for the training split, concatenated in order", kPath},
     {"validation", SettingType::texts, "[]", "token files for the validation split", kPath},
@@ -27,7 +27,7 @@ constexpr Setting kOwnSettings[] = {
     {"encoder", SettingType::text, "", "encoder.json of GPT-2, to store the tokenizer in the dataset", kPath},
     {"vocabulary", SettingType::text, "", "vocab.bpe of GPT-2", kPath},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kTokensSettings = with_output(kTokensOwnSettings);
 
 /// The largest vocabulary whose tokens fit 16 bits.
 constexpr std::int64_t kNarrow = 65536;
@@ -115,6 +115,6 @@ Written import_tokens(const Options& settings) {
 }  // namespace
 
 const DataTool kTokensImporter{"tokens", "pre-tokenized token IDs: raw binary, llm.c or NumPy files",
-                               kSettings, import_tokens};
+                               kTokensSettings, import_tokens};
 
 }  // namespace lockstep::data

@@ -10,9 +10,6 @@ namespace lockstep::data {
 /// cannot be opened; datasets that cannot be read are reported in their line.
 [[nodiscard]] std::string describe_file(const std::string& path);
 
-/// "1.10.8": the HDF5 library that the program runs with.
-[[nodiscard]] std::string hdf5_version();
-
 /// The samples that training would see in each split, or why it would refuse them; empty without any split.
 [[nodiscard]] std::string describe_reading(const std::string& path);
 

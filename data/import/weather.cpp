@@ -184,13 +184,13 @@ constexpr std::array<Event, kWeatherClasses> kEvents{nullptr, add_cyclone, add_f
 constexpr const char* kClassNames = "calm\ncyclone\nfront\nriver";
 constexpr const char* kChannelNames = "temperature\nmoisture\nwind_east\nwind_north";
 
-constexpr Setting kOwnSettings[] = {
+constexpr Setting kWeatherOwnSettings[] = {
     {"train", SettingType::integer, "4096", "number of training samples", "[1,inf)"},
     {"test", SettingType::integer, "1024", "number of test samples", "[1,inf)"},
     {"side", SettingType::integer, "32", "height and width of the fields, in grid points", "[8,4096]"},
     {"seed", SettingType::integer, "1", "random seed", "[0,inf)"},
 };
-constexpr auto kSettings = with_output(kOwnSettings);
+constexpr auto kWeatherSettings = with_output(kWeatherOwnSettings);
 
 /// Sums for mean and deviation per channel.
 struct ChannelSums {
@@ -258,6 +258,6 @@ WeatherSample weather_sample(std::uint64_t seed, std::int64_t index, std::int64_
 
 const DataTool kWeatherGenerator{
     "weather", "synthetic extreme weather: calm, cyclones, fronts and atmospheric rivers in four channels",
-    kSettings, generate_weather};
+    kWeatherSettings, generate_weather};
 
 }  // namespace lockstep::data

@@ -8,6 +8,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/elements.h"
 #include "data/image/image_depth.h"
 #include "data/inference/sample_schema.h"
 #include "data/inference/unlabelled_samples.h"
@@ -16,7 +17,6 @@
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/layout.h"
-#include "data/schema/missing.h"
 #include "data/schema/read_inputs.h"
 #include "data/schema/schema_check.h"
 #include "data/schema/split_location.h"

@@ -6,7 +6,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
-#include "data/hdf5/hdf5_file.h"
+#include "data/io/globs.h"
 
 namespace lockstep::data {
 namespace {

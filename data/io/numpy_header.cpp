@@ -39,7 +39,7 @@ void parse_numpy_type(std::string_view value, NumpyHeader& header) {
   header.big_endian = descr[0] == '>';
 }
 
-Shape shape_of(std::string_view value, const std::string& path) {
+Shape numpy_shape(std::string_view value, const std::string& path) {
   std::vector<std::int64_t> extents;
   const std::size_t end = value.find(')');
   const auto is_digit = [](char c) { return c >= '0' && c <= '9'; };
@@ -74,7 +74,7 @@ NumpyHeader parse_numpy_header(std::string_view start, const std::string& path) 
   if (first == 12) length |= byte(10) << 16 | byte(11) << 24;
   if (length > start.size() - first) throw bad_array(path, "has a truncated header");
   const std::string_view dictionary = start.substr(first, length);
-  NumpyHeader header{.shape = shape_of(value_of(dictionary, "'shape':"), path),
+  NumpyHeader header{.shape = numpy_shape(value_of(dictionary, "'shape':"), path),
                      .data_offset = first + length};
   parse_numpy_type(value_of(dictionary, "'descr':"), header);
   auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, header.item_bytes));

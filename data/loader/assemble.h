@@ -15,6 +15,7 @@
 #include "data/dataset.h"
 #include "data/loader/loader.h"
 #include "data/sampler.h"
+#include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
 
@@ -62,65 +63,11 @@ struct AssemblerOptions {
 [[nodiscard]] std::unique_ptr<Assembler> assemble_fields(const Dataset&, const Options&,
                                                          const AssemblerOptions&);
 
-/// The number of classes that the settings or else the files state, 0: neither. Throws Fault::data when
-/// labels of 32 bits cannot count them.
-[[nodiscard]] std::int64_t classes_of(const Dataset& dataset, const Options& settings);
-
-/// The class number that the loss ignores: of the settings, or else a fact of the opened data, since the loss
-/// may name it instead.
-[[nodiscard]] std::int64_t ignored_label(const Dataset& dataset, const Options& settings);
-
-/// The numbers that the files state as attribute `key`; empty when they state nothing. Throws Fault::data
-/// when it is something else.
-[[nodiscard]] std::vector<double> stated_numbers(const Dataset& dataset, const std::string& key);
-
-/// Position of a tensor among sample(); -1 when there is none of that name.
-[[nodiscard]] int tensor_index(const Dataset& dataset, const std::string& name);
-/// The named tensor, or when `given` is empty the first of `candidates` that exists; -1 when none does.
-/// Throws Fault::config for a given name that does not exist.
-[[nodiscard]] int choose_tensor(const Dataset& dataset, const std::string& given, const std::string& where,
-                                std::span<const char* const> candidates);
-
-/// y = x * scale + offset, per channel.
-struct Normalisation {
-  std::vector<float> scale;
-  std::vector<float> offset;
-};
-/// Of tensor `name`, from the settings or the facts of the data set; `unit` is what the stored value 1.0 is
-/// (255 for 8-bit images). Throws Fault::config when the number of channels does not fit or the facts are
-/// those of another tensor.
-[[nodiscard]] Normalisation normalisation_of(const Dataset& dataset, const Options& settings,
-                                             const std::string& name, std::int64_t channels, double unit);
-
-/// Reads one tensor of `indices` into `into`, which grows as needed.
-void read_tensor(const Dataset& dataset, int tensor, std::span<const std::int64_t> indices,
-                 std::vector<std::byte>& into);
-
-/// Element `i` of an array of numbers, as T.
-template <class T>
-[[nodiscard]] T element_as(const std::byte* data, Dtype dtype, std::size_t i) {
-  switch (dtype) {
-    case Dtype::f64:
-      return static_cast<T>(reinterpret_cast<const double*>(data)[i]);
-    case Dtype::f32:
-      return static_cast<T>(reinterpret_cast<const float*>(data)[i]);
-    case Dtype::bf16:
-      return static_cast<T>(static_cast<float>(reinterpret_cast<const Bf16*>(data)[i]));
-    case Dtype::f16:
-      return static_cast<T>(static_cast<float>(reinterpret_cast<const F16*>(data)[i]));
-    case Dtype::i64:
-      return static_cast<T>(reinterpret_cast<const std::int64_t*>(data)[i]);
-    case Dtype::i32:
-      return static_cast<T>(reinterpret_cast<const std::int32_t*>(data)[i]);
-    case Dtype::u16:
-      return static_cast<T>(reinterpret_cast<const std::uint16_t*>(data)[i]);
-    case Dtype::u8:
-      return static_cast<T>(reinterpret_cast<const std::uint8_t*>(data)[i]);
-  }
-  return T{};
-}
-
-/// `count` numbers converted to f32.
-void to_floats(const std::byte* from, Dtype dtype, std::size_t count, float* into);
+/// Wraps an assembler to apply `data.missing`. Missing elements are rejected, with file, sample and count, or
+/// replaced by the mean; a missing target can also stay NaN, which losses ignore. Without `refuse_nan` (see
+/// AssemblerOptions), NaN that no attribute declares as missing is passed to the model.
+[[nodiscard]] std::unique_ptr<Assembler> treat_missing(std::unique_ptr<Assembler> assembler,
+                                                       const Dataset& dataset, const Options& settings,
+                                                       bool refuse_nan);
 
 }  // namespace lockstep::data

@@ -7,10 +7,10 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/elements.h"
 #include "data/loader/assemble.h"
 #include "data/loader/augment.h"
 #include "data/schema/check_labels.h"
-#include "data/schema/missing.h"
 #include "data/schema/scales.h"
 #include "data/tensor_names.h"
 

@@ -114,8 +114,4 @@ std::span<const Setting> loader_settings() { return kSettings; }
 
 Tail tail_of(const Options& settings) { return settings.text("tail") == "wrap" ? Tail::wrap : Tail::drop; }
 
-std::size_t cache_bytes_of(const Options& settings) {
-  return static_cast<std::size_t>(settings.integer("cache_mb")) << 20;
-}
-
 }  // namespace lockstep::data

@@ -13,7 +13,9 @@ namespace lockstep::data {
 namespace {
 
 /// Of one.
-std::int64_t bytes_of(const StoredImages& images) { return images.channels * images.height * images.width; }
+std::int64_t bytes_per_image(const StoredImages& images) {
+  return images.channels * images.height * images.width;
+}
 
 /// Null when there is no room.
 Memory try_allocate(Device device, std::int64_t bytes) {
@@ -30,7 +32,8 @@ std::unique_ptr<Assembler> assembler_on(Device device, const Dataset& dataset, c
   if (device.kind == DeviceKind::cpu || (train && settings.text("sharding") == "files")) return nullptr;
   auto assembler = make_assembler(dataset, settings, {.train = train});
   const auto images = assembler->images();
-  const bool fits = images && dataset.size() * bytes_of(*images) <= settings.integer("device_mb") << 20;
+  const bool fits = images && dataset.size() * bytes_per_image(*images) <= settings.integer("device_mb")
+                                                                               << 20;
   return fits ? std::move(assembler) : nullptr;
 }
 
@@ -38,7 +41,7 @@ std::unique_ptr<Assembler> assembler_on(Device device, const Dataset& dataset, c
 
 std::int64_t stored_image_bytes(const Dataset& dataset, const Options& settings, bool train, Device device) {
   const auto assembler = assembler_on(device, dataset, settings, train);
-  return assembler == nullptr ? 0 : dataset.size() * bytes_of(*assembler->images());
+  return assembler == nullptr ? 0 : dataset.size() * bytes_per_image(*assembler->images());
 }
 
 std::shared_ptr<const StoredImages> store_images(const Dataset& dataset, const Options& settings, bool train,
@@ -46,7 +49,7 @@ std::shared_ptr<const StoredImages> store_images(const Dataset& dataset, const O
   const auto assembler = assembler_on(device, dataset, settings, train);
   if (assembler == nullptr) return nullptr;
   StoredImages images = *assembler->images();
-  const std::int64_t each = bytes_of(images), bytes = dataset.size() * each;
+  const std::int64_t each = bytes_per_image(images), bytes = dataset.size() * each;
   images.pixels = try_allocate(device, bytes);
   if (images.pixels.data() == nullptr) return nullptr;
   const FlatSpan all = images.pixels.view(Dtype::u8, bytes);

@@ -6,8 +6,8 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include "data/loader/assemble.h"
-#include "data/schema/missing.h"
+#include "data/elements.h"
+#include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
 namespace {

@@ -6,7 +6,7 @@
 #include <map>
 #include <span>
 
-#include "data/loader/loader.h"
+#include "data/schema/open_samples.h"
 #include "data/schema/stored_tensor.h"
 
 namespace lockstep::data {

@@ -8,9 +8,9 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "data/loader/loader.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/hdf5_samples.h"
+#include "data/schema/open_samples.h"
 
 namespace lockstep::data {
 namespace {

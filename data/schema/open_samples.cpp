@@ -8,7 +8,6 @@
 
 #include "core/error.h"
 #include "data/image/image_depth.h"
-#include "data/loader/assemble.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
@@ -16,11 +15,13 @@
 #include "data/schema/class_labels.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/layout.h"
+#include "data/schema/open_samples.h"
 #include "data/schema/read_inputs.h"
 #include "data/schema/read_targets.h"
 #include "data/schema/scales.h"
 #include "data/schema/schema_check.h"
 #include "data/schema/set_alignment.h"
+#include "data/schema/tensor_access.h"
 #include "data/schema/unwritten_data.h"
 #include "data/tensor_names.h"
 
@@ -307,6 +308,10 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   for (const std::string& note : notes) set->note(note);
   settle(*set, pair, answer, how);
   return set;
+}
+
+std::size_t cache_bytes_of(const Options& settings) {
+  return static_cast<std::size_t>(settings.integer("cache_mb")) << 20;
 }
 
 }  // namespace lockstep::data

@@ -7,9 +7,9 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/elements.h"
 #include "data/schema/class_labels.h"
 #include "data/schema/layout.h"
-#include "data/schema/missing.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {

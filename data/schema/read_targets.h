@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "data/loader/loader.h"
+#include "data/schema/open_samples.h"
 #include "data/schema/stored_tensor.h"
 
 namespace lockstep::data {

@@ -9,9 +9,9 @@
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
-#include "data/loader/assemble.h"
 #include "data/schema/split_tensors.h"
 #include "data/schema/statistics.h"
+#include "data/schema/tensor_access.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {

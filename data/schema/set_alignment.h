@@ -6,9 +6,9 @@
 #include <string>
 #include <vector>
 
-#include "data/loader/loader.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/hdf5_samples.h"
+#include "data/schema/open_samples.h"
 
 namespace lockstep::data {
 

@@ -11,7 +11,7 @@
 namespace lockstep::data {
 namespace {
 
-std::vector<std::string> names_of(const SplitLocation& place) {
+std::vector<std::string> names_in_split(const SplitLocation& place) {
   std::vector<std::string> names;
   for (const auto& each : place.tensors) names.push_back(each.name);
   return names;
@@ -32,7 +32,7 @@ Error unlike_rows(const StoredTensor& tensor, std::int64_t samples) {
 class Opened {
  public:
   Opened(const SplitLocation& place, const WantedTensors& wanted) {
-    const auto names = names_of(place);
+    const auto names = names_in_split(place);
     input_ = find_named(names, wanted.input, input_names());
     target_ = find_named(names, wanted.target, target_names());
     if (input_ < 0 && target_ >= 0 && names.size() == 2) input_ = 1 - target_;

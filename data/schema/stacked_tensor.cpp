@@ -11,7 +11,7 @@ namespace lockstep::data {
 namespace {
 
 /// [channels, height, width] of a plane or of planes.
-Shape planes_of(const TensorSpec& spec) {
+Shape stacked_planes(const TensorSpec& spec) {
   if (spec.shape.rank() == 2) return Shape{1, spec.shape[0], spec.shape[1]};
   if (spec.shape.rank() == 3) return spec.shape;
   throw Error(Fault::data, fmt::format("samples {} of '{}' are not 2-D fields", spec.shape.text(), spec.name),
@@ -45,7 +45,7 @@ class StackedReader final : public RowReader {
 };
 
 void check_alike(const StoredTensor& first, const StoredTensor& part, const std::string& dataset) {
-  const Shape a = planes_of(first.spec), b = planes_of(part.spec);
+  const Shape a = stacked_planes(first.spec), b = stacked_planes(part.spec);
   if (part.rows == first.rows && part.samples_per_row == first.samples_per_row && a[1] == b[1] &&
       a[2] == b[2] && part.spec.dtype == first.spec.dtype) {
     return;
@@ -69,13 +69,13 @@ StoredTensor stack_tensors(std::vector<StoredTensor> parts) {
   for (std::size_t i = 0; i < parts.size(); ++i) {
     const TensorSpec& spec = parts[i].spec;
     check_alike(parts.front(), parts[i], std::to_string(i));
-    channels += planes_of(spec)[0];
+    channels += stacked_planes(spec)[0];
     whole.spec.missing = whole.spec.missing || spec.missing;
     if (i > 0 && spec.units != parts.front().spec.units) whole.spec.units += ", " + spec.units;
     if (i > 0) whole.spec.standard_name += " " + spec.standard_name;
     whole.notes.insert(whole.notes.end(), parts[i].notes.begin(), parts[i].notes.end());
   }
-  const Shape plane = planes_of(whole.spec);
+  const Shape plane = stacked_planes(whole.spec);
   whole.spec.shape = Shape{channels, plane[1], plane[2]};
   whole.reader = std::make_unique<StackedReader>(std::move(parts), whole.samples_per_row);
   return whole;

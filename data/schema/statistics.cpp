@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <cmath>
 
-#include "data/loader/assemble.h"
-#include "data/schema/missing.h"
+#include "data/elements.h"
+#include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
 

@@ -7,8 +7,8 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
-#include "data/loader/assemble.h"
 #include "data/schema/cf/cf_conventions.h"
+#include "data/schema/tensor_access.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {

@@ -92,7 +92,8 @@ class TablePlan {
   }
   [[nodiscard]] Error refused(const ColumnSurvey& column, const std::string& why) const {
     return {Fault::data, fmt::format("'{}', column '{}': {}", survey_.path, column.name, why),
-            "remove it from --columns, or raise --most-categories"};
+            column.texts.size() > 1 ? "remove it from --columns, or raise --most-categories"
+                                    : "remove it from --columns"};
   }
   /// The decimal sign; 0: words.
   [[nodiscard]] char decimal(std::size_t place) const {

@@ -8,7 +8,7 @@ namespace {
 
 using Json = nlohmann::json;
 
-Json json_of(const TableColumn& column) {
+Json column_json(const TableColumn& column) {
   if (!column.numbers()) return {{"name", column.name}, {"words", column.words}};
   return {{"name", column.name},
           {"decimal", std::string(1, column.decimal)},
@@ -44,8 +44,9 @@ std::int64_t TableSchema::features() const noexcept {
 
 std::string TableSchema::to_text() const {
   Json columns_fed = Json::array();
-  for (const TableColumn& column : inputs) columns_fed.push_back(json_of(column));
-  return Json{{"inputs", columns_fed}, {"target", json_of(target)}, {"named", named}, {"columns", columns}}
+  for (const TableColumn& column : inputs) columns_fed.push_back(column_json(column));
+  return Json{
+      {"inputs", columns_fed}, {"target", column_json(target)}, {"named", named}, {"columns", columns}}
       .dump();
 }
 

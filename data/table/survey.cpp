@@ -12,7 +12,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr std::size_t kLongestText = 256;  ///< bytes of a cell that may be one of few texts
+constexpr std::size_t kLongestSurveyedText = 256;  ///< bytes of a cell that may be one of few texts
 
 void add_number(NumberSurvey& numbers, const std::optional<double>& number, const std::string& cell,
                 std::int64_t row, bool measure) {
@@ -36,7 +36,7 @@ void add_cell(ColumnSurvey& column, const std::string& cell, std::int64_t row, b
     column.differing = cell;
   }
   if (column.texts.size() > kMostTexts) return;
-  if (!column.texts.insert(cell.substr(0, kLongestText)).second) ++column.repeats;
+  if (!column.texts.insert(cell.substr(0, kLongestSurveyedText)).second) ++column.repeats;
 }
 
 bool all_numbers(const ColumnSurvey& column, const NumberSurvey& numbers) {

@@ -15,11 +15,10 @@
 #include "core/json_text.h"
 #include "data/io/utf8.h"
 #include "data/text/bpe_pieces.h"
+#include "data/text/tokenizer.h"
 
 namespace lockstep::data {
 namespace {
-
-constexpr std::string_view kEndOfText = "<|endoftext|>";
 
 Error bad_vocabulary(const std::string& what) {
   return {Fault::data, what, "use the published encoder.json and vocab.bpe, from the same model"};

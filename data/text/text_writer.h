@@ -12,9 +12,6 @@
 
 namespace lockstep::data {
 
-/// The document separator of GPT-2 and many later models.
-inline constexpr std::string_view kEndOfText = "<|endoftext|>";
-
 class TextWriter {
  public:
   /// Keeps references to writer and tokenizer.

@@ -11,6 +11,9 @@
 
 namespace lockstep::data {
 
+/// The document separator of GPT-2 and many later models.
+inline constexpr std::string_view kEndOfText = "<|endoftext|>";
+
 class Tokenizer {
  public:
   virtual ~Tokenizer() = default;

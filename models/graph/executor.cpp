@@ -14,8 +14,6 @@
 namespace lockstep::models {
 namespace {
 
-std::size_t at(int index) { return static_cast<std::size_t>(index); }
-
 /// "conv2d+batch_norm+relu"
 std::string ops_of(const Unit& unit) {
   std::string ops;
@@ -29,6 +27,16 @@ std::string ops_of(const Unit& unit) {
 Trace::Span span_of(const Pass& pass, const std::string& what, const Unit& unit, Stream& stream) {
   if (pass.trace == nullptr) return {nullptr, {}, {}, stream};
   return {pass.trace, "compute", what + " " + unit.nodes[0]->name + " (" + ops_of(unit) + ")", stream};
+}
+
+const BatchTensor& tensor_for(const ValueSpec& value, const Microbatch& batch) {
+  const BatchTensor& tensor = batch.at(value.name);
+  if (tensor.dtype == value.dtype && tensor.shape.count() == value.shape.count()) return tensor;
+  throw Error(
+      Fault::config,
+      fmt::format("the model expects '{}' as {} {}, but the batch has {} {}", value.name,
+                  name_of(value.dtype), value.shape.text(), name_of(tensor.dtype), tensor.shape.text()),
+      "build the model for the shapes and types of the data source");
 }
 
 class PlannedExecutor final : public Executor {
@@ -61,11 +69,19 @@ class PlannedExecutor final : public Executor {
 
   void feed(const void* input, const void* target, Stream& stream) override {
     backend_.upload(input, layout(graph_.input()), activation(graph_.input()), stream);
-    feed_target(target, stream);
+    if (target != nullptr && graph_.target() >= 0)
+      backend_.upload(target, layout(graph_.target()), activation(graph_.target()), stream);
   }
-  void feed(const StoredImages& images, const ImageView* views, const void* target, Stream& stream) override {
-    backend_.cut(images, views, layout(graph_.input()), activation(graph_.input()), stream);
-    feed_target(target, stream);
+  void feed(const Microbatch& batch, Stream& stream) override {
+    for (const int value : graph_.fed()) {
+      const BatchTensor& tensor = tensor_for(graph_.values()[at(value)], batch);
+      if (tensor.images == nullptr) {
+        backend_.upload(tensor.data, layout(value), activation(value), stream);
+      } else {
+        backend_.cut(*tensor.images, static_cast<const ImageView*>(tensor.data), layout(value),
+                     activation(value), stream);
+      }
+    }
   }
 
   void forward(const Pass& pass, Stream& stream) override {
@@ -100,14 +116,15 @@ class PlannedExecutor final : public Executor {
     release_after(stream);
   }
 
-  void add_loss(float* sum, Stream& stream) override {
-    backend_.add_mean_loss(activation(loss()), layout(loss()), sum, stream);
+  void add_loss(float* sum, Stream& stream, std::size_t head) override {
+    backend_.add_mean_loss(activation(loss(head)), layout(loss(head)), sum, stream);
   }
-  void read_losses(void* rows, Stream& stream) override {
-    backend_.download(activation(loss()), layout(loss()), rows, stream);
+  void read_losses(void* rows, Stream& stream, std::size_t head) override {
+    backend_.download(activation(loss(head)), layout(loss(head)), rows, stream);
   }
-  void read_prediction(void* prediction, Stream& stream) override {
-    backend_.download(activation(graph_.prediction()), layout(graph_.prediction()), prediction, stream);
+  void read_prediction(void* prediction, Stream& stream, std::size_t head) override {
+    backend_.download(activation(graph_.heads()[head].prediction), layout(graph_.heads()[head].prediction),
+                      prediction, stream);
   }
 
   [[nodiscard]] std::vector<NodeReport> report() const override {
@@ -151,12 +168,8 @@ class PlannedExecutor final : public Executor {
   struct Held {
     Pass pass, adding, repeating;
     Event done;
+    std::vector<Pass> of_head;  ///< for the loss kernels, each with its own scale
   };
-
-  void feed_target(const void* target, Stream& stream) {
-    if (target != nullptr && graph_.target() >= 0)
-      backend_.upload(target, layout(graph_.target()), activation(graph_.target()), stream);
-  }
 
   void plan_backward_pass(bool recompute) {
     backward_ = plan_backward(graph_, units_);
@@ -166,7 +179,14 @@ class PlannedExecutor final : public Executor {
 
   const Held& hold(const Pass& pass) {
     while (!held_.empty() && held_.front().done.complete()) held_.pop_front();
-    held_.push_back({pass, pass, pass, {}});
+    Pass shared = pass;
+    shared.head_scales = {};
+    shared.loss_scale = pass.scale_of(0);
+    // Another head may still read a prediction.
+    shared.losses_only = pass.losses_only && graph_.heads().size() == 1;
+    held_.push_back({shared, shared, shared, {}, {}});
+    for (std::size_t head = 0; head < pass.head_scales.size(); ++head)
+      held_.back().of_head.emplace_back(shared).loss_scale = pass.scale_of(head);
     held_.back().adding.accumulate = true;
     held_.back().repeating.accumulate = false;
     held_.back().repeating.statistics.data = unused_statistics_.data();
@@ -174,12 +194,14 @@ class PlannedExecutor final : public Executor {
   }
   void release_after(Stream& stream) { held_.back().done = stream.record(); }
   [[nodiscard]] const Pass& pass_of(const Held& held, std::size_t u) const {
+    const int head = held.of_head.empty() ? -1 : graph_.head_of_loss(units_.units[u].output);
+    if (head >= 0) return held.of_head[at(head)];
     return backward_[u].adds_parameters ? held.adding : held.pass;
   }
 
-  [[nodiscard]] int loss() const {
+  [[nodiscard]] int loss(std::size_t head) const {
     if (graph_.loss() < 0) throw Error(Fault::internal, "the graph has no loss");
-    return graph_.loss();
+    return graph_.heads()[head].loss;
   }
   [[nodiscard]] const TensorLayout& layout(int value) const { return units_.layouts[at(value)]; }
   [[nodiscard]] std::size_t bytes(int value) const {

@@ -2,20 +2,16 @@
 // one arena, fixes the order in which backward completes parameter gradients, and then only enqueues.
 #pragma once
 
-#include <functional>
 #include <memory>
 #include <string>
 #include <vector>
 
 #include "core/tensor/parameters.h"
 #include "models/graph/graph.h"
+#include "models/module.h"
 #include "models/ops/kernel.h"
 
 namespace lockstep::models {
-
-/// Called on the host after a node's backward was enqueued: trainable slots [0, slots) are then complete
-/// in stream order.
-using ReadyHook = std::function<void(int slots)>;
 
 /// One line of the plan, for --dry-run and bench.
 struct NodeReport {
@@ -52,21 +48,20 @@ class Executor {
   /// Feeds dense host elements ([microbatch, ...] in the value's dtype) in stream order; `host` must stay
   /// valid until the stream passed.
   virtual void feed(const void* input, const void* target, Stream& stream) = 0;
-  /// The same with views of images that lie on the backend's device as input.
-  virtual void feed(const StoredImages& images, const ImageView* views, const void* target,
-                    Stream& stream) = 0;
+  /// Feeds all inputs and targets by name. Throws Fault::config for a missing or mismatched tensor.
+  virtual void feed(const Microbatch& batch, Stream& stream) = 0;
   /// Forward to the loss (or to the prediction when there is no loss). `pass` is copied.
   virtual void forward(const Pass& pass, Stream& stream) = 0;
   /// Gradients of the mean loss of the last forward, times Pass::loss_scale. Ends after the last trainable
   /// slot.
   virtual void backward(const Pass& pass, const ReadyHook& ready, Stream& stream) = 0;
   /// Adds the mean loss of the last forward (over rows that count) to *sum_f32 in stream order.
-  virtual void add_loss(float* sum, Stream& stream) = 0;
+  virtual void add_loss(float* sum, Stream& stream, std::size_t head = 0) = 0;
   /// Dense host copies in stream order, f32 (on the double reference backend: f64): per-row losses
   /// (kIgnoredRow where a row does not count) and the prediction. To be called after forward and before the
   /// next feed; the prediction also before backward.
-  virtual void read_losses(void* rows, Stream& stream) = 0;
-  virtual void read_prediction(void* prediction, Stream& stream) = 0;
+  virtual void read_losses(void* rows, Stream& stream, std::size_t head = 0) = 0;
+  virtual void read_prediction(void* prediction, Stream& stream, std::size_t head = 0) = 0;
 
   [[nodiscard]] virtual std::vector<NodeReport> report() const = 0;
   /// Bytes of activations, gradients of activations, saved tensors and workspace.

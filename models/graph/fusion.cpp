@@ -67,8 +67,8 @@ class UnitMaker {
         readers_(graph.values().size()),
         claimed_(graph.nodes().size(), false) {
     result_.layouts.resize(graph.values().size());
-    for (int fed : {graph.input(), graph.target()}) {
-      if (fed >= 0) result_.layouts[at(fed)] = backend.input_layout(graph.values()[at(fed)]);
+    for (int fed : graph.fed()) {
+      result_.layouts[at(fed)] = backend.input_layout(graph.values()[at(fed)]);
     }
     for (const Node& node : graph.nodes()) {
       for (int input : node.inputs) readers_[at(input)].push_back(&node);
@@ -102,7 +102,7 @@ class UnitMaker {
       if (match(chain) == Match::whole) best = chain.size();
       const int inner = chain.back()->output;
       const auto& readers = readers_[at(inner)];
-      if (readers.size() != 1 || claimed_[number(*readers[0])] || inner == graph_.prediction()) break;
+      if (readers.size() != 1 || claimed_[number(*readers[0])] || graph_.is_prediction(inner)) break;
       chain.push_back(readers[0]);
     }
     chain.resize(best);

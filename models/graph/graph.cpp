@@ -36,11 +36,11 @@ GraphBuilder::GraphBuilder(std::int64_t microbatch) {
   graph_.microbatch_ = microbatch;
 }
 
-int GraphBuilder::input(const Shape& sample, Dtype dtype) {
-  if (graph_.input_ >= 0) throw Error(Fault::internal, "a graph can have only one input");
-  graph_.values_.push_back({"input", with_microbatch(graph_.microbatch_, sample), dtype});
-  graph_.input_ = static_cast<int>(graph_.values_.size()) - 1;
-  return graph_.input_;
+int GraphBuilder::input(const Shape& sample, Dtype dtype, const std::string& name) {
+  if (std::ranges::any_of(graph_.fed_, [&](int fed) { return value(fed).name == name; }))
+    throw Error(Fault::internal, "a graph has one input named '" + name + "'");
+  graph_.values_.push_back({name, with_microbatch(graph_.microbatch_, sample), dtype});
+  return graph_.fed_.emplace_back(static_cast<int>(graph_.values_.size()) - 1);
 }
 
 const ValueSpec& GraphBuilder::value(int index) const {
@@ -178,20 +178,23 @@ int GraphBuilder::apply(const OpSpec& spec, const std::vector<int>& inputs, cons
 
 void GraphBuilder::predict(int index) {
   static_cast<void>(value(index));
-  graph_.prediction_ = index;
+  if (graph_.heads_.empty() || graph_.heads_.back().loss >= 0) graph_.heads_.emplace_back();
+  graph_.heads_.back().prediction = index;
 }
 
-void GraphBuilder::loss(const OpSpec& spec) {
-  if (graph_.prediction_ < 0 || !is_loss(spec)) {
+void GraphBuilder::loss(const OpSpec& spec, const HeadOptions& options) {
+  if (graph_.heads_.empty() || graph_.heads_.back().loss >= 0 || !is_loss(spec)) {
     throw Error(Fault::internal,
                 fmt::format("'{}' is not a loss, or the graph has no prediction", op_name(spec)));
   }
   const bool labels = std::holds_alternative<SoftmaxCrossEntropy>(spec);
-  const ValueSpec prediction = value(graph_.prediction_);
-  graph_.values_.push_back(
-      {"target", target_shape(spec, prediction.shape, "loss"), labels ? Dtype::i32 : prediction.dtype});
-  graph_.target_ = static_cast<int>(graph_.values_.size()) - 1;
-  graph_.loss_ = add(make_node("loss", spec, {graph_.prediction_, graph_.target_}));
+  GraphHead& head = graph_.heads_.back();
+  head.options = options;
+  const ValueSpec prediction = value(head.prediction);
+  graph_.values_.push_back({options.target, target_shape(spec, prediction.shape, options.name),
+                            labels ? Dtype::i32 : prediction.dtype, true});
+  head.target = graph_.fed_.emplace_back(static_cast<int>(graph_.values_.size()) - 1);
+  head.loss = add(make_node(options.name, spec, {head.prediction, head.target}));
 }
 
 /// Weights of convolutions and linear layers hold one matrix, those that make queries, keys and values three;
@@ -214,15 +217,29 @@ void GraphBuilder::count_matrices() {
     if (!std::holds_alternative<CausalAttention>(node.spec)) continue;
     if (ParameterSpec* const joined = weight_behind(node.inputs[0])) joined->matrices = 3;
   }
-  if (ParameterSpec* const last = weight_behind(graph_.prediction_)) last->matrices = 0;
+  for (const GraphHead& head : graph_.heads_)
+    if (ParameterSpec* const last = weight_behind(head.prediction)) last->matrices = 0;
 }
 
 Graph GraphBuilder::finish() && {
-  if (graph_.input_ < 0 || graph_.prediction_ < 0) {
+  if (graph_.fed_.empty() || graph_.heads_.empty()) {
     throw Error(Fault::internal, "a graph needs an input and a prediction");
   }
+  if (graph_.heads_.size() > 1 && graph_.heads_.back().loss < 0)
+    throw Error(Fault::internal, "each of several heads needs a loss");
   count_matrices();
   return std::move(graph_);
+}
+
+bool Graph::is_fed(int value) const { return std::ranges::count(fed_, value) > 0; }
+
+bool Graph::is_prediction(int value) const {
+  return std::ranges::count(heads_, value, &GraphHead::prediction) > 0;
+}
+
+int Graph::head_of_loss(int value) const {
+  const auto found = std::ranges::find(heads_, value, &GraphHead::loss);
+  return found == heads_.end() ? -1 : static_cast<int>(found - heads_.begin());
 }
 
 }  // namespace lockstep::models

@@ -3,12 +3,14 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <span>
 #include <string>
 #include <vector>
 
 #include "core/dtype.h"
 #include "core/shape.h"
+#include "core/tensor/microbatch.h"
 #include "models/ops/spec.h"
 
 namespace lockstep::models {
@@ -45,6 +47,7 @@ struct ValueSpec {
   std::string name;
   Shape shape;  ///< with the microbatch axis
   Dtype dtype = Dtype::f32;
+  bool target = false;  ///< of a loss: kept in full precision
 };
 struct Node {
   std::string name;  ///< "layer1.0.conv1"
@@ -55,6 +58,20 @@ struct Node {
   std::vector<int> states;
 };
 
+/// The names and the weight of a head; see models::Head.
+struct HeadOptions {
+  std::string name = "loss";
+  std::string target = kTargetTensor;
+  float weight = 1;
+  std::string metric = "auto";
+};
+/// The values of a head. Without a loss, `target` and `loss` are -1.
+struct GraphHead {
+  int prediction = -1, target = -1;
+  int loss = -1;  ///< one per row
+  HeadOptions options = {};
+};
+
 class Graph {
  public:
   [[nodiscard]] std::int64_t microbatch() const noexcept { return microbatch_; }
@@ -62,14 +79,23 @@ class Graph {
   [[nodiscard]] std::span<const ValueSpec> values() const noexcept { return values_; }
   [[nodiscard]] std::span<const ParameterSpec> parameters() const noexcept { return parameters_; }
   [[nodiscard]] std::span<const ParameterSpec> states() const noexcept { return states_; }
-  [[nodiscard]] int input() const noexcept { return input_; }    ///< value fed by the data set
-  [[nodiscard]] int target() const noexcept { return target_; }  ///< value compared with, -1 without a loss
-  [[nodiscard]] int prediction() const noexcept {
-    return prediction_;
-  }                                                          ///< value that evaluation and generation read
-  [[nodiscard]] int loss() const noexcept { return loss_; }  ///< per-row losses, -1 without a loss
-  /// Excludes a parameter from training. Call before an executor is made.
-  void freeze(std::size_t parameter) { parameters_[parameter].frozen = true; }
+  [[nodiscard]] std::span<const GraphHead> heads() const noexcept { return heads_; }
+  /// Inputs and targets, each named after the batch tensor that feeds it.
+  [[nodiscard]] std::span<const int> fed() const noexcept { return fed_; }
+  [[nodiscard]] bool is_fed(int value) const;
+  [[nodiscard]] bool is_prediction(int value) const;
+  /// The head whose losses `value` holds, or -1.
+  [[nodiscard]] int head_of_loss(int value) const;
+  /// The first input, and the values of the first head.
+  [[nodiscard]] int input() const noexcept { return fed_.front(); }
+  [[nodiscard]] int target() const noexcept { return heads_.front().target; }
+  [[nodiscard]] int prediction() const noexcept { return heads_.front().prediction; }
+  [[nodiscard]] int loss() const noexcept { return heads_.front().loss; }
+  /// Excludes parameters from training by name. Call before an executor is made.
+  void freeze_if(const std::function<bool(const std::string&)>& frozen) {
+    for (ParameterSpec& parameter : parameters_)
+      parameter.frozen = parameter.frozen || frozen(parameter.name);
+  }
 
  private:
   friend class GraphBuilder;
@@ -77,7 +103,8 @@ class Graph {
   std::vector<Node> nodes_;
   std::vector<ValueSpec> values_;
   std::vector<ParameterSpec> parameters_, states_;
-  int input_ = -1, target_ = -1, prediction_ = -1, loss_ = -1;
+  std::vector<int> fed_;
+  std::vector<GraphHead> heads_;
 };
 
 /// Adds nodes one after another; each call infers and checks shapes and throws Fault::config naming the node
@@ -86,8 +113,8 @@ class GraphBuilder {
  public:
   explicit GraphBuilder(std::int64_t microbatch);
 
-  /// The input; `sample` is the shape of one sample.
-  int input(const Shape& sample, Dtype dtype);
+  /// Adds an input; `sample` is the shape of one sample.
+  int input(const Shape& sample, Dtype dtype, const std::string& name = kInputTensor);
   /// Weighted ops take the initial weight; biases start at `bias_init`, norms at weight `weight_init` and
   /// bias 0.
   int conv2d(int x, const std::string& name, const Conv2d& spec, Init weight, Init bias = {});
@@ -106,9 +133,9 @@ class GraphBuilder {
 
   [[nodiscard]] const Shape& shape(int value) const;
   [[nodiscard]] Dtype dtype(int value) const;
-  void predict(int value);  ///< marks the prediction
-  /// Adds the loss over the prediction and a new target value.
-  void loss(const OpSpec& spec);
+  void predict(int index);  ///< marks the prediction of the current head
+  /// Completes the current head with a loss and a new target value. The next predict() starts another head.
+  void loss(const OpSpec& spec, const HeadOptions& options = {});
   /// The graph. Throws Fault::internal without an input or a prediction.
   [[nodiscard]] Graph finish() &&;
 

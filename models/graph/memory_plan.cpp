@@ -6,8 +6,6 @@
 namespace lockstep::models {
 namespace {
 
-std::size_t at(int index) { return static_cast<std::size_t>(index); }
-
 /// When a value is read or written.
 struct Uses {
   int producer = -1;         ///< unit; -1: fed
@@ -98,8 +96,12 @@ class MemoryPlanner {
       if (runs_backward(u)) find_backward_reads(u);
     }
     // The caller reads these between forward and backward, the losses even after it.
-    read(graph_.prediction(), count_ - 1);
-    if (graph_.loss() >= 0) read(graph_.loss(), end());
+    for (const GraphHead& head : graph_.heads()) {
+      read(head.prediction, count_ - 1);
+      if (head.loss < 0) continue;
+      read(head.loss, count_ - 1);
+      read(head.loss, end());
+    }
   }
   void find_backward_reads(int u) {
     const auto read_backward = [&](int value) {
@@ -129,8 +131,8 @@ class MemoryPlanner {
   }
 
   void place_fed_values() {
-    for (int fed : {graph_.input(), graph_.target()}) {
-      if (fed >= 0) plan_.activation[at(fed)] = add_block(life_of(fed));
+    for (int fed : graph_.fed()) {
+      plan_.activation[at(fed)] = add_block(life_of(fed));
     }
   }
 
@@ -143,7 +145,7 @@ class MemoryPlanner {
     if (!reuse_ || !each.kernel->in_place() || uses.producer < 0 || uses.readers != 1) return false;
     const bool repeats = again(u) >= 0;
     if (repeats != (again(uses.producer) >= 0) || (repeats && line_.kept[at(value)])) return false;
-    return value != graph_.prediction() && !uses.in_backward && bytes(value) == bytes(each.output);
+    return !graph_.is_prediction(value) && !uses.in_backward && bytes(value) == bytes(each.output);
   }
 
   /// True when gradient `input` of unit u may overwrite the input itself: this backward is its last reader.

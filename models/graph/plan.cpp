@@ -9,8 +9,6 @@
 namespace lockstep::models {
 namespace {
 
-std::size_t at(int index) { return static_cast<std::size_t>(index); }
-
 /// Per value: a parameter lies before it, so its gradient leads somewhere.
 std::vector<bool> values_with_parameters(const Graph& graph, const Units& units) {
   std::vector<bool> result(graph.values().size(), false);
@@ -49,7 +47,7 @@ std::vector<BackwardStep> plan_backward(const Graph& graph, const Units& units) 
   std::vector<BackwardStep> steps(units.units.size());
   std::vector<bool> has_gradient(graph.values().size(), false);
   std::vector<bool> written(graph.parameters().size(), false);
-  has_gradient[at(graph.loss())] = true;
+  for (const GraphHead& head : graph.heads()) has_gradient[at(head.loss)] = true;
   for (std::size_t u = steps.size(); u-- > 0;) {
     const Unit& unit = units.units[u];
     BackwardStep& step = steps[u];

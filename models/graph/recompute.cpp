@@ -9,8 +9,6 @@
 namespace lockstep::models {
 namespace {
 
-std::size_t at(int index) { return static_cast<std::size_t>(index); }
-
 /// Per value, the unit that makes it; -1: fed.
 std::vector<int> producers(const Graph& graph, const Units& units) {
   std::vector<int> producer(graph.values().size(), -1);

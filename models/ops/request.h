@@ -21,7 +21,7 @@ struct Site {
   }
   /// Nobody computes gradients of the graph's own input.
   [[nodiscard]] bool wants_input_gradient() const {
-    return request.node->inputs.front() != request.graph->input();
+    return !request.graph->is_fed(request.node->inputs.front());
   }
   /// Parameter `i` of the node is trained. Of a fixed one nobody reads the gradient.
   [[nodiscard]] bool trains(std::size_t i) const {

@@ -31,7 +31,7 @@ constexpr PerElement per_element() {
 }
 
 /// What a node's work is counted from.
-struct Sizes {
+struct OpSizes {
   const Shape& in;
   const Shape& out;
   bool input_gradient;  ///< somebody wants it
@@ -45,30 +45,30 @@ struct Sizes {
 };
 
 template <class Op>
-Work flops(const Op&, const Sizes& sizes) {
+Work flops(const Op&, const OpSizes& sizes) {
   constexpr PerElement each = per_element<Op>();
   return {each.forward * sizes.out_count(), each.backward * sizes.out_count(), 0, 0};
 }
 
 double window(const Pair& kernel) { return static_cast<double>(kernel[0] * kernel[1]); }
 
-Work flops(const Conv2d& op, const Sizes& sizes) {
+Work flops(const Conv2d& op, const OpSizes& sizes) {
   const double depth = static_cast<double>(sizes.in[1] / op.groups) * window(op.kernel);
   return sizes.product(sizes.out_count() * depth, op.bias ? sizes.out_count() : 0);
 }
-Work flops(const ConvTranspose2d& op, const Sizes& sizes) {
+Work flops(const ConvTranspose2d& op, const OpSizes& sizes) {
   const double fan_out = static_cast<double>(op.out_channels / op.groups) * window(op.kernel);
   return sizes.product(sizes.in_count() * fan_out, op.bias ? sizes.out_count() : 0);
 }
-Work flops(const Linear& op, const Sizes& sizes) {
+Work flops(const Linear& op, const OpSizes& sizes) {
   return sizes.product(sizes.in_count() * static_cast<double>(op.out_features),
                        op.bias ? sizes.out_count() : 0);
 }
-Work flops(const TiedLinear&, const Sizes& sizes) {
+Work flops(const TiedLinear&, const OpSizes& sizes) {
   return sizes.product(sizes.in_count() * static_cast<double>(sizes.out[sizes.out.rank() - 1]), 0);
 }
 /// Three operations a channel that turns; to normalise one takes as many, and five backward.
-Work flops(const RotaryPositions& op, const Sizes& sizes) {
+Work flops(const RotaryPositions& op, const OpSizes& sizes) {
   const double rows = 2 * static_cast<double>(sizes.in[0] * sizes.in[1]);
   const double turning = 3 * rows * static_cast<double>(op.heads * op.turning);
   const std::int64_t width = sizes.in[2] / 3;
@@ -76,29 +76,31 @@ Work flops(const RotaryPositions& op, const Sizes& sizes) {
   return {turning + 3 * channels, turning + 5 * channels, 0, 0};
 }
 /// Scores and values over the T (T + 1) / 2 pairs that causality leaves, forward; twice that backward.
-Work flops(const CausalAttention& op, const Sizes& sizes) {
+Work flops(const CausalAttention& op, const OpSizes& sizes) {
   const auto time = static_cast<double>(sizes.in[1]);
   const double pairs = static_cast<double>(sizes.in[0]) * time * (time + 1) / 2;
   const double products = 4 * pairs * static_cast<double>(sizes.out[2]);
   const double softmax = 4 * pairs * static_cast<double>(op.heads);
   return {products + softmax, 2 * (products + softmax), 0, 0};
 }
-Work flops(const MaxPool& op, const Sizes& sizes) {
+Work flops(const MaxPool& op, const OpSizes& sizes) {
   return {sizes.out_count() * window(op.kernel), sizes.out_count(), 0, 0};
 }
-Work flops(const AveragePool& op, const Sizes& sizes) {
+Work flops(const AveragePool& op, const OpSizes& sizes) {
   return {sizes.out_count() * window(op.kernel), sizes.out_count() * window(op.kernel), 0, 0};
 }
-Work flops(const GlobalAveragePool&, const Sizes& sizes) {
+Work flops(const GlobalAveragePool&, const OpSizes& sizes) {
   return {sizes.in_count(), sizes.in_count(), 0, 0};
 }
-Work flops(const SoftmaxCrossEntropy&, const Sizes& sizes) {
+Work flops(const SoftmaxCrossEntropy&, const OpSizes& sizes) {
   return {5 * sizes.in_count(), 3 * sizes.in_count(), 0, 0};
 }
-Work flops(const MeanSquaredError&, const Sizes& sizes) {
+Work flops(const MeanSquaredError&, const OpSizes& sizes) {
   return {3 * sizes.in_count(), 2 * sizes.in_count(), 0, 0};
 }
-Work flops(const SmoothL1&, const Sizes& sizes) { return {4 * sizes.in_count(), 3 * sizes.in_count(), 0, 0}; }
+Work flops(const SmoothL1&, const OpSizes& sizes) {
+  return {4 * sizes.in_count(), 3 * sizes.in_count(), 0, 0};
+}
 
 double parameter_bytes(const Graph& graph, const Node& node) {
   double count = 0;
@@ -133,7 +135,7 @@ Work work_of(const KernelRequest& request, std::size_t element_bytes) {
   double weights = 0;
   for (const Node* node : nodes) {
     const bool wanted = has_gradient(graph, node->inputs.front());
-    const Sizes sizes{shape(node->inputs.front()), shape(node->output), wanted};
+    const OpSizes sizes{shape(node->inputs.front()), shape(node->output), wanted};
     const Work part = std::visit([&](const auto& op) { return flops(op, sizes); }, node->spec);
     total.forward_flops += part.forward_flops;
     if (has_gradient(graph, node->output)) total.backward_flops += part.backward_flops;
@@ -145,7 +147,7 @@ Work work_of(const KernelRequest& request, std::size_t element_bytes) {
   const bool wanted = has_gradient(graph, request.node->inputs.front());
   total.forward_bytes = activations * (inputs + output) + weights;
   // A loss can leave its gradient in its input's place while it reads that.
-  if (graph.loss() == nodes.back()->output)
+  if (graph.head_of_loss(nodes.back()->output) >= 0)
     total.backward_bytes = wanted ? activations * inputs : 0;
   else if (has_gradient(graph, nodes.back()->output))
     total.backward_bytes = activations * ((wanted ? 2 : 1) * inputs + output) + 2 * weights;

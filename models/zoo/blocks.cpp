@@ -22,6 +22,14 @@ void expect_images(const Task& task, std::string_view model) {
 
 void expect_labels(const Task& task, std::string_view model) {
   if (task.classes > 0 && task.target.count() == 1) return;
+  if (task.classes == 0) {
+    throw Error(Fault::config,
+                fmt::format("model '{}' expects one class label per sample, but the targets are read as "
+                            "regression targets ({} value(s) per sample)",
+                            model, task.target.count()),
+                "for class labels set loss.name to softmax_cross_entropy; for regression use model mlp or "
+                "layers, or unet for per-pixel targets");
+  }
   throw Error(Fault::config,
               fmt::format("model '{}' expects one class label per sample, but the dataset has targets of "
                           "shape {} with {} classes",

@@ -12,7 +12,7 @@
 namespace lockstep::models {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kCnnSettings[] = {
     {"channels", SettingType::integers, "[32, 64, 128]", "number of channels in each stage"},
     {"convolutions", SettingType::integer, "1", "convolutions per stage", "[1,inf)"},
     {"hidden", SettingType::integer, "0", "width of a hidden linear layer, 0 for none", "[0,inf)"},
@@ -68,7 +68,7 @@ class Cnn final : public Model {
 
 }  // namespace
 
-std::span<const Setting> cnn_settings() noexcept { return kSettings; }
+std::span<const Setting> cnn_settings() noexcept { return kCnnSettings; }
 std::unique_ptr<Model> make_cnn(const Options& options) { return std::make_unique<Cnn>(options); }
 
 }  // namespace lockstep::models

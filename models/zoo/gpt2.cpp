@@ -16,7 +16,7 @@
 namespace lockstep::models {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kGpt2Settings[] = {
     {"size", SettingType::text, "custom", "published GPT-2 model size; the settings below override it",
      "custom|124M|355M|774M|1558M"},
     {"layers", SettingType::integer, "4", "number of transformer blocks", "[1,inf)"},
@@ -208,7 +208,7 @@ class Gpt2 final : public Model {
 
 }  // namespace
 
-std::span<const Setting> gpt2_settings() noexcept { return kSettings; }
+std::span<const Setting> gpt2_settings() noexcept { return kGpt2Settings; }
 std::unique_ptr<Model> make_gpt2(const Options& options) { return std::make_unique<Gpt2>(options); }
 
 }  // namespace lockstep::models

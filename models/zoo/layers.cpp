@@ -14,7 +14,7 @@
 namespace lockstep::models {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kLayersSettings[] = {
     {"list", SettingType::texts, "[]",
      "layers from first to last, such as [conv 32, norm, relu, max_pool, flatten, linear]"},
     kSynchronisedNorm,
@@ -283,7 +283,7 @@ class Layers final : public Model {
 
 }  // namespace
 
-std::span<const Setting> layers_settings() noexcept { return kSettings; }
+std::span<const Setting> layers_settings() noexcept { return kLayersSettings; }
 std::unique_ptr<Model> make_layers(const Options& options) { return std::make_unique<Layers>(options); }
 
 }  // namespace lockstep::models

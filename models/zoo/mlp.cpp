@@ -11,7 +11,7 @@
 namespace lockstep::models {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kMlpSettings[] = {
     {"hidden", SettingType::integers, "[256, 128, 100]", "widths of the hidden layers"},
     {"dropout", SettingType::real, "0", "dropout probability after each hidden layer", "[0,1)"},
 };
@@ -51,7 +51,7 @@ class Mlp final : public Model {
 
 }  // namespace
 
-std::span<const Setting> mlp_settings() noexcept { return kSettings; }
+std::span<const Setting> mlp_settings() noexcept { return kMlpSettings; }
 std::unique_ptr<Model> make_mlp(const Options& options) { return std::make_unique<Mlp>(options); }
 
 }  // namespace lockstep::models

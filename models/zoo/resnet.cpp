@@ -14,7 +14,7 @@
 namespace lockstep::models {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kResnetSettings[] = {
     {"depth", SettingType::integer, "20",
      "number of layers: 20, 32, 44, 56, 110 (CIFAR) or 18, 34, 50, 101, 152 (ImageNet)"},
     {"shortcut", SettingType::text, "auto",
@@ -165,7 +165,7 @@ class ResNet final : public Model {
 
 }  // namespace
 
-std::span<const Setting> resnet_settings() noexcept { return kSettings; }
+std::span<const Setting> resnet_settings() noexcept { return kResnetSettings; }
 std::unique_ptr<Model> make_resnet(const Options& options) { return std::make_unique<ResNet>(options); }
 
 }  // namespace lockstep::models

@@ -14,7 +14,7 @@
 namespace lockstep::models {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kUnetSettings[] = {
     {"channels", SettingType::integer, "32", "number of channels at full resolution; doubles at each level",
      "[1,inf)"},
     {"levels", SettingType::integer, "3", "number of downsampling levels; each halves the resolution",
@@ -119,7 +119,7 @@ class UNet final : public Model {
 
 }  // namespace
 
-std::span<const Setting> unet_settings() noexcept { return kSettings; }
+std::span<const Setting> unet_settings() noexcept { return kUnetSettings; }
 std::unique_ptr<Model> make_unet(const Options& options) { return std::make_unique<UNet>(options); }
 
 }  // namespace lockstep::models

@@ -11,7 +11,7 @@
 namespace lockstep::models {
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kVgg16Settings[] = {
     {"batch_norm", SettingType::boolean, "false", "batch norm after each convolution"},
     {"channels", SettingType::integer, "64",
      "channels of the first stage (the others have 2, 4, 8, 8 times that)", "[1,inf)"},
@@ -93,7 +93,7 @@ class Vgg16 final : public Model {
 
 }  // namespace
 
-std::span<const Setting> vgg16_settings() noexcept { return kSettings; }
+std::span<const Setting> vgg16_settings() noexcept { return kVgg16Settings; }
 std::unique_ptr<Model> make_vgg16(const Options& options) { return std::make_unique<Vgg16>(options); }
 
 }  // namespace lockstep::models

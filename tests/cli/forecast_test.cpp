@@ -2,7 +2,7 @@
 // cure.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs {
+namespace lockstep::programs::forecast_test {
 namespace {
 
 class ForecastCommand : public ProgramTest {
@@ -71,4 +71,4 @@ TEST_F(ForecastCommand, impossible_words_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs
+}  // namespace lockstep::programs::forecast_test

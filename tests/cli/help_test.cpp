@@ -1,7 +1,7 @@
 // What the command says about itself, and what it answers to words it does not know.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs {
+namespace lockstep::programs::help_test {
 namespace {
 
 struct Page {
@@ -132,7 +132,8 @@ INSTANTIATE_TEST_SUITE_P(
                     Slip{"generate c.yaml --weights w --temperature -1", {"--temperature"}},
                     Slip{"data generate weather --output w.h5 --side 1",
                          {"lockstep data generate weather", "'side'", "[8,4096]"}},
-                    Slip{"export", {"--checkpoint is missing"}}),
+                    Slip{"export", {"no checkpoint given", "CHECKPOINT OUT"}},
+                    Slip{"export runs/none", {"no output path given"}}),
     [](const auto& each) { return "slip_" + std::to_string(each.index); });
 
 TEST(Slips, folder_that_holds_runs_or_is_one_is_told_apart) {
@@ -150,4 +151,4 @@ TEST(Slips, data_without_a_verb_shows_the_overview_and_fails) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs
+}  // namespace lockstep::programs::help_test

@@ -8,7 +8,7 @@
 #include "tests/support/shell.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::programs {
+namespace lockstep::programs::interruption_test {
 namespace {
 
 class Interruption : public testing::Test {
@@ -96,4 +96,4 @@ TEST_F(Interruption, term_to_one_rank_stops_all_resumably) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs
+}  // namespace lockstep::programs::interruption_test

@@ -10,7 +10,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/sync/registry.h"
 
-namespace lockstep::programs {
+namespace lockstep::programs::lost_rank_test {
 namespace {
 
 class LostRank : public testing::TestWithParam<std::string> {
@@ -70,4 +70,4 @@ INSTANTIATE_TEST_SUITE_P(EveryRule, LostRank, testing::ValuesIn(all_rules()),
                          [](const auto& row) { return row.param; });
 
 }  // namespace
-}  // namespace lockstep::programs
+}  // namespace lockstep::programs::lost_rank_test

@@ -23,7 +23,7 @@ inline bool holds(const std::string& text, const std::string& part) {
 /// Expects exit code `code`, a cure, and every word of `named` in the output.
 inline void expect_refused(const Ran& ran, int code, const std::vector<std::string>& named) {
   EXPECT_EQ(ran.code, code) << ran.output;
-  EXPECT_PRED2(holds, ran.output, "cure:");
+  EXPECT_PRED2(holds, ran.output, "hint:");
   for (const std::string& word : named) EXPECT_PRED2(holds, ran.output, word);
 }
 

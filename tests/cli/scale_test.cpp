@@ -3,7 +3,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs {
+namespace lockstep::programs::scale_test {
 namespace {
 
 class ScaleCommand : public ProgramTest {
@@ -104,8 +104,7 @@ TEST_F(ScaleCommand, leaves_out_combinations_that_training_would_refuse) {
       "--ranks 2 --repeat 1 --sweep sync.name=bulk,local_sgd --sweep compress.name=none,int8";
   const std::string output = run(scale(sweep));
   EXPECT_EQ(launches(), 3U);
-  EXPECT_PRED2(holds, output,
-               "Left out sync.name=local_sgd, compress.name=int8: sync.name 'local_sgd' sends");
+  EXPECT_PRED2(holds, output, "Skipped sync.name=local_sgd, compress.name=int8: sync.name 'local_sgd' sends");
   expect_refused(shell(scale("--sweep sync.name=local_sgd --sweep compress.name=int8", "none")), 2,
                  {"local_sgd", "compress.name"});
 }
@@ -158,4 +157,4 @@ TEST_F(ScaleCommand, stops_when_asked_and_keeps_what_it_has) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs
+}  // namespace lockstep::programs::scale_test

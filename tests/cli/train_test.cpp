@@ -7,7 +7,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs {
+namespace lockstep::programs::train_test {
 namespace {
 
 const char* const kCnn = "{name: cnn, cnn: {channels: [4], dropout: 0.25}}";
@@ -260,4 +260,4 @@ TEST_F(Train, bytes_that_nobody_counts_are_not_told_as_none) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs
+}  // namespace lockstep::programs::train_test

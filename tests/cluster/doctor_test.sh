@@ -57,7 +57,7 @@ on n2 "mount -t tmpfs -o size=1m tmpfs '$work/scratch'"
 SLURM_JOB_ID=1 doctor 77 recipe.yaml
 expect "n2-n4"
 expect "--exclude=n4"
-expect "n3: no file 'data/text.h5'"
+expect "n3: there is no file 'data/text.h5'"
 expect "n2: cannot write in '$work/scratch': No space left on device"
 grep -q "^n4 " state/lockstep/bad-nodes || { echo "n4 was not remembered"; exit 1; }
 

@@ -282,7 +282,7 @@ def cores(launcher: str) -> str:
 def studied(launcher: str) -> str:
     study = f"./lockstep scale q.yaml --ranks 1,2 --repeat 1 --steps 30 --launcher {launcher} --output {launcher}"
     said = user(f"salloc --quiet -N 2 -n 2 {study}")
-    assert "Strong scaling: 2 ranks process" in said, said
+    assert "Strong scaling: 2 ranks reach" in said, said
     assert (HOME / launcher / "report.html").exists()
     return next(line for line in said.splitlines() if line.startswith("Strong scaling: 2 ranks"))
 

@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "tests/comm/sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::buckets_test {
 namespace {
 
 SlotLayout layout_of(const std::vector<std::int64_t>& counts) {
@@ -207,4 +207,4 @@ TEST(ExchangeSteps, halves_are_summed_but_not_compressed) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::buckets_test

@@ -11,7 +11,7 @@
 #include "comm/collectives.h"
 #include "tests/comm/sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::collective_plans_test {
 namespace {
 
 int rounds_for(int ranks) { return static_cast<int>(std::bit_width(static_cast<unsigned>(ranks) - 1u)); }
@@ -110,4 +110,4 @@ TEST(RecordedWork, is_watched_as_an_operation_of_its_own_each_time_it_runs) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::collective_plans_test

@@ -10,7 +10,7 @@
 #include "core/error.h"
 #include "tests/comm/sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::deadline_length_test {
 namespace {
 
 TEST(DeadlineLength, a_long_one_has_not_passed_however_long) {
@@ -57,4 +57,4 @@ TEST_P(LongDeadline, lets_ranks_meet_and_sum) {
 INSTANTIATE_TEST_SUITE_P(ranks, LongDeadline, testing::Values(1, 2, 3, 5));
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::deadline_length_test

@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "tests/comm/sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::device_messages_test {
 namespace {
 
 TEST(MessagePath, is_direct_where_mpi_takes_gpu_memory_unless_staged_is_asked_for) {
@@ -122,4 +122,4 @@ TEST(DeviceMessages, every_schedule_sums_over_either_path_with_its_stated_traffi
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::device_messages_test

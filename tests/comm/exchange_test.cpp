@@ -11,7 +11,7 @@
 #include "core/hash.h"
 #include "tests/comm/exchange_rank.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::exchange_test {
 namespace {
 
 SlotLayout small_layout() { return layout_of({10, 300, 64, 1, 2000, 7, 128, 900}); }
@@ -254,4 +254,4 @@ TEST(Reproducible, exchanged_sums_at_1_2_4_8_ranks_and_any_bucket_size_have_the_
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::exchange_test

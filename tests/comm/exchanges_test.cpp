@@ -8,7 +8,7 @@
 #include "core/error.h"
 #include "tests/comm/exchange_rank.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::exchanges_test {
 namespace {
 
 class ChosenBuckets : public testing::TestWithParam<int> {};
@@ -69,4 +69,4 @@ TEST(Exchanges, the_next_one_begins_while_sums_are_on_their_way) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::exchanges_test

@@ -7,7 +7,7 @@
 #include "core/error.h"
 #include "tests/comm/group_checks.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::group_test {
 namespace {
 
 TEST(Groups, sum_as_so_many_ranks_alone) {
@@ -104,4 +104,4 @@ TEST(Groups, blame_none_of_another_group_for_a_wait) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::group_test

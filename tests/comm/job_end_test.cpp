@@ -10,6 +10,7 @@
 #include "core/system/host_name.h"
 #include "tests/comm/endings.h"
 
+namespace lockstep::job_end_test {
 namespace {
 
 using lockstep::testing::Ending;
@@ -170,3 +171,4 @@ TEST(JobEnd, rank_that_calls_something_else_is_told_before_anything_hangs_or_is_
 }
 
 }  // namespace
+}  // namespace lockstep::job_end_test

@@ -20,7 +20,7 @@
 #include <thread>
 #include <vector>
 
-namespace lockstep::comm {
+namespace lockstep::comm::lifeline_test {
 namespace {
 
 /// What a rank tells the test: that it has its neighbours, and which loss it heard of.
@@ -235,4 +235,4 @@ TEST(Lifeline, neighbour_out_of_reach_is_not_taken_for_lost) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::lifeline_test

@@ -8,7 +8,7 @@
 #include "comm/compress/compressor.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::named_test {
 namespace {
 
 using Texts = std::vector<std::string>;
@@ -77,4 +77,4 @@ TEST(PartCalled, every_schedule_and_compressor_is_called_by_its_row) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::named_test

@@ -15,7 +15,7 @@
 #include "comm/diagnosis/symbols.h"
 #include "core/system/host_name.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::recorder_test {
 namespace {
 
 Position ring(std::int64_t sequence, bool inside) {
@@ -100,7 +100,8 @@ __attribute__((noinline)) void sleep_until_over() {
 
 bool somebody_is_in(const std::string& function, const std::vector<ThreadStack>& stacks) {
   return std::ranges::any_of(stacks, [&](const ThreadStack& stack) {
-    return std::ranges::find(stack.frames, "lockstep::comm::" + function) != stack.frames.end();
+    return std::ranges::find(stack.frames, "lockstep::comm::recorder_test::" + function) !=
+           stack.frames.end();
   });
 }
 
@@ -147,4 +148,4 @@ TEST(Stacks, names_are_short) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::recorder_test

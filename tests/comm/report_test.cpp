@@ -11,7 +11,7 @@
 #include "comm/transport/patience.h"
 #include "comm/transport/processors.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::report_test {
 namespace {
 
 const Operation kMine{.name = "ring all-reduce", .sequence = 12, .bucket = 3, .bytes = 4096};
@@ -122,4 +122,4 @@ TEST(Patience, long_wait_sleeps_instead_of_spinning) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::report_test

@@ -12,7 +12,7 @@
 #include <thread>
 #include <vector>
 
-namespace lockstep::comm {
+namespace lockstep::comm::shared_counter_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -82,4 +82,4 @@ TEST(SharedCounter, another_process_is_woken) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::shared_counter_test

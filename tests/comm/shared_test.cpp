@@ -18,7 +18,7 @@
 #include "tests/comm/shared_checks.h"
 #include "tests/support/rank_counts.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::shared_test {
 namespace {
 
 class SharedMemory : public testing::TestWithParam<int> {};
@@ -172,4 +172,4 @@ TEST(BalancedSum, the_order_of_ranks_matters) {  // negative control: the law ab
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::shared_test

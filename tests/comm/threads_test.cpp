@@ -13,7 +13,7 @@
 #include "core/error.h"
 #include "tests/comm/conformance.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::threads_test {
 namespace {
 
 using Clock = std::chrono::steady_clock;
@@ -277,4 +277,4 @@ TEST(Collectives, sums_of_growing_size_without_waiting_keep_their_scratch) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::threads_test

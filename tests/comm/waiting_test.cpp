@@ -17,7 +17,7 @@
 #include "core/system/host_name.h"
 #include "tests/comm/sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::waiting_test {
 namespace {
 
 /// Runs one collective.
@@ -242,4 +242,4 @@ TEST(SelfWorldDescription, is_one_rank_of_one) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::waiting_test

@@ -8,7 +8,7 @@
 
 #include "core/error.h"
 
-namespace lockstep {
+namespace lockstep::arena_test {
 namespace {
 
 std::size_t aligned(std::size_t bytes) {
@@ -154,4 +154,4 @@ TEST(Arena, checker_sees_a_broken_plan) {  // negative control
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::arena_test

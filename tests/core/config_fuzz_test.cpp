@@ -8,7 +8,7 @@
 #include "core/random.h"
 #include "tests/core/toy_schema.h"
 
-namespace lockstep {
+namespace lockstep::config_fuzz_test {
 namespace {
 
 const std::string kRecipe = R"(train:
@@ -103,4 +103,4 @@ TEST(DamagedConfig, of_deep_or_long_nonsense_ends) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::config_fuzz_test

@@ -9,7 +9,7 @@
 #include "core/config/options.h"
 #include "tests/core/toy_schema.h"
 
-namespace lockstep {
+namespace lockstep::config_refusal_test {
 namespace {
 
 struct Case {
@@ -241,4 +241,4 @@ TEST(ConfigRefusal, fallback_outside_its_own_choices_is_our_own_mistake) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::config_refusal_test

@@ -8,7 +8,7 @@
 #include "core/config/options.h"
 #include "tests/core/toy_schema.h"
 
-namespace lockstep {
+namespace lockstep::config_scope_test {
 namespace {
 
 using Overrides = std::vector<std::string>;
@@ -140,4 +140,4 @@ TEST(ConfigScope, nearest_key_is_looked_for_among_siblings_first) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::config_scope_test

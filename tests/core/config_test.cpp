@@ -8,7 +8,7 @@
 #include "core/config/options.h"
 #include "tests/core/toy_schema.h"
 
-namespace lockstep {
+namespace lockstep::config_test {
 namespace {
 
 constexpr const char* kText = R"(# a recipe
@@ -174,4 +174,4 @@ TEST(Config, file_is_read_and_named) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::config_test

@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "core/shape.h"
 
-namespace lockstep {
+namespace lockstep::dtype_test {
 namespace {
 
 F16 half(std::uint16_t bits) {
@@ -107,4 +107,4 @@ TEST(Device, names) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::dtype_test

@@ -7,7 +7,7 @@
 #include "core/device/energy.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep {
+namespace lockstep::energy_test {
 namespace {
 
 class Powercap : public testing::Test {
@@ -53,4 +53,4 @@ TEST_F(Powercap, nothing_to_read_is_unknown) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::energy_test

@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace lockstep {
+namespace lockstep::error_test {
 namespace {
 
 TEST(Error, carries_fault_what_and_hint) {
@@ -19,4 +19,4 @@ TEST(Nearest, one_letter_off_finds_the_word) {
 TEST(Nearest, nothing_alike_is_empty) { EXPECT_EQ(nearest("zzzzzz", {"nesterov", "momentum"}), ""); }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::error_test

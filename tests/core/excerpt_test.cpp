@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-namespace lockstep {
+namespace lockstep::excerpt_test {
 namespace {
 
 TEST(Excerpt, short_text_is_quoted_whole) {
@@ -31,4 +31,4 @@ TEST(Readable, keeps_both_ends_of_a_long_sentence) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::excerpt_test

@@ -13,7 +13,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep {
+namespace lockstep::input_file_test {
 namespace {
 
 constexpr InputKind kNotes{
@@ -74,4 +74,4 @@ TEST_F(InputFile, a_pipe_that_somebody_writes_to_is_read_to_its_end) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::input_file_test

@@ -8,7 +8,7 @@
 
 #include "core/random.h"
 
-namespace lockstep {
+namespace lockstep::json_text_test {
 namespace {
 
 using Json = nlohmann::json;
@@ -65,4 +65,4 @@ TEST(JsonText, any_text_is_read_as_the_library_reads_it_or_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::json_text_test

@@ -7,7 +7,7 @@
 
 #include "core/error.h"
 
-namespace lockstep {
+namespace lockstep::launcher_test {
 namespace {
 
 Variables environment(std::map<std::string, const char*> values) {
@@ -91,4 +91,4 @@ TEST(SlurmJob, is_known_by_its_number) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::launcher_test

@@ -11,7 +11,7 @@
 
 #include "core/error.h"
 
-namespace lockstep {
+namespace lockstep::log_test {
 namespace {
 
 class Log : public ::testing::Test {
@@ -96,4 +96,4 @@ TEST_F(Log, unknown_level_and_unwritable_file_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::log_test

@@ -9,7 +9,7 @@
 
 #include "core/error.h"
 
-namespace lockstep {
+namespace lockstep::memory_test {
 namespace {
 
 TEST(Memory, blocks_of_any_size_are_aligned_and_zero) {
@@ -115,4 +115,4 @@ TEST(Memory, bytes_text_is_for_people) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::memory_test

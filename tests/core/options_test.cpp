@@ -7,7 +7,7 @@
 #include <functional>
 #include <limits>
 
-namespace lockstep {
+namespace lockstep::options_test {
 namespace {
 
 constexpr std::array<Setting, 12> kSettings = {{
@@ -165,4 +165,4 @@ TEST(Options, malformed_range_in_a_table_is_our_own_mistake) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::options_test

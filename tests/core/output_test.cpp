@@ -10,7 +10,7 @@
 
 #include "tests/support/refusal.h"
 
-namespace lockstep {
+namespace lockstep::output_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -58,4 +58,4 @@ TEST_F(OutputPlace, looking_changes_nothing) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::output_test

@@ -16,7 +16,7 @@
 #include "core/random.h"
 #include "core/tensor/parameters.h"
 
-namespace lockstep {
+namespace lockstep::parameters_random_test {
 namespace {
 
 /// Stores the elements in a random order among places of which some hold zeros.
@@ -182,4 +182,4 @@ TEST_P(RandomModel, one_lost_slot_in_the_saved_state_is_named) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::parameters_random_test

@@ -13,7 +13,7 @@
 #include "core/hash.h"
 #include "tests/core/backwards_padded.h"
 
-namespace lockstep {
+namespace lockstep::parameters_test {
 namespace {
 
 SlotSpec spec(std::string name, Shape shape, bool padded = false) {
@@ -279,4 +279,4 @@ TEST(SlotArrays, array_of_another_layout_or_type_is_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::parameters_test

@@ -11,7 +11,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep {
+namespace lockstep::path_text_test {
 namespace {
 
 class PathText : public testing::Test {
@@ -81,4 +81,4 @@ TEST_F(PathText, settings_that_are_paths_are_given_expanded_and_kept_as_written)
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::path_text_test

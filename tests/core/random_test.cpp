@@ -7,7 +7,7 @@
 #include <set>
 #include <vector>
 
-namespace lockstep {
+namespace lockstep::random_test {
 namespace {
 
 using Words = std::array<std::uint32_t, 4>;
@@ -131,4 +131,4 @@ TEST(RandomSource, below_a_huge_bound_uses_its_upper_half) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::random_test

@@ -5,7 +5,7 @@
 
 #include <array>
 
-namespace lockstep {
+namespace lockstep::registry_test {
 namespace {
 
 class Shout {
@@ -81,4 +81,4 @@ TEST(Registry, keys_of_a_part_that_is_not_built_are_known) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::registry_test

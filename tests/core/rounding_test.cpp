@@ -14,7 +14,7 @@
 #include "core/hash.h"
 #include "core/random.h"
 
-namespace lockstep {
+namespace lockstep::rounding_test {
 namespace {
 
 /// A 16-bit float as its definition says: sign, exponent with bias, mantissa.
@@ -185,4 +185,4 @@ TEST(NameHash, is_fnv_1a) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::rounding_test

@@ -10,7 +10,7 @@
 
 #include "core/config/yaml_text.h"
 
-namespace lockstep {
+namespace lockstep::setting_value_test {
 namespace {
 
 using Texts = std::vector<std::string>;
@@ -208,4 +208,4 @@ TEST(YamlLeaves, nesting_without_end_is_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::setting_value_test

@@ -7,7 +7,7 @@
 
 #include "core/system/command_output.h"
 
-namespace lockstep {
+namespace lockstep::slurm_queue_test {
 namespace {
 
 // As Slurm 22.05 prints it.
@@ -54,4 +54,4 @@ TEST(CommandOutput, gives_up_on_a_program_that_does_not_answer) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::slurm_queue_test

@@ -6,7 +6,7 @@
 #include <chrono>
 #include <thread>
 
-namespace lockstep {
+namespace lockstep::start_gate_test {
 namespace {
 
 TEST(StartGate, work_begins_when_it_ends) {
@@ -23,4 +23,4 @@ TEST(StartGate, work_begins_when_it_ends) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::start_gate_test

@@ -10,7 +10,7 @@
 #include "core/error.h"
 #include "core/hash.h"
 
-namespace lockstep {
+namespace lockstep::state_test {
 namespace {
 
 std::string refusal(const std::function<void()>& work, Fault fault) {
@@ -78,7 +78,7 @@ TEST(State, missing_key_wrong_dtype_and_wrong_shape_are_refused_by_name) {
   EXPECT_NE(refusal([&] { (void)reader.integer("v"); }, Fault::checkpoint).find("'opt/v'"),
             std::string::npos);
   const std::string dtype = refusal([&] { (void)reader.integer("m"); }, Fault::checkpoint);
-  EXPECT_NE(dtype.find("'opt/m' holds f32, not i64"), std::string::npos);
+  EXPECT_NE(dtype.find("'opt/m' has type f32, not i64"), std::string::npos);
   const std::string shape = refusal([&] { (void)reader.floats("m", {2, 2}); }, Fault::checkpoint);
   EXPECT_NE(shape.find("[4], not [2, 2]"), std::string::npos);
   EXPECT_NE(refusal([&] { (void)reader.integer("pair"); }, Fault::checkpoint).find("'opt/pair'"),
@@ -134,4 +134,4 @@ TEST(Hash, text_is_sixteen_lower_case_digits) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::state_test

@@ -18,7 +18,7 @@
 #include "core/device/stream.h"
 #include "core/error.h"
 
-namespace lockstep {
+namespace lockstep::stream_graph_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -256,4 +256,4 @@ TEST(StreamGraph, work_may_throw_from_any_depth_and_the_next_stream_is_unharmed)
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::stream_graph_test

@@ -15,7 +15,7 @@
 #include "core/error.h"
 #include "core/system/threads.h"
 
-namespace lockstep {
+namespace lockstep::stream_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -269,4 +269,4 @@ TEST(Stream, cuda_in_a_build_without_it_is_refused_with_the_cure) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::stream_test

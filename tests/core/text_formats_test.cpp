@@ -5,7 +5,7 @@
 #include "core/config/options.h"
 #include "core/csv.h"
 
-namespace lockstep {
+namespace lockstep::text_formats_test {
 namespace {
 
 TEST(Csv, formulas_are_escaped) {
@@ -38,4 +38,4 @@ TEST(Boolean, settings_accept_any_letter_case) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::text_formats_test

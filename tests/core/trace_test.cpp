@@ -7,7 +7,7 @@
 
 #include "tests/support/untouched_stream.h"
 
-namespace lockstep {
+namespace lockstep::trace_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -104,4 +104,4 @@ TEST(StreamClock, numbers_points_from_0_again_after_a_reset) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::trace_test

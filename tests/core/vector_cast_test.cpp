@@ -9,7 +9,7 @@
 #include <random>
 #include <vector>
 
-namespace lockstep {
+namespace lockstep::vector_cast_test {
 namespace {
 
 constexpr float kInfinity = std::numeric_limits<float>::infinity();
@@ -132,4 +132,4 @@ TEST_F(VectorCast, between_equal_dtypes_copies_bits) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::vector_cast_test

@@ -14,7 +14,7 @@
 #include "core/random.h"
 #include "core/vector/vector.h"
 
-namespace lockstep {
+namespace lockstep::vector_places_test {
 namespace {
 
 constexpr std::int64_t kCounts[] = {0, 1, 2, 31, 64, 127, 1009, 8192, 65'537};
@@ -243,4 +243,4 @@ TEST(FlatSpanParts, name_elements_and_bytes) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::vector_places_test

@@ -14,7 +14,7 @@
 #include "core/device/memory.h"
 #include "core/error.h"
 
-namespace lockstep {
+namespace lockstep::vector_test {
 namespace {
 
 constexpr float kInfinity = std::numeric_limits<float>::infinity();
@@ -260,4 +260,4 @@ TEST_F(Vector, arguments_that_do_not_fit_are_refused_at_the_call) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::vector_test

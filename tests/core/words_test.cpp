@@ -15,7 +15,7 @@
 #include "core/system/log.h"
 #include "tests/core/toy_schema.h"
 
-namespace lockstep {
+namespace lockstep::words_test {
 namespace {
 
 using Names = std::vector<std::string>;
@@ -206,4 +206,4 @@ TEST_F(LogLines, unknown_level_names_the_nearest_and_keeps_the_old_logger) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::words_test

@@ -11,7 +11,7 @@
 #include "hdf5_raw.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::data {
+namespace lockstep::data::attribute_test {
 namespace {
 
 /// Describes the samples of a file whose attribute `key` is `text`, with the settings `given`.
@@ -98,4 +98,4 @@ TEST(Hdf5Versions, the_room_for_a_chunk_is_told_to_a_library_that_asks) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::attribute_test

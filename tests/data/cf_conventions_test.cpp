@@ -6,7 +6,7 @@
 #include "data/inference/sample_schema.h"
 #include "data/schema/schema_check.h"
 
-namespace lockstep::data {
+namespace lockstep::data::cf_conventions_test {
 namespace {
 
 const double kNone = std::nan("");
@@ -261,4 +261,4 @@ TEST_F(CfVariables, planes_of_netcdf_files_are_fields_of_one_channel_but_masks_s
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::cf_conventions_test

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "data/schema/missing.h"
+#include "data/elements.h"
 #include "hdf5_raw.h"
 
 namespace lockstep::data {

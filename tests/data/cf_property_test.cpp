@@ -7,7 +7,7 @@
 #include "cf_files.h"
 #include "data/import/tools.h"
 
-namespace lockstep::data {
+namespace lockstep::data::cf_property_test {
 namespace {
 
 struct StoredType {
@@ -123,4 +123,4 @@ TEST(CfProperty, importing_gives_the_numbers_that_recipes_see) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::cf_property_test

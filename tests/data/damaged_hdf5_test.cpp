@@ -11,7 +11,7 @@
 #include "hdf5_raw.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::data {
+namespace lockstep::data::damaged_hdf5_test {
 namespace {
 
 std::vector<std::string> paths_of(const std::vector<Hdf5Group>& groups) {
@@ -133,4 +133,4 @@ TEST(DamagedHdf5, is_read_or_refused_as_a_data_fault) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::damaged_hdf5_test

@@ -1,7 +1,7 @@
 // Files with coordinates: which are joined, and which axis counts samples.
 #include "sample_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::files_of_fields_test {
 namespace {
 
 class FilesOfFields : public SampleFiles {};
@@ -50,4 +50,4 @@ TEST_F(FilesOfFields, latitudes_as_samples_are_told_of) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::files_of_fields_test

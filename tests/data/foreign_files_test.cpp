@@ -12,7 +12,7 @@
 #include "data/import/info.h"
 #include "hdf5_raw.h"
 
-namespace lockstep::data {
+namespace lockstep::data::foreign_files_test {
 namespace {
 
 std::vector<std::filesystem::path> foreign_files() {
@@ -176,4 +176,4 @@ TEST(ForeignHdf5Files, elements_that_are_not_numbers_are_refused_as_tensors_by_n
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::foreign_files_test

@@ -8,7 +8,7 @@
 #include "grid_files.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::data {
+namespace lockstep::data::grid_test {
 namespace {
 
 class Grids : public SampleFiles {
@@ -124,4 +124,4 @@ TEST(GridText, damage_is_an_error_or_a_usable_grid) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::grid_test

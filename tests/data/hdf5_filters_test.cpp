@@ -6,7 +6,7 @@
 #include "sample_files.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::data {
+namespace lockstep::data::hdf5_filters_test {
 namespace {
 
 constexpr int kLzfId = 32000, kZstdId = 32015, kBloscId = 32001, kUnassignedId = 40000;
@@ -73,4 +73,4 @@ TEST_F(Hdf5Filters, missing_filter_is_named_before_any_sample_is_read) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::hdf5_filters_test

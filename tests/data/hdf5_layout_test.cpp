@@ -11,7 +11,7 @@
 #include "data/import/info.h"
 #include "hdf5_raw.h"
 
-namespace lockstep::data {
+namespace lockstep::data::hdf5_layout_test {
 namespace {
 
 constexpr std::int64_t kRows = 23;
@@ -222,4 +222,4 @@ TEST(ForeignLayout, no_rows_at_all_read_as_nothing) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::hdf5_layout_test

@@ -9,7 +9,7 @@
 #include "core/random.h"
 #include "data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::hdf5_set_test {
 namespace {
 
 std::vector<std::int64_t> counted(std::int64_t count) {
@@ -249,4 +249,4 @@ TEST(HdfFile, file_opened_for_reading_cannot_be_written) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::hdf5_set_test

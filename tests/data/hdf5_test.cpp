@@ -14,7 +14,7 @@
 #include "data/import/info.h"
 #include "data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::hdf5_test {
 namespace {
 
 std::string bytes_of_file(const std::filesystem::path& path) {
@@ -252,4 +252,4 @@ TEST(BlockCache, blocks_of_one_label_count_with_what_keeping_them_takes) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::hdf5_test

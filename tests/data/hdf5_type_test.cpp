@@ -8,7 +8,7 @@
 #include "data/import/info.h"
 #include "hdf5_raw.h"
 
-namespace lockstep::data {
+namespace lockstep::data::hdf5_type_test {
 namespace {
 
 /// A float type of two bytes in either order.
@@ -283,4 +283,4 @@ TEST(ForeignLink, groups_that_contain_themselves_are_described_to_an_end) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::hdf5_type_test

@@ -2,7 +2,7 @@
 #include "imports.h"
 #include "sample_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::import_samples_test {
 namespace {
 
 class ImportSamples : public SampleFiles {
@@ -117,4 +117,4 @@ TEST_F(ImportSamples, places_held_back_need_named_datasets) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::import_samples_test

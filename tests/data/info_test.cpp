@@ -6,7 +6,7 @@
 #include "data/import/info.h"
 #include "hdf5_raw.h"
 
-namespace lockstep::data {
+namespace lockstep::data::info_test {
 namespace {
 
 void expect_says(const std::string& text, const std::string& part) {
@@ -140,4 +140,4 @@ TEST(Info, file_that_is_none_is_refused_by_name) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::info_test

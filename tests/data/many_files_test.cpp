@@ -8,7 +8,7 @@
 
 #include "data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::many_files_test {
 namespace {
 
 /// This process may have so many files open while it lives.
@@ -79,4 +79,4 @@ TEST(ManyFiles, another_that_takes_the_place_of_one_is_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::many_files_test

@@ -1,7 +1,7 @@
 // Masks: a class for each pixel, in the forms in which files hold them.
 #include "sample_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::masks_test {
 namespace {
 
 class Masks : public SampleFiles {
@@ -101,4 +101,4 @@ TEST_F(Masks, label_that_the_loss_ignores_is_known_to_the_loader) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::masks_test

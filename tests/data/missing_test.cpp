@@ -1,6 +1,6 @@
 // Elements without a value: refused with a cure, masked, or replaced by the mean; left out of statistics and
 // of the averages that super-resolution is fed with.
-#include "data/schema/missing.h"
+#include "data/elements.h"
 
 #include <cmath>
 #include <limits>
@@ -8,7 +8,7 @@
 #include "data/schema/statistics.h"
 #include "imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::missing_test {
 namespace {
 
 constexpr float kGap = std::numeric_limits<float>::quiet_NaN();
@@ -204,4 +204,4 @@ TEST(StackedVariables, become_channels_in_the_order_given) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::missing_test

@@ -4,7 +4,7 @@
 
 #include "sample_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::open_samples_test {
 namespace {
 
 class OpenSamples : public SampleFiles {
@@ -263,4 +263,4 @@ TEST(StoredOrder, chunks_of_many_fields_are_told_of_unless_they_are_kept_or_read
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::open_samples_test

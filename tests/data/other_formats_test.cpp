@@ -3,7 +3,7 @@
 
 #include "imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::other_formats_test {
 namespace {
 
 struct Foreign {
@@ -38,4 +38,4 @@ TEST(OtherFormats, zarr_stores_are_told_from_other_folders) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::other_formats_test

@@ -10,7 +10,7 @@
 #include "hdf5_raw.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::data {
+namespace lockstep::data::output_file_test {
 namespace {
 
 class OutputFile : public testing::Test {
@@ -99,4 +99,4 @@ TEST(OutputEnding, endings_of_other_formats_are_refused_with_ours) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::output_file_test

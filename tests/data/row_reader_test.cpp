@@ -8,7 +8,7 @@
 #include "data/import/info.h"
 #include "hdf5_raw.h"
 
-namespace lockstep::data {
+namespace lockstep::data::row_reader_test {
 namespace {
 
 constexpr std::int64_t kRow = 12;  ///< elements of [4, 3]
@@ -85,7 +85,7 @@ TEST(DamagedData, file_that_shrinks_while_it_is_open_is_an_error_not_zeros) {
   std::vector<std::byte> rows(static_cast<std::size_t>(2 * kRow * 4));
   EXPECT_NO_THROW(reader->read(18, 2, rows.data()));
   const auto late = error_of([&] { reader->read(19, 2, rows.data()); });
-  EXPECT_TRUE(mentions(late, "the file is truncated") && mentions(late, "a.h5:x")) << late.what();
+  EXPECT_TRUE(mentions(late, "unexpected end of file") && mentions(late, "a.h5:x")) << late.what();
   EXPECT_TRUE(mentions(error_of([&] { (void)make_row_reader(file, "x", cache); }), "the file is truncated"));
 }
 
@@ -184,4 +184,4 @@ TEST(BlockCache, failed_load_leaves_nothing_and_may_be_tried_again) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::row_reader_test

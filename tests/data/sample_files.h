@@ -97,8 +97,8 @@ struct Fed {
 inline Fed feed(const Dataset& set, const Given& given = {}) {
   const auto loader = make_loader(set, loader_options(given), {.microbatch = set.size(), .train = false});
   const auto& batch = loader->next();
-  const auto* images = static_cast<const float*>(batch.input);
-  const auto* labels = static_cast<const std::int32_t*>(batch.target);
+  const auto* images = static_cast<const float*>(batch.at("input").data);
+  const auto* labels = static_cast<const std::int32_t*>(batch.at("target").data);
   return {loader->spec(),
           {images, images + loader->spec().input.count() * set.size()},
           {labels, labels + loader->spec().target.count() * set.size()}};

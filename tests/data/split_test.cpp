@@ -7,7 +7,7 @@
 
 #include "data/split.h"
 
-namespace lockstep::data {
+namespace lockstep::data::split_test {
 namespace {
 
 using Classes = std::vector<std::int32_t>;
@@ -73,4 +73,4 @@ TEST(HeldBack, nothing_is_drawn_from_nothing_or_from_single_samples) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::split_test

@@ -3,7 +3,7 @@
 #include "data/split_names.h"
 #include "sample_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::splits_test {
 namespace {
 
 class SplitChoice : public SampleFiles {
@@ -162,4 +162,4 @@ TEST_F(SplitChoice, normalisation_of_the_training_split_holds_for_evaluation) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::splits_test

@@ -14,7 +14,7 @@
 #include "data/text/tokenizer.h"
 #include "data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::text_pieces_test {
 namespace {
 
 using Tokens = std::vector<std::int32_t>;
@@ -222,4 +222,4 @@ TEST(StoredTokenizers, characters_that_json_must_escape_survive) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::text_pieces_test

@@ -16,7 +16,7 @@
 #include "data/io/utf8.h"
 #include "data/text/bpe.h"
 
-namespace lockstep::data {
+namespace lockstep::data::tokenizer_test {
 namespace {
 
 using nlohmann::json;
@@ -238,4 +238,4 @@ TEST_F(Gpt2, long_runs_and_raw_bytes_round_trip) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::tokenizer_test

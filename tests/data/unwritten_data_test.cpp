@@ -7,7 +7,7 @@
 #include "sample_files.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::data {
+namespace lockstep::data::unwritten_data_test {
 namespace {
 
 class UnwrittenData : public SampleFiles {
@@ -142,4 +142,4 @@ TEST_F(UnwrittenData, dataset_of_a_newer_format_does_not_vanish) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::unwritten_data_test

@@ -14,7 +14,7 @@
 #include "data/import/tools.h"
 #include "imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::writer_test {
 namespace {
 
 /// Appends first, first + 1, ... to a split of i32 scalars.
@@ -280,4 +280,4 @@ TEST(SetWriter, folder_that_comes_in_the_way_of_the_last_name_is_an_error) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::writer_test

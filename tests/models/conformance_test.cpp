@@ -14,7 +14,7 @@
 #include "models/graph/executor.h"
 #include "models/ops/reference/backend.h"
 
-namespace lockstep::models {
+namespace lockstep::models::conformance_test {
 namespace {
 
 /// A model on the reference backend in T, with its arrays, fed with fixed random samples.
@@ -158,7 +158,7 @@ double along(const Bench<double>& bench, const std::vector<double>& direction) {
   return sum;
 }
 
-class EveryModel : public testing::TestWithParam<std::string_view> {};
+class EveryModel : public ::testing::TestWithParam<std::string_view> {};
 
 TEST_P(EveryModel, has_a_case_and_finite_loss_and_gradients) {
   const auto cases = cases_of(GetParam());
@@ -240,7 +240,7 @@ TEST_P(EveryModel, descent_lowers_the_loss) {
   }
 }
 
-INSTANTIATE_TEST_SUITE_P(Table, EveryModel, testing::ValuesIn(model_names()),
+INSTANTIATE_TEST_SUITE_P(Table, EveryModel, ::testing::ValuesIn(model_names()),
                          [](const auto& row) { return std::string(row.param); });
 
 TEST(UNet, untrained_super_resolution_is_bilinear_interpolation) {
@@ -266,4 +266,4 @@ TEST(UNet, untrained_super_resolution_is_bilinear_interpolation) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::conformance_test

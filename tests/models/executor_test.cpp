@@ -10,7 +10,7 @@
 #include "core/error.h"
 #include "whole_graph.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::executor_test {
 namespace {
 
 class AnyGraph : public ::testing::TestWithParam<NamedGraph> {};
@@ -292,4 +292,4 @@ TEST(Backends, unknown_name_is_refused_with_the_known_ones) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::executor_test

@@ -8,7 +8,7 @@
 #include "model_support.h"
 #include "models/ops/work.h"
 
-namespace lockstep::models {
+namespace lockstep::models::flops_test {
 namespace {
 
 Work work_of(const Graph& graph, const Node& node) {
@@ -203,4 +203,4 @@ TEST(Flops, bytes_halve_with_bf16_but_for_the_weights) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::flops_test

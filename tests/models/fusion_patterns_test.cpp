@@ -10,7 +10,7 @@
 #include "models/graph/fusion.h"
 #include "models/ops/reference/backend.h"
 
-namespace lockstep::models {
+namespace lockstep::models::fusion_patterns_test {
 namespace {
 
 using Ops = std::vector<std::string>;
@@ -112,8 +112,8 @@ const std::vector<Ops>& patterns() {
   return all;
 }
 
-class Pattern : public testing::TestWithParam<Ops> {};
-INSTANTIATE_TEST_SUITE_P(Fusion, Pattern, testing::ValuesIn(patterns()), [](const auto& each) {
+class Pattern : public ::testing::TestWithParam<Ops> {};
+INSTANTIATE_TEST_SUITE_P(Fusion, Pattern, ::testing::ValuesIn(patterns()), [](const auto& each) {
   std::string name = joined(each.param);
   std::ranges::replace(name, '+', '_');
   return name;
@@ -200,4 +200,4 @@ TEST(CpuFusion, leaky_relu_that_loses_the_sign_stays_alone) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::fusion_patterns_test

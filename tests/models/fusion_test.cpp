@@ -9,7 +9,7 @@
 #include "models/ops/reference/backend.h"
 #include "whole_graph.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::fusion_test {
 namespace {
 
 std::string ops_of(const KernelRequest& request) {
@@ -190,4 +190,4 @@ TEST(Fusion, prediction_is_not_swallowed) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::fusion_test

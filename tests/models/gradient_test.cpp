@@ -8,7 +8,7 @@
 
 #include "one_kernel.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::gradient_test {
 namespace {
 
 constexpr double kStep = 1e-6;
@@ -221,4 +221,4 @@ TEST(GradientCheck, wrong_by_one_part_in_ten_thousand_fails) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::gradient_test

@@ -10,7 +10,7 @@
 #include "models/graph/shape_inference.h"
 #include "models/ops/work.h"
 
-namespace lockstep::models {
+namespace lockstep::models::graph_test {
 namespace {
 
 Shape shape_after(const OpSpec& op, const std::vector<Shape>& inputs) {
@@ -254,4 +254,4 @@ TEST(WorkOf, products_of_a_transformer) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::graph_test

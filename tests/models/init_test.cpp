@@ -10,7 +10,7 @@
 #include "models/graph/executor.h"
 #include "models/ops/reference/backend.h"
 
-namespace lockstep::models {
+namespace lockstep::models::init_test {
 namespace {
 
 /// The store of a graph, initialised.
@@ -71,11 +71,11 @@ TEST(Initialisation, larger_slot_starts_with_the_elements_of_the_smaller) {
   EXPECT_TRUE(std::equal(small.begin(), small.end(), large.begin()));
 }
 
-class EveryStart : public testing::TestWithParam<std::string_view> {
+class EveryStart : public ::testing::TestWithParam<std::string_view> {
  protected:
   static Graph graph(const Case& which) { return graph_of(GetParam(), which.given, which.task, kMicrobatch); }
 };
-INSTANTIATE_TEST_SUITE_P(Table, EveryStart, testing::ValuesIn(model_names()),
+INSTANTIATE_TEST_SUITE_P(Table, EveryStart, ::testing::ValuesIn(model_names()),
                          [](const auto& row) { return std::string(row.param); });
 
 TEST_P(EveryStart, no_two_random_slots_start_alike_and_seeds_differ) {
@@ -187,4 +187,4 @@ TEST(Gpt2Start, untrained_model_knows_nothing) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::init_test

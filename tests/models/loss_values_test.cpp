@@ -10,7 +10,7 @@
 #include "core/random.h"
 #include "models/graph/executor.h"
 
-namespace lockstep::models {
+namespace lockstep::models::loss_values_test {
 namespace {
 
 /// Row losses, their mean, and the gradient of the mean with respect to the prediction.
@@ -21,7 +21,7 @@ struct Losses {
 
 /// Runs a loss on any prediction: one-hot rows times a weight matrix give it, and its gradient is the
 /// weight's.
-class OnBackend : public testing::TestWithParam<const char*> {
+class OnBackend : public ::testing::TestWithParam<const char*> {
  protected:
   void SetUp() override {
     try {
@@ -76,7 +76,7 @@ class OnBackend : public testing::TestWithParam<const char*> {
   }
   std::unique_ptr<Backend> backend_;
 };
-INSTANTIATE_TEST_SUITE_P(Backends, OnBackend, testing::Values("reference", "cpu"),
+INSTANTIATE_TEST_SUITE_P(Backends, OnBackend, ::testing::Values("reference", "cpu"),
                          [](const auto& each) { return std::string(each.param); });
 
 std::vector<float> scores(std::size_t count, float size = 2) {
@@ -233,4 +233,4 @@ TEST_P(OnBackend, a_prediction_that_is_no_number_is_not_taken_for_a_missing_targ
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::loss_values_test

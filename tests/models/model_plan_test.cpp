@@ -10,7 +10,7 @@
 #include "models/graph/plan.h"
 #include "models/ops/reference/backend.h"
 
-namespace lockstep::models {
+namespace lockstep::models::model_plan_test {
 namespace {
 
 std::size_t at(int index) { return static_cast<std::size_t>(index); }
@@ -42,7 +42,7 @@ struct Planned {
   }
 };
 
-class ModelPlan : public testing::TestWithParam<std::string_view> {
+class ModelPlan : public ::testing::TestWithParam<std::string_view> {
  protected:
   static void each_plan(const auto& check) {
     for (const Case& which : cases_of(GetParam())) {
@@ -50,7 +50,7 @@ class ModelPlan : public testing::TestWithParam<std::string_view> {
     }
   }
 };
-INSTANTIATE_TEST_SUITE_P(Table, ModelPlan, testing::ValuesIn(model_names()),
+INSTANTIATE_TEST_SUITE_P(Table, ModelPlan, ::testing::ValuesIn(model_names()),
                          [](const auto& row) { return std::string(row.param); });
 
 TEST_P(ModelPlan, blocks_that_live_together_lie_apart_and_inside_the_arena) {
@@ -210,4 +210,4 @@ TEST(Prediction, outlives_what_is_computed_after_it) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::model_plan_test

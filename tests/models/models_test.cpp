@@ -8,7 +8,7 @@
 #include "core/error.h"
 #include "model_cases.h"
 
-namespace lockstep::models {
+namespace lockstep::models::models_test {
 namespace {
 
 const Shape kImage{3, 224, 224};
@@ -250,7 +250,7 @@ TEST(Models, unfit_tasks_are_refused_with_a_cure) {
   expect_says(refusal([] {
                 (void)graph_of("cnn", {}, fields({1, 8, 8}, {1, 8, 8}));
               }),
-              "one class label per sample");
+              "one class label per sample, but the targets are read as regression targets");
   expect_says(refusal([] { (void)graph_of("unet", {}, images({3, 32, 32}, 10)); }), "cannot map");
   expect_says(refusal([] { (void)graph_of("unet", {}, fields({1, 16, 16}, {1, 24, 24})); }), "cannot map");
   expect_says(refusal([] { (void)graph_of("unet", {}, fields({1, 12, 12}, {1, 12, 12})); }), "with 3 levels");
@@ -296,4 +296,4 @@ TEST(Losses, a_graph_without_loss_ends_at_the_prediction) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::models_test

@@ -8,7 +8,7 @@
 
 #include "core/error.h"
 
-namespace lockstep::models {
+namespace lockstep::models::norm_check_test {
 namespace {
 
 Graph one_norm(std::int64_t microbatch, std::int64_t side, bool synchronised = false) {
@@ -33,4 +33,4 @@ TEST(NormCheck, single_value_a_channel_is_refused_with_the_layer_and_the_cure) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::norm_check_test

@@ -9,7 +9,7 @@
 #include "models/ops/reference/backend.h"
 #include "whole_graph.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::plan_test {
 namespace {
 
 class AnyPlan : public ::testing::TestWithParam<NamedGraph> {};
@@ -202,4 +202,4 @@ TEST(Plan, slots_come_in_the_order_of_backward) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::plan_test

@@ -12,7 +12,7 @@
 #include "models/ops/reference/backend.h"
 #include "whole_graph.h"
 
-namespace lockstep::models {
+namespace lockstep::models::recompute_test {
 namespace {
 
 std::size_t at(int index) { return static_cast<std::size_t>(index); }
@@ -213,4 +213,4 @@ TEST(RecomputeBits, see_another_dropout_mask) {  // negative control
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::recompute_test

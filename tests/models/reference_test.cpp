@@ -11,7 +11,7 @@
 #include "models/ops/dropout_mask.h"
 #include "one_kernel.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::reference_test {
 namespace {
 
 BuildGraph plain(const Shape& sample, const OpSpec& op) {
@@ -253,4 +253,4 @@ TEST(ShortcutAKernel, subsamples_and_pads_both_sides) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::reference_test

@@ -8,7 +8,7 @@
 #include "models/ops/rotary_turns.h"
 #include "one_kernel.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::rotary_test {
 namespace {
 
 /// The output for a sequence of four tokens whose queries, keys and values are all the same.
@@ -81,4 +81,4 @@ TEST(RmsNorm, divides_by_the_root_mean_square) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::rotary_test

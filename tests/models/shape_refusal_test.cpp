@@ -6,7 +6,7 @@
 #include "models/graph/graph.h"
 #include "models/graph/shape_inference.h"
 
-namespace lockstep::models {
+namespace lockstep::models::shape_refusal_test {
 namespace {
 
 struct Misfit {
@@ -17,7 +17,7 @@ struct Misfit {
 };
 void PrintTo(const Misfit& misfit, std::ostream* out) { *out << misfit.name; }
 
-class Refused : public testing::TestWithParam<Misfit> {};
+class Refused : public ::testing::TestWithParam<Misfit> {};
 
 TEST_P(Refused, names_node_operation_and_what_is_wrong) {
   const Misfit& misfit = GetParam();
@@ -38,7 +38,7 @@ const Shape kImage{2, 6, 9, 8};
 
 INSTANTIATE_TEST_SUITE_P(
     Convolution, Refused,
-    testing::Values(
+    ::testing::Values(
         Misfit{"rows", Conv2d{.out_channels = 4}, {{2, 6}}, {"(conv2d)", "[N, C, H, W]", "[2, 6]"}},
         Misfit{"two_inputs", Conv2d{.out_channels = 4}, {kImage, kImage}, {"expected 1 input(s), got 2"}},
         Misfit{"no_channels", Conv2d{.out_channels = 0}, {kImage}, {"out_channels must be positive, got 0"}},
@@ -68,7 +68,7 @@ INSTANTIATE_TEST_SUITE_P(
 
 INSTANTIATE_TEST_SUITE_P(
     TransposedConvolution, Refused,
-    testing::Values(
+    ::testing::Values(
         Misfit{"rows", ConvTranspose2d{.out_channels = 4}, {{2, 6}}, {"(conv_transpose2d)", "[N, C, H, W]"}},
         Misfit{"groups", ConvTranspose2d{.out_channels = 4, .groups = 4}, {kImage}, {"4 groups"}},
         Misfit{"stride", ConvTranspose2d{.out_channels = 4, .stride = {0, 2}}, {kImage}, {"stride 0"}},
@@ -91,24 +91,24 @@ INSTANTIATE_TEST_SUITE_P(
 
 INSTANTIATE_TEST_SUITE_P(
     Pooling, Refused,
-    testing::Values(Misfit{"max_rows", MaxPool{}, {{2, 6}}, {"(max_pool)", "[N, C, H, W]"}},
-                    Misfit{"average_rows", AveragePool{}, {{2, 6, 3}}, {"(average_pool)"}},
-                    Misfit{"global_rows", GlobalAveragePool{}, {{2, 6, 3}}, {"(global_average_pool)"}},
-                    Misfit{"max_padding",
-                           MaxPool{{2, 2}, {2, 2}, {0, 2}},
-                           {kImage},
-                           {"padding 2", "less than the kernel size"}},
-                    Misfit{"average_padding", AveragePool{{3, 1}, {2, 2}, {0, 1}}, {kImage}, {"padding 1"}},
-                    Misfit{"max_stride", MaxPool{{2, 2}, {0, 2}}, {kImage}, {"stride 0"}},
-                    Misfit{"average_too_large",
-                           AveragePool{{1, 9}, {1, 1}},
-                           {kImage},
-                           {"kernel size 9", "input size 8"}}),
+    ::testing::Values(Misfit{"max_rows", MaxPool{}, {{2, 6}}, {"(max_pool)", "[N, C, H, W]"}},
+                      Misfit{"average_rows", AveragePool{}, {{2, 6, 3}}, {"(average_pool)"}},
+                      Misfit{"global_rows", GlobalAveragePool{}, {{2, 6, 3}}, {"(global_average_pool)"}},
+                      Misfit{"max_padding",
+                             MaxPool{{2, 2}, {2, 2}, {0, 2}},
+                             {kImage},
+                             {"padding 2", "less than the kernel size"}},
+                      Misfit{"average_padding", AveragePool{{3, 1}, {2, 2}, {0, 1}}, {kImage}, {"padding 1"}},
+                      Misfit{"max_stride", MaxPool{{2, 2}, {0, 2}}, {kImage}, {"stride 0"}},
+                      Misfit{"average_too_large",
+                             AveragePool{{1, 9}, {1, 1}},
+                             {kImage},
+                             {"kernel size 9", "input size 8"}}),
     kName);
 
 INSTANTIATE_TEST_SUITE_P(
     Rows, Refused,
-    testing::Values(
+    ::testing::Values(
         Misfit{"batch_norm_sequence", BatchNorm{}, {{2, 3, 4}}, {"(batch_norm)", "[2, 3, 4]"}},
         Misfit{"batch_norm_epsilon", BatchNorm{.epsilon = 0}, {kImage}, {"epsilon must be positive"}},
         Misfit{"layer_norm_vector", LayerNorm{}, {{3}}, {"(layer_norm)", "[3]"}},
@@ -134,20 +134,20 @@ INSTANTIATE_TEST_SUITE_P(
 
 INSTANTIATE_TEST_SUITE_P(
     Joins, Refused,
-    testing::Values(Misfit{"add_one", Add{}, {kImage}, {"(add)", "expected 2 input(s), got 1"}},
-                    Misfit{"add_shapes", Add{}, {{2, 3}, {2, 4}}, {"[2, 3]", "[2, 4]", "differ"}},
-                    Misfit{"concat_one", Concat{}, {kImage}, {"(concat)", "at least two"}},
-                    Misfit{"concat_vectors", Concat{}, {{2}, {2}}, {"[N, C, ...]"}},
-                    Misfit{"concat_ranks", Concat{}, {{2, 3, 4}, {2, 3}}, {"numbers of dimensions"}},
-                    Misfit{"concat_microbatch",
-                           Concat{},
-                           {{2, 3}, {4, 3}},
-                           {"[2, 3]", "[4, 3]", "except in the channel"}}),
+    ::testing::Values(Misfit{"add_one", Add{}, {kImage}, {"(add)", "expected 2 input(s), got 1"}},
+                      Misfit{"add_shapes", Add{}, {{2, 3}, {2, 4}}, {"[2, 3]", "[2, 4]", "differ"}},
+                      Misfit{"concat_one", Concat{}, {kImage}, {"(concat)", "at least two"}},
+                      Misfit{"concat_vectors", Concat{}, {{2}, {2}}, {"[N, C, ...]"}},
+                      Misfit{"concat_ranks", Concat{}, {{2, 3, 4}, {2, 3}}, {"numbers of dimensions"}},
+                      Misfit{"concat_microbatch",
+                             Concat{},
+                             {{2, 3}, {4, 3}},
+                             {"[2, 3]", "[4, 3]", "except in the channel"}}),
     kName);
 
 INSTANTIATE_TEST_SUITE_P(
     Language, Refused,
-    testing::Values(
+    ::testing::Values(
         Misfit{"embedding_rank", Embedding{9, 4}, {{2, 3, 4}}, {"(embedding)", "[N, T]"}},
         Misfit{"embedding_vocabulary", Embedding{0, 4}, {{2, 3}}, {"vocabulary 0"}},
         Misfit{"embedding_width", Embedding{9, 0}, {{2, 3}}, {"width 0"}},
@@ -171,7 +171,7 @@ INSTANTIATE_TEST_SUITE_P(
 
 INSTANTIATE_TEST_SUITE_P(
     Loss, Refused,
-    testing::Values(
+    ::testing::Values(
         Misfit{"classes_rank", SoftmaxCrossEntropy{}, {{4}, {4}}, {"cross-entropy", "[4]"}},
         Misfit{"class_targets",
                SoftmaxCrossEntropy{},
@@ -226,4 +226,4 @@ TEST(GraphBuilderRefusals, second_input_and_unknown_values_are_mistakes_of_the_p
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::shape_refusal_test

@@ -10,7 +10,7 @@
 #include "core/random.h"
 #include "models/graph/executor.h"
 
-namespace lockstep::models {
+namespace lockstep::models::sum_hook_test {
 namespace {
 
 constexpr std::int64_t kChannels = 5, kSamples = 3, kHeight = 2, kWidth = 3;
@@ -31,7 +31,7 @@ struct Result {
   std::vector<float> prediction, gradients, statistics;
 };
 
-class SumHookOf : public testing::TestWithParam<const char*> {
+class SumHookOf : public ::testing::TestWithParam<const char*> {
  protected:
   void SetUp() override {
     try {
@@ -84,7 +84,7 @@ class SumHookOf : public testing::TestWithParam<const char*> {
     };
   }
 };
-INSTANTIATE_TEST_SUITE_P(Backends, SumHookOf, testing::Values("reference", "cpu"),
+INSTANTIATE_TEST_SUITE_P(Backends, SumHookOf, ::testing::Values("reference", "cpu"),
                          [](const auto& each) { return std::string(each.param); });
 
 void expect_near(const std::vector<float>& got, const std::vector<float>& wanted, float tolerance = 2e-5f) {
@@ -161,4 +161,4 @@ TEST_P(SumHookOf, a_lone_rank_needs_none) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::sum_hook_test

@@ -11,7 +11,7 @@
 #include "core/random.h"
 #include "models/graph/executor.h"
 
-namespace lockstep::models {
+namespace lockstep::models::whitening_test {
 namespace {
 
 constexpr std::int64_t kImages = 50, kHeight = 7, kWidth = 6;
@@ -120,4 +120,4 @@ TEST(IdentityStart, passes_images_on) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::whitening_test

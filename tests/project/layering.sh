@@ -1,43 +1,59 @@
 #!/usr/bin/env bash
-# Fails when an #include goes up or sideways: core < comm, data, models < trainer < trainer/programs. Usage: layering.sh ROOT
-set -u
-cd "$1" || exit 2
-broken=0
+# layering.sh ROOT: checks the sources against the table of directories in docs/architecture.md.
+# - Every source directory is in the table and has at most about 40 files.
+# - A file includes only from its own row or from earlier ones, and comm, data, models and slurm never from each other.
+# - The generic trainer reaches no graph or HDF5 header, not even indirectly.
+# - Only the backend registries have preprocessor switches for GPUs.
+set -euo pipefail
+cd "$1"
 
-# forbid FOLDER REGEX: no file of FOLDER may include a header that matches REGEX.
-forbid() {
-  local found
-  found=$(grep -rnE "^[[:space:]]*#[[:space:]]*include[[:space:]]+\"($2)/" "$1" --include='*.h' --include='*.cpp' --include='*.cu' --include='*.cuh')
-  if [ -n "$found" ]; then
-    printf '%s may not include from (%s):\n%s\n' "$1" "$2" "$found"
-    broken=1
-  fi
-}
-
-forbid core 'comm|data|models|slurm|trainer'
-forbid comm 'data|models|slurm|trainer'
-forbid data 'comm|models|slurm|trainer'
-forbid models 'comm|data|slurm|trainer'
-forbid slurm 'comm|data|models|trainer'
-
-# Inside trainer/: device < optim < step < sync, metric, then report, setup, the run itself, doctor and programs.
-for folder in files device optim step; do
-  forbid "trainer/$folder" "trainer/(sync|metric|report|setup|doctor|programs)"
-done
-forbid trainer/files 'trainer/(device|optim|step)'
-forbid trainer/device 'trainer/(files|optim|step)'
-forbid trainer/optim 'trainer/step'
-forbid trainer/sync 'trainer/(metric|report|setup|doctor|programs)'
-forbid trainer/metric 'trainer/(sync|report|setup|doctor|programs)'
-forbid trainer/report 'trainer/(sync|setup|doctor|programs)'
-forbid trainer/answers 'trainer/(device|optim|step|sync|metric|report|setup|doctor|programs)'
-forbid trainer/setup 'trainer/(doctor|programs)'
-flat=$(grep -rnE '#[[:space:]]*include[[:space:]]+"trainer/[a-z_]+\.h"' trainer/{answers,device,files,metric,optim,report,setup,step,sync})
-[ -z "$flat" ] || { printf 'folders of trainer/ may not include what lies above them:\n%s\n' "$flat"; broken=1; }
-up=$(grep -rnE '#[[:space:]]*include[[:space:]]+"trainer/programs/' trainer --include='*.h' --include='*.cpp' | grep -v '^trainer/programs/')
-[ -z "$up" ] || { printf 'trainer may not include its programs:\n%s\n' "$up"; broken=1; }
-
-# Device code selects folders, not lines: preprocessor switches for it belong to CMake and the registry of backends.
-switches=$(grep -rnE '#[[:space:]]*(if|ifdef|ifndef).*(CUDA|NCCL)' core comm data models slurm trainer --include='*.h' --include='*.cpp' | grep -v 'backends.cpp')
-[ -z "$switches" ] || { printf 'preprocessor switches for devices:\n%s\n' "$switches"; broken=1; }
-exit $broken
+find core comm data models slurm trainer tools cli tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
+  awk -v most_files=42 '
+  function fail(text) { print text; failed = 1 }
+  function directory(path) { sub(/[^\/]*$/, "", path); return path }
+  function top(path) { sub(/\/.*/, "", path); return path }
+  # The chain of includes from a file to a graph or HDF5 header, or "".
+  function leak(file,    i, rest) {
+    if (file ~ /^(models|data)\/[a-z0-9]+\/|^data\/dataset\.h|^hdf5\.h/ && file !~ /^data\/io\//) return file
+    if (file in chain) return chain[file]
+    chain[file] = ""
+    for (i = 1; i <= count[file]; ++i) if ((rest = leak(includes[file, i])) != "") return chain[file] = file " -> " rest
+    return ""
+  }
+  BEGIN {
+    while ((getline line < "docs/architecture.md") > 0) {
+      if (line !~ /^\| `[a-z0-9_\/]+\/`/) continue
+      ++rows
+      split(line, cells, "|")
+      for (i = split(cells[2], names, "`") - 1; i > 0; i -= 2) row[names[i]] = rows
+    }
+  }
+  {
+    files[NR] = $0
+    ++size[directory($0)]
+    while ((getline line < $0) > 0) {
+      if (line ~ /^ *# *include/) { split(line, parts, /["<>]/); includes[$0, ++count[$0]] = parts[2] }
+      if (line ~ /^ *# *if.*(CUDA|NCCL)/ && $0 !~ /^tests|backends\.cpp$|\.cuh?$/) fail($0 ": preprocessor switch for a device: " line)
+    }
+    close($0)
+  }
+  END {
+    for (name in row) if (!(name in size)) fail(name " is in docs/architecture.md, but has no sources")
+    for (name in size) {
+      if (size[name] > most_files) fail(name " has " size[name] " files: split it")
+      if (name !~ /^tests/ && !(name in row)) fail(name " is missing from docs/architecture.md")
+    }
+    independent = "^(comm|data|models|slurm)/"
+    for (n = 1; n <= NR; ++n) {
+      file = files[n]
+      generic = file ~ /^trainer\/(optim|step|sync|metric|report|setup|run)\/|^tests\/trainer\/custom\/module_test/
+      if (generic && leak(file) != "") fail("the generic trainer depends on a graph or on HDF5: " leak(file))
+      if (!(directory(file) in row)) continue
+      for (i = 1; i <= count[file]; ++i) {
+        header = includes[file, i]
+        upward = header ~ /^tests\// || (directory(header) in row && row[directory(header)] > row[directory(file)])
+        if (upward || (file ~ independent && header ~ independent && top(file) != top(header))) fail(file " may not include " header)
+      }
+    }
+    exit failed
+  }'

@@ -1,9 +1,33 @@
 #!/usr/bin/env bash
-# Negative control: the layering check must refuse a tree with one sideways include.
-set -eu
+# layering_control.sh CHECK: negative controls. The check must accept a copy of the tree, and reject each violation added to it.
+set -euo pipefail
+check=$(realpath "$1")
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
-mkdir -p "$tree"/{core,comm,data,models,slurm,trainer}
-"$1" "$tree"
-echo '#include "models/graph/graph.h"' >"$tree/data/wrong.h"
-! "$1" "$tree" >/dev/null
+cp -r "$(dirname "$check")"/../../{core,comm,data,models,slurm,trainer,tools,cli,tests,docs} "$tree"
+cd "$tree"
+"$check" .
+
+# rejects MESSAGE LINE FILE...
+rejects() {
+  local output
+  mkdir -p "$(dirname "$3")"
+  echo "$2" | tee "${@:3}" >/dev/null
+  if output=$("$check" .) || [[ $output != *"$1"* ]]; then
+    echo "expected '$1' for $3, got: $output"
+    exit 1
+  fi
+  rm "${@:3}"
+}
+rejects 'may not include' '#include "models/graph/graph.h"' data/wrong.h
+rejects 'may not include' '#include "data/source.h"' models/wrong.h
+rejects 'may not include' '#include "data/loader/loader.h"' data/hdf5/wrong.h
+rejects 'may not include' '#include "tools/report/chart.h"' trainer/builtin/wrong.h
+rejects 'depends on a graph' '#include "models/graph/executor.h"' trainer/step/wrong.h
+rejects 'builtin/data_sets.h ->' '#include "trainer/builtin/data_sets.h"' tests/trainer/custom/module_test_wrong.h
+rejects 'is missing from' '' trainer/unlisted/wrong.h
+rejects 'split it' '' slurm/wrong{1..40}.h
+rejects 'preprocessor switch' '#ifdef LOCKSTEP_WITH_CUDA' core/wrong.h
+
+check=$(dirname "$check")/local_names.sh
+rejects 'rename bytes_text' $'namespace lockstep::trainer {\nnamespace {\nint bytes_text(double);' trainer/run/wrong.cpp

@@ -11,7 +11,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep {
+namespace lockstep::job_test {
 namespace {
 
 TEST(TimeLimit, is_read_as_sbatch_reads_it) {
@@ -115,4 +115,4 @@ TEST(Templates, are_what_the_command_writes) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::job_test

@@ -13,7 +13,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep {
+namespace lockstep::script_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -203,4 +203,4 @@ TEST_F(BatchScript, each_task_of_a_sweep_has_its_setting_and_a_folder_named_by_i
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::script_test

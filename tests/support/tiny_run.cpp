@@ -11,7 +11,7 @@
 #include "comm/worlds.h"
 #include "core/random.h"
 #include "data/hdf5/hdf5_file.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
 namespace lockstep::trainer {
 

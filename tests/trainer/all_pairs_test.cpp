@@ -8,13 +8,14 @@
 #include <set>
 
 #include "tests/trainer/saved_runs.h"
+#include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/run/resume.h"
-#include "trainer/setup/parts.h"
-#include "trainer/setup/run_plan.h"
 #include "trainer/sync/registry.h"
 #include "trainer/sync/wire_costs.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::all_pairs_test {
 namespace {
 
 /// The axes before kFreezing decide whether a case is accepted.
@@ -164,9 +165,9 @@ class AllPairs : public SavedRuns {
     const Config wanted = config(settings(c));
     const auto data = open_dataset(wanted);
     const BatchPlan plan = plan_of(wanted, *data, 0, ranks_of(c));
-    const Replica model =
+    const GraphReplica model =
         plan_model(wanted, data::describe_samples(*data, wanted.section("data"), true), plan.microbatch);
-    const WireCosts wire(model.executor(), Dtype::f32, step_options(wanted, plan, {}), ranks_of(c),
+    const WireCosts wire(model.spec(), Dtype::f32, step_options(wanted, plan, {}), ranks_of(c),
                          make_schedule(wanted, {}, true));
     std::int64_t bytes = 0;
     for (std::int64_t step = 0; step < plan.steps; ++step) bytes += wire.bytes_in(step);
@@ -253,4 +254,4 @@ TEST_F(AllPairs, dry_run_agrees_frozen_bits_stay_resume_is_exact_and_bytes_are_a
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::all_pairs_test

@@ -10,7 +10,7 @@
 #include "core/error.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::auto_test {
 namespace {
 
 std::string contents(const std::string& file) {
@@ -96,4 +96,4 @@ TEST(AutoTraining, reproducible_mode_refuses_it_by_name) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::auto_test

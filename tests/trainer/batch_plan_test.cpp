@@ -3,10 +3,10 @@
 #include <gtest/gtest.h>
 
 #include "tests/data/data_files.h"
-#include "trainer/setup/parts.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
+#include "trainer/builtin/data_sets.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::batch_plan_test {
 namespace {
 
 BatchPlan plan(const std::vector<std::string>& settings, std::int64_t samples, int rank, int ranks) {
@@ -86,7 +86,8 @@ TEST(BatchPlan, files_pinned_to_ranks_have_the_epoch_of_their_loader) {
       const BatchPlan got = plan_of(config, *dataset, rank, 2);
       EXPECT_EQ(got.steps_per_epoch, steps) << tail;
       EXPECT_EQ(got.steps, 3 * steps) << tail;
-      EXPECT_EQ(open_training_loader(config, *dataset, got, {})->spec().steps_per_epoch, steps) << tail;
+      const auto loader = open_training_loader(config, training_source(config, *dataset), got, {});
+      EXPECT_EQ(dynamic_cast<data::DatasetLoader&>(*loader).spec().steps_per_epoch, steps) << tail;
     }
   }
 }
@@ -107,4 +108,4 @@ TEST(BatchPlan, each_bad_combination_is_named) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::batch_plan_test

@@ -7,7 +7,7 @@
 #include "tests/trainer/compressed_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::compression_start_test {
 namespace {
 
 // ---- an exact start
@@ -117,4 +117,4 @@ TEST(CompressedTraining, a_vote_that_is_exact_throughout_is_the_optimizer_with_i
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::compression_start_test

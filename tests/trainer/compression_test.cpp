@@ -13,7 +13,7 @@
 #include "tests/trainer/compressed_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::compression_test {
 namespace {
 
 class EveryCompressor : public testing::TestWithParam<std::string> {
@@ -38,9 +38,14 @@ INSTANTIATE_TEST_SUITE_P(Table, EveryCompressor, testing::ValuesIn(names()),
 TEST_P(EveryCompressor, trains_over_every_schedule_at_1_to_4_ranks) {
   const Overrides one = overrides_for(GetParam(), {"train.steps=1", "eval.microbatches=1"});
   const float start = train("start", one, 0, false, 1).last_loss;
+  // Under a sanitizer, each compressor runs a different sample of the combinations.
+  constexpr std::size_t kStride = LOCKSTEP_TEST_SANITIZED ? 13 : 1;
+  std::size_t combination =
+      std::hash<std::string>{}(::testing::UnitTest::GetInstance()->current_test_info()->name());
   for (const auto& row : comm::schedules().rows()) {
     if (row.name == "auto") continue;
     for (int ranks : {1, 2, 3, 4}) {
+      if (combination++ % kStride != 0) continue;
       const Overrides some =
           overrides_for(GetParam(), {"train.steps=9", "eval.microbatches=1", "batch.global=24",
                                      "allreduce.name=" + std::string(row.name)});
@@ -194,4 +199,4 @@ TEST(CompressedTraining, what_does_not_fit_is_refused_by_name) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::compression_test

@@ -15,7 +15,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/run/diagnose.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::culprits_test {
 namespace {
 
 /// Trains on images of which some hold a NaN, in the stored order; what it says when it stops.
@@ -131,8 +131,8 @@ TEST(Replicas, that_differ_in_one_bit_are_named_with_step_and_hash) {
         << what;
     EXPECT_NE(what.find("at step 41"), std::string::npos) << what;
   }
-  EXPECT_NE(compared(4, {2, 3}).find("rank 2 holds"), std::string::npos) << "the first of them";
-  EXPECT_NE(compared(3, {0}).find("rank 1 holds"), std::string::npos) << "rank 0 is the measure";
+  EXPECT_NE(compared(4, {2, 3}).find("rank 2 has different"), std::string::npos) << "the first of them";
+  EXPECT_NE(compared(3, {0}).find("rank 1 has different"), std::string::npos) << "rank 0 is the measure";
 }
 
 TEST(Replicas, that_are_equal_agree) {
@@ -206,4 +206,4 @@ TEST(Settings, ranks_that_would_wait_for_each_other_in_vain_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::culprits_test

@@ -3,12 +3,13 @@
 #include <filesystem>
 
 #include "data/inference/sample_schema.h"
+#include "data/schema/tensor_access.h"
 #include "tests/data/sample_files.h"
 #include "tests/support/tiny_run.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/examples.h"
-#include "trainer/setup/parts.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::data_forms_test {
 namespace {
 
 using data::RawFile;
@@ -120,9 +121,9 @@ TEST(DataForms, classes_without_names_are_called_by_their_labels) {
   }
   const Config config = tiny_config(scratch.path(), "images", {"data.first_label=1"});
   const data::SampleSchema known(*open_dataset(config), config.section("data"));
-  EXPECT_EQ(names_of_classes(data::SampleSchema(known.to_text(), "samples.json"), 3),
+  EXPECT_EQ(data::names_of_classes(data::SampleSchema(known.to_text(), "samples.json"), 3),
             (std::vector<std::string>{"class 1", "class 2", "class 3"}));
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::data_forms_test

@@ -6,7 +6,7 @@
 
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::later_gpt_test {
 namespace {
 
 Overrides later_parts(const Overrides& more = {}) {
@@ -52,4 +52,4 @@ TEST(LaterGpt, resumed_equals_uninterrupted) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::later_gpt_test

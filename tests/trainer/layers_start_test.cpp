@@ -8,7 +8,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::layers_start_test {
 namespace {
 
 const Overrides kFast{
@@ -78,4 +78,4 @@ TEST_F(LayersStart, whitening_is_for_the_first_layer_and_as_many_outputs_as_ther
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::layers_start_test

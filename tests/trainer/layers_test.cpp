@@ -7,9 +7,9 @@
 #include "models/zoo/model.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::layers_test {
 namespace {
 
 /// 32 images of noise, large enough for LeNet.
@@ -115,4 +115,4 @@ TEST(Layers, mistakes_are_told_by_number_and_shape) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::layers_test

@@ -1,9 +1,10 @@
 // Where some labels do not count, a step is that of the whole batch however it is split.
 #include "data/hdf5/hdf5_file.h"
+#include "models/ops/kernel.h"
 #include "tests/trainer/saved_runs.h"
-#include "trainer/setup/parts.h"
+#include "trainer/builtin/data_sets.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::masked_loss_test {
 namespace {
 
 class MaskedLoss : public SavedRuns {
@@ -115,4 +116,4 @@ TEST_F(MaskedLoss, labels_are_not_counted_where_all_count) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::masked_loss_test

@@ -1,7 +1,7 @@
 // train.ema: what is averaged, its warm-up, and switching it on later.
 #include "tests/trainer/saved_runs.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::moving_average_test {
 namespace {
 
 class Ema : public SavedRuns {
@@ -55,4 +55,4 @@ TEST_F(Ema, warns_where_the_initial_weights_dominate) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::moving_average_test

@@ -2,13 +2,13 @@
 // runs it.
 #include <gtest/gtest.h>
 
+#include "trainer/builtin/config_schema.h"
+
 #include <filesystem>
 #include <fstream>
 #include <iterator>
 
-#include "trainer/setup/schema.h"
-
-namespace lockstep::trainer {
+namespace lockstep::trainer::recipes_test {
 namespace {
 
 std::vector<std::filesystem::path> recipes() {
@@ -37,4 +37,4 @@ TEST(Recipes, name_the_command_that_runs_them) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::recipes_test

@@ -3,7 +3,7 @@
 
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::recompute_test {
 namespace {
 
 struct Kind {
@@ -67,4 +67,4 @@ TEST_P(RecomputedTraining, shows_its_memory_in_the_plan) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::recompute_test

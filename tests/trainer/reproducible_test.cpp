@@ -6,7 +6,7 @@
 #include "comm/allreduce/schedule.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::reproducible_test {
 namespace {
 
 class Reproducible : public testing::TestWithParam<const char*> {
@@ -88,4 +88,4 @@ TEST(ReproducibleRefusals, each_is_named) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::reproducible_test

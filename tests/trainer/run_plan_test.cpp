@@ -1,10 +1,10 @@
 // One validation for every command, and what a plan says of frozen parameters and rules.
-#include "trainer/setup/run_plan.h"
 
 #include "tests/support/refusal.h"
 #include "tests/trainer/saved_runs.h"
+#include "trainer/builtin/workload.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::run_plan_test {
 namespace {
 
 using Planned = SavedRuns;
@@ -124,4 +124,4 @@ TEST_F(Planned, hybrid_with_momentum_on_one_rank_is_diloco) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::run_plan_test

@@ -11,9 +11,9 @@
 #include "core/config/setting_value.h"
 #include "core/system/path_text.h"
 #include "tests/support/refusal.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::schema_laws_test {
 namespace {
 
 struct Key {
@@ -221,4 +221,4 @@ TEST(SchemaLaws, what_a_key_is_called_elsewhere_leads_to_a_key_and_hides_none) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::schema_laws_test

@@ -7,10 +7,10 @@
 #include <fstream>
 #include <iterator>
 
+#include "trainer/builtin/config_schema.h"
 #include "trainer/setup/resume_policy.h"
-#include "trainer/setup/schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::settings_page_test {
 namespace {
 
 constexpr auto kPage = LOCKSTEP_SOURCE "/docs/settings.md";
@@ -92,4 +92,4 @@ TEST(SettingsPage, lists_every_key_of_the_tables) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::settings_page_test

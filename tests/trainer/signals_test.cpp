@@ -9,7 +9,7 @@
 #include <thread>
 #include <utility>
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::signals_test {
 namespace {
 
 constexpr std::pair<int, const char*> kStops[] = {
@@ -89,4 +89,4 @@ TEST(SignalWatchDeathTest, interrupt_typed_again_a_second_later_ends_the_process
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::signals_test

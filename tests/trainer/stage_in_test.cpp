@@ -17,7 +17,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/builtin/stage_in.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::stage_in_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -191,4 +191,4 @@ TEST_F(StageInTest, training_on_copies_is_the_same_training) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::stage_in_test

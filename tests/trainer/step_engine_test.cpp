@@ -9,10 +9,11 @@
 #include "core/error.h"
 #include "tests/support/tiny_run.h"
 #include "tests/support/untouched_stream.h"
+#include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/graph_replica.h"
 #include "trainer/run/step_engine.h"
-#include "trainer/setup/parts.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::step_engine_test {
 namespace {
 
 /// A lone rank on the tiny images, ready to make engines.
@@ -22,9 +23,10 @@ struct Bench {
                 tiny_config(scratch.path(), "images", overrides))),
         data(open_dataset(config)),
         plan(plan_of(config, *data, 0, 1)),
-        loader(open_training_loader(config, *data, plan, Device{})),
+        loader(open_training_loader(config, training_source(config, *data), plan, Device{})),
         collectives(connect(config, *world, Device{}, make_schedule(config, Device{}, true))),
-        replica(loader->spec(), replica_options(config, Device{}, plan.microbatch, true)),
+        replica(config, training_source(config, *data).samples(),
+                module_options(config, Device{}, plan.microbatch, true)),
         optimizer(optimizers().create("sgd", config.part("optimizer"), replica.store().layout(), Device{})) {}
 
   ScratchDirectory scratch;
@@ -34,7 +36,7 @@ struct Bench {
   BatchPlan plan;
   std::unique_ptr<data::Loader> loader;
   std::unique_ptr<comm::Collectives> collectives;
-  Replica replica;
+  GraphReplica replica;
   std::unique_ptr<Optimizer> optimizer;
 };
 
@@ -87,4 +89,4 @@ TEST(StepEngine, that_is_refused_has_enqueued_nothing) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::step_engine_test

@@ -10,7 +10,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::step_rules_test {
 namespace {
 
 using Slots = std::map<std::string, std::vector<float>>;
@@ -129,4 +129,4 @@ TEST_F(StepRules, microbatches_of_any_size_add_up_to_the_same_step) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::step_rules_test

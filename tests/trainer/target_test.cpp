@@ -9,7 +9,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::target_test {
 namespace {
 
 using Values = std::vector<std::pair<std::string, double>>;
@@ -85,4 +85,4 @@ TEST_F(UntilTarget, what_no_evaluation_tells_is_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::target_test

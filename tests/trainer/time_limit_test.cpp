@@ -9,9 +9,9 @@
 
 #include "core/error.h"
 #include "tests/trainer/recorded_run.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::time_limit_test {
 namespace {
 
 using Clock = TimeLimit::Clock;
@@ -117,4 +117,4 @@ TEST(TimeLimit, counts_the_steps_until_a_request_is_heeded) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::time_limit_test

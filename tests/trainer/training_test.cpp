@@ -8,7 +8,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/metric/evaluate.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::training_test {
 namespace {
 
 Outcome train_images(const Overrides& overrides, int ranks, int poisoned = -1) {
@@ -212,4 +212,4 @@ TEST(Training, more_ranks_than_microbatches_is_refused_with_a_number_that_fits) 
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::training_test

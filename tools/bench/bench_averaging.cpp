@@ -55,9 +55,9 @@ struct Contestant {
 };
 
 /// All compressors over one schedule.
-class Bench {
+class AveragingRun {
  public:
-  Bench(World& world, const AveragingBench& options, const BenchSchedule& schedule)
+  AveragingRun(World& world, const AveragingBench& options, const BenchSchedule& schedule)
       : options_(options),
         schedule_(schedule.name),
         ranks_(world.size()),
@@ -284,7 +284,7 @@ std::vector<AveragingRow> bench_averaging(World& world, const AveragingBench& op
   check(options);
   std::vector<AveragingRow> rows;
   for (const BenchSchedule& schedule : options.common.schedules) {
-    Bench bench(world, options, schedule);
+    AveragingRun bench(world, options, schedule);
     for (const std::int64_t bytes : sizes_of(options.common)) {
       for (AveragingRow& row : bench.rows_of(bytes)) rows.push_back(std::move(row));
     }

@@ -92,7 +92,7 @@ class Marker {
   fs::path path_;
 };
 
-std::string cure_of(Folder kind) {
+std::string disk_hint(Folder kind) {
   return kind == Folder::run
              ? "choose another directory with --run-dir, or free some space; also check your quota"
              : "choose another directory with --scratch or TMPDIR, or free some space; if only one node is "
@@ -133,13 +133,13 @@ Finding assess_disks(Folder kind, const std::string& folder, const std::vector<A
     found.details.push_back(host + ": " + (error.empty() ? room_text : error));
     if (!least || disk.free < least->free) least = disk;
     if (!error.empty()) {
-      tell(State::bad, host + ": " + error, cure_of(kind));
+      tell(State::bad, host + ": " + error, disk_hint(kind));
     } else if (kind == Folder::run && !disk.shared) {
       tell(State::bad, host + " does not see what " + places.host_of_node(0) + " writes in '" + folder + "'",
            "choose a directory on the shared file system with --run-dir: a requeued job may start on other "
            "nodes");
     } else if (disk.free < kFreeSpace) {
-      tell(State::note, host + ": " + room_text + " in '" + folder + "'", cure_of(kind));
+      tell(State::note, host + ": " + room_text + " in '" + folder + "'", disk_hint(kind));
     }
   }
   if (found.state == State::ok)

@@ -17,11 +17,12 @@
 #include "data/hdf5/hdf5_file.h"
 #include "tools/bench/bench_rig.h"
 #include "tools/doctor/gpus.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/setup/input_paths.h"
-#include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "trainer/setup/run_plan.h"
 
 namespace lockstep::doctor {
 namespace {
@@ -43,8 +44,10 @@ double rate_of(int before, const Work& work) {
 /// Microbatches a second that the loader of a rank delivers to somebody who only waits for them.
 double loader_rate(const Config& config, Device device, int rank, int ranks) {
   const auto dataset = trainer::open_dataset(config);
-  const auto loader = trainer::open_training_loader(config, *dataset,
-                                                    trainer::plan_of(config, *dataset, rank, ranks), device);
+  data::DatasetSource source = trainer::training_source(config, *dataset);
+  source.keep_images_on(device);
+  const auto loader =
+      trainer::open_training_loader(config, source, trainer::plan_of(config, *dataset, rank, ranks), device);
   constexpr int kReadAhead = 8;  // more than a loader holds ready
   return rate_of(kReadAhead, [&] { static_cast<void>(loader->next()); });
 }
@@ -53,11 +56,10 @@ double loader_rate(const Config& config, Device device, int rank, int ranks) {
 double step_rate(const Config& config, Device device, int ranks) {
   const auto dataset = trainer::open_dataset(config);
   const std::int64_t microbatch = trainer::plan_of(config, *dataset, 0, ranks).microbatch;
-  const auto options = trainer::replica_options(config, device, microbatch, true);
-  const auto model = models::models().create(options.model, options.model_settings);
+  const auto options = trainer::module_options(config, device, microbatch, true);
   const auto samples = data::describe_samples(*dataset, config.section("data"), true);
-  const models::Graph graph = trainer::graph_of(*model, samples, options);
-  const trainer::Replica planned = trainer::plan_model(config, samples, microbatch, ranks);
+  const models::Graph graph = trainer::graph_of(config, samples, options);
+  const trainer::GraphReplica planned = trainer::plan_model(config, samples, microbatch, ranks);
   trainer::require_none(trainer::model_conflicts(config, trainer::plan_run(config, {ranks}),
                                                  planned.executor().parameter_layout(), ranks));
   const auto backend = models::make_backend(options.backend, options.backend_options);

@@ -45,7 +45,7 @@ bool names_any(const std::string& list, const Interface& interface) {
                              [&](const std::string& entry) { return names(entry, interface); });
 }
 
-std::string text_of(const std::vector<Interface>& interfaces) {
+std::string interfaces_text(const std::vector<Interface>& interfaces) {
   std::string text;
   for (const Interface& each : interfaces) text += (text.empty() ? "" : " ") + each.name + "=" + each.address;
   return text;
@@ -118,7 +118,7 @@ Finding assess_interfaces(const std::vector<std::vector<Interface>>& interfaces,
   Finding found{.value = "", .limit = "no container, virtual machine or loopback interface"};
   for (int node = 0; node < places.nodes.nodes(); ++node) {
     const auto& all = interfaces[static_cast<std::size_t>(node)];
-    const std::string told = places.host_of_node(node) + ": " + text_of(taken(all, choice));
+    const std::string told = places.host_of_node(node) + ": " + interfaces_text(taken(all, choice));
     found.details.push_back(told);
     if (found.value.empty()) found.value = "used by MPI over TCP on " + told;
     const bool wrong = std::ranges::any_of(taken(all, choice),
@@ -133,7 +133,7 @@ Finding assess_interfaces(const std::vector<std::vector<Interface>>& interfaces,
 }
 
 Finding check_interfaces(Job& job) {
-  const std::vector<std::string> told = job.control.gather(text_of(own_interfaces()));
+  const std::vector<std::string> told = job.control.gather(interfaces_text(own_interfaces()));
   std::vector<std::vector<Interface>> interfaces;
   for (int node = 0; node < job.places.nodes.nodes(); ++node)
     interfaces.push_back(

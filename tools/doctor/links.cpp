@@ -49,8 +49,7 @@ class Exchange {
     const auto start = Clock::now();
     for (int i = 0; i < messages; ++i)
       transport_->transfer({&send, 1}, {&receive, 1},
-                           {.name = "exchange of two nodes", .sequence = sequence_, .bytes = bytes},
-                           *stream_);
+                           {.name = "link bandwidth test", .sequence = sequence_, .bytes = bytes}, *stream_);
     stream_->synchronize();
     return std::chrono::duration<double>(Clock::now() - start).count();
   }
@@ -86,7 +85,7 @@ std::vector<std::string> cover(std::vector<Link> slow, const Places& places) {
   return hosts;
 }
 
-std::string text_of(const Link& link, const Places& places) {
+std::string link_summary(const Link& link, const Places& places) {
   return fmt::format("{}-{} {:.0f} MB/s and {:.0f} us", places.host_of_node(link.a),
                      places.host_of_node(link.b), 1e-6 * link.bytes_per_s, 1e6 * link.latency_s);
 }
@@ -147,7 +146,7 @@ Finding assess_links(const std::vector<Link>& links, const Places& places) {
   std::vector<Link> slow;
   Finding found{.limit = fmt::format("{:.0f} % of the typical bandwidth", 100 * kSlowLink)};
   for (const Link& link : links) {
-    found.details.push_back(text_of(link, places));
+    found.details.push_back(link_summary(link, places));
     if (link.bytes_per_s < kSlowLink * most) slow.push_back(link);
   }
   const Link slowest = *std::ranges::min_element(links, {}, &Link::bytes_per_s);
@@ -157,13 +156,13 @@ Finding assess_links(const std::vector<Link>& links, const Places& places) {
       fmt::format("{} of {} pair(s) of nodes, {:.0f} MB/s each way", links.size(), pairs, 1e-6 * most);
   if (!slow.empty()) {
     found.state = State::bad;
-    found.value = text_of(slowest, places) + "; " + all;
+    found.value = link_summary(slowest, places) + "; " + all;
     found.avoid = cover(slow, places);
     found.cure =
         "the slowest link limits the whole job: exclude " + fmt::format("{}", fmt::join(found.avoid, ", "));
     return found;
   }
-  found.value = all + ", slowest " + text_of(slowest, places);
+  found.value = all + ", slowest " + link_summary(slowest, places);
   if (most >= kLinkMbPerS * 1e6) return found;
   found.state = State::note;
   found.limit = fmt::format("{:.0f} MB/s", kLinkMbPerS);

@@ -73,7 +73,7 @@ Speed measure(const std::string& backend_name, const models::BackendOptions& opt
 }
 
 /// The upper median: with one slow rank of two it is the other one.
-Speed usual(const std::vector<Answer<Speed>>& speeds) {
+Speed typical_speed(const std::vector<Answer<Speed>>& speeds) {
   std::vector<Speed> all;
   for (const auto& answer : speeds) all.push_back(answer.facts);
   std::ranges::sort(all, {}, &Speed::flops_per_s);
@@ -82,7 +82,7 @@ Speed usual(const std::vector<Answer<Speed>>& speeds) {
 
 bool disturbed(const Speed& speed) { return speed.share < kOwnShare; }
 
-std::string cure_of(const Speed& speed, bool crowded) {
+std::string speed_hint(const Speed& speed, bool crowded) {
   if (crowded) return "there are more ranks than cores: start fewer ranks";
   if (disturbed(speed)) return "other processes are using the rank's core: stop them, or exclude the node";
   return "the processor is throttled or faulty: exclude the node and report it to the administrators";
@@ -91,14 +91,14 @@ std::string cure_of(const Speed& speed, bool crowded) {
 }  // namespace
 
 Finding assess_speed(const std::vector<Answer<Speed>>& speeds, const Places& places, bool crowded) {
-  const Speed most = usual(speeds);
+  const Speed most = typical_speed(speeds);
   // Where the median rank gets half of its core, chance alone makes others twice as slow.
   const double least = kSlowRank * std::min(1.0, most.share / kOwnShare) * most.flops_per_s;
   Finding found{.state = disturbed(most) ? State::note : State::ok,
                 .value = fmt::format("{:.3g} GFLOP/s per rank in a GEMM, with {:.0f} % of its core",
                                      most.flops_per_s * 1e-9, 100 * most.share),
                 .limit = fmt::format("{:.3g} GFLOP/s, based on the median", least * 1e-9),
-                .cure = disturbed(most) ? cure_of(most, crowded) : ""};
+                .cure = disturbed(most) ? speed_hint(most, crowded) : ""};
   for (int rank = 0; rank < places.ranks(); ++rank) {
     const auto& [speed, late, error] = speeds[static_cast<std::size_t>(rank)];
     const std::string reached =
@@ -107,7 +107,7 @@ Finding assess_speed(const std::vector<Answer<Speed>>& speeds, const Places& pla
     if (error.empty() && (speed.flops_per_s >= least || crowded)) continue;
     if (found.state != State::bad) {
       found.value = found.details.back() + fmt::format("; the median is {:.3g}", most.flops_per_s * 1e-9);
-      found.cure = cure_of(speed, crowded);
+      found.cure = speed_hint(speed, crowded);
     }
     found.state = State::bad;
     found.avoid.push_back(places.host(rank));
@@ -118,7 +118,7 @@ Finding assess_speed(const std::vector<Answer<Speed>>& speeds, const Places& pla
 Finding check_speed(Job& job) {
   const Device device = own_device(job);
   const std::string backend = trainer::backend_on(device, job.config);
-  const auto options = trainer::replica_options(job.config, device, 1, false).backend_options;
+  const auto options = trainer::module_options(job.config, device, 1, false).backend_options;
   const bool crowded = job.control.maximum(job.world.local_size() > job.world.processors() ? 1 : 0) > 0;
   std::vector<Answer<Speed>> best;
   Finding found;

@@ -6,9 +6,10 @@
 
 #include "comm/buckets.h"
 #include "core/dtype.h"
+#include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/parts.h"
-#include "trainer/setup/run_plan.h"
 #include "trainer/setup/synchronisation.h"
 #include "trainer/step/step_reduction.h"
 
@@ -21,7 +22,7 @@ constexpr std::int64_t kPlannedSamples = 2;
 
 /// By name of a parameter: the part of backward after which its gradient is complete. A shared one waits for
 /// the first layer that uses it.
-std::map<std::string, double> completion_of(const Replica& replica) {
+std::map<std::string, double> completion_of(const GraphReplica& replica) {
   const std::vector<models::NodeReport> kernels = replica.executor().report();
   std::map<std::string, double> done_after;  // by kernel
   double done = 0;
@@ -41,7 +42,7 @@ std::map<std::string, double> completion_of(const Replica& replica) {
   return complete;
 }
 
-double forward_share(const Replica& replica) {
+double forward_share(const GraphReplica& replica) {
   double forward = 0, all = 0;
   for (const models::NodeReport& kernel : replica.executor().report()) {
     forward += kernel.work.forward_flops;
@@ -58,7 +59,7 @@ std::int64_t microbatches_of(const Options& batch) {
 }
 
 /// Statistics of normalisation layers and the step's own numbers, which go out before all gradients.
-StepLoad::Sum agreement_of(const Replica& replica) {
+StepLoad::Sum agreement_of(const GraphReplica& replica) {
   const std::int64_t elements = replica.executor().state_layout().stored_count() + kTailElements;
   return {0, {.summed = static_cast<double>(elements) * sizeof(float)}};
 }
@@ -72,7 +73,7 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
                 "choose bulk, delayed, local_sgd, slowmo, easgd or diloco: --set sync.name=bulk");
   }
   const PlannedSamples samples = planned_samples(config, given);
-  const Replica replica = plan_model(config, samples.spec, kPlannedSamples);
+  const GraphReplica replica = plan_model(config, samples.spec, kPlannedSamples);
   const SlotLayout& all = replica.executor().parameter_layout();
   const SlotLayout layout = all.trainable();
   const std::map<std::string, double> complete = completion_of(replica);

@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "data/hdf5/hdf5_file.h"
-#include "trainer/setup/parts.h"
+#include "trainer/builtin/data_sets.h"
 
 namespace lockstep::trainer {
 

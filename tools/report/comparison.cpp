@@ -7,7 +7,7 @@
 #include <iterator>
 #include <set>
 
-#include "tools/scaling/tables.h"
+#include "tools/report/statistics.h"
 
 namespace lockstep::scaling {
 

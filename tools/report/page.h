@@ -4,8 +4,6 @@
 #include <string>
 #include <vector>
 
-#include "tools/scaling/analysis.h"
-
 namespace lockstep::scaling {
 
 /// Wraps the HTML `body` in a complete document.
@@ -15,8 +13,5 @@ namespace lockstep::scaling {
 [[nodiscard]] std::string html_list(const std::vector<std::string>& sentences);
 /// A captioned figure; empty if `svg` is empty.
 [[nodiscard]] std::string html_figure(const std::string& svg, const std::string& caption);
-
-[[nodiscard]] std::string study_page(const Study& study, const std::vector<Row>& rows,
-                                     const std::vector<std::string>& findings);
 
 }  // namespace lockstep::scaling

@@ -12,21 +12,21 @@ namespace lockstep::scaling {
 
 namespace {
 
-using Json = nlohmann::ordered_json;
+using OrderedJson = nlohmann::ordered_json;
 
 constexpr const char* kFormat = "lockstep-scaling";
 constexpr int kVersion = 1;
 
-Mode mode_of(const Json& json) { return json.at("mode") == "weak" ? Mode::weak : Mode::strong; }
+Mode mode_of(const OrderedJson& json) { return json.at("mode") == "weak" ? Mode::weak : Mode::strong; }
 
-Json phases_json(const Phases& phases) {
+OrderedJson phases_json(const Phases& phases) {
   return {{"data", phases.data},         {"forward", phases.forward},
           {"backward", phases.backward}, {"update", phases.update},
           {"exposed", phases.exposed},   {"other", phases.other},
           {"encoding", phases.encoding}, {"communication", phases.communication}};
 }
 
-Phases phases_of(const Json& json) {
+Phases phases_of(const OrderedJson& json) {
   return {.data = json.at("data"),
           .forward = json.at("forward"),
           .backward = json.at("backward"),
@@ -38,39 +38,39 @@ Phases phases_of(const Json& json) {
 }
 
 /// JSON has no NaN.
-Json number(double value) { return std::isfinite(value) ? Json(value) : Json(); }
-double number_of(const Json& json) { return json.is_null() ? kUnknown : json.get<double>(); }
+OrderedJson number(double value) { return std::isfinite(value) ? OrderedJson(value) : OrderedJson(); }
+double number_of(const OrderedJson& json) { return json.is_null() ? kUnknown : json.get<double>(); }
 
-Json waits_json(const Waits& waits) {
+OrderedJson waits_json(const Waits& waits) {
   return {{"communication", waits.communication},
           {"samples", waits.samples},
           {"uneven_samples", waits.uneven_samples},
           {"uneven_work", waits.uneven_work}};
 }
 
-Waits waits_of(const Json& json) {
+Waits waits_of(const OrderedJson& json) {
   return {.communication = json.at("communication"),
           .samples = json.at("samples"),
           .uneven_samples = json.at("uneven_samples"),
           .uneven_work = json.at("uneven_work")};
 }
 
-Json ranks_json(const std::vector<RankWork>& ranks) {
-  Json all = Json::array();
+OrderedJson ranks_json(const std::vector<RankWork>& ranks) {
+  OrderedJson all = OrderedJson::array();
   for (const RankWork& rank : ranks)
     all.push_back({{"busy_ms", rank.busy_ms}, {"samples_ms", rank.samples_ms}, {"last", rank.last}});
   return all;
 }
 
-std::vector<RankWork> ranks_of(const Json& json) {
+std::vector<RankWork> ranks_from_json(const OrderedJson& json) {
   std::vector<RankWork> all;
-  for (const Json& rank : json)
+  for (const OrderedJson& rank : json)
     all.push_back(
         {.busy_ms = rank.at("busy_ms"), .samples_ms = rank.at("samples_ms"), .last = rank.at("last")});
   return all;
 }
 
-Json launch_json(const Launch& launch) {
+OrderedJson launch_json(const Launch& launch) {
   return {{"round", launch.round},
           {"call", launch.call},
           {"other_cores", launch.other_cores},
@@ -88,7 +88,7 @@ Json launch_json(const Launch& launch) {
           {"phases_ms", phases_json(launch.phases)}};
 }
 
-Launch launch_of(const Json& json) {
+Launch launch_of(const OrderedJson& json) {
   return {.round = json.at("round"),
           .call = json.value("call", 0),
           .other_cores = json.at("other_cores"),
@@ -100,14 +100,14 @@ Launch launch_of(const Json& json) {
           .wire_bytes = json.at("wire_bytes"),
           .exposed_ms = number_of(json.at("exposed_ms")),
           .traced_ms = json.at("traced_ms"),
-          .ranks = ranks_of(json.at("ranks")),
+          .ranks = ranks_from_json(json.at("ranks")),
           .least_work_ms = json.at("least_work_ms"),
           .waits = waits_of(json.at("waits_ms")),
           .phases = phases_of(json.at("phases_ms"))};
 }
 
-Json point_json(const Point& point) {
-  Json launches = Json::array();
+OrderedJson point_json(const Point& point) {
+  OrderedJson launches = OrderedJson::array();
   for (const Launch& launch : point.launches) launches.push_back(launch_json(launch));
   return {{"ranks", point.ranks},
           {"global_batch", point.batch},
@@ -115,33 +115,33 @@ Json point_json(const Point& point) {
           {"launches", launches}};
 }
 
-Point point_of(const Json& json) {
+Point point_of(const OrderedJson& json) {
   Point point{.ranks = json.at("ranks"),
               .batch = json.at("global_batch"),
               .settings = json.at("settings").get<std::vector<std::string>>()};
-  for (const Json& launch : json.at("launches")) {
+  for (const OrderedJson& launch : json.at("launches")) {
     point.launches.push_back(launch_of(launch));
-    if (!(point.launches.back().step_ms > 0)) throw Json::other_error::create(501, "no time", &json);
+    if (!(point.launches.back().step_ms > 0)) throw OrderedJson::other_error::create(501, "no time", &json);
   }
   return point;
 }
 
-Curve curve_of(const Json& json, std::size_t points) {
+Curve curve_of(const OrderedJson& json, std::size_t points) {
   Curve curve{.mode = mode_of(json),
               .settings = json.at("settings").get<std::vector<std::string>>(),
               .points = json.at("points").get<std::vector<std::size_t>>()};
   for (const std::size_t point : curve.points)
-    if (point >= points) throw Json::other_error::create(501, "no such point", &json);
+    if (point >= points) throw OrderedJson::other_error::create(501, "no such point", &json);
   return curve;
 }
 
 /// As people read it by script; rows_of() makes it anew from the points.
-Json results_json(const Study& study) {
+OrderedJson results_json(const Study& study) {
   const auto interval = [](const Estimate& estimate) {
-    return Json{
+    return OrderedJson{
         {"value", number(estimate.value)}, {"low", number(estimate.low)}, {"high", number(estimate.high)}};
   };
-  Json results = Json::array();
+  OrderedJson results = OrderedJson::array();
   for (const Row& row : rows_of(study))
     results.push_back({{"mode", mode_name(row.curve->mode)},
                        {"settings", row.curve->settings},
@@ -162,8 +162,8 @@ Json results_json(const Study& study) {
   return results;
 }
 
-Json outlook_json(const StudyForecast& outlook) {
-  Json points = Json::array(), alternatives = Json::array();
+OrderedJson outlook_json(const StudyForecast& outlook) {
+  OrderedJson points = OrderedJson::array(), alternatives = OrderedJson::array();
   for (const Predicted& point : outlook.points)
     points.push_back({{"mode", mode_name(point.mode)},
                       {"ranks", point.ranks},
@@ -183,10 +183,10 @@ Json outlook_json(const StudyForecast& outlook) {
           {"notes", outlook.notes}};
 }
 
-StudyForecast outlook_of(const Json& json) {
+StudyForecast outlook_of(const OrderedJson& json) {
   StudyForecast outlook{.machine = json.at("machine"),
                         .notes = json.at("notes").get<std::vector<std::string>>()};
-  for (const Json& point : json.at("points"))
+  for (const OrderedJson& point : json.at("points"))
     outlook.points.push_back({.mode = mode_of(point),
                               .ranks = point.at("ranks"),
                               .batch = point.at("global_batch"),
@@ -195,47 +195,48 @@ StudyForecast outlook_of(const Json& json) {
                               .compute_ms = point.at("compute_ms"),
                               .even_ms = point.at("even_compute_ms"),
                               .speedup = point.at("speedup")});
-  for (const Json& each : json.at("alternatives"))
+  for (const OrderedJson& each : json.at("alternatives"))
     outlook.alternatives.push_back({mode_of(each), each.at("settings"), each.at("gain")});
   return outlook;
 }
 
-Study study_of(const Json& json) {
+Study study_of(const OrderedJson& json) {
   if (json.at("format") != kFormat || json.at("version") != kVersion)
-    throw Json::other_error::create(501, "another format", &json);
+    throw OrderedJson::other_error::create(501, "another format", &json);
   Study study{.recipe = json.at("recipe"),
               .config = json.at("config"),
               .launcher = json.value("launcher", ""),
               .machine = json.at("machine").get<std::vector<std::string>>(),
               .notes = json.at("notes").get<std::vector<std::string>>()};
   if (json.contains("forecast")) study.outlook = outlook_of(json.at("forecast"));
-  for (const Json& point : json.at("points")) study.points.push_back(point_of(point));
-  for (const Json& curve : json.at("curves")) study.curves.push_back(curve_of(curve, study.points.size()));
+  for (const OrderedJson& point : json.at("points")) study.points.push_back(point_of(point));
+  for (const OrderedJson& curve : json.at("curves"))
+    study.curves.push_back(curve_of(curve, study.points.size()));
   return study;
 }
 
 }  // namespace
 
 std::string study_text(const Study& study) {
-  Json points = Json::array(), curves = Json::array();
+  OrderedJson points = OrderedJson::array(), curves = OrderedJson::array();
   for (const Point& point : study.points) points.push_back(point_json(point));
   for (const Curve& curve : study.curves)
     curves.push_back(
         {{"mode", mode_name(curve.mode)}, {"settings", curve.settings}, {"points", curve.points}});
-  Json json{{"format", kFormat},      {"version", kVersion},
-            {"recipe", study.recipe}, {"results", results_json(study)},
-            {"notes", study.notes},   {"machine", study.machine},
-            {"curves", curves},       {"points", points},
-            {"config", study.config}};
+  OrderedJson json{{"format", kFormat},      {"version", kVersion},
+                   {"recipe", study.recipe}, {"results", results_json(study)},
+                   {"notes", study.notes},   {"machine", study.machine},
+                   {"curves", curves},       {"points", points},
+                   {"config", study.config}};
   if (!study.launcher.empty()) json["launcher"] = study.launcher;
   if (!study.outlook.machine.empty()) json["forecast"] = outlook_json(study.outlook);
-  return json.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+  return json.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";
 }
 
 Study read_study(const std::string& text, const std::string& file) {
   try {
-    return study_of(parse_json<Json>(text));
-  } catch (const Json::exception&) {
+    return study_of(parse_json<OrderedJson>(text));
+  } catch (const OrderedJson::exception&) {
     throw Error(Fault::config, "'" + file + "' does not contain a scaling study",
                 "pass the directory or the scaling.json that `lockstep scale` wrote");
   }

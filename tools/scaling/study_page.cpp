@@ -8,6 +8,7 @@
 #include "tools/report/chart.h"
 #include "tools/report/page.h"
 #include "tools/scaling/forecast_text.h"
+#include "tools/scaling/study_page.h"
 #include "tools/scaling/tables.h"
 
 namespace lockstep::scaling {

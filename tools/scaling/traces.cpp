@@ -72,7 +72,7 @@ struct RankStep {
   [[nodiscard]] double own() const { return all - phases.exposed; }
 };
 
-RankStep step_of(const std::vector<Span>& spans, const Interval& window) {
+RankStep traced_step(const std::vector<Span>& spans, const Interval& window) {
   const auto on = [&](const std::string& track, const std::string& start = "") {
     return inside(spans, window,
                   [&](const Span& span) { return span.track == track && span.name.starts_with(start); });
@@ -93,7 +93,7 @@ RankStep step_of(const std::vector<Span>& spans, const Interval& window) {
   return step;
 }
 
-void add(const Phases& more, double weight, Phases& sum) {
+void add_phases(const Phases& more, double weight, Phases& sum) {
   for (double Phases::*part : {&Phases::data, &Phases::forward, &Phases::backward, &Phases::update,
                                &Phases::exposed, &Phases::other, &Phases::communication})
     sum.*part += weight * more.*part;
@@ -105,7 +105,7 @@ void add_step(const std::vector<RankStep>& ranks, double weight, Launch& launch)
   double least_wait = ranks.front().phases.data, all = 0, busy = 0;
   for (std::size_t rank = 0; rank < ranks.size(); ++rank) {
     const RankStep& step = ranks[rank];
-    add(step.phases, share, launch.phases);
+    add_phases(step.phases, share, launch.phases);
     launch.ranks[rank].busy_ms += weight * step.busy();
     launch.ranks[rank].samples_ms += weight * step.phases.data;
     all += share * step.all;
@@ -133,7 +133,7 @@ void add_traces(const std::vector<std::vector<Span>>& ranks, Launch& launch) {
   for (std::size_t step = 0; step < steps; ++step) {
     std::vector<RankStep> all;
     for (std::size_t rank = 0; rank < ranks.size(); ++rank)
-      all.push_back(step_of(ranks[rank], windows[rank][step]));
+      all.push_back(traced_step(ranks[rank], windows[rank][step]));
     add_step(all, 1 / static_cast<double>(steps), launch);
   }
 }

@@ -8,9 +8,9 @@
 #include "data/schema/split_tensors.h"
 #include "data/tensor_names.h"
 #include "models/zoo/model.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/metric/target.h"
 #include "trainer/metric/test_time_augmentation.h"
-#include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
 
@@ -94,6 +94,7 @@ std::unique_ptr<data::Dataset> open_split(const Config& config, const std::strin
 
 /// "[1, 28, 28] with targets [] of 10 classes".
 std::string sample_text(const data::LoaderSpec& spec) {
+  if (spec.classes == 0) return spec.input.text() + " with regression targets " + spec.target.text();
   return spec.input.text() + " with targets " + spec.target.text() + " of " + std::to_string(spec.classes) +
          " classes";
 }
@@ -164,9 +165,12 @@ std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const d
   const Options settings = config.section("data");
   const data::LoaderSpec ours = data::describe_samples(trained, settings, true);
   const data::LoaderSpec theirs = data::describe_samples(*set, settings, false);
-  Target(config.section("train.until"))
-      .expect_from(*make_metric(config.part_name("metric"), config.part("metric"), judged_samples(theirs)));
-  static_cast<void>(TestTimeAugmentation(config.section("eval").integer("views"), theirs, 1));
+  const std::vector<data::Feature> features = data::features_of(theirs);
+  const auto metric =
+      make_metric(config.part_name("metric"), config.part("metric"), judged_samples(features.back()));
+  Target(config.section("train.until")).expect_from(metric->finish(metric->sums()));
+  static_cast<void>(
+      TestTimeAugmentation(config.section("eval").integer("views"), features.front(), theirs.target, 1));
   if (theirs.input != ours.input || theirs.target != ours.target || theirs.classes != ours.classes) {
     const Options evaluation = config.section("eval");
     const std::string source =
@@ -184,15 +188,34 @@ std::unique_ptr<data::Dataset> open_judged_set(const Config& config, const data:
   return open_evaluation_split(config, &known);
 }
 
-std::vector<std::string> data_notes(const data::Dataset& trained, const data::Dataset& evaluated,
-                                    const data::LoaderSpec& dealt) {
+std::vector<std::string> data_notes(const data::Dataset& trained, const data::Dataset& evaluated) {
   std::vector<std::string> notes(trained.notes().begin(), trained.notes().end());
   const auto add = [&](const std::string& note) {
     if (!note.empty() && std::ranges::find(notes, note) == notes.end()) notes.push_back(note);
   };
   std::ranges::for_each(evaluated.notes(), add);
-  add(dealt.tail_note);
   return notes;
+}
+
+bool may_mask(const Config& config, const data::Dataset& dataset) {
+  const Options settings = config.section("data");
+  const data::LoaderSpec samples = data::describe_samples(dataset, settings, true);
+  if (samples.target_dtype == Dtype::f32) return settings.text("missing") == "mask";
+  if (const std::int64_t ignored = ignore_index(config); ignored >= 0 && ignored < samples.classes)
+    return true;
+  const bool token_stream = samples.input_dtype == Dtype::i32 && dataset.sample().size() == 1;
+  return !token_stream && dataset.fact(data::kAllLabelsCount).empty();
+}
+
+data::DatasetSource training_source(const Config& config, const data::Dataset& dataset) {
+  return {dataset,
+          config.section("data"),
+          {.train = true, .may_mask = may_mask(config, dataset), .name = files_of(config).front()}};
+}
+
+BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks) {
+  const BatchSize size = batch_size(config.section("batch"), config.section("train"), ranks);
+  return plan_of(config, training_source(config, dataset), rank, ranks, size);
 }
 
 }  // namespace lockstep::trainer

@@ -7,15 +7,13 @@
 
 namespace lockstep::trainer {
 
-void initialise_from_data(Replica& replica, const data::Dataset& dataset, const Options& data_settings,
-                          comm::Control& control) {
-  const std::int64_t samples = models::samples_to_whiten(replica.graph());
+void initialise_from_data(const models::Graph& graph, ParameterStore& store, const data::Dataset& dataset,
+                          const Options& data_settings, comm::Control& control) {
+  const std::int64_t samples = models::samples_to_whiten(graph);
   if (samples == 0) return;
-  ParameterStore& store = replica.store();
   if (control.rank() == 0)
-    models::whiten_inputs(replica.graph(), data::evenly_spaced_inputs(dataset, data_settings, samples),
-                          store);
-  for (const models::ParameterSpec& spec : replica.graph().parameters()) {
+    models::whiten_inputs(graph, data::evenly_spaced_inputs(dataset, data_settings, samples), store);
+  for (const models::ParameterSpec& spec : graph.parameters()) {
     if (spec.init.kind != models::Init::Kind::whitening) continue;
     std::vector<float> values = store.read(spec.name);
     const std::string mine(reinterpret_cast<const char*>(values.data()), values.size() * sizeof(float));

@@ -6,12 +6,12 @@
 #include "comm/buckets.h"
 #include "comm/tree_accumulator.h"
 #include "data/loader/store_images.h"
+#include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/optim/parameter_rates.h"
-#include "trainer/run/training.h"
 #include "trainer/setup/compression.h"
-#include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "trainer/setup/run_plan.h"
 #include "trainer/setup/synchronisation.h"
 #include "trainer/step/model_update.h"
 #include "trainer/sync/wire_costs.h"
@@ -27,7 +27,7 @@ std::string format(const char* pattern, auto... values) {
   return line;
 }
 
-std::string bytes_text(double bytes) {
+std::string memory_text(double bytes) {
   const char* units[] = {"B", "KiB", "MiB", "GiB"};
   int unit = 0;
   while (bytes >= 1024 && unit < 3) {
@@ -44,7 +44,7 @@ std::string operations_table(const models::Executor& executor) {
     table += format("%-34s %-26s %-20s %12lld %10.2f %10s\n", node.name.c_str(), node.op.c_str(),
                     node.output.text().c_str(), static_cast<long long>(node.parameters),
                     node.work.forward_flops * 1e-6,
-                    bytes_text(static_cast<double>(node.activation_bytes)).c_str());
+                    memory_text(static_cast<double>(node.activation_bytes)).c_str());
   }
   return table;
 }
@@ -66,7 +66,7 @@ std::string work_lines(const models::Executor& executor, std::int64_t microbatch
   return lines;
 }
 
-std::string memory_lines(const Replica& replica, const Optimizer& optimizer, const BatchPlan& plan,
+std::string memory_lines(const GraphReplica& replica, const Optimizer& optimizer, const BatchPlan& plan,
                          const Options& train, int sharded_over, std::int64_t image_bytes) {
   const SlotLayout& all = replica.executor().parameter_layout();
   const SlotLayout layout = all.trainable();
@@ -79,23 +79,23 @@ std::string memory_lines(const Replica& replica, const Optimizer& optimizer, con
   const double optimizer_bytes =
       static_cast<double>(largest_part(layout, sharded_over)) * optimizer.state_bytes_per_parameter();
   const double activations = static_cast<double>(replica.executor().arena_bytes());
-  return "memory per rank\n" + format("  weights      %s\n", bytes_text(array).c_str()) +
-         format("  gradients    %s (%d arrays)\n", bytes_text(gradient_bytes).c_str(), gradient_arrays) +
-         format("  optimizer    %s", bytes_text(optimizer_bytes).c_str()) +
+  return "memory per rank\n" + format("  weights      %s\n", memory_text(array).c_str()) +
+         format("  gradients    %s (%d arrays)\n", memory_text(gradient_bytes).c_str(), gradient_arrays) +
+         format("  optimizer    %s", memory_text(optimizer_bytes).c_str()) +
          (sharded_over > 1 ? "; " + sharding_text(optimizer, layout, sharded_over) : "") + "\n" +
-         format("  activations  %s\n", bytes_text(activations).c_str()) +
+         format("  activations  %s\n", memory_text(activations).c_str()) +
          (image_bytes > 0
-              ? format("  images       %s\n", bytes_text(static_cast<double>(image_bytes)).c_str())
+              ? format("  images       %s\n", memory_text(static_cast<double>(image_bytes)).c_str())
               : "") +
-         format("  total        %s\n", bytes_text(array + gradient_bytes + optimizer_bytes + activations +
-                                                  static_cast<double>(image_bytes))
+         format("  total        %s\n", memory_text(array + gradient_bytes + optimizer_bytes + activations +
+                                                   static_cast<double>(image_bytes))
                                            .c_str()) +
          format("  checkpoint   %s more on rank 0 while a checkpoint is written\n",
-                bytes_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes).c_str());
+                memory_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes).c_str());
 }
 
 std::string bucket_line(const WireCosts& wire, const comm::Bucket& bucket, int ranks, std::int64_t step) {
-  const std::string sent = "; rank 0 sends " + bytes_text(static_cast<double>(wire.payload(bucket, step)));
+  const std::string sent = "; rank 0 sends " + memory_text(static_cast<double>(wire.payload(bucket, step)));
   if (wire.compression().stated_bytes(bucket, wire.schedule(), step)) return sent + " after compression";
   if (wire.schedule().library()) return "";
   const comm::Cost cost = wire.schedule().stated_cost(0, ranks, bucket.range.count);
@@ -117,13 +117,13 @@ std::string traffic_line(const WireCosts& wire, std::int64_t period, std::int64_
                 static_cast<long long>(window));
 }
 
-std::string exchange_lines(const Config& config, const Replica& replica, const BatchPlan& plan,
+std::string exchange_lines(const Config& config, const GraphReplica& replica, const BatchPlan& plan,
                            const RunSite& site, const RunPlan& run) {
   const int ranks = plan.shard.ranks;
   StepOptions options = step_options(config, plan, replica.device(), site.resumed.has_value());
   fit_buckets(options, replica.executor().parameter_layout().trainable());
-  const WireCosts wire(replica.executor(), dtype_named(config.section("train").text("gradients")), options,
-                       ranks, run.all_reduce);
+  const WireCosts wire(replica.spec(), dtype_named(config.section("train").text("gradients")), options, ranks,
+                       run.all_reduce);
   const std::string name = schedule_name(config, replica.device(), site.one_node);
   std::string lines = format("all-reduce algorithm %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks,
                              wire.buckets().size());
@@ -134,14 +134,14 @@ std::string exchange_lines(const Config& config, const Replica& replica, const B
     lines += "  the compressor is chosen when a run starts; these bytes are uncompressed\n";
   for (const comm::Bucket& bucket : wire.buckets()) {
     lines += format("  bucket %d: parameter tensors %d to %d, %s", bucket.index, bucket.first_slot,
-                    bucket.last_slot - 1, bytes_text(4.0 * static_cast<double>(bucket.range.count)).c_str());
+                    bucket.last_slot - 1, memory_text(4.0 * static_cast<double>(bucket.range.count)).c_str());
     if (options.sync.traits.payload != SyncTraits::Payload::parameters)
       lines += bucket_line(wire, bucket, ranks, plan.steps - 1);
-    lines += "\n";
+    lines += '\n';
   }
   if (options.shard && ranks > 1)
     lines += format("  updated parameters: rank 0 sends %s in %d messages, 1 round\n",
-                    bytes_text(static_cast<double>(wire.shard())).c_str(), wire.shard() > 0 ? ranks - 1 : 0);
+                    memory_text(static_cast<double>(wire.shard())).c_str(), wire.shard() > 0 ? ranks - 1 : 0);
   return lines + traffic_line(wire, options.sync.period, plan.steps);
 }
 
@@ -180,12 +180,13 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
   const RunPlan run = require_plan(config, site);
   const auto dataset = open_dataset(config);
   const auto evaluated = open_evaluation_set(config, *dataset);  // found missing now, not after training
-  const BatchPlan plan = plan_of(config, *dataset, 0, ranks, run.batch);
-  const auto loader = open_training_loader(config, *dataset, plan, {});
-  ReplicaOptions planned = replica_options(config, device, plan.microbatch, true);
+  const data::DatasetSource source = training_source(config, *dataset);
+  const BatchPlan plan = plan_of(config, source, 0, ranks, run.batch);
+  const auto loader = open_training_loader(config, source, plan, {});
+  models::ModuleOptions planned = module_options(config, device, plan.microbatch, true);
   planned.plan_only = true;
   planned.backend_options.ranks = ranks;
-  const Replica replica(loader->spec(), planned);
+  const GraphReplica replica(config, source.samples(), planned);
   const SlotLayout layout = replica.executor().parameter_layout();
   require_none(model_conflicts(config, run, layout, ranks));
   const SlotLayout trainable = layout.trainable();
@@ -204,7 +205,7 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
                       image_bytes_of(config, *dataset, *evaluated, device)) +
          exchange_lines(config, replica, plan, site, run) + note_lines(run.notes) +
          note_lines({rates_text(*optimizer, layout), resumed ? "" : weights_note(config)}) +
-         note_lines(data_notes(*dataset, *evaluated, loader->spec()));
+         note_lines(data_notes(*dataset, *evaluated)) + note_lines({loader->tail_note()});
 }
 
 }  // namespace lockstep::trainer

@@ -1,7 +1,6 @@
 #include "trainer/builtin/examples.h"
 
 #include <algorithm>
-#include <charconv>
 #include <cmath>
 #include <numeric>
 #include <optional>
@@ -14,7 +13,7 @@
 #include "data/text/tokenizer.h"
 #include "models/ops/kernel.h"
 #include "trainer/builtin/example_images.h"
-#include "trainer/inference/prediction_writer.h"
+#include "trainer/metric/top_classes.h"
 
 namespace lockstep::trainer {
 
@@ -59,18 +58,6 @@ std::vector<float> drawn_classes(const std::vector<float>& scores, std::size_t p
 
 }  // namespace
 
-std::vector<std::string> names_of_classes(const data::Dataset& samples, std::int64_t classes) {
-  std::vector<std::string> names;
-  std::istringstream lines(samples.fact("class_names"));
-  for (std::string name; std::getline(lines, name) && std::ssize(names) < classes;) names.push_back(name);
-  const std::string first = samples.fact("first_label");
-  std::int64_t number = 0;
-  std::from_chars(first.data(), first.data() + first.size(), number);
-  for (number += std::ssize(names); std::ssize(names) < classes; ++number)
-    names.push_back("class " + std::to_string(number));
-  return names;
-}
-
 ExampleCollector::ExampleCollector(const data::Dataset& samples, const data::LoaderSpec& spec,
                                    const Options& settings, std::int64_t microbatches)
     : samples_(samples),
@@ -78,7 +65,7 @@ ExampleCollector::ExampleCollector(const data::Dataset& samples, const data::Loa
       input_(data::make_assembler(samples, settings, {.train = false})->input_tensor()),
       every_(std::max<std::int64_t>(1, microbatches / static_cast<std::int64_t>(kEach))) {}
 
-ExampleCollector::Kept ExampleCollector::row_of(const Evaluated& batch, const data::Microbatch& fed,
+ExampleCollector::Kept ExampleCollector::row_of(const Evaluated& batch, const Microbatch& fed,
                                                 std::int64_t row) const {
   const auto rows = static_cast<std::size_t>(batch.target_shape[0]);
   const std::size_t losses = batch.losses.size() / rows, scores = batch.prediction.size() / rows;
@@ -88,14 +75,15 @@ ExampleCollector::Kept ExampleCollector::row_of(const Evaluated& batch, const da
     return std::vector<float>(own.begin(), own.end());
   };
   return {.index = fed.indices[at],
-          .input = fed.images != nullptr ? std::vector<float>()  // pictures are shown as they are stored
-                                         : numbers_at(fed.input, spec_.input_dtype, row, spec_.input.count()),
+          .input = fed.at(kInputTensor).images != nullptr
+                       ? std::vector<float>()  // pictures are shown as they are stored
+                       : numbers_at(fed.at(kInputTensor).data, spec_.input_dtype, row, spec_.input.count()),
           .prediction = part(batch.prediction, scores),
-          .target = numbers_at(fed.target, spec_.target_dtype, row, spec_.target.count()),
+          .target = numbers_at(fed.at(kTargetTensor).data, spec_.target_dtype, row, spec_.target.count()),
           .losses = part(batch.losses, losses)};
 }
 
-void ExampleCollector::look(const Evaluated& batch, const data::Microbatch& fed) {
+void ExampleCollector::look(const Evaluated& batch, const Microbatch& fed) {
   if (batch.rows > 0 && seen_++ % every_ == 0 && spread_.size() < kEach) {
     Kept kept = row_of(batch, fed, (seen_ / every_) % batch.rows);
     if (mean_loss(kept.losses)) spread_.push_back(std::move(kept));

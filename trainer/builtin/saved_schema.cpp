@@ -17,9 +17,9 @@
 #include "core/system/output.h"
 #include "data/loader/assemble.h"
 #include "data/schema/schema_check.h"
+#include "trainer/builtin/config_schema.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/setup/parts.h"
-#include "trainer/setup/schema.h"
 #include "trainer/weights/published_normalisation.h"
 #include "trainer/weights/weight_file.h"
 

@@ -52,8 +52,8 @@ std::vector<ScratchFiles::File> copies_of(const std::vector<SourceFile>& sources
 }
 
 /// "copied 2 files (1.5 GiB) to /scratch on each of 4 nodes in 3.1 s, reading them once".
-std::string text_of(const std::vector<SourceFile>& sources, const std::string& place, int nodes,
-                    double seconds) {
+std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place, int nodes,
+                          double seconds) {
   std::size_t bytes = 0;
   for (const SourceFile& source : sources) bytes += static_cast<std::size_t>(source.bytes);
   return fmt::format("copied {} file{} ({}) to {} on {} in {:.1f} s, reading {} once", sources.size(),
@@ -127,7 +127,7 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
     config_ = with_texts(config_, key, paths);
   }
   const std::chrono::duration<double> took = std::chrono::steady_clock::now() - began;
-  text_ = text_of(sources, place, topology.nodes(), took.count());
+  text_ = stage_in_text(sources, place, topology.nodes(), took.count());
 }
 
 void StageIn::release() {

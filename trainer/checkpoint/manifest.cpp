@@ -38,7 +38,7 @@ constexpr InputKind kManifestFile{
     .what = "the manifest",
     .hint = "pass a run directory, or one of its checkpoints/step-N directories",
     .most_bytes = kMaxJsonBytes};
-constexpr std::int64_t kMostSteps = 999'999'999'999'999'999;  // no run comes to more than 18 digits
+constexpr std::int64_t kLargestStep = 999'999'999'999'999'999;  // no run comes to more than 18 digits
 
 /// The whole number called `key`, between `least` and `most`.
 std::int64_t count(const Json& json, const char* key, std::int64_t least, std::int64_t most) {
@@ -51,7 +51,7 @@ std::int64_t count(const Json& json, const char* key, std::int64_t least, std::i
 
 /// Throws Json::exception where something is missing or of another type, Error where no checkpoint says so.
 Manifest manifest_of(const Json& json) {
-  Manifest manifest{count(json, "step", 0, kMostSteps),
+  Manifest manifest{count(json, "step", 0, kLargestStep),
                     static_cast<int>(count(json, "ranks", 1, std::numeric_limits<int>::max())),
                     json.at("fingerprint").get<std::string>(),
                     {}};

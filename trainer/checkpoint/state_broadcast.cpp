@@ -1,4 +1,5 @@
 #include "trainer/checkpoint/state_broadcast.h"
+#include "core/json_text.h"
 
 #include <algorithm>
 #include <nlohmann/json.hpp>
@@ -20,7 +21,7 @@ std::string table_of(const StateMap& state) {
 /// The state of such a text, its bytes zero.
 StateMap blank_state(const std::string& table) {
   StateMap state;
-  for (const nlohmann::json& row : nlohmann::json::parse(table)) {
+  for (const nlohmann::json& row : parse_json(table)) {
     StateEntry& entry = state.entries[row[0].get<std::string>()];
     entry.dtype = static_cast<Dtype>(row[1].get<int>());
     entry.shape = Shape(row[2].get<std::vector<std::int64_t>>());

@@ -39,7 +39,7 @@ Error uncopied(const std::string& path, const std::string& why) {
   return {Fault::data, "cannot copy '" + path + "': " + why, "check the file, or remove data.stage_in"};
 }
 
-void read_part(const SourceFile& source, const FilePart& part, std::byte* into) {
+void read_file_part(const SourceFile& source, const FilePart& part, std::byte* into) {
   const int descriptor = ::open(source.path.c_str(), O_RDONLY | O_CLOEXEC);
   if (descriptor < 0) throw uncopied(source.path, std::strerror(errno));
   std::int64_t done = 0;
@@ -61,7 +61,7 @@ class Parcel {
  public:
   void pack(const SourceFile& source, const FilePart& part) {
     zero_tail(part);
-    read_part(source, part, bytes());
+    read_file_part(source, part, bytes());
     const std::uint64_t hash = hash_of(part);
     std::memcpy(bytes() + padded(part), &hash, sizeof hash);
   }

@@ -12,10 +12,12 @@
 #include "core/random.h"
 #include "core/system/log.h"
 #include "data/text/tokenizer.h"
+#include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/examples.h"
+#include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_file.h"
-#include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/weights/weights.h"
 
@@ -79,8 +81,9 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   if (world.rank() == 0)
     for (const std::string& note : dataset->notes()) log::warn("{}", note);
   const std::int64_t microbatch = evaluation_microbatch(config);
-  const data::LoaderSpec spec = data::describe_samples(*dataset, config.section("data"), false);
-  Replica replica(spec, replica_options(config, device_of(config, world), microbatch, false));
+  const data::DatasetSource source(*dataset, config.section("data"), {});
+  const data::LoaderSpec& spec = source.samples();
+  GraphReplica replica(config, spec, module_options(config, device_of(config, world), microbatch, false));
   std::vector<std::string> notes = load_trained_weights(config, file, replica.model(), replica.store());
   if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
     notes.push_back(std::move(other));
@@ -88,14 +91,16 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   comm::Control control(host_collectives(config, world));
   EvaluationOptions options = evaluation_options(config, microbatch);
   options.refuse_nan = true;
+  options.examples = [&](std::int64_t microbatches) {
+    return std::make_unique<ExampleCollector>(*dataset, spec, config.section("data"), microbatches);
+  };
   std::optional<PredictionFile> kept;
   if (!predictions.empty()) {
     kept.emplace(predictions, replica.graph(), evaluated_samples(spec.samples, options), microbatch,
                  host_collectives(config, world), spec);
     options.show = [&](const Evaluated& batch) { kept->add(batch); };
   }
-  Evaluation evaluation = evaluate(replica, replica.store().values(), *dataset, config.section("data"),
-                                   options, control, *compute);
+  Evaluation evaluation = evaluate(replica, replica.store().values(), source, options, control, *compute);
   evaluation.notes = std::move(notes);
   if (kept) kept->finish();
   return evaluation;

@@ -7,6 +7,7 @@
 
 #include "comm/transport.h"
 #include "core/config/options.h"
+#include "data/dataset.h"
 #include "trainer/metric/evaluate.h"
 
 namespace lockstep::trainer {

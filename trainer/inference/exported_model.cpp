@@ -38,7 +38,7 @@ std::map<std::string, std::string> facts_beside(const data::SampleSchema& sample
 }
 
 /// The graph of a GPT-2 with these slots. Without learned positions any length will do.
-models::Graph graph_of(const models::Model& model, const NamedTensors& slots) {
+models::Graph graph_from_weights(const models::Model& model, const NamedTensors& slots) {
   const auto positions = slots.find("transformer.wpe.weight");
   const Shape context{positions == slots.end() ? 1 : positions->second.shape[0]};
   const models::Task task{.input = context,
@@ -73,7 +73,7 @@ std::size_t export_model(const Config& config, const ExportOptions& options) {
   NamedTensors slots = read_all(open_model_state(shared_state_file(options.checkpoint)));
   const auto samples = read_saved_schema(options.run);
   if (options.format == "transformers") {
-    const models::Graph graph = graph_of(*model, slots);
+    const models::Graph graph = graph_from_weights(*model, slots);
     const std::string stored = samples ? samples->fact("tokenizer") : "";
     const auto tokenizer = stored.empty() ? nullptr : data::tokenizer_from_text(stored);
     const NamedTensors tensors = with_foreign_names(*model, std::move(slots));

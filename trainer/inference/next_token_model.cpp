@@ -10,7 +10,7 @@ namespace lockstep::trainer {
 
 NextTokenModel::NextTokenModel(const Config& config, const std::string& file, const data::LoaderSpec& spec,
                                const std::function<void(const std::string&)>& note)
-    : replica_(spec, replica_options(config, lone_device(config), 1, false)),
+    : replica_(config, spec, module_options(config, lone_device(config), 1, false)),
       compute_(compute_stream(config, replica_.device())),
       context_(static_cast<std::size_t>(spec.input.count())),
       vocabulary_(static_cast<std::size_t>(spec.classes)),

@@ -7,6 +7,7 @@
 #include <string>
 
 #include "comm/collectives.h"
+#include "data/loader/loader.h"
 #include "models/graph/graph.h"
 #include "trainer/metric/evaluate.h"
 

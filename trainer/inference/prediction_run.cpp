@@ -4,9 +4,10 @@
 #include <cmath>
 
 #include "core/error.h"
+#include "data/schema/tensor_access.h"
 #include "data/text/text_reader.h"
 #include "data/text/tokenizer.h"
-#include "trainer/builtin/examples.h"
+#include "trainer/builtin/graph_replica.h"
 #include "trainer/inference/evaluation_run.h"
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_writer.h"
@@ -39,7 +40,7 @@ std::vector<std::string> token_names(const data::Tokenizer& tokenizer, std::int6
 }
 
 PredictionSpec form_of(const data::LoaderSpec& spec, const data::SampleSchema& samples) {
-  return {.classes = names_of_classes(samples, spec.classes),
+  return {.classes = data::names_of_classes(samples, spec.classes),
           .shape = spec.target,
           .units = spec.target_units,
           .numbered_by = std::string(samples.numbered_by()),
@@ -77,7 +78,7 @@ class Answerer {
   Answerer(const Config& config, const std::string& file, const data::LoaderSpec& spec,
            std::int64_t microbatch, const std::function<void(const std::string&)>& note)
       : spec_(spec),
-        replica_(spec, replica_options(config, lone_device(config), microbatch, false)),
+        replica_(config, spec, module_options(config, lone_device(config), microbatch, false)),
         compute_(compute_stream(config, replica_.device())) {
     for (const std::string& each : load_trained_weights(config, file, replica_.model(), replica_.store()))
       if (note) note(each);
@@ -90,10 +91,10 @@ class Answerer {
 
   [[nodiscard]] Device device() const noexcept { return replica_.device(); }
 
-  void read(const data::Microbatch& fed) {
+  void read(const Microbatch& fed) {
     models::Pass pass = replica_.pass(models::Mode::evaluate, replica_.store().values());
     pass.rows = fed.rows;
-    replica_.executor().feed(fed.input, fed.target, *compute_);
+    replica_.executor().feed(fed, *compute_);
     replica_.executor().forward(pass, *compute_);
     replica_.executor().read_prediction(said_.data(), *compute_);
     compute_->synchronize();
@@ -108,7 +109,7 @@ class Answerer {
 
  private:
   data::LoaderSpec spec_;
-  Replica replica_;
+  GraphReplica replica_;
   std::unique_ptr<Stream> compute_;
   std::size_t each_ = 0;
   std::vector<float> said_;
@@ -133,7 +134,7 @@ void predict(const Config& config, const std::string& file, const data::SampleSc
                                          .allocate = allocate});
   const auto writer = make_prediction_writer(options.output, form_of(spec, samples));
   for (std::int64_t done = 0; done < samples.size();) {
-    const data::Microbatch& fed = loader->next();
+    const Microbatch& fed = loader->next();
     model.read(fed);
     for (std::size_t row = 0; row < fed.indices.size(); ++row, ++done)
       writer->add(samples.origin(fed.indices[row]), model.answer(row));

@@ -9,6 +9,7 @@
 
 #include "core/shape.h"
 #include "data/inference/unlabelled_samples.h"
+#include "trainer/metric/top_classes.h"
 
 namespace lockstep::trainer {
 
@@ -51,12 +52,5 @@ void check_prediction_path(const std::string& path);
                                                                     const PredictionSpec& form);
 [[nodiscard]] std::unique_ptr<PredictionWriter> predictions_as_hdf5(const std::string& path,
                                                                     const PredictionSpec& form);
-
-/// The top `most` classes of one prediction, in order of decreasing probability.
-[[nodiscard]] std::vector<std::size_t> top_classes(std::span<const float> probabilities, std::size_t most);
-
-/// The argmax class at each of `points` positions; `probabilities` is [classes, points].
-[[nodiscard]] std::vector<std::int32_t> best_classes(std::span<const float> probabilities,
-                                                     std::size_t points);
 
 }  // namespace lockstep::trainer

@@ -19,7 +19,6 @@ namespace lockstep::trainer {
 namespace {
 
 namespace fs = std::filesystem;
-using nlohmann::json;
 
 constexpr const char* kWeights = "model.safetensors";
 
@@ -28,7 +27,7 @@ Error unwritable(const std::string& path, const std::error_code& why) {
           "check that the directory is writable and has free space"};
 }
 
-void write_json(const fs::path& path, const json& content) {
+void write_json(const fs::path& path, const nlohmann::json& content) {
   if (const std::error_code failure = replace_file(path.string(), content.dump(2) + "\n"))
     throw unwritable(path.string(), failure);
 }
@@ -57,13 +56,13 @@ void check_part(const models::Node& node) {
 }
 
 /// GPT2Config of transformers, read off the graph.
-json config_of(const models::Graph& graph, const data::Tokenizer* tokenizer) {
-  json config{{"model_type", "gpt2"},
-              {"architectures", {"GPT2LMHeadModel"}},
-              {"activation_function", "gelu_new"},
-              {"layer_norm_epsilon", 1e-5},
-              {"tie_word_embeddings", true},
-              {"torch_dtype", "float32"}};
+nlohmann::json config_of(const models::Graph& graph, const data::Tokenizer* tokenizer) {
+  nlohmann::json config{{"model_type", "gpt2"},
+                        {"architectures", {"GPT2LMHeadModel"}},
+                        {"activation_function", "gelu_new"},
+                        {"layer_norm_epsilon", 1e-5},
+                        {"tie_word_embeddings", true},
+                        {"torch_dtype", "float32"}};
   int layers = 0;
   for (const models::Node& node : graph.nodes()) {
     check_part(node);
@@ -83,14 +82,15 @@ json config_of(const models::Graph& graph, const data::Tokenizer* tokenizer) {
     }
   }
   const std::int32_t end = tokenizer == nullptr ? -1 : tokenizer->end_of_text();
-  for (const char* key : {"bos_token_id", "eos_token_id"}) config[key] = end < 0 ? json() : json(end);
+  for (const char* key : {"bos_token_id", "eos_token_id"})
+    config[key] = end < 0 ? nlohmann::json() : nlohmann::json(end);
   return config;
 }
 
-json tokenizer_config(const data::Tokenizer& tokenizer, const json& context) {
-  json config{{"tokenizer_class", "PreTrainedTokenizerFast"},
-              {"model_max_length", context},
-              {"clean_up_tokenization_spaces", false}};
+nlohmann::json tokenizer_config(const data::Tokenizer& tokenizer, const nlohmann::json& context) {
+  nlohmann::json config{{"tokenizer_class", "PreTrainedTokenizerFast"},
+                        {"model_max_length", context},
+                        {"clean_up_tokenization_spaces", false}};
   if (tokenizer.end_of_text() >= 0)
     for (const char* key : {"bos_token", "eos_token", "unk_token"}) config[key] = "<|endoftext|>";
   return config;
@@ -101,14 +101,14 @@ json tokenizer_config(const data::Tokenizer& tokenizer, const json& context) {
 void write_transformers_folder(const std::string& path, const models::Graph& graph,
                                const NamedTensors& tensors, const data::Tokenizer* tokenizer) {
   const fs::path folder(path);
-  const json config = config_of(graph, tokenizer);
+  const nlohmann::json config = config_of(graph, tokenizer);
   check_folder(folder);
   std::error_code failure;
   fs::create_directories(folder, failure);
   if (failure) throw unwritable(path, failure);
   write_json(folder / "config.json", config);
   if (tokenizer != nullptr) {
-    write_json(folder / "tokenizer.json", json::parse(data::to_tokenizer_json(*tokenizer)));
+    write_json(folder / "tokenizer.json", parse_json(data::to_tokenizer_json(*tokenizer)));
     write_json(folder / "tokenizer_config.json", tokenizer_config(*tokenizer, config.at("n_positions")));
   }
   write_safetensors((folder / kWeights).string(), tensors);

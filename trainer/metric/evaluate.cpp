@@ -5,174 +5,123 @@
 #include <cmath>
 #include <cstddef>
 #include <cstdio>
-#include <limits>
 #include <optional>
 #include <utility>
 
 #include "core/system/log.h"
 #include "trainer/metric/confusion.h"
+#include "trainer/metric/head_evaluation.h"
 #include "trainer/metric/test_time_augmentation.h"
-#include "trainer/step/feed.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-/// The deviation by which all channels of the targets were divided; 0 when each has its own.
-double target_unit(const data::LoaderSpec& spec) {
-  const auto& scale = spec.target_scale;
-  if (scale.empty()) return 1;
-  return std::ranges::count(scale, scale[0]) == std::ssize(scale) ? scale[0] : 0;
-}
+/// Runs microbatches through the module and the metrics of all its heads.
+class Evaluator {
+ public:
+  Evaluator(const Replica& replica, const data::SourceSpec& data, const EvaluationOptions& options)
+      : module_(replica.module()) {
+    heads_.reserve(replica.spec().heads.size());
+    for (std::size_t head = 0; head < replica.spec().heads.size(); ++head) {
+      heads_.emplace_back(replica, head, data, options, primary_ == nullptr);
+      if (primary_ == nullptr && heads_.back().has_metric()) primary_ = &heads_.back();
+      if (options.views == 1) continue;
+      if (!replica.spec().recomputes_losses || !heads_.back().has_metric())
+        throw Error(Fault::config,
+                    "module '" + replica.spec().name + "' does not support test-time augmentation",
+                    "set eval.views to 1");
+      views_.emplace(options.views, data.features.front(), heads_.back().target().shape, options.microbatch);
+    }
+  }
 
-/// Units of the error between fields that a metric reports.
-std::string error_units(const data::LoaderSpec& spec, const EvaluationOptions& options) {
-  const bool told = options.metric == "rmse" && options.metric_settings.real("unit") > 0;
-  return !told && target_unit(spec) == 0 ? "deviations" : spec.target_units;
-}
+  [[nodiscard]] std::span<const HeadEvaluation> heads() const noexcept { return heads_; }
+  /// The first head with a metric, or null.
+  [[nodiscard]] const HeadEvaluation* primary() const noexcept { return primary_; }
 
-/// What a report shows besides the metric.
+  void add(const Microbatch& batch, const models::Pass& pass, Stream& compute) {
+    views_ ? forward_views(batch, pass, compute) : forward(batch, pass, compute);
+    for (HeadEvaluation& head : heads_) head.add(batch);
+  }
+
+  /// Collective, unless `control` is null: then the results are those of this rank.
+  [[nodiscard]] Evaluation results(comm::Control* control) const {
+    if (heads_.size() == 1)
+      return {heads_[0].results(control), heads_[0].larger_is_better(), 0, heads_[0].units()};
+    Evaluation all{{{"loss", 0}}, false};
+    for (const HeadEvaluation& each : heads_) {
+      for (const auto& [name, value] : each.results(control)) {
+        all.values.emplace_back(each.head().name + "/" + name, value);
+        if (name == "loss" && each.head().weight != 0 && each.has_labels(control))
+          all.values.front().second += static_cast<double>(each.head().weight) * value;
+      }
+    }
+    return all;
+  }
+
+ private:
+  void forward(const Microbatch& batch, const models::Pass& pass, Stream& compute) {
+    module_.feed(batch, compute);
+    module_.forward(pass, compute);
+    for (HeadEvaluation& head : heads_) head.read(compute);
+    compute.synchronize();
+  }
+
+  void forward_views(const Microbatch& batch, const models::Pass& pass, Stream& compute) {
+    const BatchTensor& images = batch.tensors.front();
+    Microbatch view = batch;
+    for (std::int64_t i = 0; i < views_->count(); ++i) {
+      view.tensors.front().data =
+          images.images == nullptr
+              ? static_cast<const void*>(views_->view(i, static_cast<const float*>(images.data)))
+              : views_->stored_view(i, static_cast<const ImageView*>(images.data));
+      forward(view, pass, compute);
+      for (HeadEvaluation& head : heads_) head.add_view(views_->weight(i));
+    }
+  }
+
+  models::Module& module_;
+  std::vector<HeadEvaluation> heads_;
+  const HeadEvaluation* primary_ = nullptr;
+  std::optional<TestTimeAugmentation> views_;
+};
+
+/// What a report shows of one head, in addition to its metric.
 class Details {
  public:
-  Details(const data::Dataset& samples, const data::LoaderSpec& spec)
-      : samples_(samples), classes_(spec.classes), confusion_(judged_samples(spec)) {}
-  void keep_examples(const data::LoaderSpec& spec, const Options& settings, std::int64_t microbatches) {
-    examples_.emplace(samples_, spec, settings, microbatches);
-  }
-  void look(const Evaluated& batch, const data::Microbatch& fed) {
-    confusion_.add(batch);
-    if (examples_) examples_->look(batch, fed);
+  /// Logits with additional classes get no confusion matrix.
+  Details(const HeadEvaluation& head, std::unique_ptr<ExampleObserver> examples)
+      : target_(head.target()),
+        confusion_(target_.classes > 0 && head.head().output[1] == target_.classes ? judged_samples(target_)
+                                                                                   : Judged{}),
+        examples_(std::move(examples)) {}
+
+  void add(const Evaluated& evaluated, const Microbatch& batch) {
+    confusion_.add(evaluated);
+    if (examples_) examples_->look(evaluated, batch);
   }
   /// Collective.
-  void finish(comm::Control& control, Evaluation& evaluation) {
+  void finish(const data::DataSource& source, comm::Control& control, Evaluation& evaluation) {
     std::vector<double>& counts = confusion_.counts();
     if (!counts.empty()) {
       control.sum(counts);
-      evaluation.classes = names_of_classes(samples_, classes_);
+      evaluation.classes = source.class_names(target_);
       evaluation.confusion = std::move(counts);
     }
     try {
       if (examples_) evaluation.examples = examples_->examples();
-    } catch (const std::exception& error) {  // other ranks go on
-      log::warn("cannot save example predictions for the report: {}", error.what());
+    } catch (const std::exception& error) {  // the other ranks continue
+      log::warn("the report will have no example predictions: {}", error.what());
     }
   }
 
  private:
-  const data::Dataset& samples_;
-  std::int64_t classes_;
+  const data::Feature& target_;
   Confusion confusion_;
-  std::optional<ExampleCollector> examples_;
+  std::unique_ptr<ExampleObserver> examples_;
 };
-
-/// Runs the microbatches of this rank's shard through the metric.
-class Pass {
- public:
-  Pass(Replica& replica, FlatSpan values, data::Loader& loader, Metric& metric, Details& details,
-       const EvaluationOptions& options, Stream& compute)
-      : replica_(replica),
-        loader_(loader),
-        metric_(metric),
-        details_(details),
-        show_(options.show),
-        give_up_(options.give_up),
-        compute_(compute),
-        pass_(replica.pass(models::Mode::evaluate, values)),
-        views_(options.views, loader.spec(), options.microbatch) {
-    if (options.state.count > 0) pass_.state = options.state;
-    const models::Graph& graph = replica_.graph();
-    batch_.prediction_shape = graph.values()[static_cast<std::size_t>(graph.prediction())].shape;
-    batch_.target_shape = graph.values()[static_cast<std::size_t>(graph.target())].shape;
-    batch_.labels = loader_.spec().target_dtype == Dtype::i32;
-    losses_.resize(
-        static_cast<std::size_t>(graph.values()[static_cast<std::size_t>(graph.loss())].shape.count()));
-    batch_.ignore_index = options.ignore_index;
-    const double unit = target_unit(loader_.spec());
-    batch_.unit = unit > 0 ? unit : 1;
-    if (views_.count() > 1) loss_of_scores_.emplace(graph);
-    if (metric_.wants_prediction() || show_ || loss_of_scores_)
-      prediction_.resize(static_cast<std::size_t>(batch_.prediction_shape.count()));
-  }
-
-  /// Takes `samples` of the microbatches, or none where that is negative. False when it was given up.
-  [[nodiscard]] bool run(std::int64_t microbatches, std::int64_t samples) {
-    for (std::int64_t j = 0; j < microbatches; ++j) {
-      if (give_up_ && give_up_()) return false;
-      data::Microbatch fed = loader_.next();
-      fed.rows = std::clamp<std::int64_t>(samples, 0, fed.rows);
-      samples -= fed.rows;
-      pass_.rows = fed.rows;
-      loss_of_scores_ ? look_at_views(fed) : look_at(fed);
-      batch_.losses = losses_;
-      batch_.prediction = prediction_;
-      batch_.target = fed.target;
-      batch_.rows = fed.rows;
-      metric_.add(batch_);
-      details_.look(batch_, fed);
-      if (show_) show_(batch_);
-    }
-    return true;
-  }
-
- private:
-  /// Fills in what the model says of a microbatch.
-  void look_at(const data::Microbatch& fed) {
-    models::Executor& executor = replica_.executor();
-    feed(executor, fed, compute_);
-    executor.forward(pass_, compute_);
-    executor.read_losses(losses_.data(), compute_);
-    if (!prediction_.empty()) executor.read_prediction(prediction_.data(), compute_);
-    compute_.synchronize();
-  }
-  /// The same of several views: the mean of the scores, and its loss.
-  void look_at_views(const data::Microbatch& fed) {
-    std::vector<float> mean(prediction_.size());
-    data::Microbatch seen = fed;
-    for (std::int64_t i = 0; i < views_.count(); ++i) {
-      seen.input = fed.images == nullptr
-                       ? static_cast<const void*>(views_.view(i, static_cast<const float*>(fed.input)))
-                       : views_.stored_view(i, static_cast<const ImageView*>(fed.input));
-      look_at(seen);
-      for (std::size_t k = 0; k < mean.size(); ++k) mean[k] += views_.weight(i) * prediction_[k];
-    }
-    prediction_ = mean;
-    loss_of_scores_->losses(mean.data(), fed.target, fed.rows, losses_.data());
-  }
-
-  Replica& replica_;
-  data::Loader& loader_;
-  Metric& metric_;
-  Details& details_;
-  const std::function<void(const Evaluated&)>& show_;
-  const std::function<bool()>& give_up_;
-  Stream& compute_;
-  models::Pass pass_;
-  TestTimeAugmentation views_;
-  std::optional<LossFromLogits> loss_of_scores_;  ///< for several views
-  Evaluated batch_;
-  std::vector<float> losses_, prediction_;
-};
-
-/// A fixed order, one pass; arrays where `device` copies them from best.
-std::unique_ptr<data::Loader> open_loader(const data::Dataset& dataset, const Options& settings,
-                                          const EvaluationOptions& options, const data::Shard& shard,
-                                          Device device) {
-  return data::make_loader(
-      dataset, settings,
-      {.seed = options.seed,
-       .microbatch = options.microbatch,
-       .shard = shard,
-       .train = false,
-       .refuse_nan = options.refuse_nan,
-       .images = options.images,
-       .allocate = [device](std::size_t bytes) { return allocate_staging(device, bytes); }});
-}
 
 }  // namespace
-
-Judged judged_samples(const data::LoaderSpec& spec) {
-  return {spec.classes, spec.target, spec.input_dtype == Dtype::i32, spec.target_grid};
-}
 
 std::int64_t evaluated_samples(std::int64_t samples, const EvaluationOptions& options) {
   const std::int64_t each = options.counted > 0 ? options.counted : options.microbatch;
@@ -185,31 +134,57 @@ data::Shard evaluation_share(std::int64_t samples, std::int64_t microbatch, int 
   return data::shard_of(rank, ranks, std::max<std::int64_t>(microbatches, ranks));
 }
 
-Evaluation evaluate(Replica& replica, FlatSpan values, const data::Dataset& dataset,
-                    const Options& data_settings, const EvaluationOptions& options, comm::Control& control,
-                    Stream& compute) {
+EvaluationPlan plan_evaluation(const Replica& replica, const data::SourceSpec& data,
+                               const EvaluationOptions& options) {
+  const Evaluator evaluator(replica, data, options);
+  const auto heads = evaluator.heads();
+  std::string sum;
+  for (const HeadEvaluation& each : heads)
+    sum += fmt::format("{}{} x {}/loss", sum.empty() ? "" : " + ", each.head().weight, each.head().name);
+  return {evaluator.results(nullptr).values, heads.size() == 1 ? heads[0].metric_name() : sum};
+}
+
+Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& source,
+                    const EvaluationOptions& options, comm::Control& control, Stream& compute) {
   const auto start = std::chrono::steady_clock::now();
-  const std::int64_t samples =
-      evaluated_samples(data::describe_samples(dataset, data_settings, false).samples, options);
+  const std::int64_t samples = evaluated_samples(source.spec().samples, options);
   const data::Shard shard = evaluation_share(samples, options.microbatch, control.rank(), control.size());
-  const auto loader = open_loader(dataset, data_settings, options, shard, replica.device());
-  const data::LoaderSpec& spec = loader->spec();
-  const std::unique_ptr<Metric> metric =
-      make_metric(options.metric, options.metric_settings, judged_samples(spec));
+  const auto loader = source.make_loader({.seed = options.seed,
+                                          .microbatch = options.microbatch,
+                                          .shard = shard,
+                                          .train = false,
+                                          .refuse_nan = options.refuse_nan,
+                                          .allocate = [device = replica.device()](std::size_t bytes) {
+                                            return allocate_staging(device, bytes);
+                                          }});
+  Evaluator evaluator(replica, source.spec(), options);
+  const HeadEvaluation* primary = evaluator.primary();
+  std::optional<Details> details;
+  if (primary != nullptr)
+    details.emplace(*primary,
+                    control.rank() == 0 && options.examples ? options.examples(shard.count) : nullptr);
+
   replica.refresh_working(values, compute);
-  Details details(dataset, spec);
-  if (control.rank() == 0) details.keep_examples(spec, data_settings, shard.count);
-  const bool whole = Pass(replica, values, *loader, *metric, details, options, compute)
-                         .run(shard.count, samples - shard.first * options.microbatch);
-  std::vector<double> sums = metric->sums();
-  // A rank without a microbatch may not know how many sums there are (a class it never saw).
-  const double most =
-      control.maximum(whole ? static_cast<double>(sums.size()) : std::numeric_limits<double>::infinity());
-  if (std::isinf(most)) return {{}, metric->larger_is_better(), 0};
-  sums.resize(static_cast<std::size_t>(most));
-  control.sum(sums);
-  Evaluation evaluation{metric->finish(sums), metric->larger_is_better(), 0, error_units(spec, options)};
-  details.finish(control, evaluation);
+  models::Pass pass = replica.pass(models::Mode::evaluate, values);
+  if (options.state.count > 0) pass.state = options.state;
+  std::int64_t done = 0;
+  for (; done < shard.count && !(options.give_up && options.give_up()); ++done) {
+    Microbatch batch = loader->next();
+    pass.rows = batch.rows =
+        std::clamp<std::int64_t>(samples - (shard.first + done) * options.microbatch, 0, batch.rows);
+    try {
+      evaluator.add(batch, pass, compute);
+    } catch (...) {
+      compute.record().wait();  // enqueued work still refers to the batch and the evaluator
+      throw;
+    }
+    if (details) details->add(primary->last(), batch);
+    if (details && options.show) options.show(primary->last());
+  }
+  if (control.maximum(done < shard.count ? 1 : 0) > 0) return {};
+
+  Evaluation evaluation = evaluator.results(&control);
+  if (details) details->finish(source, control, evaluation);
   evaluation.seconds = std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
   return evaluation;
 }
@@ -218,8 +193,9 @@ std::string text(const Evaluation& evaluation) {
   std::string line;
   for (const auto& [name, value] : evaluation.values) {
     char number[64];
-    const bool share = name == "accuracy" || name == "top5" || name == "pixel_accuracy" || name == "iou";
-    const bool whole = name == "correct" || name == "samples" || name == "tokens" || name == "elements";
+    const std::string_view kind = result_kind(name);
+    const bool share = kind == "accuracy" || kind == "top5" || kind == "pixel_accuracy" || kind == "iou";
+    const bool whole = kind == "correct" || kind == "samples" || kind == "tokens" || kind == "elements";
     std::snprintf(number, sizeof number,
                   share   ? "%.2f %%"
                   : whole ? "%.0f"

@@ -11,8 +11,8 @@
 
 #include "comm/collectives.h"
 #include "core/device/stream.h"
-#include "data/loader/loader.h"
-#include "trainer/builtin/examples.h"
+#include "data/source.h"
+#include "trainer/metric/example.h"
 #include "trainer/metric/metric.h"
 #include "trainer/step/replica.h"
 
@@ -36,10 +36,10 @@ struct EvaluationOptions {
   std::int64_t microbatch = 1;
   std::int64_t microbatches = 0;  ///< how many at most; 0: the whole split
   std::int64_t counted = 0;       ///< samples of each of those; 0: `microbatch`
-  std::int64_t ignore_index = -100;
-  std::int64_t views = 1;  ///< of each image (trainer/metric/test_time_augmentation.h)
-  std::shared_ptr<const StoredImages> images = {};  ///< as LoaderOptions::images
-  bool refuse_nan = false;                          ///< likewise
+  std::int64_t views = 1;         ///< of each image (trainer/metric/test_time_augmentation.h)
+  bool refuse_nan = false;        ///< as in LoaderOptions
+  /// Called on rank 0 with its number of microbatches. May be empty or return null.
+  std::function<std::unique_ptr<ExampleObserver>(std::int64_t)> examples = {};
   /// Shown every microbatch of this rank beside the metric; empty: nobody looks.
   std::function<void(const Evaluated&)> show = {};
   /// Asked before every microbatch; true gives the evaluation up, on all ranks.
@@ -47,19 +47,27 @@ struct EvaluationOptions {
   FlatSpan state = {};  ///< running statistics to use; empty: the replica's
 };
 
-/// What a metric must know of the samples.
-[[nodiscard]] Judged judged_samples(const data::LoaderSpec& spec);
 /// How many of the split's samples `options` evaluate.
 [[nodiscard]] std::int64_t evaluated_samples(std::int64_t samples, const EvaluationOptions& options);
 /// The microbatches of them that a rank takes; one that finds none left takes an empty one.
 [[nodiscard]] data::Shard evaluation_share(std::int64_t samples, std::int64_t microbatch, int rank,
                                            int ranks);
 
-/// Collective. Evaluates `values` (master values laid out as the replica's) with the replica's executor; the
-/// replica must be between steps.
-[[nodiscard]] Evaluation evaluate(Replica& replica, FlatSpan values, const data::Dataset& dataset,
-                                  const Options& data_settings, const EvaluationOptions& options,
-                                  comm::Control& control, Stream& compute);
+/// Collective, between steps. Evaluates the replica's module with the master weights `values`.
+///
+/// With one head the results are those of its metric. With several, the weighted sum "loss" comes first,
+/// followed by "HEAD/loss", "HEAD/accuracy" and so on. The confusion matrix and the examples are those of the
+/// first head with a metric.
+[[nodiscard]] Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& source,
+                                  const EvaluationOptions& options, comm::Control& control, Stream& compute);
+
+struct EvaluationPlan {
+  std::vector<std::pair<std::string, double>> results;  ///< their names; the values have no meaning
+  std::string criterion;                                ///< what selects the best checkpoint
+};
+/// Throws Fault::config if evaluate() could not run these heads on such data.
+[[nodiscard]] EvaluationPlan plan_evaluation(const Replica& replica, const data::SourceSpec& data,
+                                             const EvaluationOptions& options);
 
 /// "accuracy 92.61 %, top5 99.8 %, loss 0.214".
 [[nodiscard]] std::string text(const Evaluation& evaluation);

@@ -14,7 +14,7 @@
 #include "core/config/options.h"
 #include "core/config/registry.h"
 #include "core/shape.h"
-#include "data/dataset.h"
+#include "data/source.h"
 
 namespace lockstep::trainer {
 
@@ -39,6 +39,15 @@ struct Judged {
   bool tokens = false;                          ///< a class for each token of a window
   std::shared_ptr<const data::Grid> grid = {};  ///< coordinates of the target; null if there are none
 };
+
+[[nodiscard]] inline Judged judged_samples(const data::Feature& target) {
+  return {target.classes, target.shape, target.tokens, target.grid};
+}
+
+/// The name of a result without its head: "accuracy" for "digit/accuracy".
+[[nodiscard]] inline std::string_view result_kind(std::string_view name) {
+  return name.substr(name.rfind('/') + 1);
+}
 
 class Metric {
  public:

@@ -1,6 +1,8 @@
 // The table of metrics, and what "auto" stands for.
-#include "models/ops/kernel.h"
 #include "trainer/metric/rows.h"
+
+#include <algorithm>
+#include <cmath>
 
 namespace lockstep::trainer {
 
@@ -11,9 +13,14 @@ void LossSums::add(const Evaluated& batch) {
   const bool labelled =
       batch.labels && batch.target_shape.count() == static_cast<std::int64_t>(batch.losses.size());
   const auto* labels = labelled ? static_cast<const std::int32_t*>(batch.target) : nullptr;
+  const auto lacks_target = [&](std::size_t sample) {
+    const auto each = static_cast<std::size_t>(batch.target_shape.count() / batch.target_shape[0]);
+    return std::ranges::all_of(std::span(static_cast<const float*>(batch.target) + sample * each, each),
+                               [](float value) { return std::isnan(value); });
+  };
   for (std::size_t row = 0; row < rows; ++row) {
     if (labels != nullptr && labels[row] == batch.ignore_index) continue;
-    if (!batch.labels && batch.losses[row] == models::kIgnoredRow) continue;
+    if (!batch.labels && lacks_target(row / per_sample)) continue;
     sum_ += static_cast<double>(batch.losses[row]);
     count_ += 1;
   }

@@ -12,7 +12,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kRmseSettings[] = {
     {"by_area", SettingType::boolean, "false",
      "latitude-weighted RMSE: weight each grid cell by the cosine of its latitude; if the file has no "
      "latitudes, rows are assumed to run from pole to pole"},
@@ -74,7 +74,7 @@ class Rmse final : public Metric {
 }  // namespace
 
 const Registry<Metric>::Row kRmse{
-    "rmse", "root mean square error (RMSE) for regression", kSettings,
+    "rmse", "root mean square error (RMSE) for regression", kRmseSettings,
     [](const Options& options) -> std::unique_ptr<Metric> { return std::make_unique<Rmse>(options); }};
 
 }  // namespace lockstep::trainer

@@ -50,20 +50,19 @@ Target::Target(const Options& until) {
 
 bool Target::reached(const std::vector<std::pair<std::string, double>>& values) const {
   const auto met = [&](const Goal& goal) {
-    return std::ranges::any_of(values, [&](const auto& found) {
-      return found.first == goal.name &&
-             (goal.rises ? found.second >= goal.value : found.second <= goal.value);
-    });
+    for (const auto& [name, value] : values)
+      if (result_kind(name) == goal.name) return goal.rises ? value >= goal.value : value <= goal.value;
+    return false;
   };
   return !goals_.empty() && std::ranges::all_of(goals_, met);
 }
 
-void Target::expect_from(const Metric& metric) const {
-  const auto told = metric.finish(metric.sums());
+void Target::expect_from(const std::vector<std::pair<std::string, double>>& results) const {
   for (const Goal& goal : goals_) {
-    if (std::ranges::any_of(told, [&](const auto& each) { return each.first == goal.name; })) continue;
+    if (std::ranges::any_of(results, [&](const auto& each) { return result_kind(each.first) == goal.name; }))
+      continue;
     std::string names;
-    for (const auto& [name, value] : told) names += (names.empty() ? "" : ", ") + name;
+    for (const auto& [name, value] : results) names += (names.empty() ? "" : ", ") + name;
     throw Error(Fault::config, goal.where + " refers to a metric that this run does not compute",
                 "choose a target among the reported metrics: " + names);
   }

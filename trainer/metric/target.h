@@ -22,8 +22,9 @@ class Target {
   [[nodiscard]] const std::string& text() const noexcept { return text_; }
   /// Whether the evaluation results `values` reach the target; false if no target is set.
   [[nodiscard]] bool reached(const std::vector<std::pair<std::string, double>>& values) const;
-  /// Throws Fault::config if `metric` does not compute a value that the target refers to.
-  void expect_from(const Metric& metric) const;
+  /// Throws Fault::config unless each target is among the names of `results`. Among several heads, a target
+  /// refers to the first that reports it.
+  void expect_from(const std::vector<std::pair<std::string, double>>& results) const;
 
  private:
   struct Goal {

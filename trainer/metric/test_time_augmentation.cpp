@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "core/error.h"
-#include "models/ops/kernel.h"
 
 namespace lockstep::trainer {
 
@@ -20,31 +19,21 @@ struct Part {
   explicit Part(std::int64_t i) : mirrored(i % 2 == 1), shift(i < kUnshifted ? 0 : i < 4 ? -1 : 1) {}
 };
 
-models::Graph loss_graph(const models::Graph& graph) {
-  const Shape& scores = graph.values()[static_cast<std::size_t>(graph.prediction())].shape;
-  const auto& extents = scores.extents();
-  models::GraphBuilder builder(graph.microbatch());
-  builder.predict(
-      builder.input(Shape(std::vector<std::int64_t>(extents.begin() + 1, extents.end())), Dtype::f32));
-  builder.loss(graph.nodes().back().spec);
-  return std::move(builder).finish();
-}
-
 }  // namespace
 
-TestTimeAugmentation::TestTimeAugmentation(std::int64_t count, const data::LoaderSpec& spec,
-                                           std::int64_t microbatch)
+TestTimeAugmentation::TestTimeAugmentation(std::int64_t count, const data::Feature& input,
+                                           const Shape& target, std::int64_t microbatch)
     : count_(count), microbatch_(microbatch), planes_(0), height_(0), width_(0) {
   if (count == 1) return;
-  if (spec.input.rank() != 3 || spec.input_dtype != Dtype::f32 || spec.target.rank() != 0) {
+  if (input.shape.rank() != 3 || input.dtype != Dtype::f32 || target.rank() != 0) {
     throw Error(Fault::config,
                 "eval.views " + std::to_string(count) + " needs images with one label each, not " +
-                    spec.input.text() + " with targets " + spec.target.text(),
+                    input.shape.text() + " with targets " + target.text(),
                 "set eval.views to 1");
   }
-  planes_ = microbatch * spec.input[0];
-  height_ = spec.input[1];
-  width_ = spec.input[2];
+  planes_ = microbatch * input.shape[0];
+  height_ = input.shape[1];
+  width_ = input.shape[2];
 }
 
 float TestTimeAugmentation::weight(std::int64_t i) const noexcept {
@@ -75,22 +64,6 @@ const ImageView* TestTimeAugmentation::stored_view(std::int64_t i, const ImageVi
     view.mirrored = part.mirrored ? 1 : 0;
   }
   return stored_.data();
-}
-
-LossFromLogits::LossFromLogits(const models::Graph& graph)
-    : graph_(loss_graph(graph)),
-      backend_(models::make_backend("reference", {})),
-      executor_(models::make_executor(graph_, *backend_, {.training = false})),
-      stream_(make_stream(Device{})) {}
-
-void LossFromLogits::losses(const float* scores, const void* target, std::int64_t rows, float* losses) {
-  models::Pass pass;
-  pass.mode = models::Mode::evaluate;
-  pass.rows = rows;
-  executor_->feed(scores, target, *stream_);
-  executor_->forward(pass, *stream_);
-  executor_->read_losses(losses, *stream_);
-  stream_->synchronize();
 }
 
 }  // namespace lockstep::trainer

@@ -3,12 +3,10 @@
 #pragma once
 
 #include <cstdint>
-#include <memory>
 #include <vector>
 
-#include "core/device/stream.h"
-#include "data/loader/loader.h"
-#include "models/graph/executor.h"
+#include "core/device/stored_images.h"
+#include "data/source.h"
 
 namespace lockstep::trainer {
 
@@ -17,7 +15,8 @@ class TestTimeAugmentation {
  public:
   /// `count`: 1, 2 (flipped) or 6 (also shifted). Throws Fault::config if `count` > 1 and the samples are not
   /// images with one label each.
-  TestTimeAugmentation(std::int64_t count, const data::LoaderSpec& spec, std::int64_t microbatch);
+  TestTimeAugmentation(std::int64_t count, const data::Feature& input, const Shape& target,
+                       std::int64_t microbatch);
   [[nodiscard]] std::int64_t count() const noexcept { return count_; }
   /// The weight of view `i` in the average; the weights sum to 1.
   [[nodiscard]] float weight(std::int64_t i) const noexcept;
@@ -30,21 +29,6 @@ class TestTimeAugmentation {
   std::int64_t count_, microbatch_, planes_, height_, width_;
   std::vector<float> view_;
   std::vector<ImageView> stored_;
-};
-
-/// Computes the loss of logits that were produced outside the model's graph.
-class LossFromLogits {
- public:
-  /// Uses the loss at the end of `graph`.
-  explicit LossFromLogits(const models::Graph& graph);
-  /// Like Executor::read_losses(). Only the first `rows` samples are valid.
-  void losses(const float* scores, const void* target, std::int64_t rows, float* losses);
-
- private:
-  models::Graph graph_;
-  std::unique_ptr<models::Backend> backend_;
-  std::unique_ptr<models::Executor> executor_;
-  std::unique_ptr<Stream> stream_;
 };
 
 }  // namespace lockstep::trainer

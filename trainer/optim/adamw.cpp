@@ -7,7 +7,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kAdamwSettings[] = {
     {"beta1", SettingType::real, "0.9",
      "decay rate of the first moment estimate (running average of the gradient)", "[0,1)"},
     {"beta2", SettingType::real, "0.999",
@@ -51,13 +51,13 @@ class AdamW final : public FlatOptimizer {
   AdamRule rule_;
 };
 
-std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout, Device device) {
+std::unique_ptr<Optimizer> make_adamw(const Options& options, const SlotLayout& layout, Device device) {
   return std::make_unique<AdamW>(options, layout, device);
 }
 
 }  // namespace
 
 const OptimizerRegistry::Row kAdamW{
-    "adamw", "Adam with decoupled weight decay", kSettings, make, nullptr, {.state_kind = "adam"}};
+    "adamw", "Adam with decoupled weight decay", kAdamwSettings, make_adamw, nullptr, {.state_kind = "adam"}};
 
 }  // namespace lockstep::trainer

@@ -8,7 +8,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kLambSettings[] = {
     {"beta1", SettingType::real, "0.9",
      "decay rate of the first moment estimate (running average of the gradient)", "[0,1)"},
     {"beta2", SettingType::real, "0.999",
@@ -39,14 +39,14 @@ class Lamb final : public FlatOptimizer {
   AdamRule rule_;
 };
 
-std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout, Device device) {
+std::unique_ptr<Optimizer> make_lamb(const Options& options, const SlotLayout& layout, Device device) {
   return std::make_unique<Lamb>(options, layout, device);
 }
 
 }  // namespace
 
-const OptimizerRegistry::Row kLamb{"lamb",    "Adam with layer-wise trust ratios, for large batches",
-                                   kSettings, make,
-                                   nullptr,   {.state_kind = "adam"}};
+const OptimizerRegistry::Row kLamb{"lamb",        "Adam with layer-wise trust ratios, for large batches",
+                                   kLambSettings, make_lamb,
+                                   nullptr,       {.state_kind = "adam"}};
 
 }  // namespace lockstep::trainer

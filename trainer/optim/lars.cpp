@@ -9,7 +9,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kLarsSettings[] = {
     {"momentum", SettingType::real, "0.9", "momentum factor", "[0,1)"},
     {"weight_decay", SettingType::real, "5e-5",
      "weight decay; biases and norm layers are exempt unless listed in optimizer.decays", "[0,inf)"},
@@ -38,15 +38,15 @@ class Lars final : public FlatOptimizer {
   LarsRule rule_;
 };
 
-std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout, Device device) {
+std::unique_ptr<Optimizer> make_lars(const Options& options, const SlotLayout& layout, Device device) {
   return std::make_unique<Lars>(options, layout, device);
 }
 
 }  // namespace
 
 const OptimizerRegistry::Row kLars{
-    "lars",    "SGD with momentum and layer-wise trust ratios, for large batches",
-    kSettings, make,
-    nullptr,   {.state_kind = "lars", .restarts_from = "sgd"}};
+    "lars",        "SGD with momentum and layer-wise trust ratios, for large batches",
+    kLarsSettings, make_lars,
+    nullptr,       {.state_kind = "lars", .restarts_from = "sgd"}};
 
 }  // namespace lockstep::trainer

@@ -8,7 +8,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kMuonSettings[] = {
     {"momentum", SettingType::real, "0.95", "momentum factor", "[0,1)"},
     {"nesterov", SettingType::boolean, "true", "use Nesterov momentum"},
     {"weight_decay", SettingType::real, "0.01",
@@ -65,15 +65,15 @@ class Muon final : public FlatOptimizer {
   MuonRule rule_;
 };
 
-std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout, Device device) {
+std::unique_ptr<Optimizer> make_muon(const Options& options, const SlotLayout& layout, Device device) {
   return std::make_unique<Muon>(options, layout, device);
 }
 
 }  // namespace
 
 const OptimizerRegistry::Row kMuon{
-    "muon",    "orthogonalised momentum for hidden layers, AdamW for the other parameters",
-    kSettings, make,
-    nullptr,   {.state_kind = "muon"}};
+    "muon",        "orthogonalised momentum for hidden layers, AdamW for the other parameters",
+    kMuonSettings, make_muon,
+    nullptr,       {.state_kind = "muon"}};
 
 }  // namespace lockstep::trainer

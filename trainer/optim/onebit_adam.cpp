@@ -12,7 +12,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kOnebitAdamSettings[] = {
     {"beta1", SettingType::real, "0.9",
      "decay rate of the first moment estimate (running average of the gradient)", "[0,1)"},
     {"beta2", SettingType::real, "0.999",
@@ -62,15 +62,17 @@ class OneBitAdam final : public FlatOptimizer {
   std::int64_t exact_steps_;
 };
 
-std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout, Device device) {
+std::unique_ptr<Optimizer> make_onebit_adam(const Options& options, const SlotLayout& layout, Device device) {
   return std::make_unique<OneBitAdam>(options, layout, device);
 }
 
 }  // namespace
 
-const OptimizerRegistry::Row kOneBitAdam{
-    "onebit_adam", "Adam with a frozen second moment; needs compress.name onebit_adam",
-    kSettings,     make,
-    nullptr,       {.state_kind = "adam"}};
+const OptimizerRegistry::Row kOneBitAdam{"onebit_adam",
+                                         "Adam with a frozen second moment; needs compress.name onebit_adam",
+                                         kOnebitAdamSettings,
+                                         make_onebit_adam,
+                                         nullptr,
+                                         {.state_kind = "adam"}};
 
 }  // namespace lockstep::trainer

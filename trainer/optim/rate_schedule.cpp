@@ -49,7 +49,7 @@ class Constant final : public RateShape {
 };
 
 /// That part of the steps. 0.55 * 100 is a little above 55 in doubles, but 55 is meant.
-double part_of(double part, std::int64_t steps) {
+double schedule_fraction(double part, std::int64_t steps) {
   constexpr double kRounding = 1e-9;
   const double product = part * static_cast<double>(steps), whole = std::round(product);
   return std::abs(product - whole) < kRounding ? whole : product;
@@ -60,7 +60,7 @@ class Steps final : public RateShape {
   explicit Steps(const Options& options) : at_(options.reals("at")), factor_(options.real("factor")) {}
   [[nodiscard]] double factor(std::int64_t step, std::int64_t steps) const override {
     const auto dropped = std::count_if(at_.begin(), at_.end(), [&](double part) {
-      return static_cast<double>(step) >= part_of(part, steps);
+      return static_cast<double>(step) >= schedule_fraction(part, steps);
     });
     return std::pow(factor_, static_cast<double>(dropped));
   }
@@ -112,7 +112,7 @@ class WarmupStableDecay final : public RateShape {
 };
 
 using Row = Registry<RateShape>::Row;
-const Row kRows[] = {
+const Row kShapeRows[] = {
     {"constant",
      "constant learning rate after warm-up",
      {},
@@ -142,7 +142,7 @@ double scaled(const Options& settings, std::int64_t global_batch) {
 }  // namespace
 
 const Registry<RateShape>& rate_shapes() {
-  static const Registry<RateShape> kTable("rate_shape", kRows);
+  static const Registry<RateShape> kTable("rate_shape", kShapeRows);
   return kTable;
 }
 

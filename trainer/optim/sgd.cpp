@@ -7,7 +7,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr Setting kSettings[] = {
+constexpr Setting kSgdSettings[] = {
     {"momentum", SettingType::real, "0.9", "momentum factor", "[0,1)"},
     {"nesterov", SettingType::boolean, "false", "use Nesterov momentum"},
     {"weight_decay", SettingType::real, "0",
@@ -43,14 +43,15 @@ class Sgd final : public FlatOptimizer {
   SgdRule rule_;
 };
 
-std::unique_ptr<Optimizer> make(const Options& options, const SlotLayout& layout, Device device) {
+std::unique_ptr<Optimizer> make_sgd(const Options& options, const SlotLayout& layout, Device device) {
   return std::make_unique<Sgd>(options, layout, device);
 }
 
 }  // namespace
 
-const OptimizerRegistry::Row kSgd{"sgd",     "stochastic gradient descent with optional (Nesterov) momentum",
-                                  kSettings, make,
-                                  nullptr,   {.state_kind = "sgd", .restarts_from = "lars"}};
+const OptimizerRegistry::Row kSgd{
+    "sgd",        "stochastic gradient descent with optional (Nesterov) momentum",
+    kSgdSettings, make_sgd,
+    nullptr,      {.state_kind = "sgd", .restarts_from = "lars"}};
 
 }  // namespace lockstep::trainer

@@ -51,12 +51,11 @@ class TerminalLog final : public RunLog {
     print("model    " + facts.model + ", " + std::to_string(facts.parameters) + " parameters, on " +
           facts.device);
     print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) + " steps an epoch");
-    print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world + ", all-reduce " +
-          facts.schedule + ", compression " + facts.compressor + ", " + std::to_string(facts.buckets) +
-          " gradient bucket(s)");
+    print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world +
+          "; all-reduce algorithm: " + facts.schedule + ", compression: " + facts.compressor +
+          ", gradient buckets: " + std::to_string(facts.buckets));
     print("batch    " + std::to_string(facts.global_batch) +
-          " samples per step = " + std::to_string(facts.microbatches_per_step) + " microbatch(es) of " +
-          std::to_string(facts.microbatch));
+          " samples per step over all ranks, microbatch size " + std::to_string(facts.microbatch));
     print("steps    " + std::to_string(facts.first_step) + " to " + std::to_string(facts.steps) +
           "; run directory " + directory_);
   }
@@ -108,10 +107,11 @@ class TerminalLog final : public RunLog {
     if (end.target) print("target   " + target_text(*end.target));
     if (end.energy_j >= 0) print(energy_text(end.energy_j, here_s));
     for (const StragglerCost& late : end.late.worst(1))
-      print("slowest  " + straggler_text(late, "", end.late));
+      if (end.late.share(late) >= kPersistentStraggler)
+        print("slowest  " + straggler_text(late, "", end.late));
     if (noise_) note(noise_text(*noise_, facts_.global_batch));
     print("hash     parameters " + hash_text(end.parameter_hash) +
-          (end.state_hash == 0 ? "" : ", state " + hash_text(end.state_hash)));
+          (end.state_hash == 0 ? "" : ", buffers " + hash_text(end.state_hash)));
     print("results  " + directory_ + "/summary.json, metrics.jsonl, " +
           (end.checkpoint.empty() ? "no checkpoint" : end.checkpoint));
   }

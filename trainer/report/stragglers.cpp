@@ -20,8 +20,6 @@ namespace {
 constexpr std::size_t kRemembered = 1000;
 /// A smaller share of a step says nothing of who was last.
 constexpr double kFelt = 0.01;
-/// Of two ranks one is always the last: to be persistent takes more than half of the steps.
-constexpr double kMostly = 0.75;
 
 /// What every rank noted, by rank.
 std::vector<std::vector<StepWait>> gather(const std::vector<StepWait>& mine, comm::Control& control) {
@@ -105,8 +103,9 @@ std::string StragglerDetector::compare(comm::Control& control) {
   waits_.clear();
   so_far_ += found;
   const StragglerCost late = *std::ranges::max_element(found.ranks, {}, &StragglerCost::cost_s);
-  const bool persistent = static_cast<double>(late.steps) > kMostly * static_cast<double>(found.steps) &&
-                          late.cost_s > kNotable * found.seconds;
+  const bool persistent =
+      static_cast<double>(late.steps) > kPersistentStraggler * static_cast<double>(found.steps) &&
+      late.cost_s > kNotable * found.seconds;
   if (!persistent || std::ranges::find(named_, late.rank) != named_.end()) return {};
   named_.push_back(late.rank);
   const std::vector<std::string> hosts = control.gather(this_host());

@@ -12,6 +12,10 @@
 
 namespace lockstep::trainer {
 
+/// The fraction of steps in which a rank must be last to be reported. Of two equal ranks, each is last in
+/// half.
+inline constexpr double kPersistentStraggler = 0.75;
+
 /// One step of one rank.
 struct StepWait {
   float seconds = 0;

@@ -11,8 +11,6 @@
 #include "core/error.h"
 #include "core/hash.h"
 #include "core/random.h"
-#include "trainer/setup/schema.h"
-#include "trainer/step/feed.h"
 
 namespace lockstep::trainer {
 
@@ -21,7 +19,7 @@ namespace {
 /// Samples named at most, so that the sentence stays readable.
 constexpr std::size_t kNamed = 8;
 
-std::string sample_list(const data::Microbatch& batch) {
+std::string sample_list(const Microbatch& batch) {
   std::string list;
   for (std::size_t i = 0; i < batch.indices.size() && i < kNamed; ++i) {
     list += (i == 0 ? "" : ", ") + std::to_string(batch.indices[i]);
@@ -39,15 +37,16 @@ std::string first_bad_slot(const ParameterStore& store) {
 }
 
 /// What is wrong with one microbatch, or empty.
-std::string examine(Replica& replica, const data::Microbatch& batch, FlatSpan statistics, Stream& compute) {
+std::string examine(Replica& replica, const Microbatch& batch, FlatSpan statistics, Stream& compute) {
   const FlatArray loss_sum = make_array(replica.device(), Dtype::f32, 1);
   models::Pass pass = replica.pass(models::Mode::train, replica.store().values());
   pass.statistics = statistics;
   pass.first_sample = batch.first_position;
-  feed(replica.executor(), batch, compute);
-  replica.executor().forward(pass, compute);
-  replica.executor().add_loss(static_cast<float*>(loss_sum.span.data), compute);
-  replica.executor().backward(
+  replica.module().feed(batch, compute);
+  replica.module().forward(pass, compute);
+  for (std::size_t head = 0; head < replica.spec().heads.size(); ++head)
+    replica.module().add_loss(head, static_cast<float*>(loss_sum.span.data), compute);
+  replica.module().backward(
       pass, [](int) {}, compute);
   compute.synchronize();
   float loss = 0;
@@ -93,7 +92,7 @@ void require_same_settings(const Config& config, comm::Control& control) {
   const std::string own = config.resolved();
   const std::string first = control.broadcast(own);
   if (first == own) return;
-  for (std::string change : config.changes_since(Config::parse(first, "rank 0", {}, config_schema()))) {
+  for (std::string change : config.changes_since(Config::parse(first, "rank 0", {}, config.schema()))) {
     const auto is_own = [&](const char* section) { return change.starts_with(section); };
     if (std::ranges::any_of(std::array{"data.", "device.", "init.", "run."}, is_own)) continue;
     constexpr std::string_view kNow = ", now ";

@@ -9,7 +9,7 @@
 #include "core/config/options.h"
 #include "core/device/stream.h"
 #include "core/error.h"
-#include "data/loader/loader.h"
+#include "data/source.h"
 #include "trainer/setup/batch_plan.h"
 #include "trainer/step/replica.h"
 

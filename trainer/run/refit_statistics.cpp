@@ -5,8 +5,6 @@
 #include <functional>
 #include <vector>
 
-#include "trainer/step/feed.h"
-
 namespace lockstep::trainer {
 namespace {
 
@@ -28,10 +26,10 @@ void refit_statistics(const MovingAverage& ema, Replica& replica, data::Loader& 
   replica.refresh_working(ema.values(), compute);
   loader.seek(done - steps);
   for (std::int64_t j = 0; j < steps * plan.shard.count; ++j) {
-    const data::Microbatch& batch = loader.next();
+    const Microbatch& batch = loader.next();
     pass.first_sample = batch.first_position;
-    feed(replica.executor(), batch, compute);
-    replica.executor().forward(pass, compute);
+    replica.module().feed(batch, compute);
+    replica.module().forward(pass, compute);
     compute.synchronize();
     copy_to_host(measured.span, values.data());
     if (!std::ranges::all_of(values, [](float value) { return std::isfinite(value); })) continue;

@@ -12,7 +12,6 @@
 #include "trainer/run/state_kinds.h"
 #include "trainer/run/step_engine.h"
 #include "trainer/setup/resume_policy.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::trainer {
 
@@ -34,20 +33,21 @@ void join_optimizer_parts(Checkpoint& checkpoint, comm::Control& control) {
 constexpr auto kBatching = "batching";
 
 /// The config of the run's last start; none if it is gone, or of another version.
-std::optional<Config> stored_config(const std::string& run_directory) {
+std::optional<Config> stored_config(const Config& config, const std::string& run_directory) {
   try {
-    return Config::load(run_directory + "/config.yaml", {}, config_schema());
+    return Config::load(run_directory + "/config.yaml", {}, config.schema());
   } catch (const Error&) {
     return std::nullopt;
   }
 }
 
 /// Collective. The same, read by rank 0 only.
-std::optional<Config> stored_config(const std::string& run_directory, comm::Control& control) {
-  const auto read = control.rank() == 0 ? stored_config(run_directory) : std::nullopt;
+std::optional<Config> stored_config(const Config& config, const std::string& run_directory,
+                                    comm::Control& control) {
+  const auto read = control.rank() == 0 ? stored_config(config, run_directory) : std::nullopt;
   const std::string text = control.broadcast(read ? read->resolved() : "");
   if (text.empty()) return std::nullopt;
-  return Config::parse(text, "config.yaml", {}, config_schema());
+  return Config::parse(text, "config.yaml", {}, config.schema());
 }
 
 /// Lists the changed settings, and what each change does unless it simply applies.
@@ -80,9 +80,9 @@ ResumePoint resume_point(const StateReader& shared, int ranks, const Config& wri
 }
 
 /// The rate of the last of `steps` steps under the config of the run's last start; none when that is gone.
-std::optional<double> last_rate(const std::string& run_directory, std::int64_t global_batch,
-                                std::int64_t steps) {
-  const auto before = stored_config(run_directory);
+std::optional<double> last_rate(const Config& config, const std::string& run_directory,
+                                std::int64_t global_batch, std::int64_t steps) {
+  const auto before = stored_config(config, run_directory);
   if (!before) return std::nullopt;
   return make_rate(*before, global_batch, steps).at(steps - 1);
 }
@@ -116,21 +116,11 @@ std::string unseen_text(const Config& config, const std::string& run_directory, 
       seen, wanted, plan.global, done_after(run_directory) + left);
 }
 
-std::string evaluation_criterion(const Config& config, const data::LoaderSpec& samples) {
-  const std::string metric = config.part_name("metric");
-  std::string text = (metric == "auto" ? automatic_metric(judged_samples(samples)) : metric) + " of " +
-                     config.section("eval").text("split");
-  // Without their directories, which change when a run is moved.
-  for (const std::string& file : config.section("eval").texts("files"))
-    text += " " + std::filesystem::path(file).filename().string();
-  return text;
-}
-
 std::string longer_text(const Config& config, const std::string& run_directory, const BatchPlan& plan,
                         std::int64_t done) {
   if (done_after(run_directory) != done || plan.steps <= done) return "";
   const double next = make_rate(config, plan.global, plan.steps).at(done);
-  const std::optional<double> last = last_rate(run_directory, plan.global, done);
+  const std::optional<double> last = last_rate(config, run_directory, plan.global, done);
   return fmt::format(
       "extending the finished run from {} to {} steps: the learning rate follows the schedule of the longer "
       "run, {:.3g} in the next step{}",
@@ -147,7 +137,7 @@ SavedRun find_saved_run(const Config& config, const std::string& run_directory, 
   }
   if (!run.checkpoint) return run;
   Checkpoint& found = *run.checkpoint;
-  const std::optional<Config> before = stored_config(run_directory, control);
+  const std::optional<Config> before = stored_config(config, run_directory, control);
   if (found.fingerprint != hash_text(config.fingerprint()))
     note_changes(config, before.value_or(config), run.notes);
   add_missing_kinds(found.shared, before);
@@ -160,7 +150,7 @@ std::optional<ResumePoint> resume_point_in(const Config& config, const std::stri
   try {
     const std::filesystem::path file = shared_state_file(run_directory);
     StateMap shared = read_state_file(file.string());
-    const std::optional<Config> before = stored_config(run_directory);
+    const std::optional<Config> before = stored_config(config, run_directory);
     add_missing_kinds(shared, before);
     return resume_point(StateReader(shared), complete_manifest(file.parent_path()).ranks,
                         before.value_or(config));

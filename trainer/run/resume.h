@@ -9,7 +9,6 @@
 
 #include "comm/compress/compression.h"
 #include "core/config/options.h"
-#include "data/loader/loader.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/report/run_log.h"
 #include "trainer/setup/batch_plan.h"
@@ -44,9 +43,6 @@ void save_batching(StateWriter& shared, const Config& config, const BatchPlan& p
 /// configured epochs and the settings to train on them. Empty if none are missing or the count is unknown.
 [[nodiscard]] std::string unseen_text(const Config& config, const std::string& run_directory,
                                       const BatchPlan& plan);
-
-/// Identifies the evaluation metric and split: "accuracy of test". Stored in checkpoints and compared.
-[[nodiscard]] std::string evaluation_criterion(const Config& config, const data::LoaderSpec& samples);
 
 /// A note on the learning rate if a run that finished after `done` steps is extended; otherwise empty.
 [[nodiscard]] std::string longer_text(const Config& config, const std::string& run_directory,

@@ -21,12 +21,11 @@ std::string messages_text(const Config& config, const comm::World& world, Device
 }  // namespace
 
 RunFacts facts_of(const Config& config, const comm::World& world, const BatchPlan& plan,
-                  const data::LoaderSpec& samples, Device device) {
-  const bool tokens = samples.input_dtype == Dtype::i32;
+                  const data::SourceSpec& samples, Device device) {
+  const bool tokens = !samples.features.empty() && samples.features.front().tokens;
   RunFacts facts;
   facts.config = stored_config_text(config);
-  facts.model = config.part_name("model");
-  facts.data = config.section("data").texts("files").front();
+  facts.data = samples.name;
   facts.device = backend_on(device, config);
   facts.schedule = schedule_name(config, device, on_one_node(world));
   facts.world = world.description() + messages_text(config, world, device);
@@ -39,7 +38,7 @@ RunFacts facts_of(const Config& config, const comm::World& world, const BatchPla
   facts.samples = samples.samples;
   facts.seed = config.section("run").integer("seed");
   facts.unit = tokens ? "tokens" : "samples";
-  facts.units_per_sample = tokens ? static_cast<double>(samples.input.count()) : 1.0;
+  facts.units_per_sample = tokens ? static_cast<double>(samples.features.front().shape.count()) : 1.0;
   return facts;
 }
 

@@ -3,7 +3,7 @@
 
 #include "comm/transport.h"
 #include "core/config/options.h"
-#include "data/loader/loader.h"
+#include "data/source.h"
 #include "trainer/report/run_log.h"
 #include "trainer/setup/batch_plan.h"
 
@@ -11,6 +11,6 @@ namespace lockstep::trainer {
 
 /// Everything that follows from config, world and data; parameters, buckets and first step are the caller's.
 [[nodiscard]] RunFacts facts_of(const Config& config, const comm::World& world, const BatchPlan& plan,
-                                const data::LoaderSpec& samples, Device device);
+                                const data::SourceSpec& samples, Device device);
 
 }  // namespace lockstep::trainer

@@ -21,13 +21,13 @@ constexpr Handled kSignals[] = {
 constexpr std::int64_t kOnePress = 1'000'000'000;
 
 // Signal handlers may only touch lock-free atomics.
-std::atomic<int> received{0};
+std::atomic<int> received_signal{0};
 std::atomic<std::int64_t> interrupted_ns{0};  ///< when SIGINT came first
 struct sigaction previous[std::size(kSignals)];
 
 extern "C" void on_signal(int number) {
   int none = 0;
-  received.compare_exchange_strong(none, number);
+  received_signal.compare_exchange_strong(none, number);
   if (number != SIGINT) return;
   timespec time{};
   clock_gettime(CLOCK_MONOTONIC, &time);
@@ -55,7 +55,7 @@ void install(bool first) {
 }  // namespace
 
 SignalWatch::SignalWatch() {
-  received = 0;
+  received_signal = 0;
   interrupted_ns = 0;
   install(true);
 }
@@ -68,7 +68,7 @@ void SignalWatch::renew() const { install(false); }
 
 std::string SignalWatch::name() const {
   for (const Handled& each : kSignals)
-    if (each.number == received) return each.name;
+    if (each.number == received_signal) return each.name;
   return {};
 }
 

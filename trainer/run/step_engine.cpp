@@ -55,8 +55,9 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
       agreement_(site_, options.rule),
       model_(site_, beside(exchange_.compression(), optimizer), agreement_, options),
       synchroniser_(make_synchroniser(options, site_, exchange_, agreement_, model_)),
-      labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(options_, *synchroniser_)
-                                           : nullptr),
+      labels_(options.mask.host != nullptr
+                  ? std::make_unique<LabelCounts>(replica.module(), options_, *synchroniser_)
+                  : nullptr),
       own_norm_(options.own_norm ? std::make_unique<LocalNorm>(site_) : nullptr),
       microbatches_(site_, agreement_, own_norm_.get(), options),
       recordings_(site_) {
@@ -75,6 +76,8 @@ void StepEngine::decide_recording() {
   if (options_.record == StepOptions::Record::never) return;
   if (!can_record(site_.replica.device())) {
     why_not_recorded_ = "the device does not support graph capture";
+  } else if (!site_.replica.spec().capturable) {
+    why_not_recorded_ = "the module does not support capture";
   } else if (!site_.collectives.capturable()) {
     why_not_recorded_ = "communication is staged through host memory";
   } else if (!options_.sync.traits.capturable || (options_.sync.traits.bulk() && !compression().plain())) {
@@ -132,10 +135,12 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
     site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });
   const std::vector<LossWeight> weights =
       labels_ ? labels_->weights(step, loader) : std::vector<LossWeight>();
+  const std::size_t per_microbatch = weights.size() / static_cast<std::size_t>(options_.microbatches);
   const auto record = open_record(opening, asks_late ? asks : StepRequests{});
   for (std::int64_t j = 0; j < options_.microbatches; ++j) {
     microbatches_.feed(loader);
-    if (labels_) microbatches_.weigh(weights[static_cast<std::size_t>(j)]);
+    microbatches_.weigh(
+        std::span(weights).subspan(static_cast<std::size_t>(j) * per_microbatch, per_microbatch));
     microbatch(j, opening);
   }
   close_record(record);

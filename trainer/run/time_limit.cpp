@@ -13,7 +13,7 @@ namespace {
 using Clock = TimeLimit::Clock;
 
 /// Two steps are on their way when the time comes, and one has just begun.
-constexpr double kSteps = 3;
+constexpr double kReservedSteps = 3;
 /// The last save waits for one that is being written.
 constexpr double kSaves = 2;
 /// For closing the logs, for ending MPI, and for batch systems that count from before the program started.
@@ -40,7 +40,7 @@ double TimeLimit::left_s() const {
 }
 
 void TimeLimit::plan_for(const Pace& pace) noexcept {
-  needed_s_ = kSteps * pace.step_s + kSaves * pace.save_s + kReserve_s;
+  needed_s_ = kReservedSteps * pace.step_s + kSaves * pace.save_s + kReserve_s;
 }
 
 std::string TimeLimit::reached() const {

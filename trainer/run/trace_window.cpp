@@ -30,7 +30,7 @@ Json span_event(const TracedSpan& span, int rank, std::size_t track) {
 }
 
 /// False when it could not be written.
-bool write(const std::filesystem::path& file, const std::string& text) {
+bool write_trace(const std::filesystem::path& file, const std::string& text) {
   std::error_code error;
   std::filesystem::create_directories(file.parent_path(), error);
   return static_cast<bool>(
@@ -81,7 +81,7 @@ std::string TraceWindow::close(StepEngine& engine, const std::string& directory,
   from_ = to_;  // once
   const std::filesystem::path file =
       std::filesystem::path(directory) / "trace" / ("rank-" + std::to_string(rank) + ".json");
-  if (!write(file, text)) return "the trace could not be written to '" + file.string() + "'";
+  if (!write_trace(file, text)) return "the trace could not be written to '" + file.string() + "'";
   return "trace written: open " + file.string() + " in https://ui.perfetto.dev or chrome://tracing";
 }
 

@@ -3,10 +3,7 @@
 #include <optional>
 #include <utility>
 
-#include "data/loader/store_images.h"
-#include "trainer/builtin/data_weights.h"
-#include "trainer/builtin/saved_schema.h"
-#include "trainer/builtin/stage_in.h"
+#include "trainer/metric/target.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/report/progress.h"
 #include "trainer/run/diagnose.h"
@@ -26,32 +23,43 @@ namespace lockstep::trainer {
 
 namespace {
 
+std::unique_ptr<Workload> opened(std::unique_ptr<Workload> workload, comm::World& world, Device device) {
+  workload->open(world, device);
+  check_sources(*workload);
+  return workload;
+}
+
 class Training final : public PreparedRun {
  public:
-  Training(const Config& config, comm::World& world, Device device, const std::string& resumed)
+  Training(const Config& config, comm::World& world, std::unique_ptr<Workload> workload, Device device,
+           const std::string& resumed)
       : config_(config),
         world_(world),
         control_(host_collectives(config, world)),
         saved_(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control_)),
-        run_plan_(require_plan(config, {world.size(), device.kind, on_one_node(world), saved_.point})),
-        stage_in_(config, world),
-        train_set_(open_dataset(stage_in_.config())),
-        eval_set_(open_evaluation_set(stage_in_.config(), *train_set_)),
-        plan_(plan_of(config, *train_set_, world.rank(), world.size(), run_plan_.batch)),
+        run_plan_(require_plan(config, {world.size(), device.kind, on_one_node(world), saved_.point},
+                               workload->traits())),
+        workload_(opened(std::move(workload), world, device)),
+        data_(workload_->training_data()),
+        plan_(plan_of(config, data_, world.rank(), world.size(), run_plan_.batch)),
         device_(device),
         label_counts_(counts_labels() ? host_collectives(config, world) : nullptr),
         loader_(open_training_loader(
-            config, *train_set_, plan_, device_,
+            config, data_, plan_, device_,
             label_counts_ ? LabelCounts::lookahead(plan_.shard.count, run_plan_.sync.traits) : 0)),
         saving_(host_collectives(config, world)),
-        replica_(loader_->spec(), options_with_sum()),
+        replica_(make_replica()),
         compute_(compute_stream(config, replica_.device())),
         rate_(make_rate(config, plan_.global, plan_.steps)) {
     const ParameterStore& store = replica_.store();
     require_none(model_conflicts(config, run_plan_, store.all_parameters(), world.size()));
-    stage_in_.release();
+    const data::SourceSpec& evaluated = workload_->evaluation_data().spec();
+    const EvaluationPlan evaluation =
+        plan_evaluation(replica_, evaluated, evaluation_options(config, plan_.microbatch));
+    Target(config.section("train.until")).expect_from(evaluation.results);
+    criterion_ = evaluation.criterion + " of " + evaluated.name;
     require_same_storage(replica_.store().layout(), control_);
-    initialise_from_data(replica_, *train_set_, config.section("data"), control_);
+    workload_->initialise(replica_.store(), control_);
     if (resumed.empty()) load_weights();
     optimizer_ = make_optimizer(config, store.all_parameters(), store.layout(), replica_.device());
     if (!chooses_schedule(config)) join(run_plan_.all_reduce);
@@ -63,25 +71,27 @@ class Training final : public PreparedRun {
  private:
   /// Collective. Whether the microbatches of a step may differ in how many labels count.
   bool counts_labels() {
-    return plan_.shard.per_step > 1 && control_.maximum(may_mask(config_, *train_set_) ? 1 : 0) > 0;
+    return plan_.shard.per_step > 1 && control_.maximum(data_.spec().may_mask ? 1 : 0) > 0;
   }
   [[nodiscard]] StateKinds kinds() const {
     return state_kinds(config_, run_plan_.sync, replica_.store().frozen_layout());
   }
   [[nodiscard]] StateMap constants() const;
-  ReplicaOptions options_with_sum() {
-    ReplicaOptions options = replica_options(config_, device_, plan_.microbatch, true);
+  Replica make_replica() {
+    models::ModuleOptions options = module_options(config_, device_, plan_.microbatch, true);
     options.backend_options.ranks = world_.size();
     options.backend_options.sum = [this](FlatSpan data, Stream& stream) {
+      if (!batch_norm_sum_)
+        throw Error(Fault::config, "the module all-reduces without having declared it",
+                    "set WorkloadTraits::synchronised_norm");
       batch_norm_sum_->sum(data, stream);
     };
-    return options;
+    return {workload_->make_module(options), options};
   }
   void tell(const std::string& note) {
     if (!note.empty()) log_->note(note);
   }
   void load_weights();
-  void require_same_data();
   [[nodiscard]] Progress resume();
   void join(std::shared_ptr<const comm::Schedule> schedule);
   void choose_then_join(const StateReader& saved, StepOptions& options);
@@ -95,8 +105,8 @@ class Training final : public PreparedRun {
   comm::Control control_;
   SavedRun saved_;
   RunPlan run_plan_;
-  StageIn stage_in_;
-  std::unique_ptr<data::Dataset> train_set_, eval_set_;
+  std::unique_ptr<Workload> workload_;
+  const data::DataSource& data_;
   BatchPlan plan_;
   Device device_;
   std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
@@ -111,6 +121,7 @@ class Training final : public PreparedRun {
   std::unique_ptr<StepEngine> engine_;
   comm::CompressorChoice choice_;  ///< the compressor in use
   std::string schedule_choice_;    ///< of `allreduce.name: auto`
+  std::string criterion_;          ///< what selects the best checkpoint
   int saved_ranks_ = 0;            ///< that wrote the checkpoint; 0: there is none
   /// What was made of init.weights; none while that waits for the search for a checkpoint.
   std::optional<std::vector<std::string>> weight_notes_;
@@ -127,9 +138,10 @@ void Training::join(std::shared_ptr<const comm::Schedule> schedule) {
 
 /// Backward is timed before ranks are connected: only norms that sum over them need a connection for it.
 void Training::choose_then_join(const StateReader& saved, StepOptions& options) {
-  if (synchronises_norms(config_))
+  if (!workload_->traits().synchronised_norm.empty())
     batch_norm_sum_ = connect(config_, world_, device_, comm::schedules().create("recursive_doubling", {}));
-  const bool records = options.record != StepOptions::Record::never && can_record(device_);
+  const bool records =
+      options.record != StepOptions::Record::never && can_record(device_) && replica_.spec().capturable;
   const auto ranks_per_node = static_cast<int>(control_.maximum(world_.local_size()));
   const TuneRun run{config_,  world_,   control_,  *log_,   options_.run_directory, options_.resume,
                     replica_, *loader_, *compute_, records, ranks_per_node,         saved_ranks_};
@@ -171,30 +183,10 @@ void Training::make_engine(const StateReader& saved, std::int64_t step) {
 }
 
 void Training::load_weights() {
-  weight_notes_ = load_initial_weights(config_, replica_.model(), replica_.store());
+  weight_notes_ = load_initial_weights(config_, replica_.module().weight_conventions(), replica_.store());
   const std::string weights = config_.section("init").text("weights");
   if (weights.empty()) return;
-  const Options settings = config_.section("data");
-  const std::string difference = schema_mismatch(weights, *train_set_, settings);
-  if (!difference.empty()) weight_notes_->push_back(difference + "; the weights were trained on the latter");
-  weight_notes_->push_back(normalisation_mismatch(weights, *train_set_, settings));
-}
-
-/// Collective. The weights of a run would answer with its old classes, and be fed what they never learned.
-/// Other numbers that normalise inputs are told.
-void Training::require_same_data() {
-  const std::string& run = options_.run_directory;
-  const auto ask = [&](auto compare) {
-    return control_.broadcast(world_.rank() == 0 ? compare(run, *train_set_, config_.section("data"))
-                                                 : std::string());
-  };
-  const std::string difference = ask(schema_mismatch);
-  if (!difference.empty()) {
-    throw Error(
-        Fault::data, difference,
-        "restore the original dataset, or start a new run from these weights: --set init.weights=" + run);
-  }
-  tell(ask(normalisation_mismatch));
+  for (const std::string& note : workload_->check_weights(weights)) weight_notes_->push_back(note);
 }
 
 /// Where the run goes on.
@@ -205,8 +197,8 @@ Progress Training::resume() {
   if (options_.resume && !found) tell("no checkpoint to resume from: starting at step 0");
   for (const std::string& note : run_plan_.notes) tell(note);
   if (found) {
-    require_same_data();
-    tell(samples_text(*found, loader_->spec().samples));
+    for (const std::string& note : workload_->check_resume(options_.run_directory, control_)) tell(note);
+    tell(samples_text(*found, data_.spec().samples));
     for (const std::string& note : drop_other_kinds(*found, kinds())) tell(note);
     if (!replica_.store().frozen_layout().slots().empty())
       tell(migrate_frozen_rule(*found, run_plan_.sync.traits, control_));
@@ -218,7 +210,7 @@ Progress Training::resume() {
   make_engine(shared, found ? found->step : 0);
   Progress at;
   at.global_batch = plan_.global;
-  at.judged_by = evaluation_criterion(config_, loader_->spec());
+  at.judged_by = criterion_;
   if (found) engine_->load(shared);
   check_replicas_agree(replica_.store(), found ? found->step : 0, control_);
   if (!found) {
@@ -234,18 +226,18 @@ Progress Training::resume() {
 
 /// Tells the log what the run is.
 void Training::introduce(const Progress& from) {
-  RunFacts facts = facts_of(config_, world_, plan_, loader_->spec(), device_);
+  RunFacts facts = facts_of(config_, world_, plan_, data_.spec(), device_);
+  facts.model = replica_.spec().name;
   facts.parameters = replica_.store().all_parameters().canonical_count();
   facts.first_step = from.first;
   facts.more_samples = from.more_samples;
   facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());
   facts.compressor = compression_text(config_, choice_.compressor);
   log_->start(facts);
-  if (world_.rank() == 0) write_saved_schema(options_.run_directory, *train_set_, config_.section("data"));
-  tell(stage_in_.text());
   tell(rate_.note());
   tell(engine_->ema().warning(plan_.steps));
-  for (const std::string& note : data_notes(*train_set_, *eval_set_, loader_->spec())) log_->note(note);
+  for (const std::string& note : workload_->start(options_.run_directory, world_.rank())) tell(note);
+  tell(loader_->tail_note());
   if (!engine_->why_not_recorded().empty())
     log_->note("running in eager mode, without a CUDA graph: " + engine_->why_not_recorded());
 }
@@ -254,7 +246,7 @@ StateMap Training::constants() const {
   StateMap state;
   StateWriter shared(state);
   save_kinds(shared, kinds());
-  save_batching(shared, config_, plan_, loader_->spec().samples);
+  save_batching(shared, config_, plan_, data_.spec().samples);
   save_start(shared, choice_.compressor, engine_->compression());
   save_choice(shared, schedule_choice_);
   return state;
@@ -272,8 +264,7 @@ Outcome Training::run(RunLog& log, const TrainingOptions& options) {
                        .log = log,
                        .plan = plan_,
                        .loader = *loader_,
-                       .eval_set = *eval_set_,
-                       .eval_images = data::store_images(*eval_set_, config_.section("data"), false, device_),
+                       .workload = *workload_,
                        .control = control_,
                        .saving = saving_,
                        .replica = replica_,
@@ -288,12 +279,14 @@ Outcome Training::run(RunLog& log, const TrainingOptions& options) {
 }  // namespace
 
 std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world,
-                                         const std::string& resumed) {
-  return std::make_unique<Training>(config, world, device_of(config, world), resumed);
+                                         std::unique_ptr<Workload> workload, const std::string& resumed) {
+  return std::make_unique<Training>(config, world, std::move(workload), device_of(config, world), resumed);
 }
 
-Outcome train(const Config& config, comm::World& world, RunLog& log, const TrainingOptions& options) {
-  return prepare_run(config, world, options.resume ? options.run_directory : "")->run(log, options);
+Outcome train(const Config& config, comm::World& world, std::unique_ptr<Workload> workload, RunLog& log,
+              const TrainingOptions& options) {
+  return prepare_run(config, world, std::move(workload), options.resume ? options.run_directory : "")
+      ->run(log, options);
 }
 
 }  // namespace lockstep::trainer

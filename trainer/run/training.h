@@ -11,6 +11,7 @@
 #include "comm/transport.h"
 #include "core/config/options.h"
 #include "trainer/report/run_log.h"
+#include "trainer/run/workload.h"
 #include "trainer/setup/batch_plan.h"
 
 namespace lockstep::trainer {
@@ -63,15 +64,11 @@ class PreparedRun {
 /// and `world`, which must outlive the run. `resumed`: the run directory to resume, if any; the file of
 /// `init.weights` is read only where that has no checkpoint.
 [[nodiscard]] std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world,
+                                                       std::unique_ptr<Workload> workload,
                                                        const std::string& resumed = "");
 
 /// Collective. prepare_run() and run() at once, in a directory that exists.
-[[nodiscard]] Outcome train(const Config& config, comm::World& world, RunLog& log,
-                            const TrainingOptions& options);
-
-/// What --dry-run prints: the plan of one rank without running it: nodes with FLOPs, parameters and bytes;
-/// memory; buckets; cost of the exchange.
-[[nodiscard]] std::string describe_plan(const Config& config, int ranks, bool one_node,
-                                        const std::optional<ResumePoint>& resumed = {});
+[[nodiscard]] Outcome train(const Config& config, comm::World& world, std::unique_ptr<Workload> workload,
+                            RunLog& log, const TrainingOptions& options);
 
 }  // namespace lockstep::trainer

@@ -278,13 +278,15 @@ void TrainingLoop::evaluate_now() {
   saver_.save(SaveReason::guard);
   saver_.finish_writing();
   EvaluationOptions options = evaluation_options(run_.config, run_.plan.microbatch);
-  options.images = run_.eval_images;
+  options.examples = [this](std::int64_t microbatches) {
+    return run_.workload.observe_examples(microbatches);
+  };
   options.give_up = [this] { return !stop_reason().empty(); };
   const MovingAverage& ema = run_.engine.ema();
   options.state = ema.state();
   const FlatSpan values = ema.values().count > 0 ? ema.values() : run_.replica.store().values();
-  const Evaluation found = evaluate(run_.replica, values, run_.eval_set, run_.config.section("data"), options,
-                                    run_.control, run_.compute);
+  const Evaluation found =
+      evaluate(run_.replica, values, run_.workload.evaluation_data(), options, run_.control, run_.compute);
   run_.replica.refresh_working(run_.replica.store().values(), run_.compute);
   if (found.values.empty()) return check_stop_request();  // a resumed run evaluates
   evaluation_ = found;

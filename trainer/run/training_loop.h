@@ -8,7 +8,7 @@
 
 #include "comm/collectives.h"
 #include "core/config/options.h"
-#include "data/loader/loader.h"
+#include "data/source.h"
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/report/exchange_cost.h"
 #include "trainer/report/noise_scale.h"
@@ -39,8 +39,7 @@ class TrainingLoop {
     RunLog& log;
     const BatchPlan& plan;
     data::Loader& loader;
-    const data::Dataset& eval_set;
-    std::shared_ptr<const StoredImages> eval_images;  ///< eval_set's images, if device-resident
+    const Workload& workload;
     comm::Control& control;
     comm::Control& saving;  ///< for threads that write checkpoints
     Replica& replica;

@@ -8,7 +8,7 @@
 #include <string>
 
 #include "core/config/options.h"
-#include "data/loader/loader.h"
+#include "data/source.h"
 
 namespace lockstep::trainer {
 

@@ -1,7 +1,5 @@
 #include "trainer/setup/config_change.h"
 
-#include "trainer/setup/schema.h"
-
 namespace lockstep::trainer {
 
 std::string quoted(const std::string& text) {
@@ -13,7 +11,7 @@ std::string quoted(const std::string& text) {
 Config with_texts(const Config& config, const std::string& key, const std::vector<std::string>& texts) {
   std::string list;
   for (const std::string& text : texts) list += (list.empty() ? "" : ", ") + quoted(text);
-  return Config::parse(config.resolved(), "the config", {key + "=[" + list + "]"}, config_schema());
+  return Config::parse(config.resolved(), "the config", {key + "=[" + list + "]"}, config.schema());
 }
 
 }  // namespace lockstep::trainer

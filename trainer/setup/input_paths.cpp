@@ -10,8 +10,7 @@
 #include "core/config/config_text.h"
 #include "core/config/yaml_text.h"
 #include "core/system/path_text.h"
-#include "data/hdf5/hdf5_file.h"
-#include "trainer/setup/schema.h"
+#include "data/io/globs.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -20,13 +19,12 @@ namespace fs = std::filesystem;
 
 constexpr const char* kWorkingDirectoryLabel = "working directory";
 
-std::map<std::string, SettingType> declared_inputs() {
+std::map<std::string, SettingType> declared_inputs(const Schema& schema) {
   std::map<std::string, SettingType> types;
   const auto add = [&](const std::string& scope, std::span<const Setting> settings) {
     for (const Setting& setting : settings)
       if (setting.choices == kPath) types[scope + "." + std::string(setting.key)] = setting.type;
   };
-  const Schema schema = config_schema();
   for (const SectionSchema& section : schema.sections) add(section.path, section.settings);
   for (const KindSchema& kind : schema.kinds)
     for (const RowSchema& row : kind.rows) add(kind.kind + "." + std::string(row.name), row.settings);
@@ -65,11 +63,11 @@ std::string input_below(const std::string& directory, const std::string& path) {
 }  // namespace
 
 std::vector<InputSetting> input_settings(const Config& config) {
-  static const std::map<std::string, SettingType> kDeclared = declared_inputs();
+  const std::map<std::string, SettingType> declared = declared_inputs(config.schema());
   std::vector<InputSetting> settings;
   for (const YamlLeaf& leaf : yaml_leaves(config.resolved(), "the config")) {
-    const auto found = kDeclared.find(leaf.path);
-    if (found == kDeclared.end()) continue;
+    const auto found = declared.find(leaf.path);
+    if (found == declared.end()) continue;
     InputSetting setting{leaf.path, {}, found->second == SettingType::texts, leaf.path.ends_with(".weights")};
     for (const YamlScalar& item : leaf.value.items)
       if (!item.text.empty()) setting.paths.push_back(item.text);

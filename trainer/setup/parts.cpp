@@ -4,8 +4,7 @@
 #include <vector>
 
 #include "comm/device_transport.h"
-#include "data/loader/store_images.h"
-#include "models/zoo/model.h"
+#include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/schema.h"
@@ -14,12 +13,6 @@
 namespace lockstep::trainer {
 
 namespace {
-
-constexpr std::string_view kSynchronisedNorm = "synchronised_norm";
-
-std::uint64_t seed_of(const Config& config) {
-  return static_cast<std::uint64_t>(config.section("run").integer("seed"));
-}
 
 /// Library threads of a rank's compute stream; a GPU's needs none.
 int threads_of(const Config& config, Device device) {
@@ -72,83 +65,53 @@ std::int64_t samples_alone(const Options& batch) {
   return batch.integer("global");
 }
 
-ReplicaOptions model_options(const Config& config, std::int64_t microbatch, bool training) {
-  ReplicaOptions options;
-  options.model = config.part_name("model");
-  options.model_settings = config.part("model");
-  options.loss = config.part_name("loss");
-  options.loss_settings = loss_settings(config);
-  options.microbatch = microbatch;
-  options.seed = seed_of(config);
-  options.training = training;
-  options.recompute = config.section("model").text("recompute") == "blocks";
-  if (training) options.rates = config.section("optimizer").texts("rates");
+models::ModuleOptions common_module_options(const Config& config, std::int64_t microbatch, bool training) {
+  models::ModuleOptions options{.microbatch = microbatch, .seed = seed_of(config), .training = training};
+  if (training)
+    options.frozen = [rules = config.section("optimizer").texts("rates")](const std::string& name) {
+      return freezes(rules, name);
+    };
   return options;
 }
 
 }  // namespace
 
-bool synchronises_norms(const Config& config) {
-  const auto& declared = models::models().row(config.part_name("model")).settings;
-  return std::ranges::any_of(declared, [](const Setting& each) { return each.key == kSynchronisedNorm; }) &&
-         config.part("model").boolean(kSynchronisedNorm);
+std::uint64_t seed_of(const Config& config) {
+  return static_cast<std::uint64_t>(config.section("run").integer("seed"));
 }
 
-BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks) {
-  return plan_of(config, dataset, rank, ranks,
-                 batch_size(config.section("batch"), config.section("train"), ranks));
-}
-
-BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks,
+BatchPlan plan_of(const Config& config, const data::DataSource& source, int rank, int ranks,
                   const BatchSize& size) {
-  const Options settings = config.section("data");
-  const std::int64_t samples = data::describe_samples(dataset, settings, true).samples;
-  const data::Tail tail = data::tail_of(settings);
-  EpochSteps of_files;
-  if (settings.text("sharding") == "files") {
-    of_files = [&](const data::Shard& shard, std::int64_t microbatch) {
-      return data::steps_of_files(dataset, samples, microbatch, shard, tail);
-    };
-  }
-  return plan_batches(size, config.section("train"), samples, rank, ranks, tail, of_files);
+  return plan_batches(size, config.section("train"), source.spec().samples, rank, ranks, source.spec().tail,
+                      [&](const data::Shard& shard, std::int64_t microbatch) {
+                        return source.steps_per_epoch(shard, microbatch);
+                      });
 }
 
-bool may_mask(const Config& config, const data::Dataset& dataset) {
-  const Options settings = config.section("data");
-  const data::LoaderSpec samples = data::describe_samples(dataset, settings, true);
-  if (samples.target_dtype == Dtype::f32) return settings.text("missing") == "mask";
-  if (const std::int64_t ignored = ignore_index(config); ignored >= 0 && ignored < samples.classes)
-    return true;
-  const bool token_stream = samples.input_dtype == Dtype::i32 && dataset.sample().size() == 1;
-  return !token_stream && dataset.fact(data::kAllLabelsCount).empty();
-}
-
-std::unique_ptr<data::Loader> open_training_loader(const Config& config, const data::Dataset& dataset,
+std::unique_ptr<data::Loader> open_training_loader(const Config& config, const data::DataSource& source,
                                                    const BatchPlan& plan, Device device,
                                                    std::int64_t lookahead) {
-  return data::make_loader(
-      dataset, config.section("data"),
+  return source.make_loader(
       {.seed = seed_of(config),
        .microbatch = plan.microbatch,
        .shard = plan.shard,
-       .tail = data::tail_of(config.section("data")),
+       .tail = source.spec().tail,
        .train = true,
        .prefetch = data::LoaderOptions{}.prefetch + static_cast<int>(lookahead),
-       .images = data::store_images(dataset, config.section("data"), true, device),
        .allocate = [device](std::size_t bytes) { return allocate_staging(device, bytes); }});
 }
 
-Replica plan_model(const Config& config, const data::LoaderSpec& samples, std::int64_t microbatch,
-                   int ranks) {
-  ReplicaOptions options = model_options(config, microbatch, true);
+models::ModuleOptions planning_options(const Config& config, std::int64_t microbatch, int ranks) {
+  models::ModuleOptions options = common_module_options(config, microbatch, true);
   options.backend = "reference";
   options.backend_options.ranks = ranks;
   options.plan_only = true;
-  return {samples, options};
+  return options;
 }
 
-ReplicaOptions replica_options(const Config& config, Device device, std::int64_t microbatch, bool training) {
-  ReplicaOptions options = model_options(config, microbatch, training);
+models::ModuleOptions module_options(const Config& config, Device device, std::int64_t microbatch,
+                                     bool training) {
+  models::ModuleOptions options = common_module_options(config, microbatch, training);
   options.backend = backend_on(device, config);
   options.backend_options.device = device;
   options.backend_options.compute = compute_dtype(config, device);
@@ -186,7 +149,6 @@ StepOptions step_options(const Config& config, const BatchPlan& plan, Device dev
   options.sync = sync_options(config, plan.shard.ranks, resumed);
   options.rule.scaling.unscale_early =
       options.rule.scaling.dynamic && options.sync.traits.bulk() && options.exchange.compression.any();
-  options.mask.ignore_index = ignore_index(config);
   return options;
 }
 
@@ -199,7 +161,6 @@ EvaluationOptions evaluation_options(const Config& config, std::int64_t microbat
   options.microbatches = config.section("eval").integer("microbatches");
   options.counted = samples_alone(config.section("batch"));
   options.views = config.section("eval").integer("views");
-  options.ignore_index = ignore_index(config);
   return options;
 }
 

@@ -36,9 +36,10 @@ void collect(std::vector<Error>& conflicts, const std::function<void()>& check) 
 
 class RunPlanner {
  public:
-  RunPlanner(const Config& config, const RunSite& site)
+  RunPlanner(const Config& config, const RunSite& site, const WorkloadTraits& workload)
       : config_(config),
         site_(site),
+        workload_(workload),
         train_(config.section("train")),
         exchange_(exchange_options(config)),
         ranks_(site.ranks.value_or(kSeveralRanks)),
@@ -70,9 +71,7 @@ class RunPlanner {
 
   [[nodiscard]] bool compressed() const { return exchange_.compression.any(); }
   [[nodiscard]] bool half_gradients() const { return train_.text("gradients") == "bf16"; }
-  [[nodiscard]] std::string norm_key() const {
-    return "model." + config_.part_name("model") + ".synchronised_norm";
-  }
+  [[nodiscard]] const std::string& norm_key() const { return workload_.synchronised_norm; }
   /// Of a step over all ranks; 0: unknown.
   [[nodiscard]] std::int64_t microbatches() const {
     return plan_.batch.global == 0 ? 0 : plan_.batch.global / plan_.batch.microbatch;
@@ -92,6 +91,7 @@ class RunPlanner {
 
   const Config& config_;
   const RunSite& site_;
+  const WorkloadTraits& workload_;
   Options train_;
   comm::ExchangeOptions exchange_;
   int ranks_;
@@ -102,7 +102,7 @@ class RunPlanner {
 void RunPlanner::plan_batch() {
   if (!site_.ranks) return;
   const Options batch = config_.section("batch");
-  const bool synchronised = synchronises_norms(config_);
+  const bool synchronised = !norm_key().empty();
   const auto kept =
       site_.resumed
           ? kept_batch_size(batch, train_, ranks_, *site_.resumed,
@@ -151,9 +151,8 @@ void RunPlanner::note_resumed_batch(const BatchSize& before) {
 
 /// Components check their own settings when they are made.
 void RunPlanner::check_components() {
-  attempt([&] { static_cast<void>(replica_options(config_, device_, 1, true)); });
-  attempt(
-      [&] { static_cast<void>(models::models().create(config_.part_name("model"), config_.part("model"))); });
+  attempt([&] { static_cast<void>(module_options(config_, device_, 1, true)); });
+  if (workload_.check) attempt(workload_.check);
   attempt([&] { check_factor_rules(config_.section("optimizer")); });
   if (const Options run = config_.section("run"); !run.text("time_limit").empty())
     attempt([&] { static_cast<void>(duration_s(run.text("time_limit"), run.where("time_limit"))); });
@@ -208,8 +207,8 @@ void RunPlanner::check_reproducible() {
     plan_.notes.push_back("train.reproducible: with " + setting +
                           " results are reproducible only on the same number of ranks");
   };
-  if (synchronises_norms(config_)) warn(norm_key());
-  if (config_.section("data").text("sharding") == "files") warn("data.sharding=files");
+  if (!norm_key().empty()) warn(norm_key());
+  if (!workload_.rank_dependent_order.empty()) warn(workload_.rank_dependent_order);
 }
 
 void RunPlanner::check_compression() {
@@ -243,7 +242,7 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
   exclude(decoupled && config_.section("optimizer").boolean("shard"),
           "does not synchronise ranks in every step, which a sharded optimizer (optimizer.shard) needs",
           "set optimizer.shard to false");
-  exclude(decoupled && synchronises_norms(config_),
+  exclude(decoupled && !norm_key().empty(),
           "does not synchronise ranks in every step, which synchronised batch norm needs",
           "set " + norm_key() + " to false");
   exclude(rule.cpu_only && site_.device == DeviceKind::cuda,
@@ -310,7 +309,9 @@ void RunPlanner::check_measurements() {
 
 }  // namespace
 
-RunPlan plan_run(const Config& config, const RunSite& site) { return RunPlanner(config, site).plan(); }
+RunPlan plan_run(const Config& config, const RunSite& site, const WorkloadTraits& workload) {
+  return RunPlanner(config, site, workload).plan();
+}
 
 std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, const SlotLayout& parameters,
                                    int ranks) {
@@ -334,15 +335,6 @@ std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, co
   return conflicts;
 }
 
-std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, int ranks) {
-  const auto dataset = open_dataset(config);
-  static_cast<void>(open_evaluation_set(config, *dataset));
-  const BatchPlan batches = plan_of(config, *dataset, 0, ranks, plan.batch);
-  const Replica model = plan_model(config, data::describe_samples(*dataset, config.section("data"), true),
-                                   batches.microbatch, ranks);
-  return model_conflicts(config, plan, model.executor().parameter_layout(), ranks);
-}
-
 void require_none(const std::vector<Error>& conflicts) {
   if (conflicts.empty()) return;
   if (conflicts.size() == 1) throw Error(conflicts.front());
@@ -354,8 +346,8 @@ void require_none(const std::vector<Error>& conflicts) {
   throw Error(Fault::config, what, hints);
 }
 
-RunPlan require_plan(const Config& config, const RunSite& site) {
-  RunPlan plan = plan_run(config, site);
+RunPlan require_plan(const Config& config, const RunSite& site, const WorkloadTraits& workload) {
+  RunPlan plan = plan_run(config, site, workload);
   require_none(plan.conflicts);
   return plan;
 }

@@ -3,6 +3,7 @@
 // once.
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -23,6 +24,16 @@ struct RunSite {
   std::optional<ResumePoint> resumed = {};  ///< of the checkpoint that it resumes from
 };
 
+/// What validation must know about the model and the data before either exists.
+struct WorkloadTraits {
+  /// The setting that makes the module all-reduce through BackendOptions::sum, or empty if it does not.
+  std::string synchronised_norm = {};
+  /// The setting that makes the sample order depend on the number of ranks, or empty.
+  std::string rank_dependent_order = {};
+  /// Throws Fault::config for invalid settings of the workload. May be empty.
+  std::function<void()> check = {};
+};
+
 struct RunPlan {
   BatchSize batch;  ///< zero if the number of ranks is unknown
   SyncOptions sync;
@@ -32,20 +43,16 @@ struct RunPlan {
 };
 
 /// Pure: reads no file, uses no device and does not communicate.
-[[nodiscard]] RunPlan plan_run(const Config& config, const RunSite& site);
+[[nodiscard]] RunPlan plan_run(const Config& config, const RunSite& site, const WorkloadTraits& workload);
 
 /// Pure. The conflicts of a usable plan with the model's parameters, which are known once the data is open.
 [[nodiscard]] std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan,
                                                  const SlotLayout& parameters, int ranks);
 
-/// For commands that build no model: opens the data, plans the model without memory, and returns the same.
-/// Throws what training would throw for the data or the model.
-[[nodiscard]] std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, int ranks);
-
 /// Throws the only conflict, or one Fault::config that lists several.
 void require_none(const std::vector<Error>& conflicts);
 
 /// plan_run(), then require_none().
-RunPlan require_plan(const Config& config, const RunSite& site);
+RunPlan require_plan(const Config& config, const RunSite& site, const WorkloadTraits& workload);
 
 }  // namespace lockstep::trainer

@@ -10,8 +10,6 @@
 #include "comm/device_transport.h"
 #include "comm/exchange_settings.h"
 #include "core/system/path_text.h"
-#include "data/loader/loader.h"
-#include "models/zoo/model.h"
 #include "trainer/metric/metric.h"
 #include "trainer/metric/target.h"
 #include "trainer/optim/optimizer.h"
@@ -89,13 +87,6 @@ constexpr Setting kTrain[] = {
     {"max_skips", SettingType::integer, "10",
      "maximum number of steps skipped for NaN or Inf gradients before the run fails as diverged", "[0,inf)"},
 };
-constexpr Setting kModel[] = {
-    {"recompute", SettingType::text, "none",
-     "activation checkpointing (gradient checkpointing); blocks: keep only the activations between blocks of "
-     "layers, chosen to minimise memory, and recompute the rest in the backward pass; bitwise identical "
-     "results for up to a third more compute",
-     "none|blocks"},
-};
 constexpr Setting kOptimizer[] = {
     {"shard", SettingType::boolean, "false",
      "shard the optimizer state across ranks (ZeRO stage 1): less memory and bitwise identical results, but "
@@ -111,11 +102,6 @@ constexpr Setting kOptimizer[] = {
 constexpr Setting kEval[] = {
     {"every_steps", SettingType::integer, "0",
      "evaluation (validation) interval in steps; 0: evaluate only at the end", "[0,inf)"},
-    {"files", SettingType::texts, "[]",
-     "HDF5 files or glob patterns of the evaluation dataset; empty: data.files", kPath},
-    {"split", SettingType::text, "test",
-     "dataset split to evaluate on; if this is not set and there is no test split: validation, or the only "
-     "other split"},
     {"microbatches", SettingType::integer, "0",
      "maximum number of microbatches to evaluate, each of the size that a single-rank run would use; 0: the "
      "whole split",
@@ -154,11 +140,6 @@ constexpr Setting kInit[] = {
     {"prefix", SettingType::text, "",
      "prefix to strip from the parameter names in the weight file, such as \"ema.\"; empty: detected from "
      "the model's parameter names"},
-    {"normalisation", SettingType::text, "auto",
-     "source of the input mean and standard deviation if neither data.mean nor data.deviation is set: the "
-     "pretrained weights or the dataset; auto: the weights, if inputs are 8-bit images and the weights come "
-     "from timm or transformers or were fine-tuned from those",
-     "auto|weights|data"},
 };
 constexpr Setting kSync[] = {
     {"period", SettingType::integer, "0",
@@ -208,17 +189,6 @@ constexpr Setting kCudaSettings[] = {
      "autotuning (like cudnn.benchmark): time the GPU libraries' algorithms at startup and use the fastest; "
      "disabled in reproducible mode"},
 };
-constexpr Setting kData[] = {
-    {"files", SettingType::texts, "[]", "HDF5 files or glob patterns of the dataset", kPath},
-    {"generate", SettingType::text, "none",
-     "synthetic dataset to generate (as by `lockstep data generate`) if data.files does not exist",
-     "none|weather|noise_images|noise_tokens"},
-    {"split", SettingType::text, "train", "dataset split to train on"},
-    {"stage_in", SettingType::text, "",
-     "node-local scratch directory, such as $TMPDIR, to which data.files is copied before training; the "
-     "source is read once for all nodes; empty: read the files in place",
-     kPath},
-};
 /// For `lockstep slurm`; no part of what a run computes.
 constexpr Setting kSlurm[] = {
     {"nodes", SettingType::integer, "1", "number of nodes (sbatch --nodes)", "[1,inf)"},
@@ -256,16 +226,6 @@ std::span<const Setting> run_settings() {
   return kAll;
 }
 
-/// The trainer's own keys of section "data" and the loader's.
-std::span<const Setting> data_settings() {
-  static const std::vector<Setting> kAll = [] {
-    std::vector<Setting> all(std::begin(kData), std::end(kData));
-    all.insert(all.end(), data::loader_settings().begin(), data::loader_settings().end());
-    return all;
-  }();
-  return kAll;
-}
-
 KindSchema device_kind() {
   return {"device",
           "auto",
@@ -288,15 +248,13 @@ KindSchema allreduce_kind() {
 
 }  // namespace
 
-Schema config_schema() {
+Schema trainer_schema() {
   Schema schema;
   schema.sections = {{"run", run_settings()},
                      {"batch", kBatch},
                      {"train", kTrain},
                      {"train.until", target_settings()},
-                     {"model", kModel},
                      {"optimizer", kOptimizer},
-                     {"data", data_settings()},
                      {"eval", kEval},
                      {"checkpoint", kCheckpoint},
                      {"init", kInit},
@@ -306,8 +264,7 @@ Schema config_schema() {
                      {"slurm", kSlurm},
                      {"sync", kSync},
                      {"debug", kDebug}};
-  schema.kinds = {models::models().schema(""),       models::losses().schema("softmax_cross_entropy"),
-                  optimizers().schema("sgd"),        rate_shapes().schema("constant"),
+  schema.kinds = {optimizers().schema("sgd"),        rate_shapes().schema("constant"),
                   metrics().schema("auto"),          allreduce_kind(),
                   comm::transports().schema("auto"), comm::compressors().schema("none"),
                   synchronisers().schema("bulk"),    device_kind()};

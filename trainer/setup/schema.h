@@ -1,4 +1,4 @@
-// Everything a config may say: the fixed sections declared here and the tables of parts from every room.
+// The settings that apply to any model and data: fixed sections, and the registries of components.
 #pragma once
 
 #include "core/config/options.h"
@@ -9,6 +9,6 @@ namespace lockstep::trainer {
 /// for.
 inline constexpr std::string_view kDefaultSchedule = "by_place";
 
-[[nodiscard]] Schema config_schema();
+[[nodiscard]] Schema trainer_schema();
 
 }  // namespace lockstep::trainer

@@ -13,7 +13,6 @@
 #include "core/system/input_file.h"
 #include "core/tensor/state.h"
 #include "trainer/setup/parts.h"
-#include "trainer/step/feed.h"
 
 namespace lockstep::trainer {
 
@@ -34,12 +33,12 @@ double backward_seconds(const TuneRun& run) {
   const auto stopwatch = make_stopwatch(run.replica.device());
   double seconds = 0;
   for (int turn = 0; turn < 2; ++turn) {
-    const data::Microbatch& batch = run.loader.next();
+    const Microbatch& batch = run.loader.next();
     pass.first_sample = batch.first_position;
-    feed(run.replica.executor(), batch, run.compute);
-    run.replica.executor().forward(pass, run.compute);
+    run.replica.module().feed(batch, run.compute);
+    run.replica.module().forward(pass, run.compute);
     const auto backward = [&] {
-      run.replica.executor().backward(
+      run.replica.module().backward(
           pass, [](int) {}, run.compute);
     };
     const auto recorded = run.records && turn > 0 ? record_work(run.compute, backward) : nullptr;

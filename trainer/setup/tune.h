@@ -9,7 +9,7 @@
 #include "comm/collectives.h"
 #include "comm/transport.h"
 #include "core/config/options.h"
-#include "data/loader/loader.h"
+#include "data/source.h"
 #include "trainer/report/run_log.h"
 #include "trainer/step/replica.h"
 

@@ -1,10 +1,11 @@
 // The loss of a step is the mean over all unmasked labels, however the batch is split. Loss kernels compute
 // the mean of one microbatch, and the optimizer takes the mean over G microbatches. A microbatch with c of
-// the step's C labels therefore gets the weight c * G / C, which is exactly 1 if no label is masked.
+// the step's C labels therefore gets the weight c * G / C, which is exactly 1 if no label is masked. Each
+// head has its own counts.
 //
-// The host counts labels in the prefetched microbatches and all-reduces one integer before the step is
-// enqueued. Gradients therefore have their final scale from the start: compression, delayed updates and CUDA
-// graphs need not know of masks.
+// The host counts labels in the prefetched microbatches and all-reduces one integer per head before the step
+// is enqueued. Gradients therefore have their final scale from the start: compression, delayed updates and
+// CUDA graphs need not know of masks.
 #pragma once
 
 #include <cstdint>
@@ -12,15 +13,15 @@
 #include <memory>
 #include <vector>
 
-#include "data/loader/loader.h"
+#include "data/source.h"
 #include "trainer/step/synchroniser.h"
 
 namespace lockstep::trainer {
 
 class LabelCounts {
  public:
-  /// Collective. `options` and `rule` must outlive it.
-  LabelCounts(const StepOptions& options, const Synchroniser& rule);
+  /// Collective. The arguments must outlive it.
+  LabelCounts(const models::Module& module, const StepOptions& options, const Synchroniser& rule);
 
   /// How many microbatches the loader must prefetch for a rank that runs `microbatches` per step.
   [[nodiscard]] static std::int64_t lookahead(std::int64_t microbatches, const SyncTraits& traits) {
@@ -28,15 +29,15 @@ class LabelCounts {
   }
 
   /// Collective; blocks for data and for the other ranks' counts. The weights of this rank's microbatches in
-  /// `step`, whose first microbatch is the loader's next.
+  /// `step`, whose first microbatch is the loader's next, as [microbatch, head].
   [[nodiscard]] std::vector<LossWeight> weights(std::int64_t step, data::Loader& loader);
 
  private:
   struct Count {
     std::int64_t step = 0;
-    std::vector<std::int64_t> own;  ///< per microbatch
-    std::int64_t replica = 0;       ///< over the ranks that compute one gradient together
-    std::int64_t global = 0;        ///< over all ranks, where replicas report their losses together
+    std::vector<std::int64_t> own;      ///< [microbatch, head]
+    std::vector<std::int64_t> replica;  ///< over the ranks that compute one gradient together
+    std::vector<std::int64_t> global;   ///< over all ranks, where replicas report their losses together
     Event reduced;
   };
 
@@ -44,6 +45,7 @@ class LabelCounts {
   void start(std::int64_t step, data::Loader& loader);
   [[nodiscard]] bool reports_globally(std::int64_t step) const;
 
+  const models::Module& module_;
   const StepOptions& options_;
   const Synchroniser& rule_;
   std::unique_ptr<comm::Collectives> group_;  ///< of a replica with several ranks, under a local rule

@@ -1,16 +1,22 @@
 #include "trainer/step/microbatches.h"
 
+#include <algorithm>
 #include <chrono>
 
 #include "core/device/recording.h"
-#include "trainer/step/feed.h"
+#include "core/error.h"
 
 namespace lockstep::trainer {
 
 Microbatches::Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm,
                            const StepOptions& options)
     : site_(site), agreement_(agreement), own_norm_(own_norm), options_(options) {
-  if (options.mask.host != nullptr) weight_ = allocate(site.replica.device(), sizeof(LossWeight));
+  const std::vector<models::Head>& heads = site.replica.spec().heads;
+  if (options.mask.host != nullptr ||
+      std::ranges::any_of(heads, [](const models::Head& head) { return head.weight != 1; })) {
+    weights_ = allocate(site.replica.device(), heads.size() * sizeof(LossWeight));
+    for (std::size_t head = 0; head < heads.size(); ++head) head_scales_.push_back(&weights()[head].gradient);
+  }
   if (options.reproducible) {
     const int microbatches = static_cast<int>(options.microbatches);
     gradient_tree_ = std::make_unique<comm::TreeAccumulator>(site.replica.store().gradients(), microbatches);
@@ -26,12 +32,12 @@ void Microbatches::feed(data::Loader& loader) {
     feeds_.pop_front();
   }
   const auto asked = std::chrono::steady_clock::now();
-  const data::Microbatch& batch = loader.next();
+  const Microbatch& batch = loader.next();
   if (site_.trace != nullptr)
     site_.trace->add("host", "wait for data", asked, std::chrono::steady_clock::now());
   {
     const Trace::Span span(site_.trace, "compute", "feed", site_.compute);
-    trainer::feed(site_.replica.executor(), batch, site_.compute);
+    site_.replica.module().feed(batch, site_.compute);
     feeds_.push_back(site_.compute.record());
   }
   first_position_ = batch.first_position;
@@ -41,8 +47,23 @@ void Microbatches::feed(data::Loader& loader) {
   }
 }
 
-void Microbatches::weigh(const LossWeight& weight) {
-  site_.kernels.set_weight(this->weight(), weight, agreement_.scalars(), site_.compute);
+void Microbatches::weigh(std::span<const LossWeight> of_labels) {
+  for (std::size_t head = 0; head < head_scales_.size(); ++head) {
+    const LossWeight share = of_labels.empty() ? LossWeight{} : of_labels[head];
+    const float weight = site_.replica.spec().heads[head].weight;
+    site_.kernels.set_weight(weights() + head, {weight * share.gradient, weight * share.reported},
+                             agreement_.scalars(), site_.compute);
+  }
+}
+
+void Microbatches::add_losses(float* sum) {
+  const bool weighted = !head_scales_.empty();
+  const std::vector<models::Head>& heads = site_.replica.spec().heads;
+  for (std::size_t head = 0; head < heads.size(); ++head) {
+    if (heads[head].weight == 0) continue;
+    site_.replica.module().add_loss(head, weighted ? &weights()[head].loss : sum, site_.compute);
+    if (weighted) site_.kernels.add_weighted(sum, weights() + head, site_.compute);
+  }
 }
 
 std::int64_t Microbatches::recording_key(std::int64_t j) const {
@@ -59,25 +80,32 @@ models::Pass Microbatches::pass_of(std::int64_t j, FlatSpan statistics) {
   pass.first_sample = first_position_;
   if (position_.span.count > 0) pass.first_sample_at = static_cast<const std::int64_t*>(position_.span.data);
   if (options_.rule.scaling.dynamic) pass.loss_scale = &agreement_.scalars()->loss_scale;
-  if (weight() != nullptr) pass.loss_scale = &weight()->gradient;
+  pass.head_scales = head_scales_;
   return pass;
 }
 
 void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser& synchroniser) {
-  models::Executor& executor = site_.replica.executor();
+  models::Module& model = site_.replica.module();
   const int index = static_cast<int>(j);
   const FlatSpan statistics = statistics_tree_ ? statistics_tree_->target(index) : agreement_.statistics();
   const models::Pass pass = pass_of(j, statistics);
   if (is_last(j)) synchroniser.begin({.step = opening.step, .rate = opening.rate, .scale = opening.mean});
   if (!pass.accumulate) agreement_.begin_losses(statistics, j == 0);
-  executor.forward(pass, site_.compute);
-  float* const loss = StepReduction::loss_in(statistics);
-  executor.add_loss(weight() == nullptr ? loss : &weight()->loss, site_.compute);
-  if (weight() != nullptr) site_.kernels.add_weighted(loss, weight(), site_.compute);
+  model.forward(pass, site_.compute);
+  add_losses(StepReduction::loss_in(statistics));
   if (statistics_tree_) statistics_tree_->complete(index, statistics.count, site_.compute);
   if (is_last(j)) synchroniser.losses_ready();
-  executor.backward(
-      pass, [&](int complete) { gradients_ready(j, complete, synchroniser); }, site_.compute);
+  const auto all = static_cast<int>(site_.replica.store().layout().slots().size());
+  int reported = 0;
+  const models::ReadyHook ready = [&](int complete) {
+    if (complete > all)
+      throw Error(Fault::internal, "backward reported more gradients than there are trainable parameters");
+    if (complete <= reported) return;
+    reported = complete;
+    gradients_ready(j, complete, synchroniser);
+  };
+  model.backward(pass, ready, site_.compute);
+  ready(all);
   if (is_last(j)) synchroniser.update();
 }
 

@@ -5,10 +5,12 @@
 #include <cstdint>
 #include <deque>
 #include <memory>
+#include <span>
+#include <vector>
 
 #include "comm/tree_accumulator.h"
 #include "core/device/memory.h"
-#include "data/loader/loader.h"
+#include "data/source.h"
 #include "trainer/step/local_norm.h"
 #include "trainer/step/step_reduction.h"
 #include "trainer/step/synchroniser.h"
@@ -23,8 +25,9 @@ class Microbatches {
 
   /// Enqueues feeding the loader's next microbatch. Blocks for data and for buffers in use.
   void feed(data::Loader& loader);
-  /// Enqueues storing that microbatch's loss weight. Call before each run() if labels are masked.
-  void weigh(const LossWeight& weight);
+  /// Enqueues storing that microbatch's loss weights; call before each run(). `of_labels` has one entry per
+  /// head, or none if no labels are masked.
+  void weigh(std::span<const LossWeight> of_labels);
   /// Enqueues forward and backward of microbatch j and, after the last one, the synchroniser's update.
   void run(std::int64_t j, const StepOpening& opening, Synchroniser& synchroniser);
   /// Microbatches with equal keys enqueue the same work.
@@ -35,14 +38,16 @@ class Microbatches {
   [[nodiscard]] models::Pass pass_of(std::int64_t j, FlatSpan statistics);
   /// Called during backward when the gradients of parameter tensors [0, complete) are final.
   void gradients_ready(std::int64_t j, int complete, Synchroniser& synchroniser);
-  [[nodiscard]] LossWeight* weight() const noexcept { return static_cast<LossWeight*>(weight_.data()); }
+  [[nodiscard]] LossWeight* weights() const noexcept { return static_cast<LossWeight*>(weights_.data()); }
+  void add_losses(float* sum);
 
   const StepContext& site_;
   StepReduction& agreement_;
   LocalNorm* own_norm_;
   StepOptions options_;
-  Memory weight_;              ///< one LossWeight, if labels are masked
-  std::int64_t unscaled_ = 0;  ///< gradients of this step that were divided by the loss scale
+  Memory weights_;                         ///< one LossWeight per head; empty if all are always 1
+  std::vector<const float*> head_scales_;  ///< their gradient factors
+  std::int64_t unscaled_ = 0;              ///< gradients of this step that were divided by the loss scale
   /// In reproducible mode.
   std::unique_ptr<comm::TreeAccumulator> gradient_tree_, statistics_tree_;
   FlatArray position_;  ///< for CUDA graphs: one i64, the microbatch's first sample

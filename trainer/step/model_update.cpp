@@ -1,5 +1,6 @@
 #include "trainer/step/model_update.h"
 
+#include <algorithm>
 #include <variant>
 
 namespace lockstep::trainer {
@@ -12,15 +13,9 @@ constexpr auto kIdleSteps = "idle_steps";
 FlatArray momentum_of_state(const Replica& replica) {
   const SlotLayout& layout = replica.store().state_layout();
   std::vector<float> shares(static_cast<std::size_t>(layout.stored_count()), 0.0f);
-  for (const models::Node& node : replica.graph().nodes()) {
-    const auto* norm = std::get_if<models::BatchNorm>(&node.spec);
-    if (norm == nullptr) continue;
-    for (int state : node.states) {
-      const Slot* slot = layout.find(replica.graph().states()[static_cast<std::size_t>(state)].name);
-      for (std::int64_t i = 0; i < slot->stored_count; ++i) {
-        shares[static_cast<std::size_t>(slot->offset + i)] = norm->momentum;
-      }
-    }
+  for (std::size_t i = 0; i < layout.slots().size(); ++i) {
+    const Slot& slot = layout.slots()[i];
+    std::fill_n(shares.begin() + slot.offset, slot.stored_count, replica.spec().buffer_momenta[i]);
   }
   FlatArray array = make_array(replica.device(), Dtype::f32, static_cast<std::int64_t>(shares.size()));
   copy_from_host(shares.data(), array.span);

@@ -29,7 +29,6 @@ struct SyncOptions {
 /// For data with masked (ignored) labels; see label_counts.h.
 struct MaskOptions {
   comm::Collectives* host = nullptr;  ///< host collectives for exclusive use; null: no masking
-  std::int64_t ignore_index = 0;
 };
 
 struct StepOptions {

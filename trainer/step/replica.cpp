@@ -1,42 +1,47 @@
 #include "trainer/step/replica.h"
 
+#include <algorithm>
+#include <cmath>
 #include <utility>
 
+#include "core/error.h"
 #include "core/vector/vector.h"
-#include "models/graph/norm_check.h"
-#include "trainer/optim/parameter_rates.h"
 
 namespace lockstep::trainer {
 
-models::Task task_of(const data::LoaderSpec& spec) {
-  return {
-      .input = spec.input, .input_dtype = spec.input_dtype, .target = spec.target, .classes = spec.classes};
+namespace {
+
+void check_module_spec(const models::ModuleSpec& spec, const models::ModuleOptions& options) {
+  const auto require = [&](bool holds, const std::string& what, const char* hint) {
+    if (!holds) throw Error(Fault::config, "module '" + spec.name + "' " + what, hint);
+  };
+  require(!spec.heads.empty(), "has no head", "add one to ModuleSpec::heads");
+  for (const models::Head& head : spec.heads) {
+    require(std::ranges::count(spec.heads, head.name, &models::Head::name) == 1,
+            "has several heads named '" + head.name + "'", "give each head its own name");
+    require(std::isfinite(head.weight), "has a non-finite weight for head '" + head.name + "'",
+            "set Head::weight to a finite number");
+  }
+  require(spec.buffer_momenta.size() == spec.buffers.slots().size(), "does not have one momentum per buffer",
+          "fill ModuleSpec::buffer_momenta");
+  for (const Slot& slot : spec.parameters.slots())
+    require(slot.role != Role::trainable || !options.frozen(slot.name),
+            "trains '" + slot.name + "', which optimizer.rates freezes",
+            "give it Role::frozen if ModuleOptions::frozen returns true");
 }
 
-models::Graph graph_of(const models::Model& model, const data::LoaderSpec& task,
-                       const ReplicaOptions& options) {
-  const models::OpSpec loss = models::losses().create(options.loss, options.loss_settings)->spec();
-  models::Graph graph = models::build_graph(model, task_of(task), options.microbatch, &loss);
-  for (std::size_t i = 0; i < graph.parameters().size(); ++i)
-    if (freezes(options.rates, graph.parameters()[i].name)) graph.freeze(i);
-  return graph;
-}
+}  // namespace
 
-Replica::Replica(const data::LoaderSpec& task, const ReplicaOptions& options)
-    : model_(models::models().create(options.model, options.model_settings)),
+Replica::Replica(std::unique_ptr<models::Module> module, const models::ModuleOptions& options)
+    : module_(std::move(module)),
+      device_(options.backend_options.device),
       compute_(options.backend_options.compute),
       seed_(options.seed) {
-  graph_ = graph_of(*model_, task, options);
-  if (options.training) models::check_norms(graph_, options.backend_options.ranks);
-  backend_ = models::make_backend(options.backend, options.backend_options);
-  executor_ = models::make_executor(
-      graph_, *backend_,
-      {.training = options.training, .recompute = options.recompute, .plan_only = options.plan_only});
+  check_module_spec(spec(), options);
   if (options.plan_only) return;
-  const SlotLayout layout = executor_->parameter_layout();
-  store_ = std::make_unique<ParameterStore>(layout, executor_->state_layout(), device(), Memory(),
+  store_ = std::make_unique<ParameterStore>(spec().parameters, spec().buffers, device_, Memory(),
                                             options.backend_options.gradients);
-  models::initialise(graph_, seed_, *store_);
+  module_->initialise(seed_, *store_);
   if (compute_ == Dtype::f32) return;
   working_ = make_array(device(), compute_, store_->values().count);
   frozen_working_ = make_array(device(), compute_, store_->frozen().count);

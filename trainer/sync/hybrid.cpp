@@ -253,7 +253,7 @@ std::string Hybrid::text() const {
   const auto bytes = static_cast<std::size_t>(values().count / places_.members) * sizeof(float);
   return "hybrid: " + std::to_string(places_.groups) + " groups of " + std::to_string(places_.members) +
          " rank(s) all-reduce their gradients in every step; every " + std::to_string(agrees_every()) +
-         " step(s) a rank sends up to " + bytes_text(bytes) +
+         " step(s) each rank sends up to " + bytes_text(bytes) +
          " to parameter servers in other groups and receives the same amount; " +
          "updates have a staleness of " + std::to_string(turns() - 1);
 }

@@ -15,10 +15,10 @@ comm::CompressionOptions without_auto(comm::CompressionOptions options) {
 
 }  // namespace
 
-WireCosts::WireCosts(const models::Executor& model, Dtype gradients, const StepOptions& options, int ranks,
+WireCosts::WireCosts(const models::ModuleSpec& model, Dtype gradients, const StepOptions& options, int ranks,
                      std::shared_ptr<const comm::Schedule> schedule)
-    : trainable_(model.parameter_layout().trainable()),
-      state_elements_(model.state_layout().stored_count()),
+    : trainable_(model.parameters.trainable()),
+      state_elements_(model.buffers.stored_count()),
       gradients_(gradients),
       traits_(options.sync.traits),
       sharded_(options.shard),

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "comm/compress/compression.h"
-#include "models/graph/executor.h"
+#include "models/module.h"
 #include "trainer/step/options.h"
 
 namespace lockstep::trainer {
@@ -16,7 +16,7 @@ namespace lockstep::trainer {
 class WireCosts {
  public:
   /// Allocates the compressors' state on the host. A compressor that is yet to be chosen counts as none.
-  WireCosts(const models::Executor& model, Dtype gradients, const StepOptions& options, int ranks,
+  WireCosts(const models::ModuleSpec& model, Dtype gradients, const StepOptions& options, int ranks,
             std::shared_ptr<const comm::Schedule> schedule);
 
   /// All bytes of a step under the rule of the options.

@@ -57,7 +57,7 @@ std::optional<Foreign> recognise(std::string_view start) {
 }
 
 /// As Python writes a text.
-std::string quoted(const std::string& text) {
+std::string python_quoted(const std::string& text) {
   std::string result = "\"";
   for (const char each : text) {
     if (each == '"' || each == '\\') result += '\\';
@@ -72,9 +72,9 @@ void reject_unsupported_format(const std::string& path) {
   const std::string start = weight_file_start(path, 2048);
   if (const auto kind = recognise(start)) {
     const std::string made = std::filesystem::path(path).replace_extension(".safetensors").string();
-    throw Error(
-        Fault::checkpoint, fmt::format("'{}' {}, not a safetensors file", path, kind->what),
-        "convert it in Python:\n" + fmt::format(fmt::runtime(kind->lines), quoted(path), quoted(made)));
+    throw Error(Fault::checkpoint, fmt::format("'{}' {}, not a safetensors file", path, kind->what),
+                "convert it in Python:\n" +
+                    fmt::format(fmt::runtime(kind->lines), python_quoted(path), python_quoted(made)));
   }
   throw Error(
       Fault::checkpoint,

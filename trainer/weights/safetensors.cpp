@@ -26,8 +26,6 @@ static_assert(std::endian::native == std::endian::little, "safetensors is little
 namespace lockstep::trainer {
 namespace {
 
-using nlohmann::json;
-
 /// The format's own limit on the header.
 constexpr std::uint64_t kMaxHeaderBytes = 100'000'000;
 /// The key of the header that is no tensor.
@@ -55,10 +53,10 @@ struct Entry {
 };
 
 /// Numbers that are not negative and small enough to multiply, or nothing.
-std::optional<std::vector<std::int64_t>> counts(const json& list) {
+std::optional<std::vector<std::int64_t>> counts(const nlohmann::json& list) {
   if (!list.is_array()) return std::nullopt;
   std::vector<std::int64_t> numbers;
-  for (const json& each : list) {
+  for (const nlohmann::json& each : list) {
     if (!each.is_number_integer()) return std::nullopt;
     const auto number = each.get<std::int64_t>();
     if (number < 0 || number > (std::int64_t{1} << 48)) return std::nullopt;
@@ -76,7 +74,7 @@ std::optional<std::uint64_t> bytes_of(const Shape& shape, std::uint64_t element)
   return bytes;
 }
 
-Entry entry_of(const std::string& path, const std::string& name, const json& facts,
+Entry entry_of(const std::string& path, const std::string& name, const nlohmann::json& facts,
                std::uint64_t data_bytes) {
   const auto refuse = [&](const std::string& why) {
     return damaged(path, fmt::format("tensor '{}' {}", name, why));
@@ -154,7 +152,7 @@ Reader reader_of(const std::string& type) {
 }
 
 /// Opens the file and reads its header; `data` begin behind it.
-json open_header(const std::string& path, Data& data) {
+nlohmann::json open_header(const std::string& path, Data& data) {
   data.path = path;
   data.file.open(path, std::ios::binary | std::ios::ate);
   if (!data.file) {
@@ -172,14 +170,14 @@ json open_header(const std::string& path, Data& data) {
   }
   std::string text(header_bytes, '\0');
   data.file.read(text.data(), static_cast<std::streamsize>(header_bytes));
-  json header = parse_json(text);
+  nlohmann::json header = parse_json(text);
   if (!data.file || !header.is_object()) throw damaged(path, "its header is not a JSON object");
   data.begin = 8 + header_bytes;
   data.bytes = file_bytes - data.begin;
   return header;
 }
 
-std::vector<Entry> entries_of(const json& header, const Data& data) {
+std::vector<Entry> entries_of(const nlohmann::json& header, const Data& data) {
   std::vector<Entry> entries;
   for (const auto& [name, facts] : header.items()) {
     if (name != kMetadata) entries.push_back(entry_of(data.path, name, facts, data.bytes));
@@ -188,15 +186,15 @@ std::vector<Entry> entries_of(const json& header, const Data& data) {
   return entries;
 }
 
-std::string text_of(const json& object) {
-  return object.dump(-1, ' ', false, json::error_handler_t::replace);
+std::string text_of(const nlohmann::json& object) {
+  return object.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
 }
 
 std::string header_of(const NamedTensors& tensors, const std::map<std::string, std::string>& facts) {
-  json about = facts;
+  nlohmann::json about = facts;
   if (!facts.empty()) about["by"] = "lockstep";
   about["format"] = "pt";  // transformers wants to be told the framework
-  json header = json::object();
+  nlohmann::json header = nlohmann::json::object();
   std::uint64_t at = 0;
   for (const auto& [name, tensor] : tensors) {
     const std::uint64_t end = at + tensor.values.size() * sizeof(float);
@@ -235,7 +233,7 @@ NamedTensors read_safetensors(const std::string& path) { return read_all(open_sa
 
 std::map<std::string, std::string> safetensors_facts(const std::string& path) {
   Data data;
-  const json header = open_header(path, data);
+  const nlohmann::json header = open_header(path, data);
   std::map<std::string, std::string> facts;
   if (!header.contains(kMetadata)) return facts;
   for (const auto& [key, text] : header[kMetadata].items())

@@ -44,7 +44,7 @@ class Matcher {
   }
 
  private:
-  const StoredTensor* tensor_of(const models::Model::ForeignName& candidate) const {
+  const StoredTensor* tensor_of(const models::WeightConventions::ForeignName& candidate) const {
     const auto found = file_.tensors.find(found_.prefix + candidate.theirs);
     return found == file_.tensors.end() ? nullptr : &found->second;
   }

@@ -11,7 +11,8 @@
 
 namespace lockstep::trainer {
 
-std::vector<std::string> check_weight_metadata(const WeightFile& file, const models::Model& model) {
+std::vector<std::string> check_weight_metadata(const WeightFile& file,
+                                               const models::WeightConventions& model) {
   const auto facts = model.foreign_facts();
   if (file.config.empty() || facts.empty()) return {};
   const auto config = parse_json(read_file(

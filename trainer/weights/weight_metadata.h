@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "models/zoo/model.h"
+#include "models/weight_conventions.h"
 #include "trainer/weights/weight_file.h"
 #include "trainer/weights/weights.h"
 
@@ -13,6 +13,6 @@ namespace lockstep::trainer {
 /// Compares the file's config with Model::foreign_facts(). Throws Fault::checkpoint with both values for a
 /// mismatch that a setting can fix; returns a note for each other mismatch.
 [[nodiscard]] std::vector<std::string> check_weight_metadata(const WeightFile& file,
-                                                             const models::Model& model);
+                                                             const models::WeightConventions& model);
 
 }  // namespace lockstep::trainer

@@ -96,7 +96,8 @@ std::vector<std::string> aliases_of(const std::string& name) {
 
 }  // namespace
 
-std::vector<WeightTarget> weight_targets(const models::Model& model, const ParameterStore& store, bool ours) {
+std::vector<WeightTarget> weight_targets(const models::WeightConventions& model, const ParameterStore& store,
+                                         bool ours) {
   std::vector<WeightTarget> places;
   for (const SlotLayout* layout : {&store.all_parameters(), &store.state_layout()}) {
     for (const Slot& slot : layout->slots()) places.push_back({slot.name, slot.shape, {}, {}});

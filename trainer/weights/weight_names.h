@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "core/tensor/parameters.h"
-#include "models/zoo/model.h"
+#include "models/weight_conventions.h"
 #include "trainer/weights/weight_file.h"
 
 namespace lockstep::trainer {
@@ -16,13 +16,13 @@ namespace lockstep::trainer {
 struct WeightTarget {
   std::string name;
   Shape shape;
-  std::vector<models::Model::ForeignName> candidates;
+  std::vector<models::WeightConventions::ForeignName> candidates;
   std::string_view length_setting;  ///< sets the length of a token or position embedding; otherwise empty
   bool reads_input = false;         ///< belongs to the first layer
 };
 
 /// All parameters and buffers. If `ours`, the file uses the model's own names.
-[[nodiscard]] std::vector<WeightTarget> weight_targets(const models::Model& model,
+[[nodiscard]] std::vector<WeightTarget> weight_targets(const models::WeightConventions& model,
                                                        const ParameterStore& store, bool ours);
 
 /// Adds the names that other libraries (timm, transformers, CIFAR scripts) use for the layers of ResNet and

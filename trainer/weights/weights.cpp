@@ -44,17 +44,17 @@ std::string_view first_layer(const SlotLayout& layout) {
   return layout.slots().empty() ? std::string_view() : layer_of(layout.slots().back().name);
 }
 
-std::string text(const WeightMismatch& misfit) {
+std::string mismatch_text(const WeightMismatch& misfit) {
   if (misfit.shape == nullptr) return fmt::format("'{}' (missing from the file)", misfit.place->name);
   return fmt::format("'{}' ({} in the file, {} in the model)", misfit.place->name, misfit.shape->text(),
                      misfit.wanted.text());
 }
 
-std::string text(const std::vector<WeightMismatch>& misfits) {
+std::string mismatch_text(const std::vector<WeightMismatch>& misfits) {
   constexpr std::size_t kShown = 8;
   std::string list;
   for (std::size_t i = 0; i < std::min(misfits.size(), kShown); ++i)
-    list += (i > 0 ? ", " : "") + text(misfits[i]);
+    list += (i > 0 ? ", " : "") + mismatch_text(misfits[i]);
   return misfits.size() > kShown ? fmt::format("{} and {} more", list, misfits.size() - kShown) : list;
 }
 
@@ -113,7 +113,7 @@ void expect_most(const Matching& found, const std::vector<WeightTarget>& places,
   if ((found.matches.size() + found.zeros.size()) * 2 < places.size() || found.matches.empty()) {
     throw Error(Fault::checkpoint,
                 fmt::format("'{}' belongs to a different model: {} of {} parameter tensors do not match: {}",
-                            origin, found.misfits.size(), places.size(), text(found.misfits)),
+                            origin, found.misfits.size(), places.size(), mismatch_text(found.misfits)),
                 kChooseModel);
   }
   if (misfits == MismatchPolicy::new_slots) return;
@@ -127,7 +127,7 @@ void expect_most(const Matching& found, const std::vector<WeightTarget>& places,
                        [&](const std::string& name) { return !is_foreign_part(name, found, places); });
   if (inner.empty() && extra.empty()) return;
   std::string what = fmt::format("'{}' does not match the model:", origin);
-  if (!inner.empty()) what += " " + text(inner);
+  if (!inner.empty()) what += " " + mismatch_text(inner);
   if (!extra.empty()) what += fmt::format("{} unexpected keys {}", inner.empty() ? "" : ";", listing(extra));
   throw Error(Fault::checkpoint, what,
               std::string(kChooseModel) +
@@ -175,7 +175,7 @@ std::vector<float> adapted_from_rgb(const std::vector<float>& rgb, const Shape& 
   return values;
 }
 
-void write(const Match& match, ParameterStore& store) {
+void write_match(const Match& match, ParameterStore& store) {
   std::vector<float> values = values_of(match.sources[0]);
   if (match.from_rgb) values = adapted_from_rgb(values, match.place->shape);
   if (match.rows >= 0) {
@@ -208,7 +208,8 @@ std::vector<std::string> notes_on(const Matching& found, const std::string& orig
         match.rows > here ? "only the first rows are loaded" : "the remaining rows are re-initialised"));
   }
   if (!found.zeros.empty()) note("the file has no biases: the model's biases are initialised to 0");
-  if (!found.misfits.empty()) note("re-initialised missing or mismatched parameters: " + text(found.misfits));
+  if (!found.misfits.empty())
+    note("re-initialised missing or mismatched parameters: " + mismatch_text(found.misfits));
   std::vector<std::string> passed = found.beside;
   passed.insert(passed.end(), found.extra.begin(), found.extra.end());
   if (!passed.empty()) note("ignored unexpected keys: " + listing(passed));
@@ -219,7 +220,7 @@ std::vector<std::string> notes_on(const Matching& found, const std::string& orig
 
 NamedTensors read_weights(const std::string& path) { return read_all(open_weights(path).tensors); }
 
-std::vector<std::string> assign_weights(const WeightFile& file, const models::Model& model,
+std::vector<std::string> assign_weights(const WeightFile& file, const models::WeightConventions& model,
                                         ParameterStore& store, const WeightOptions& options) {
   std::vector<std::string> notes = check_weight_metadata(file, model);
   std::vector<WeightTarget> places = weight_targets(model, store, file.ours);
@@ -236,7 +237,7 @@ std::vector<std::string> assign_weights(const WeightFile& file, const models::Mo
   }
   expect_frozen(found, options.frozen, file.path);
   expect_tied(found, file.path);
-  for (const Match& match : found.matches) write(match, store);
+  for (const Match& match : found.matches) write_match(match, store);
   for (const WeightTarget* each : found.zeros)
     store.write(each->name, std::vector<float>(static_cast<std::size_t>(each->shape.count())));
   std::ranges::move(notes_on(found, file.path), std::back_inserter(notes));
@@ -244,17 +245,17 @@ std::vector<std::string> assign_weights(const WeightFile& file, const models::Mo
 }
 
 std::vector<std::string> assign_weights(const NamedTensors& tensors, const std::string& origin,
-                                        const models::Model& model, ParameterStore& store,
+                                        const models::WeightConventions& model, ParameterStore& store,
                                         const WeightOptions& options) {
   return assign_weights({origin, lend(tensors)}, model, store, options);
 }
 
-std::vector<std::string> load_weights(const std::string& path, const models::Model& model,
+std::vector<std::string> load_weights(const std::string& path, const models::WeightConventions& model,
                                       ParameterStore& store, const WeightOptions& options) {
   return assign_weights(open_weights(path), model, store, options);
 }
 
-std::vector<std::string> load_initial_weights(const Config& config, const models::Model& model,
+std::vector<std::string> load_initial_weights(const Config& config, const models::WeightConventions& model,
                                               ParameterStore& store) {
   const Options init = config.section("init");
   if (init.text("weights").empty()) return {};
@@ -270,7 +271,7 @@ std::vector<std::string> load_initial_weights(const Config& config, const models
 }
 
 std::vector<std::string> load_trained_weights(const Config& config, const std::string& path,
-                                              const models::Model& model, ParameterStore& store) {
+                                              const models::WeightConventions& model, ParameterStore& store) {
   const WeightFile file = open_weights(path);
   std::string prefix = config.section("init").text("prefix");
   // The recipe may mean the file that the training began with.
@@ -278,7 +279,7 @@ std::vector<std::string> load_trained_weights(const Config& config, const std::s
   return assign_weights(file, model, store, {.prefix = prefix, .grey_from_rgb = !file.ours});
 }
 
-NamedTensors with_foreign_names(const models::Model& model, NamedTensors ours) {
+NamedTensors with_foreign_names(const models::WeightConventions& model, NamedTensors ours) {
   const auto foreign = model.foreign_names();
   NamedTensors theirs;
   for (auto& [name, tensor] : ours) {
@@ -293,7 +294,7 @@ NamedTensors with_foreign_names(const models::Model& model, NamedTensors ours) {
   return theirs;
 }
 
-NamedTensors collect_weights(const models::Model& model, const ParameterStore& store) {
+NamedTensors collect_weights(const models::WeightConventions& model, const ParameterStore& store) {
   NamedTensors ours;
   for (const SlotLayout* layout : {&store.all_parameters(), &store.state_layout()}) {
     for (const Slot& slot : layout->slots()) ours[slot.name] = {slot.shape, store.read(slot.name)};
@@ -301,7 +302,8 @@ NamedTensors collect_weights(const models::Model& model, const ParameterStore& s
   return with_foreign_names(model, std::move(ours));
 }
 
-void export_safetensors(const std::string& path, const models::Model& model, const ParameterStore& store) {
+void export_safetensors(const std::string& path, const models::WeightConventions& model,
+                        const ParameterStore& store) {
   write_safetensors(path, collect_weights(model, store));
 }
 

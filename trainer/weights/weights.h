@@ -7,7 +7,7 @@
 
 #include "core/config/options.h"
 #include "core/tensor/parameters.h"
-#include "models/zoo/model.h"
+#include "models/weight_conventions.h"
 #include "trainer/files/named_tensors.h"
 #include "trainer/weights/weight_file.h"
 
@@ -36,32 +36,35 @@ struct WeightOptions {
 /// unchanged, if a tensor is missing, unexpected or of the wrong shape (unless `options` allow it), not
 /// floating-point, or stored twice with different values; also if config.json describes a different model
 /// (trainer/weights/weight_metadata.h). Blocking: no stream may use the store.
-std::vector<std::string> assign_weights(const WeightFile& file, const models::Model& model,
+std::vector<std::string> assign_weights(const WeightFile& file, const models::WeightConventions& model,
                                         ParameterStore& store, const WeightOptions& options = {});
 std::vector<std::string> assign_weights(const NamedTensors& tensors, const std::string& origin,
-                                        const models::Model& model, ParameterStore& store,
+                                        const models::WeightConventions& model, ParameterStore& store,
                                         const WeightOptions& options = {});
 
 /// open_weights(), then assign_weights().
-std::vector<std::string> load_weights(const std::string& path, const models::Model& model,
+std::vector<std::string> load_weights(const std::string& path, const models::WeightConventions& model,
                                       ParameterStore& store, const WeightOptions& options = {});
 
 /// load_weights() for `init.weights` with the options of the "init" section; does nothing if it is unset.
-[[nodiscard]] std::vector<std::string> load_initial_weights(const Config& config, const models::Model& model,
+[[nodiscard]] std::vector<std::string> load_initial_weights(const Config& config,
+                                                            const models::WeightConventions& model,
                                                             ParameterStore& store);
 
 /// load_weights() for evaluation: rejects any mismatch, and uses only the prefix of the "init" section.
 [[nodiscard]] std::vector<std::string> load_trained_weights(const Config& config, const std::string& path,
-                                                            const models::Model& model,
+                                                            const models::WeightConventions& model,
                                                             ParameterStore& store);
 
 /// Every parameter and buffer, with the names and layout of the PyTorch ecosystem. Blocking.
-[[nodiscard]] NamedTensors collect_weights(const models::Model& model, const ParameterStore& store);
+[[nodiscard]] NamedTensors collect_weights(const models::WeightConventions& model,
+                                           const ParameterStore& store);
 
 /// Converts tensors from Lockstep's names and layout to those of the PyTorch ecosystem.
-[[nodiscard]] NamedTensors with_foreign_names(const models::Model& model, NamedTensors ours);
+[[nodiscard]] NamedTensors with_foreign_names(const models::WeightConventions& model, NamedTensors ours);
 
 /// collect_weights() into a safetensors file.
-void export_safetensors(const std::string& path, const models::Model& model, const ParameterStore& store);
+void export_safetensors(const std::string& path, const models::WeightConventions& model,
+                        const ParameterStore& store);
 
 }  // namespace lockstep::trainer

@@ -26,9 +26,9 @@ void set_bits(const std::int32_t* indices, std::int64_t count, std::uint32_t* wo
 }
 
 /// The places of the bits that are set in each byte, ascending; zeros behind them.
-using Places = std::array<std::int32_t, 8>;
+using BitPositions = std::array<std::int32_t, 8>;
 constexpr auto kPlaces = [] {
-  std::array<Places, 256> all{};
+  std::array<BitPositions, 256> all{};
   for (std::size_t byte = 0; byte < all.size(); ++byte) {
     std::size_t found = 0;
     for (std::int32_t bit = 0; bit < 8; ++bit) {
@@ -39,7 +39,7 @@ constexpr auto kPlaces = [] {
 }();
 
 using Eight [[gnu::vector_size(32)]] = std::int32_t;
-static_assert(sizeof(Eight) == sizeof(Places));
+static_assert(sizeof(Eight) == sizeof(BitPositions));
 
 /// The indices of a word's bits, whose first is `first`; not beyond `end`.
 std::int32_t* write_some(std::uint32_t word, std::int32_t first, std::int32_t* out, const std::int32_t* end) {

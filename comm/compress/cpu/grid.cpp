@@ -9,7 +9,7 @@
 namespace lockstep::comm {
 namespace {
 
-LOCKSTEP_HOT_LOOP float largest(const float* x, std::int64_t count) {
+LOCKSTEP_HOT_LOOP float grid_largest(const float* x, std::int64_t count) {
   std::uint32_t most = 0;
   for (std::int64_t i = 0; i < count; ++i) most = std::max(most, magnitude_bits(x[i]));
   return std::bit_cast<float>(most);
@@ -73,7 +73,7 @@ LOCKSTEP_HOT_LOOP void decode16(const std::uint16_t* fields, std::int64_t count,
 void cpu_largest_magnitudes(FlatSpan values, Runs runs, FlatSpan out, Stream& stream) {
   stream.host([values, runs = std::move(runs), out] {
     for (std::size_t i = 0; i < runs->list.size(); ++i)
-      out.as<float>()[i] = largest(values.as<float>().data() + runs->list[i].first, runs->list[i].count);
+      out.as<float>()[i] = grid_largest(values.as<float>().data() + runs->list[i].first, runs->list[i].count);
   });
 }
 

@@ -14,8 +14,8 @@ namespace {
 constexpr int kShift = 20;  // 31 bits of magnitude: 11 bits of bin
 constexpr int kBins = 1 << 11;
 constexpr int kTables = 4;  // neighbours fall into different tables: increments do not wait for each other
-constexpr std::int64_t kBlock = 1024;
-constexpr std::int64_t kWords = kBlock / 32;
+constexpr std::int64_t kSelectBlock = 1024;
+constexpr std::int64_t kWords = kSelectBlock / 32;
 
 using Histogram = std::array<std::uint32_t, kBins>;
 
@@ -55,9 +55,9 @@ std::uint32_t first_bits(std::int64_t w, std::int64_t count) {
 template <class Visit>
 void visit_blocks(const float* x, std::int64_t count, Visit&& visit) {
   std::int64_t first = 0;
-  for (; first + kBlock <= count; first += kBlock) visit(first, x + first, kBlock);
+  for (; first + kSelectBlock <= count; first += kSelectBlock) visit(first, x + first, kSelectBlock);
   if (first == count) return;
-  std::array<float, kBlock> rest{};
+  std::array<float, kSelectBlock> rest{};
   std::copy(x + first, x + count, rest.begin());
   visit(first, rest.data(), count - first);
 }
@@ -75,7 +75,7 @@ std::vector<std::uint32_t> magnitudes_in(const float* x, std::int64_t count, std
     mark_larger(block, top, larger);
     for (std::size_t w = 0; w < marks.size(); ++w)
       marks[w] &= ~larger[w] & first_bits(static_cast<std::int64_t>(w), values);
-    std::array<std::int32_t, kBlock + 32> places;  // 32: room for what is written too much
+    std::array<std::int32_t, kSelectBlock + 32> places;  // 32: room for what is written too much
     const std::int32_t* end =
         write_indices(marks.data(), kWords, 0, places.data(), places.data() + places.size());
     for (const std::int32_t* place = places.data(); place < end; ++place)

@@ -32,7 +32,7 @@ LOCKSTEP_HOT_LOOP void sum_f16(const F16* left, const F16* right, F16* out, std:
 }
 
 template <class T>
-void sum(const T* left, const T* right, T* out, std::int64_t count) {
+void sum_loop(const T* left, const T* right, T* out, std::int64_t count) {
   if constexpr (std::is_same_v<T, float>) {
     sum_f32(left, right, out, count);
   } else if constexpr (std::is_same_v<T, Bf16>) {
@@ -72,7 +72,7 @@ void cpu_fill(FlatSpan x, float value, Stream& stream) {
 
 void sum_now(FlatSpan left, FlatSpan right, FlatSpan out) {
   with_summable_dtype(out.dtype, [&]<class T>(T* /*tag*/) {
-    sum(left.as<T>().data(), right.as<T>().data(), out.as<T>().data(), out.count);
+    sum_loop(left.as<T>().data(), right.as<T>().data(), out.as<T>().data(), out.count);
   });
 }
 

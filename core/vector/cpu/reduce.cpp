@@ -67,7 +67,7 @@ double square_block(const T* x, std::int64_t count) {
 }
 
 template <class T>
-double sum_of_squares(const T* x, std::int64_t count) {
+double squares_loop(const T* x, std::int64_t count) {
   double total = 0;
   for (std::int64_t first = 0; first < count; first += kBlock) {
     total += square_block(x + first, std::min(kBlock, count - first));
@@ -102,7 +102,7 @@ std::int64_t nonfinite_in_block(const T* x, std::int64_t count) {
 }
 
 template <class T>
-std::int64_t count_nonfinite(const T* x, std::int64_t count) {
+std::int64_t nonfinite_loop(const T* x, std::int64_t count) {
   std::int64_t found = 0;
   for (std::int64_t first = 0; first < count; first += kBlock) {
     found += nonfinite_in_block(x + first, std::min(kBlock, count - first));
@@ -115,7 +115,7 @@ std::int64_t count_nonfinite(const T* x, std::int64_t count) {
 void cpu_sum_of_squares(FlatSpan x, FlatSpan result, Stream& stream) {
   stream.host([x, result] {
     with_float_dtype(x.dtype, [&]<class T>(T* /*tag*/) {
-      result.as<double>()[0] = sum_of_squares(x.as<T>().data(), x.count);
+      result.as<double>()[0] = squares_loop(x.as<T>().data(), x.count);
     });
   });
 }
@@ -123,7 +123,7 @@ void cpu_sum_of_squares(FlatSpan x, FlatSpan result, Stream& stream) {
 void cpu_count_nonfinite(FlatSpan x, FlatSpan result, Stream& stream) {
   stream.host([x, result] {
     with_float_dtype(x.dtype, [&]<class T>(T* /*tag*/) {
-      result.as<std::int64_t>()[0] = count_nonfinite(x.as<T>().data(), x.count);
+      result.as<std::int64_t>()[0] = nonfinite_loop(x.as<T>().data(), x.count);
     });
   });
 }

@@ -9,8 +9,8 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/elements.h"
 #include "data/schema/cf/cf_packing.h"
-#include "data/schema/missing.h"
 #include "data/schema/schema_check.h"
 
 namespace lockstep::data {

@@ -11,7 +11,7 @@
 namespace lockstep::data {
 
 /// Applies the attributes of the HDF5 dataset `path` to its tensor: unpacks values to f32 in physical units,
-/// marks missing values (data/schema/missing.h) and records the units. Data over [latitude, longitude]
+/// marks missing values (data/elements.h) and records the units. Data over [latitude, longitude]
 /// becomes a single-channel field. Throws Fault::data naming an invalid attribute.
 void apply_cf_conventions(const Hdf5File& file, const std::string& path, StoredTensor& tensor);
 

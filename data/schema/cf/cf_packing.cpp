@@ -5,7 +5,7 @@
 #include <cstdint>
 #include <utility>
 
-#include "data/schema/missing.h"
+#include "data/elements.h"
 
 namespace lockstep::data {
 namespace {

@@ -94,7 +94,7 @@ std::optional<IndexOrder> matching_order(const Coordinate& own, const Coordinate
 }
 
 /// The values without the jump of longitudes at 0 or 180 degrees.
-std::vector<double> unwrapped(const Coordinate& coordinate) {
+std::vector<double> unwrapped_longitudes(const Coordinate& coordinate) {
   std::vector<double> values = coordinate.values;
   for (std::size_t i = 1; i < values.size() && is_longitude(coordinate); ++i)
     values[i] = values[i - 1] + std::remainder(values[i] - values[i - 1], 360);
@@ -104,14 +104,14 @@ std::vector<double> unwrapped(const Coordinate& coordinate) {
 /// 1: increasing; -1: decreasing; 0: neither.
 int direction_of(const Coordinate& coordinate) {
   if (coordinate.units == kTextUnits) return 0;
-  const auto values = unwrapped(coordinate);
+  const auto values = unwrapped_longitudes(coordinate);
   return (std::ranges::is_sorted(values) ? 1 : 0) - (std::ranges::is_sorted(values, std::greater()) ? 1 : 0);
 }
 
 /// For axes of different lengths: whether one range contains the other, up to a cell of the coarser one.
 bool covers_same_region(const Coordinate& own, const Coordinate& reference) {
   if (direction_of(own) * direction_of(reference) <= 0) return false;
-  const auto a = unwrapped(own), b = unwrapped(reference);
+  const auto a = unwrapped_longitudes(own), b = unwrapped_longitudes(reference);
   const double width_a = std::abs(a.back() - a.front()), width_b = std::abs(b.back() - b.front());
   const double cell =
       std::max(width_a / static_cast<double>(a.size() - 1), width_b / static_cast<double>(b.size() - 1));

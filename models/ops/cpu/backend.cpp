@@ -87,8 +87,8 @@ class CpuBackend final : public Backend {
   }
 
   [[nodiscard]] TensorLayout input_layout(const ValueSpec& value) const override {
-    const bool target = value.name == "target";
-    return activation(value.shape, value.dtype == Dtype::f32 && !target ? options_.compute : value.dtype);
+    return activation(value.shape,
+                      value.dtype == Dtype::f32 && !value.target ? options_.compute : value.dtype);
   }
 
   void upload(const void* host, const TensorLayout& layout, void* stored, Stream& stream) override {

@@ -12,7 +12,7 @@
 namespace lockstep::models::cpu {
 namespace {
 
-constexpr std::int64_t kBlockElements = 16384;
+constexpr std::int64_t kLayerNormBlock = 16384;
 
 /// Mean and 1 / deviation of a row, as backward needs them.
 struct RowStatistics {
@@ -63,7 +63,8 @@ struct Backward {
 
 /// dx (+)= inverse (g - mean(g) - xhat mean(g xhat)) with g = dy gamma.
 template <class T, bool kAdd>
-LOCKSTEP_INLINE void input_row(const Backward<T>& b, std::int64_t at, std::int64_t width, RowStatistics s) {
+LOCKSTEP_INLINE void layer_norm_input_row(const Backward<T>& b, std::int64_t at, std::int64_t width,
+                                          RowStatistics s) {
   const T* x = b.x + at;
   const T* dy = b.dy + at;
   T* dx = b.dx + at;
@@ -102,7 +103,8 @@ LOCKSTEP_HOT_LOOP void backward_rows(const Backward<T>& b, std::int64_t rows, st
       beta_sums[c] += widen(dy[c]);
     }
     if (b.dx == nullptr) continue;
-    b.add ? input_row<T, true>(b, row * width, width, s) : input_row<T, false>(b, row * width, width, s);
+    b.add ? layer_norm_input_row<T, true>(b, row * width, width, s)
+          : layer_norm_input_row<T, false>(b, row * width, width, s);
   }
 }
 
@@ -113,7 +115,7 @@ class LayerNormKernel final : public CpuKernel {
       : CpuKernel(site),
         epsilon_(std::get<LayerNorm>(site.request.node->spec).epsilon),
         rows_(rows_of(site.input())),
-        blocks_(cut(rows_.count, kBlockElements / rows_.width + 1)) {}
+        blocks_(cut(rows_.count, kLayerNormBlock / rows_.width + 1)) {}
 
   [[nodiscard]] std::vector<StorageOrderPtr> parameter_storage() const override { return {nullptr, nullptr}; }
   [[nodiscard]] std::size_t saved_bytes() const override {

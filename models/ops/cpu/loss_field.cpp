@@ -80,8 +80,8 @@ float row_loss_with_gaps(const T* x, const float* target, std::int64_t count, st
 }
 
 template <class F, class T, bool kAdd, bool kGaps>
-LOCKSTEP_HOT_LOOP void row_gradient(const T* x, const float* target, T* dx, std::int64_t count, float share,
-                                    float beta) {
+LOCKSTEP_HOT_LOOP void field_row_gradient(const T* x, const float* target, T* dx, std::int64_t count,
+                                          float share, float beta) {
   for (std::int64_t i = 0; i < count; ++i) {
     float d = share * F::slope(widen(x[i]) - target[i], beta);
     if constexpr (kGaps) d = if_target(target[i], d);
@@ -135,8 +135,9 @@ class FieldLoss : public CpuKernel {
     const std::int64_t targets = saved<std::int64_t>()[n];
     const auto share = static_cast<float>(scale / (counted * static_cast<double>(targets)));
     const bool gaps = targets < elements_;
-    const auto run = adds() ? (gaps ? row_gradient<F, T, true, true> : row_gradient<F, T, true, false>)
-                            : (gaps ? row_gradient<F, T, false, true> : row_gradient<F, T, false, false>);
+    const auto run =
+        adds() ? (gaps ? field_row_gradient<F, T, true, true> : field_row_gradient<F, T, true, false>)
+               : (gaps ? field_row_gradient<F, T, false, true> : field_row_gradient<F, T, false, false>);
     run(in<T>() + at, in<float>(1) + at, dx, elements_, share, beta_);
   }
   std::int64_t samples_, elements_;

@@ -6,7 +6,7 @@
 #include "tests/comm/sums.h"
 #include "tests/support/rank_counts.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::allreduce_threads_test {
 namespace {
 
 class AllreduceOnThreads : public testing::TestWithParam<int> {};
@@ -64,4 +64,4 @@ TEST(AllreduceOnThreads, sums_of_many_sizes_in_a_row_do_not_meet) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::allreduce_threads_test

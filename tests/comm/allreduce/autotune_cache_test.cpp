@@ -12,7 +12,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::autotune_cache_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -194,4 +194,4 @@ TEST(ChoiceText, that_is_none_is_quoted_with_the_cure) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::autotune_cache_test

@@ -14,7 +14,7 @@
 #include "core/error.h"
 #include "tests/comm/sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::autotune_test {
 namespace {
 
 TEST(FitLine, finds_latency_and_bandwidth_again) {
@@ -168,4 +168,4 @@ TEST(Autotune, a_text_that_is_no_choice_is_refused) {
 TEST(Auto, is_refused_where_bits_must_repeat) { EXPECT_FALSE(schedule_named("auto")->layout_invariant()); }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::autotune_test

@@ -8,7 +8,7 @@
 
 #include "comm/bench/bench_allreduce.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::collectives_page_test {
 namespace {
 
 constexpr auto kPage = LOCKSTEP_SOURCE "/docs/collectives.md";
@@ -34,10 +34,12 @@ TEST(CollectivesPage, names_every_schedule) {
   std::ifstream in(kPage);
   const std::string page{std::istreambuf_iterator<char>(in), {}};
   for (const auto& row : schedules().rows()) {
-    EXPECT_NE(page.find("- `" + std::string(row.name) + "`: "), std::string::npos) << row.name;
+    EXPECT_NE(page.substr(0, page.find("| 2: ")).find("\n| `" + std::string(row.name) + "` | "),
+              std::string::npos)
+        << row.name;
   }
   EXPECT_EQ(page.find("- `rong`: "), std::string::npos);
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::collectives_page_test

@@ -9,7 +9,7 @@
 
 #include "tests/comm/plans.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::cost_model_test {
 namespace {
 
 using Points = std::vector<std::pair<double, double>>;
@@ -233,4 +233,4 @@ TEST(PredictedStep, neither_the_smallest_nor_the_largest_bucket_is_best) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::cost_model_test

@@ -13,7 +13,7 @@
 #include <random>
 #include <vector>
 
-namespace lockstep::comm {
+namespace lockstep::comm::peer_segments_test {
 namespace {
 
 /// The arrays and scratch memory of all ranks, an element a segment, and what is enqueued on their lanes.
@@ -180,4 +180,4 @@ TEST(PeerSegments, no_wait_can_be_left_out) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::peer_segments_test

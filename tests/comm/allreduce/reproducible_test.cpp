@@ -10,7 +10,7 @@
 #include "core/error.h"
 #include "tests/comm/plans.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::reproducible_test {
 namespace {
 
 using Array = std::vector<float>;
@@ -179,4 +179,4 @@ TEST(Reproducible, ragged_microbatches_at_3_ranks_sum_to_rounding_and_repeat) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::reproducible_test

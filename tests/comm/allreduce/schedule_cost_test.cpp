@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "tests/comm/bits.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::schedule_cost_test {
 namespace {
 
 TEST(Ring, bits_change_with_the_cut_into_buckets) {  // the negative control of layout invariance
@@ -197,4 +197,4 @@ TEST(Table, a_wrong_name_is_refused_with_the_nearest) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::schedule_cost_test

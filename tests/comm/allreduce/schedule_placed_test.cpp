@@ -9,7 +9,7 @@
 #include "core/error.h"
 #include "tests/comm/bits.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::schedule_placed_test {
 namespace {
 
 using Nodes = std::vector<int>;
@@ -161,4 +161,4 @@ TEST(Ring, segments_change_rounds_but_neither_bytes_nor_bits) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::schedule_placed_test

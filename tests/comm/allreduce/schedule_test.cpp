@@ -6,7 +6,7 @@
 
 #include "tests/comm/bits.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::schedule_test {
 namespace {
 
 std::vector<std::int64_t> sizes_around(int ranks) { return {0, 1, ranks - 1, ranks, ranks + 1, 97, 1009}; }
@@ -183,4 +183,4 @@ TEST_P(EverySchedule, layout_invariant_rows_keep_their_bits_in_smaller_buckets) 
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::schedule_test

@@ -12,7 +12,7 @@
 #include "comm/worlds.h"
 #include "tests/comm/sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::traffic_test {
 namespace {
 
 /// One rank's collectives with counted rounds.
@@ -252,4 +252,4 @@ TEST_P(ControlOn, maximum_takes_any_double) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::traffic_test

@@ -10,7 +10,7 @@
 #include "comm/worlds.h"
 #include "core/vector/vector.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::tree_test {
 namespace {
 
 TEST(PlanScratch, holds_what_the_fullest_round_adds) {
@@ -116,4 +116,4 @@ TEST(TreeAccumulation, as_many_arrays_as_it_says_and_the_last_is_the_gradient) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::tree_test

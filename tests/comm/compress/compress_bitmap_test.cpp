@@ -9,7 +9,7 @@
 #include "core/random.h"
 #include "tests/comm/compress/compress_lab.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_bitmap_test {
 namespace {
 
 using Integers = std::vector<std::int32_t>;
@@ -163,4 +163,4 @@ TEST(CompressBitmap, the_sum_is_that_of_the_largest_in_either_form) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_bitmap_test

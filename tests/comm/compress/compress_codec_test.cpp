@@ -9,7 +9,7 @@
 #include "core/device/memory.h"
 #include "core/random.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::compress_codec_test {
 namespace {
 
 struct Case {
@@ -247,4 +247,4 @@ TEST(Codec, draws_differ_by_key) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::compress_codec_test

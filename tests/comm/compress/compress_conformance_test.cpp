@@ -12,7 +12,7 @@
 #include "tests/support/rank_counts.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_conformance_test {
 namespace {
 
 class EveryCompressor : public testing::TestWithParam<std::string> {};
@@ -216,4 +216,4 @@ TEST(CompressRules, slots_of_one_bucket_may_go_different_ways) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_conformance_test

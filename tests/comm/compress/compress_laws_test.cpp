@@ -7,7 +7,7 @@
 
 #include "tests/comm/compress/compress_lab.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_laws_test {
 namespace {
 
 const Gradient kNoise = [](int rank, std::int64_t step) { return normals(1024, rank, step); };
@@ -197,4 +197,4 @@ TEST(SignVote, one_rank_decides_where_the_others_nearly_agree) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_laws_test

@@ -15,7 +15,7 @@
 #include "tests/core/backwards_padded.h"
 #include "tests/support/compress_rig.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_math_test {
 namespace {
 
 // ---- sparse
@@ -287,4 +287,4 @@ TEST(Trials, the_fastest_wins_when_it_wins_enough) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_math_test

@@ -11,7 +11,7 @@
 #include "tests/comm/compress/compress_lab.h"
 #include "tests/support/compress_rig.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_momentum_test {
 namespace {
 
 constexpr int kRanks = 3;  // no ties
@@ -280,4 +280,4 @@ TEST(Momentum, mixed_with_compressors_that_make_none_is_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_momentum_test

@@ -10,7 +10,7 @@
 #include "core/random.h"
 #include "tests/comm/compress/compress_lab.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_select_test {
 namespace {
 
 using Places = std::vector<std::int32_t>;
@@ -90,4 +90,4 @@ TEST(CompressSelect, takes_infinities_and_nan_for_the_largest) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_select_test

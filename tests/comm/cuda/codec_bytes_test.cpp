@@ -5,7 +5,7 @@
 #include "core/random.h"
 #include "tests/comm/cuda/twins.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::codec_bytes_test {
 namespace {
 
 using Floats = std::vector<float>;
@@ -196,4 +196,4 @@ TEST(GpuCodecControl, another_draw_differs) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::codec_bytes_test

@@ -1,7 +1,7 @@
 // Sets of indices as bitmaps on the GPU: the host's words, and the indices they were made of.
 #include "tests/comm/cuda/kernel_twins.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::compress_bitmap_test {
 namespace {
 
 /// A bitmap of indices drawn from the runs, over what it held before, and the indices it tells.
@@ -50,4 +50,4 @@ TEST_F(GpuKernels, selected_indices_survive_a_bitmap) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::compress_bitmap_test

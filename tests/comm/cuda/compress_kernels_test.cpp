@@ -5,7 +5,7 @@
 
 #include "tests/comm/cuda/kernel_twins.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::compress_kernels_test {
 namespace {
 
 TEST_F(GpuKernels, residuals_are_added_and_kept_or_restored) {
@@ -222,4 +222,4 @@ TEST_F(GpuKernels, products_and_revived_columns_have_the_hosts_bits) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::compress_kernels_test

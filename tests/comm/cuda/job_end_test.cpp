@@ -6,6 +6,7 @@
 
 #include "tests/comm/endings.h"
 
+namespace lockstep::job_end_test {
 namespace {
 
 using lockstep::testing::Ending;
@@ -55,3 +56,4 @@ TEST_P(PeerJobEnd, killed_rank_ends_the_job) {
 INSTANTIATE_TEST_SUITE_P(elements, PeerJobEnd, ::testing::Values("1000", "1000000"));
 
 }  // namespace
+}  // namespace lockstep::job_end_test

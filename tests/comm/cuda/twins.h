@@ -31,9 +31,9 @@ template <class T>
 
 /// Equal bits; else how many elements differ, and the first of them.
 template <class T>
-[[nodiscard]] testing::AssertionResult same_bits(const std::vector<T>& host, const std::vector<T>& gpu) {
+[[nodiscard]] ::testing::AssertionResult same_bits(const std::vector<T>& host, const std::vector<T>& gpu) {
   if (host.size() != gpu.size())
-    return testing::AssertionFailure()
+    return ::testing::AssertionFailure()
            << host.size() << " elements on the host, " << gpu.size() << " on the GPU";
   std::size_t differing = 0, first = 0;
   for (std::size_t i = host.size(); i-- > 0;) {
@@ -41,11 +41,11 @@ template <class T>
     ++differing;
     first = i;
   }
-  if (differing == 0) return testing::AssertionSuccess();
+  if (differing == 0) return ::testing::AssertionSuccess();
   std::ostringstream text;
   text << std::setprecision(9) << differing << " of " << host.size() << " elements differ, the first is "
        << first << ": " << +host[first] << " on the host, " << +gpu[first] << " on the GPU";
-  return testing::AssertionFailure() << text.str();
+  return ::testing::AssertionFailure() << text.str();
 }
 
 }  // namespace lockstep::comm

@@ -12,7 +12,7 @@
 #include "comm/named.h"
 #include "core/error.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::fabric_test {
 namespace {
 
 std::shared_ptr<const Fabric> fabric(const std::string& text, int nodes) {
@@ -109,4 +109,4 @@ TEST(Link, is_read_as_people_write_it) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::fabric_test

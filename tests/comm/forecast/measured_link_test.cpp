@@ -7,7 +7,7 @@
 #include "comm/forecast/virtual_time.h"
 #include "core/error.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::measured_link_test {
 namespace {
 
 std::string row(const std::string& schedule, std::int64_t count, double seconds) {
@@ -54,4 +54,4 @@ TEST(MeasuredLink, refuses_other_files_and_sums_without_messages) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::measured_link_test

@@ -8,7 +8,7 @@
 #include "comm/named.h"
 #include "tests/comm/plans.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::plain_time_test {
 namespace {
 
 std::size_t at(int index) { return static_cast<std::size_t>(index); }
@@ -144,4 +144,4 @@ TEST(SumTime, of_a_late_rank_is_another) {  // negative control
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::plain_time_test

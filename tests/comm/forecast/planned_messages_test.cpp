@@ -7,7 +7,7 @@
 #include "tests/comm/plans.h"
 #include "tests/comm/whole_rounds.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::planned_messages_test {
 
 namespace {
 
@@ -82,4 +82,4 @@ TEST(Messages, of_another_sum_are_others) {  // negative control
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::planned_messages_test

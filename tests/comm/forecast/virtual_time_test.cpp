@@ -11,7 +11,7 @@
 #include "tests/comm/plans.h"
 #include "tests/comm/whole_rounds.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::virtual_time_test {
 namespace {
 
 /// The sends of each rank, as a plan states them.
@@ -177,4 +177,4 @@ TEST(SumTime, ranks_of_a_node_share_its_link) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::virtual_time_test

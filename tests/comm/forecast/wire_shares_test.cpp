@@ -7,7 +7,7 @@
 #include "comm/compress/compressor.h"
 #include "core/error.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::wire_shares_test {
 namespace {
 
 /// Beyond exact starts, and not a step that refreshes what was measured; then steps in which every rank
@@ -59,4 +59,4 @@ TEST(WireShares, of_exact_sums_are_the_whole_array) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::wire_shares_test

@@ -8,7 +8,7 @@
 #include "tests/comm/shared_checks.h"
 #include "tests/support/mpi_main.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::allreduce_mpi_test {
 namespace {
 
 World& world() { return lockstep::testing::mpi_world(); }
@@ -66,4 +66,4 @@ TEST(ExchangeOverMpi, buckets_of_two_steps_sum) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::allreduce_mpi_test

@@ -4,7 +4,7 @@
 #include "tests/support/compress_rig.h"
 #include "tests/support/mpi_main.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_mpi_test {
 namespace {
 
 TEST(CompressMpi, every_compressor_keeps_its_promises) {
@@ -22,4 +22,4 @@ TEST(CompressMpi, every_compressor_keeps_its_promises) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_mpi_test

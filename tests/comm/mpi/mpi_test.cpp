@@ -11,7 +11,7 @@
 #include "tests/comm/conformance.h"
 #include "tests/support/mpi_main.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::mpi_test {
 namespace {
 
 using ::lockstep::testing::mpi_world;
@@ -79,4 +79,4 @@ TEST(Mpi, library_sum_has_no_sixteen_bit_floats) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::mpi_test

@@ -16,7 +16,7 @@
 #include "core/vector/vector.h"
 #include "tests/support/gpu.h"
 
-namespace lockstep {
+namespace lockstep::stream_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -157,4 +157,4 @@ TEST_F(GpuStream, recording_refuses_host_tasks_and_leaves_the_stream_usable) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::stream_test

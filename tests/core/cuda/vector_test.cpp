@@ -11,7 +11,7 @@
 #include "core/device/memory.h"
 #include "tests/support/gpu.h"
 
-namespace lockstep {
+namespace lockstep::vector_test {
 namespace {
 
 constexpr std::int64_t kCounts[] = {0, 1, 3, 4, 15, 17, 1009, 4097, 100'003, 1'000'000};
@@ -147,4 +147,4 @@ TEST_F(GpuVector, nonfinite_numbers_are_counted) {
 }
 
 }  // namespace
-}  // namespace lockstep
+}  // namespace lockstep::vector_test

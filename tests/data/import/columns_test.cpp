@@ -5,7 +5,7 @@
 #include "tests/data/damage.h"
 #include "tests/data/text_imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::columns_test {
 namespace {
 
 /// "file=label " for every entry.
@@ -110,4 +110,4 @@ TEST_F(TableColumns, booleans_ignore_letter_case_and_other_words_do_not) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::columns_test

@@ -8,7 +8,7 @@
 #include "data/text/token_file.h"
 #include "tests/data/text_imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::damaged_files_test {
 namespace {
 
 /// The largest memory that this process had, in MiB.
@@ -158,4 +158,4 @@ TEST(Parts, give_the_tokens_of_the_whole_wherever_it_is_cut) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::damaged_files_test

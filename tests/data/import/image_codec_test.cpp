@@ -9,7 +9,7 @@
 #include "tests/data/data_files.h"
 #include "tests/data/import/image_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::image_codec_test {
 namespace {
 
 struct Decoded final : RowReceiver {
@@ -182,4 +182,4 @@ TEST(ImageCodec, other_formats_are_named) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::image_codec_test

@@ -9,7 +9,7 @@
 #include "data/image/image_listing.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::image_folders_test {
 namespace {
 
 using Texts = std::vector<std::string>;
@@ -204,4 +204,4 @@ TEST(ClassInName, is_what_comes_before_the_number) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::image_folders_test

@@ -11,7 +11,7 @@
 #include "tests/data/import/image_files.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::image_formats_test {
 namespace {
 
 class ImageFormats : public testing::Test {
@@ -148,4 +148,4 @@ TEST_F(ImageFormats, floats_are_kept_and_what_cannot_be_stored_is_rejected) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::image_formats_test

@@ -8,7 +8,7 @@
 #include "tests/data/import/image_files.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::image_import_test {
 namespace {
 
 class ImageImport : public testing::Test {
@@ -155,4 +155,4 @@ TEST_F(ImageImport, drawn_split_holds_every_class_in_proportion) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::image_import_test

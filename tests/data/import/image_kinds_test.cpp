@@ -12,7 +12,7 @@
 #include "data/io/bytes_file.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::image_kinds_test {
 namespace {
 
 using Pixels = std::vector<std::uint8_t>;
@@ -174,4 +174,4 @@ TEST_F(ImageKinds, failure_in_one_of_many_is_told_by_name_from_any_thread) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::image_kinds_test

@@ -14,7 +14,7 @@
 #include "data/io/bytes_file.h"
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::images_test {
 namespace {
 
 /// Red grows to the right, green downwards, blue is `blue`.
@@ -170,4 +170,4 @@ TEST_F(ImagesTest, folders_that_do_not_fit_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::images_test

@@ -3,7 +3,7 @@
 
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::import_cifar_test {
 namespace {
 
 std::string cifar_record(int label, int pixel) {
@@ -157,4 +157,4 @@ TEST(Cifar, label_of_a_fine_record_beyond_a_hundred_is_refused_with_its_sample) 
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::import_cifar_test

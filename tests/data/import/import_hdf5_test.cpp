@@ -9,7 +9,7 @@
 #include "data/schema/statistics.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::import_hdf5_test {
 namespace {
 
 TEST(ForeignHdf5, leading_axes_become_samples_and_a_member_is_held_back) {
@@ -292,4 +292,4 @@ TEST(BytesFile, one_flipped_byte_of_packed_data_is_noticed) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::import_hdf5_test

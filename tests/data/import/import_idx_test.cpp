@@ -6,7 +6,7 @@
 #include "data/io/bytes_file.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::import_idx_test {
 namespace {
 
 class IdxTest : public testing::Test {
@@ -195,4 +195,4 @@ TEST_F(IdxTest, damaged_gzip_is_named) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::import_idx_test

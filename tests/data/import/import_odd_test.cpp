@@ -7,7 +7,7 @@
 #include "data/import/info.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::import_odd_test {
 namespace {
 
 class ForeignNames : public testing::Test {
@@ -115,4 +115,4 @@ TEST(InfoRanges, values_that_are_no_number_are_counted_and_left_out) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::import_odd_test

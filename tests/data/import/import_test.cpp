@@ -9,7 +9,7 @@
 #include "data/text/tokenizer.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::import_test {
 namespace {
 
 TEST(FashionMnist, official_files_give_60000_and_10000_with_known_sums) {
@@ -105,8 +105,8 @@ TEST(Climate, temperatures_become_pairs_for_super_resolution) {
   double weights = 0;
   for (std::int64_t step = 0; step < loader->spec().steps_per_epoch; ++step) {
     const auto& batch = loader->next();
-    const auto* input = static_cast<const float*>(batch.input);
-    const auto* target = static_cast<const float*>(batch.target);
+    const auto* input = static_cast<const float*>(batch.at("input").data);
+    const auto* target = static_cast<const float*>(batch.at("target").data);
     for (std::int64_t i = 0; i < batch.rows * 64 * 128; ++i) {
       const double row = static_cast<double>(i / 128 % 64);
       const double weight = std::sin((row + 0.5) / 64 * std::numbers::pi);
@@ -130,4 +130,4 @@ TEST(Tools, every_row_has_a_summary_settings_and_an_output) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::import_test

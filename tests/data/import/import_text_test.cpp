@@ -7,7 +7,7 @@
 #include "data/text/tokenizer.h"
 #include "tests/data/text_imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::import_text_test {
 namespace {
 
 TEST(Text, characters_split_and_come_back) {
@@ -234,4 +234,4 @@ TEST(Tokens, empty_file_and_missing_tokenizer_files_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::import_text_test

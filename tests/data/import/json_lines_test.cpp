@@ -5,7 +5,7 @@
 #include "tests/data/damage.h"
 #include "tests/data/text_imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::json_lines_test {
 namespace {
 
 using namespace std::string_literals;
@@ -105,4 +105,4 @@ TEST_F(JsonLines, any_block_boundary_and_any_damage_are_handled) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::json_lines_test

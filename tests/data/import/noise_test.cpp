@@ -7,7 +7,7 @@
 #include "data/io/bytes_file.h"
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::noise_test {
 namespace {
 
 TEST(NoiseImages, have_the_shape_and_labels_asked_for) {
@@ -25,7 +25,7 @@ TEST(NoiseImages, have_the_shape_and_labels_asked_for) {
   EXPECT_EQ(train->classes(), 7);
   const auto loader = make_loader(*train, loader_options(), {.microbatch = 40, .train = false});
   EXPECT_EQ(loader->spec().input, (Shape{3, 5, 5}));
-  const auto* labels = static_cast<const std::int32_t*>(loader->next().target);
+  const auto* labels = static_cast<const std::int32_t*>(loader->next().at("target").data);
   const std::set<std::int32_t> seen(labels, labels + 40);
   EXPECT_GT(seen.size(), 3U);
   EXPECT_GE(*seen.begin(), 0);
@@ -47,4 +47,4 @@ TEST(NoiseTokens, stay_inside_the_vocabulary_and_repeat) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::noise_test

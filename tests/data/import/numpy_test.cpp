@@ -6,7 +6,7 @@
 #include "tests/data/damage.h"
 #include "tests/data/text_imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::numpy_test {
 namespace {
 
 using namespace std::string_literals;
@@ -117,4 +117,4 @@ TEST_F(Numpy, damaged_files_are_handled) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::numpy_test

@@ -11,7 +11,7 @@
 #include "core/random.h"
 #include "data/dataset.h"
 
-namespace lockstep::data {
+namespace lockstep::data::statistics_test {
 namespace {
 
 template <class T>
@@ -124,4 +124,4 @@ TEST(Statistics, a_first_value_that_is_not_finite_is_refused_and_forgotten) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::statistics_test

@@ -7,7 +7,7 @@
 #include "tests/data/imports.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::data {
+namespace lockstep::data::table_test {
 namespace {
 
 constexpr const char* kPlain = "size,colour,kind\n1.5,red,a\n2.5,blue,b\n3.5,red,b\n2.5,blue,a\n";
@@ -294,4 +294,4 @@ TEST(CellReader, gives_back_any_quoted_cells) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::table_test

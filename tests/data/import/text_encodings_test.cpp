@@ -5,7 +5,7 @@
 #include "data/text/text_reader.h"
 #include "tests/data/text_imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::text_encodings_test {
 namespace {
 
 const std::string kText =
@@ -215,4 +215,4 @@ TEST_F(Encodings, split_falls_behind_an_end_of_text_not_into_it) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::text_encodings_test

@@ -4,7 +4,7 @@
 #include "data/text/token_file.h"
 #include "tests/data/text_imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::token_files_test {
 namespace {
 
 using Numbers = std::vector<std::int64_t>;
@@ -202,4 +202,4 @@ TEST_F(TokenFiles, long_files_are_read_in_blocks_without_a_seam) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::token_files_test

@@ -11,7 +11,7 @@
 #include "data/io/bytes_file.h"
 #include "tests/data/imports.h"
 
-namespace lockstep::data {
+namespace lockstep::data::weather_set_test {
 namespace {
 
 Written generate(const Given& given) {
@@ -159,4 +159,4 @@ TEST(WeatherSet, seeds_give_other_files_and_impossible_settings_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::weather_set_test

@@ -14,7 +14,7 @@
 #include "data/io/bytes_file.h"
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::weather_test {
 namespace {
 
 using Features = std::vector<std::vector<float>>;
@@ -175,7 +175,7 @@ TEST(WeatherGenerator, file_opens_as_a_data_set_with_its_facts) {
   const auto loader = make_loader(*test, loader_options(), {.microbatch = 4, .train = false});
   EXPECT_EQ(loader->spec().input, (Shape{4, 16, 16}));
   const auto first = weather_sample(1, 64, 16);
-  EXPECT_EQ(*static_cast<const std::int32_t*>(loader->next().target), first.label);
+  EXPECT_EQ(*static_cast<const std::int32_t*>(loader->next().at("target").data), first.label);
 }
 
 TEST(WeatherGenerator, same_settings_give_the_same_file) {
@@ -193,4 +193,4 @@ TEST(WeatherGenerator, unknown_tool_is_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::weather_test

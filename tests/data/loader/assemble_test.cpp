@@ -10,7 +10,7 @@
 
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::assemble_test {
 namespace {
 
 /// A split "train" with the tensors that the test puts into it.
@@ -25,7 +25,8 @@ class AssembleFrom : public testing::Test {
   void fact(const std::string& key, const Value& value) {
     file_.set_attribute("/", key, value);
   }
-  Loader& load(const std::vector<std::pair<std::string, std::string>>& given, std::int64_t microbatch = 2) {
+  DatasetLoader& load(const std::vector<std::pair<std::string, std::string>>& given,
+                      std::int64_t microbatch = 2) {
     file_.flush();
     loader_.reset();  // reads the set until it dies
     set_ = open_hdf5({folder_.file("a.h5")}, "train");
@@ -36,18 +37,18 @@ class AssembleFrom : public testing::Test {
     return error_of([&] { (void)load(given).next(); });
   }
   static std::vector<float> input_of(const Microbatch& batch, std::int64_t count) {
-    const auto* input = static_cast<const float*>(batch.input);
+    const auto* input = static_cast<const float*>(batch.at("input").data);
     return {input, input + count};
   }
   static std::vector<std::int32_t> labels_of(const Microbatch& batch, std::int64_t count) {
-    const auto* labels = static_cast<const std::int32_t*>(batch.target);
+    const auto* labels = static_cast<const std::int32_t*>(batch.at("target").data);
     return {labels, labels + count};
   }
 
   TemporaryFolder folder_;
   Hdf5File file_;
   std::unique_ptr<Dataset> set_;
-  std::unique_ptr<Loader> loader_;
+  std::unique_ptr<DatasetLoader> loader_;
 };
 
 template <class T>
@@ -188,7 +189,7 @@ TEST_F(AssembleFrom, vectors_have_one_channel) {
   EXPECT_EQ(loader.spec().target_dtype, Dtype::f32);
   const auto& batch = loader.next();
   EXPECT_EQ(input_of(batch, 6), (std::vector<float>{0, 0.5, 1, 1.5, 2, 2.5}));
-  EXPECT_EQ(static_cast<const float*>(batch.target)[1], -0.5F);
+  EXPECT_EQ(static_cast<const float*>(batch.at("target").data)[1], -0.5F);
 }
 
 // ---- pairs of fields
@@ -201,7 +202,7 @@ TEST_F(AssembleFrom, field_and_its_coarse_twin_are_both_normalised) {
   EXPECT_EQ(loader.spec().input, (Shape{2, 2, 2}));
   EXPECT_EQ(loader.spec().target, (Shape{2, 4, 4}));
   const auto& batch = loader.next();
-  const auto* fine = static_cast<const float*>(batch.target);
+  const auto* fine = static_cast<const float*>(batch.at("target").data);
   EXPECT_EQ(fine[5], 2.5F);
   EXPECT_EQ(fine[16 + 5], 1.25F);
   // Squares {0, 1, 4, 5}, {2, 3, 6, 7}, ... have the means 2.5, 4.5, 10.5, 12.5, before normalising.
@@ -246,7 +247,7 @@ TEST_F(AssembleFrom, tokens_of_any_integer_type_make_the_same_windows) {
     const auto set = open_hdf5({folder_.file("t.h5")}, "train");
     const auto loader = make_loader(*set, loader_options({{"context", "4"}, {"classes", "20"}}),
                                     {.microbatch = 4, .train = false});
-    const auto* input = static_cast<const std::int32_t*>(loader->next().input);
+    const auto* input = static_cast<const std::int32_t*>(loader->next().at("input").data);
     return std::vector<std::int32_t>(input, input + 16);
   };
   std::vector<std::int32_t> expected(16);
@@ -266,4 +267,4 @@ TEST_F(AssembleFrom, vocabulary_that_nobody_states_is_asked_for) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::assemble_test

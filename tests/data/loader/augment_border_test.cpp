@@ -8,7 +8,7 @@
 #include "core/error.h"
 #include "data/loader/augment.h"
 
-namespace lockstep::data {
+namespace lockstep::data::augment_border_test {
 namespace {
 
 constexpr PlaneSize kSize{5, 4};
@@ -56,4 +56,4 @@ TEST(Cutout, blanks_a_square_of_the_normalised_image) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::augment_border_test

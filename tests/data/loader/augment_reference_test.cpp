@@ -11,7 +11,7 @@
 #include "data/loader/augment.h"
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::augment_reference_test {
 namespace {
 
 /// A plane whose pixels tell their place and are never zero.
@@ -218,7 +218,7 @@ class AugmentedLoader : public testing::Test {
           make_loader(*set_, settings, {.seed = seed, .microbatch = microbatch, .shard = shard});
       for (std::int64_t i = 0; i < 4 * shard.count; ++i) {
         const auto& batch = loader->next();
-        const auto* input = static_cast<const float*>(batch.input);
+        const auto* input = static_cast<const float*>(batch.at("input").data);
         for (std::int64_t row = 0; row < microbatch; ++row) {
           all[batch.first_position + row] = {input + row * 36, input + (row + 1) * 36};
         }
@@ -253,7 +253,7 @@ TEST_F(AugmentedLoader, each_view_is_the_one_that_augment_gives_for_its_position
       std::vector<float> expected(36);
       const View view = augment.view(static_cast<std::uint64_t>(batch.first_position) + row);
       augment.apply(view, plane.data(), {{1.0F}, {0.0F}}, expected.data());
-      const auto* input = static_cast<const float*>(batch.input) + row * 36;
+      const auto* input = static_cast<const float*>(batch.at("input").data) + row * 36;
       EXPECT_EQ(std::vector<float>(input, input + 36), expected);
     }
   }
@@ -267,7 +267,7 @@ TEST_F(AugmentedLoader, alternating_flips_show_each_image_both_ways_in_two_epoch
     for (int i = 0; i < 8; ++i) {
       const auto& batch = loader->next();
       for (std::size_t row = 0; row < 4; ++row) {
-        const float pixel = static_cast<const float*>(batch.input)[row * 36];
+        const float pixel = static_cast<const float*>(batch.at("input").data)[row * 36];
         seen[batch.indices[row]].push_back(pixel == static_cast<float>(batch.indices[row] * 36 + 6));
       }
     }
@@ -288,9 +288,9 @@ TEST_F(AugmentedLoader, alternating_flips_show_each_image_both_ways_in_two_epoch
 TEST_F(AugmentedLoader, evaluation_shows_the_images_as_they_are) {
   const auto loader = make_loader(*set_, loader_options({{"crop", "padded"}, {"flip", "true"}}),
                                   {.microbatch = 24, .train = false});
-  const auto* input = static_cast<const float*>(loader->next().input);
+  const auto* input = static_cast<const float*>(loader->next().at("input").data);
   for (int i = 0; i < 24 * 36; ++i) ASSERT_EQ(input[i], static_cast<float>(i + 1));
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::augment_reference_test

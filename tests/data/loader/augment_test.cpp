@@ -11,7 +11,7 @@
 
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::augment_test {
 namespace {
 
 const Normalisation kIdentity{{1.0F}, {0.0F}};
@@ -184,7 +184,7 @@ class AssembleTest : public testing::Test {
     file.flush();
     set_ = open_hdf5({folder_.file("s.h5")}, "train");
   }
-  std::unique_ptr<Loader> loader(const std::vector<std::pair<std::string, std::string>>& given) {
+  std::unique_ptr<DatasetLoader> loader(const std::vector<std::pair<std::string, std::string>>& given) {
     return make_loader(*set_, loader_options(given), {.microbatch = 2, .train = false});
   }
   TemporaryFolder folder_;
@@ -197,16 +197,16 @@ TEST_F(AssembleTest, fields_are_normalised_by_the_stated_facts_and_float_targets
   EXPECT_EQ(each->spec().target_dtype, Dtype::f32);
   EXPECT_EQ(each->spec().classes, 0);
   const auto& batch = each->next();
-  const auto* input = static_cast<const float*>(batch.input);
+  const auto* input = static_cast<const float*>(batch.at("input").data);
   EXPECT_FLOAT_EQ(input[0], (0 - 1) / 0.5F);
   EXPECT_FLOAT_EQ(input[16], (1 - 2) / 4.0F);
   EXPECT_FLOAT_EQ(input[32], (1 - 1) / 0.5F);
-  EXPECT_EQ(static_cast<const float*>(batch.target)[3], 10.0F);
+  EXPECT_EQ(static_cast<const float*>(batch.at("target").data)[3], 10.0F);
 }
 
 TEST_F(AssembleTest, given_mean_wins_over_the_facts) {
   const auto each = loader({{"mean", "[0]"}, {"deviation", "[2]"}});
-  EXPECT_FLOAT_EQ(static_cast<const float*>(each->next().input)[16], 0.5F);
+  EXPECT_FLOAT_EQ(static_cast<const float*>(each->next().at("input").data)[16], 0.5F);
 }
 
 TEST_F(AssembleTest, wrong_number_of_means_is_refused) {
@@ -220,13 +220,13 @@ TEST_F(AssembleTest, masks_become_classes_per_pixel) {
   const auto each = loader({{"target", "mask"}, {"classes", "2"}});
   EXPECT_EQ(each->spec().target, (Shape{4, 4}));
   EXPECT_EQ(each->spec().target_dtype, Dtype::i32);
-  EXPECT_EQ(static_cast<const std::int32_t*>(each->next().target)[1], 1);
+  EXPECT_EQ(static_cast<const std::int32_t*>(each->next().at("target").data)[1], 1);
 }
 
 TEST_F(AssembleTest, bytes_are_scaled_and_planes_get_a_channel) {
   const auto each = loader({{"input", "plane"}, {"normalise", "false"}});
   EXPECT_EQ(each->spec().input, (Shape{1, 4, 4}));
-  EXPECT_FLOAT_EQ(static_cast<const float*>(each->next().input)[1], 0.2F);
+  EXPECT_FLOAT_EQ(static_cast<const float*>(each->next().at("input").data)[1], 0.2F);
 }
 
 TEST_F(AssembleTest, crops_of_anything_but_labelled_images_are_refused) {
@@ -240,8 +240,9 @@ TEST_F(AssembleTest, downsampled_fields_feed_means_of_squares_at_either_size) {
   EXPECT_EQ(small->spec().input, (Shape{1, 2, 2}));
   EXPECT_EQ(small->spec().target, (Shape{1, 4, 4}));
   const auto& batch = small->next();
-  const auto* fine = static_cast<const float*>(batch.target);
-  EXPECT_FLOAT_EQ(static_cast<const float*>(batch.input)[0], (fine[0] + fine[1] + fine[4] + fine[5]) / 4);
+  const auto* fine = static_cast<const float*>(batch.at("target").data);
+  EXPECT_FLOAT_EQ(static_cast<const float*>(batch.at("input").data)[0],
+                  (fine[0] + fine[1] + fine[4] + fine[5]) / 4);
   for (const char* upsample : {"nearest", "bilinear"}) {
     const auto large = loader({{"target", "plane"},
                                {"downsample", "2"},
@@ -250,7 +251,8 @@ TEST_F(AssembleTest, downsampled_fields_feed_means_of_squares_at_either_size) {
                                {"deviation", "[1]"}});
     EXPECT_EQ(large->spec().input, (Shape{1, 4, 4}));
     const auto& wide = large->next();
-    EXPECT_FLOAT_EQ(static_cast<const float*>(wide.input)[0], static_cast<const float*>(batch.input)[0]);
+    EXPECT_FLOAT_EQ(static_cast<const float*>(wide.at("input").data)[0],
+                    static_cast<const float*>(batch.at("input").data)[0]);
   }
   EXPECT_EQ(error_of([&] {
               (void)loader({{"target", "plane"}, {"downsample", "3"}});
@@ -263,4 +265,4 @@ TEST_F(AssembleTest, downsampled_fields_feed_means_of_squares_at_either_size) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::augment_test

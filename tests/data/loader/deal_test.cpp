@@ -10,7 +10,7 @@
 #include "data/sampler.h"
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::deal_test {
 namespace {
 
 std::vector<std::int64_t> order_of(std::uint64_t seed, std::int64_t epoch, std::int64_t size) {
@@ -170,4 +170,4 @@ TEST(Shards, first_ranks_take_one_more) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::deal_test

@@ -13,7 +13,7 @@
 #include "core/random.h"
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::loader_epochs_test {
 namespace {
 
 /// A set in memory: "image" u8 [1] = number % 256, "label" i32 = number; counts reads, and fails when told.
@@ -49,7 +49,7 @@ class Numbers final : public Dataset {
 };
 
 std::vector<std::int32_t> labels_of(const Microbatch& batch) {
-  const auto* labels = static_cast<const std::int32_t*>(batch.target);
+  const auto* labels = static_cast<const std::int32_t*>(batch.at("target").data);
   return {labels, labels + batch.rows};
 }
 
@@ -156,8 +156,8 @@ TEST(LoaderBuffers, are_few_and_used_again) {
   std::set<const void*> inputs, targets;
   for (int i = 0; i < 200; ++i) {
     const auto& batch = loader->next();
-    inputs.insert(batch.input);
-    targets.insert(batch.target);
+    inputs.insert(batch.at("input").data);
+    targets.insert(batch.at("target").data);
   }
   EXPECT_EQ(inputs.size(), 5U);
   EXPECT_EQ(targets.size(), 5U);
@@ -264,4 +264,4 @@ TEST(LoaderSpecs, tail_and_cache_settings_become_their_arguments) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::loader_epochs_test

@@ -10,7 +10,7 @@
 
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::loader_test {
 namespace {
 
 struct Dealt {
@@ -22,18 +22,18 @@ struct Dealt {
   friend bool operator==(const Dealt&, const Dealt&) = default;
 };
 
-Dealt take(Loader& loader, std::int64_t microbatch) {
+Dealt take(DatasetLoader& loader, std::int64_t microbatch) {
   const auto& batch = loader.next();
   const auto inputs = static_cast<std::size_t>(microbatch * loader.spec().input.count());
   const auto targets = static_cast<std::size_t>(microbatch * loader.spec().target.count());
   Dealt dealt{batch.indices, std::vector<float>(inputs), std::vector<std::int32_t>(targets),
               batch.first_position, batch.rows};
-  std::memcpy(dealt.input.data(), batch.input, inputs * 4);
-  std::memcpy(dealt.target.data(), batch.target, targets * 4);
+  std::memcpy(dealt.input.data(), batch.at("input").data, inputs * 4);
+  std::memcpy(dealt.target.data(), batch.at("target").data, targets * 4);
   return dealt;
 }
 
-std::vector<Dealt> take(Loader& loader, std::int64_t microbatch, int count) {
+std::vector<Dealt> take(DatasetLoader& loader, std::int64_t microbatch, int count) {
   std::vector<Dealt> all;
   for (int i = 0; i < count; ++i) all.push_back(take(loader, microbatch));
   return all;
@@ -125,7 +125,7 @@ TEST_F(LoaderTest, kept_microbatches_stay_untouched) {
     for (std::size_t back = 0; back < std::min<std::size_t>(3, kept.size()); ++back) {
       const std::size_t at = kept.size() - 1 - back;
       ASSERT_EQ(kept[at]->indices, indices[at]);
-      ASSERT_FLOAT_EQ(static_cast<const float*>(kept[at]->input)[0],
+      ASSERT_FLOAT_EQ(static_cast<const float*>(kept[at]->at("input").data)[0],
                       static_cast<float>(indices[at][0]) / 255);
     }
   }
@@ -222,8 +222,8 @@ TEST(TokenLoader, windows_are_shifted_by_one_and_tile_the_text) {
   std::vector<int> starts(100, 0);
   for (int i = 0; i < 6; ++i) {
     const auto& batch = loader->next();
-    const auto* input = static_cast<const std::int32_t*>(batch.input);
-    const auto* target = static_cast<const std::int32_t*>(batch.target);
+    const auto* input = static_cast<const std::int32_t*>(batch.at("input").data);
+    const auto* target = static_cast<const std::int32_t*>(batch.at("target").data);
     for (int row = 0; row < 2; ++row) {
       ++starts[static_cast<std::size_t>(batch.indices[static_cast<std::size_t>(row)] * 8)];
       for (int t = 0; t < 8; ++t) {
@@ -244,7 +244,7 @@ TEST(TokenLoader, evaluation_counts_every_target_exactly_once) {
     std::vector<int> counted(static_cast<std::size_t>(tokens), 0);
     for (std::int64_t step = 0; step < loader->spec().steps_per_epoch; ++step) {
       const auto& batch = loader->next();
-      const auto* target = static_cast<const std::int32_t*>(batch.target);
+      const auto* target = static_cast<const std::int32_t*>(batch.at("target").data);
       for (std::int64_t i = 0; i < batch.rows * 8; ++i) {
         if (target[i] != kIgnoredTarget) ++counted[static_cast<std::size_t>(target[i])];
       }
@@ -261,13 +261,14 @@ TEST(TokenLoader, random_windows_start_anywhere_and_are_keyed_by_position) {
   std::vector<std::int32_t> one_rank;
   std::vector<std::int32_t> two_ranks(64);
   const auto alone = make_loader(*set, settings, {.seed = 1, .microbatch = 4, .shard = shard_of(0, 1, 2)});
-  for (int i = 0; i < 16; ++i) one_rank.push_back(*static_cast<const std::int32_t*>(alone->next().input));
+  for (int i = 0; i < 16; ++i)
+    one_rank.push_back(*static_cast<const std::int32_t*>(alone->next().at("input").data));
   for (int rank = 0; rank < 2; ++rank) {
     const auto half =
         make_loader(*set, settings, {.seed = 1, .microbatch = 4, .shard = shard_of(rank, 2, 2)});
     for (std::size_t i = 0; i < 8; ++i) {
       two_ranks[2 * i + static_cast<std::size_t>(rank)] =
-          *static_cast<const std::int32_t*>(half->next().input);
+          *static_cast<const std::int32_t*>(half->next().at("input").data);
     }
   }
   two_ranks.resize(16);
@@ -292,4 +293,4 @@ TEST(TokenLoader, too_short_a_text_and_foreign_tokens_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::loader_test

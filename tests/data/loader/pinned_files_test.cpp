@@ -7,11 +7,11 @@
 
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::pinned_files_test {
 namespace {
 
 /// The samples of the next `count` microbatches.
-std::vector<std::vector<std::int64_t>> take(Loader& loader, std::int64_t count) {
+std::vector<std::vector<std::int64_t>> take(DatasetLoader& loader, std::int64_t count) {
   std::vector<std::vector<std::int64_t>> all;
   for (std::int64_t i = 0; i < count; ++i) all.push_back(loader.next().indices);
   return all;
@@ -174,4 +174,4 @@ TEST(PinnedTokens, windows_of_tokens_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::pinned_files_test

@@ -10,7 +10,7 @@
 
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::sampler_test {
 namespace {
 
 std::vector<std::int64_t> order_of(std::uint64_t seed, std::int64_t epoch, std::int64_t size) {
@@ -210,4 +210,4 @@ TEST(Sampler, tail_note_counts_what_fills_no_step) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::sampler_test

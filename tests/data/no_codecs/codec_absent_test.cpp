@@ -5,7 +5,7 @@
 #include "data/codec/codec.h"
 #include "tests/data/data_files.h"
 
-namespace lockstep::data {
+namespace lockstep::data::codec_absent_test {
 namespace {
 
 std::vector<std::byte> bytes_of_text(std::string_view text) {
@@ -33,4 +33,4 @@ TEST(CodecAbsent, other_formats_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::data
+}  // namespace lockstep::data::codec_absent_test

@@ -10,7 +10,7 @@
 #include "models/ops/reference/backend.h"
 #include "tests/models/batch_norm_cases.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::cpu_batch_norm_test {
 namespace {
 
 class CpuBatchNorm : public ::testing::TestWithParam<std::int64_t> {};
@@ -128,4 +128,4 @@ TEST(CpuBatchNormSynchronised, agrees_with_the_reference_on_two_ranks) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::cpu_batch_norm_test

@@ -5,7 +5,7 @@
 
 #include "tests/models/needs_cpu_backend.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::cpu_layer_norm_test {
 namespace {
 
 class CpuLayerNorm : public ::testing::TestWithParam<std::int64_t> {};
@@ -27,4 +27,4 @@ TEST_P(CpuLayerNorm, agrees_with_the_reference_in_bf16) {
 INSTANTIATE_TEST_SUITE_P(widths, CpuLayerNorm, ::testing::Values(8, 264, 768, 1001));
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::cpu_layer_norm_test

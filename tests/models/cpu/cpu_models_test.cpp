@@ -8,10 +8,10 @@
 #include "tests/models/needs_cpu_backend.h"
 #include "tests/support/ops/train_once.h"
 
-namespace lockstep::models {
+namespace lockstep::models::cpu_models_test {
 namespace {
 
-class EveryModelOnCpu : public testing::TestWithParam<std::string_view> {};
+class EveryModelOnCpu : public ::testing::TestWithParam<std::string_view> {};
 
 TEST_P(EveryModelOnCpu, agrees_with_the_reference) {
   for (const Case& each : cases_of(GetParam()))
@@ -54,8 +54,8 @@ TEST_P(EveryModelOnCpu, two_threads_change_the_result_by_rounding_at_most) {
   }
 }
 
-INSTANTIATE_TEST_SUITE_P(Table, EveryModelOnCpu, testing::ValuesIn(model_names()),
+INSTANTIATE_TEST_SUITE_P(Table, EveryModelOnCpu, ::testing::ValuesIn(model_names()),
                          [](const auto& row) { return std::string(row.param); });
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::cpu_models_test

@@ -7,7 +7,7 @@
 #include "tests/models/needs_cpu_backend.h"
 #include "tests/support/ops/twin.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::cpu_odd_sizes_test {
 namespace {
 
 struct Case {
@@ -181,4 +181,4 @@ TEST(CpuBackend, other_element_types_are_refused_by_name) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::cpu_odd_sizes_test

@@ -5,7 +5,7 @@
 #include "tests/models/needs_cpu_backend.h"
 #include "tests/support/ops/op_cases.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::cpu_ops_test {
 
 namespace {
 
@@ -105,4 +105,4 @@ INSTANTIATE_TEST_SUITE_P(loss, CpuOps, ::testing::ValuesIn(loss_cases()), name_o
 INSTANTIATE_TEST_SUITE_P(sequence, CpuOps, ::testing::ValuesIn(sequence_cases()), name_of_case);
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::cpu_ops_test

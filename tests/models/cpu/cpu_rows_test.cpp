@@ -12,7 +12,7 @@
 #include "models/ops/cpu/element.h"
 #include "models/ops/cpu/rowwise.h"
 
-namespace lockstep::models::cpu {
+namespace lockstep::models::cpu::cpu_rows_test {
 namespace {
 
 constexpr float kNan = std::numeric_limits<float>::quiet_NaN();
@@ -214,4 +214,4 @@ INSTANTIATE_TEST_SUITE_P(Sizes, CausalRows,
                                            std::pair{0, 17}, std::pair{5, 40}, std::pair{64, 131}));
 
 }  // namespace
-}  // namespace lockstep::models::cpu
+}  // namespace lockstep::models::cpu::cpu_rows_test

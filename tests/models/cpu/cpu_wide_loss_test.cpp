@@ -5,7 +5,7 @@
 
 #include "tests/models/needs_cpu_backend.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::cpu_wide_loss_test {
 namespace {
 
 class CpuWideLoss : public ::testing::TestWithParam<std::int64_t> {};
@@ -20,4 +20,4 @@ TEST_P(CpuWideLoss, agrees_with_the_reference_in_bf16) {
 INSTANTIATE_TEST_SUITE_P(classes, CpuWideLoss, ::testing::Values(2051, 8200));
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::cpu_wide_loss_test

@@ -5,7 +5,7 @@
 #include "models/ops/cpu/convolution/winograd_loops.h"
 #include "tests/support/ops/twin.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::cpu_winograd_test {
 namespace {
 
 struct Size {
@@ -67,4 +67,4 @@ TEST(WinogradSwitch, chooses_between_two_ways_to_the_same_numbers) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::cpu_winograd_test

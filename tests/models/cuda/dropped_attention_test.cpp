@@ -3,7 +3,7 @@
 #include "gpu.h"
 #include "tests/support/ops/twin.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::dropped_attention_test {
 namespace {
 
 /// 32 MiB of masks a sample, so the samples are worked on 8 at a time, or one by one where nothing else
@@ -35,4 +35,4 @@ TEST_P(DroppedAttention, in_turns_agrees_with_products) {
 INSTANTIATE_TEST_SUITE_P(samples, DroppedAttention, ::testing::Values(3, 16, 17));
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::dropped_attention_test

@@ -13,7 +13,7 @@
 #include "gpu.h"
 #include "tests/support/ops/twin.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::fp8_test {
 namespace {
 
 bool multiplies_fp8() { return why_no_gpu().empty() && cuda::has_fp8(Device{DeviceKind::cuda, 0}); }
@@ -195,4 +195,4 @@ TEST(Fp8OnCuda, gpt2_agrees_with_the_reference) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::fp8_test

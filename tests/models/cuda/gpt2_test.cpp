@@ -4,7 +4,7 @@
 #include "gpu.h"
 #include "tests/support/ops/twin.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::gpt2_test {
 namespace {
 
 const Graph& small_gpt2() {
@@ -51,4 +51,4 @@ TEST(Gpt2OnCuda, feed_forward_part_is_one_kernel) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::gpt2_test

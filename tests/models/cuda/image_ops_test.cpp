@@ -4,12 +4,12 @@
 #include <barrier>
 #include <thread>
 
-#include "batch_norm_cases.h"
 #include "core/vector/vector.h"
 #include "gpu.h"
-#include "op_cases.h"
+#include "tests/models/batch_norm_cases.h"
+#include "tests/support/ops/op_cases.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::image_ops_test {
 namespace {
 
 constexpr double k16Bits = 0.06;  // a few roundings of 2^-8; one may move a value across a ReLU's corner
@@ -215,4 +215,4 @@ TEST(CudaConvolutionChoice, repeatable_runs_give_the_same_bits) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::image_ops_test

@@ -1,9 +1,9 @@
 // Layer norm of the CUDA backend beyond the shared cases: rows of every size that a warp holds, and of sizes
 // that none does, so many that every warp has several in turn.
 #include "gpu.h"
-#include "layer_norm_cases.h"
+#include "tests/models/layer_norm_cases.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::layer_norm_test {
 namespace {
 
 class CudaLayerNorm : public ::testing::TestWithParam<std::int64_t> {};
@@ -34,4 +34,4 @@ TEST(CudaLayerNormOfManyRows, agrees_with_the_reference) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::layer_norm_test

@@ -1,9 +1,9 @@
 // Every model on the GPU: loss and all gradients against the reference backend in f32, the direction of the
 // gradients in 16 bits, and hashes that do not know the backend.
 #include "gpu.h"
-#include "train_once.h"
+#include "tests/support/ops/train_once.h"
 
-namespace lockstep::models {
+namespace lockstep::models::models_test {
 namespace {
 
 class EveryModelOnGpu : public ::testing::TestWithParam<std::string_view> {};
@@ -43,4 +43,4 @@ INSTANTIATE_TEST_SUITE_P(Table, EveryModelOnGpu, ::testing::ValuesIn(model_names
                          [](const auto& row) { return std::string(row.param); });
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::models_test

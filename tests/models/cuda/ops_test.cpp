@@ -2,9 +2,9 @@
 // (seen through a layer before it), the gradients of its parameters, over one and over several microbatches,
 // fused and one by one, in f32, bf16 and f16.
 #include "gpu.h"
-#include "op_cases.h"
+#include "tests/support/ops/op_cases.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::ops_test {
 namespace {
 
 /// f16 keeps 11 significant bits, bf16 8; a rounding may still move a maximum to its neighbour.
@@ -52,4 +52,4 @@ INSTANTIATE_TEST_SUITE_P(loss, CudaOps, ::testing::ValuesIn(loss_cases()), name_
 INSTANTIATE_TEST_SUITE_P(sequence, CudaOps, ::testing::ValuesIn(sequence_cases()), name_of_case);
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::ops_test

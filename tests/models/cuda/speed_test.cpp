@@ -11,7 +11,7 @@
 #include "models/ops/cuda/stopwatch.h"
 #include "tools/bench/bench_step.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::speed_test {
 namespace {
 
 void print_step(bool tune) {
@@ -82,4 +82,4 @@ TEST(Speed, DISABLED_fp8_copies) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::speed_test

@@ -1,8 +1,8 @@
 // Softmax cross-entropy of the CUDA backend where a row is long: whole packs and rests.
 #include "gpu.h"
-#include "wide_loss_cases.h"
+#include "tests/models/wide_loss_cases.h"
 
-namespace lockstep::models::testing {
+namespace lockstep::models::testing::wide_loss_test {
 namespace {
 
 class CudaWideLoss : public ::testing::TestWithParam<std::int64_t> {};
@@ -17,4 +17,4 @@ TEST_P(CudaWideLoss, agrees_with_the_reference) {
 INSTANTIATE_TEST_SUITE_P(classes, CudaWideLoss, ::testing::Values(2047, 2048, 2051, 8200, 50257));
 
 }  // namespace
-}  // namespace lockstep::models::testing
+}  // namespace lockstep::models::testing::wide_loss_test

@@ -1,4 +1,4 @@
-// The ONNX backend's operator vectors on one of our backends (LOCKSTEP_ONNX_BACKEND: a target per backend).
+// The ONNX backend's operator vectors on the reference backend, and on the CPU backend if it is built.
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -43,13 +43,16 @@ double worst_error(const std::vector<double>& got, const std::vector<double>& wa
 }
 
 constexpr double kTolerance = 1e-5;
+const std::set<std::string> kBackends{"reference", LOCKSTEP_TEST_DEVICE};
 
 class OnnxVector : public ::testing::TestWithParam<OnnxCase> {};
 GTEST_ALLOW_UNINSTANTIATED_PARAMETERIZED_TEST(OnnxVector);
 
 TEST_P(OnnxVector, agrees) {
-  const auto got = run_onnx_case(GetParam(), LOCKSTEP_ONNX_BACKEND);
-  EXPECT_LT(worst_error(got, GetParam().outputs[0].values), kTolerance);
+  for (const std::string& backend : kBackends) {
+    const auto got = run_onnx_case(GetParam(), backend);
+    EXPECT_LT(worst_error(got, GetParam().outputs[0].values), kTolerance) << " on " << backend;
+  }
 }
 
 INSTANTIATE_TEST_SUITE_P(Onnx, OnnxVector, ::testing::ValuesIn(applicable_cases()),
@@ -101,8 +104,10 @@ TEST(OnnxVectors, a_wrong_attribute_is_noticed) {
     each.attributes = found->second;
     if (each.op == "Conv")
       std::swap(each.inputs[1].values[0], each.inputs[1].values[8]), each.inputs[1].values[0] += 1;
-    const auto got = run_onnx_case(each, LOCKSTEP_ONNX_BACKEND);
-    EXPECT_GT(worst_error(got, each.outputs[0].values), kTolerance) << each.name;
+    for (const std::string& backend : kBackends) {
+      const auto got = run_onnx_case(each, backend);
+      EXPECT_GT(worst_error(got, each.outputs[0].values), kTolerance) << each.name << " on " << backend;
+    }
   }
 }
 

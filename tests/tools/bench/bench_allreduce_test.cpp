@@ -8,7 +8,7 @@
 #include "core/error.h"
 #include "tests/comm/broken.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::bench_allreduce_test {
 namespace {
 
 AllreduceBench small_bench(const std::vector<std::string>& names = {}) {
@@ -116,4 +116,4 @@ TEST(Bench, table_and_json_say_the_same) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::bench_allreduce_test

@@ -13,7 +13,7 @@
 #include "core/error.h"
 #include "tests/comm/broken.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::bench_averaging_test {
 namespace {
 
 AveragingBench bench_of(const std::vector<std::string>& compressors, std::int64_t bytes) {
@@ -204,4 +204,4 @@ TEST(TimeSummary, medians_and_quartiles_of_known_times) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::bench_averaging_test

@@ -9,7 +9,7 @@
 #include "tests/models/model_support.h"
 #include "tests/models/needs_cpu_backend.h"
 
-namespace lockstep::models {
+namespace lockstep::models::bench_families_test {
 namespace {
 
 StepBench measure(const Graph& graph, StepBenchOptions options) {
@@ -114,4 +114,4 @@ TEST(StepPieces, table_and_json_tell_them) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::bench_families_test

@@ -13,7 +13,7 @@
 #include "core/error.h"
 #include "core/system/host_name.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::bench_format_test {
 namespace {
 
 using Words = std::vector<std::string>;
@@ -202,4 +202,4 @@ TEST(ScheduleTable, every_row_says_what_it_is_and_its_settings_have_fallbacks) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::bench_format_test

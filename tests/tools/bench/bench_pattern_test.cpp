@@ -11,7 +11,7 @@
 #include "core/device/memory.h"
 #include "tests/support/refusal.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::bench_pattern_test {
 namespace {
 
 template <class T>
@@ -124,4 +124,4 @@ TEST(PatternCheck, the_first_sum_beyond_the_limit_of_bf16_is_indeed_not_exact) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::bench_pattern_test

@@ -13,7 +13,7 @@
 #include "tests/models/model_support.h"
 #include "tests/models/needs_cpu_backend.h"
 
-namespace lockstep::models {
+namespace lockstep::models::bench_step_test {
 namespace {
 
 const Graph& small_cnn() {
@@ -215,4 +215,4 @@ TEST(StepReport, columns_stay_in_line_under_names_of_any_length) {
 }
 
 }  // namespace
-}  // namespace lockstep::models
+}  // namespace lockstep::models::bench_step_test

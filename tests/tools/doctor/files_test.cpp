@@ -14,7 +14,7 @@
 #include "tools/doctor/report.h"
 #include "tools/doctor/time_left.h"
 
-namespace lockstep::doctor {
+namespace lockstep::doctor::files_test {
 namespace {
 
 constexpr std::int64_t kGiB = std::int64_t{1} << 30;
@@ -149,4 +149,4 @@ TEST(Within, gives_up_what_hangs) {
 }
 
 }  // namespace
-}  // namespace lockstep::doctor
+}  // namespace lockstep::doctor::files_test

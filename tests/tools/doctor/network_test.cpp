@@ -8,7 +8,7 @@
 #include "tools/doctor/interfaces.h"
 #include "tools/doctor/links.h"
 
-namespace lockstep::doctor {
+namespace lockstep::doctor::network_test {
 namespace {
 
 const Interface kEthernet{"eth0", "10.77.0.1"}, kLoopback{"lo", "127.0.0.1"},
@@ -115,4 +115,4 @@ TEST(JudgeLinks, a_slow_network_is_a_note) {
 }
 
 }  // namespace
-}  // namespace lockstep::doctor
+}  // namespace lockstep::doctor::network_test

@@ -8,7 +8,7 @@
 #include "tools/doctor/process.h"
 #include "tools/doctor/speed.h"
 
-namespace lockstep::doctor {
+namespace lockstep::doctor::ranks_test {
 namespace {
 
 const Places kTwoNodes = places_of({"n1", "n1", "n2", "n2"});
@@ -170,4 +170,4 @@ TEST(JudgeSpeed, more_ranks_than_cores_blame_nobody) {
 }
 
 }  // namespace
-}  // namespace lockstep::doctor
+}  // namespace lockstep::doctor::ranks_test

@@ -10,9 +10,9 @@
 
 #include "comm/forecast/link_text.h"
 #include "tools/forecast/forecast.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::forecast_page_test {
 namespace {
 
 constexpr auto kPage = LOCKSTEP_SOURCE "/docs/forecast.md";
@@ -87,4 +87,4 @@ TEST(ForecastPage, holds_the_forecasts_of_published_trainings) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::forecast_page_test

@@ -9,9 +9,9 @@
 
 #include "core/error.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::forecast_test {
 namespace {
 
 Config config(const Overrides& overrides = {}) {
@@ -176,4 +176,4 @@ TEST(Forecast, refuses_what_does_not_exist_or_fit) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::forecast_test

@@ -7,7 +7,7 @@
 
 #include "tools/report/runs_page.h"
 
-namespace lockstep::scaling {
+namespace lockstep::scaling::comparison_test {
 namespace {
 
 Side side(const std::string& name, const std::vector<double>& speeds, double accuracy, bool seeds = true) {
@@ -100,4 +100,4 @@ TEST(Comparison, names_stay_text_on_the_page) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling
+}  // namespace lockstep::scaling::comparison_test

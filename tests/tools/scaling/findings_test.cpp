@@ -6,7 +6,7 @@
 #include "tests/tools/scaling/made_study.h"
 #include "tools/scaling/tables.h"
 
-namespace lockstep::scaling {
+namespace lockstep::scaling::findings_test {
 namespace {
 
 struct Cause {
@@ -155,4 +155,4 @@ TEST(Sweeps, the_best_setting_is_named_only_where_it_is_certain) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling
+}  // namespace lockstep::scaling::findings_test

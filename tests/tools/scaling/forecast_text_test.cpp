@@ -5,7 +5,7 @@
 
 #include "tests/tools/scaling/made_study.h"
 
-namespace lockstep::scaling {
+namespace lockstep::scaling::forecast_text_test {
 namespace {
 
 StudyForecast made_outlook(double compute_ms, double step_ms, double gain) {
@@ -59,4 +59,4 @@ TEST(StudyForecast, of_a_study_is_kept_in_its_file) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling
+}  // namespace lockstep::scaling::forecast_text_test

@@ -11,7 +11,7 @@
 #include "tests/support/scratch_directory.h"
 #include "tools/report/runs_page.h"
 
-namespace lockstep::scaling {
+namespace lockstep::scaling::run_record_test {
 namespace {
 
 TEST(Settings, are_read_from_a_resolved_config) {
@@ -105,4 +105,4 @@ TEST(Differences, are_the_settings_that_some_runs_have_otherwise) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling
+}  // namespace lockstep::scaling::run_record_test

@@ -10,7 +10,7 @@
 #include "tests/support/scratch_directory.h"
 #include "tests/tools/scaling/made_study.h"
 
-namespace lockstep::scaling {
+namespace lockstep::scaling::run_times_test {
 namespace {
 
 TEST(StepTimes, the_median_behind_the_warm_up_counts) {
@@ -119,4 +119,4 @@ TEST(RunTimes, traced_steps_do_not_count_and_foreign_lines_do_no_harm) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling
+}  // namespace lockstep::scaling::run_times_test

@@ -6,9 +6,10 @@
 #include "tests/support/refusal.h"
 #include "tests/tools/scaling/made_study.h"
 #include "tools/report/page.h"
+#include "tools/scaling/study_page.h"
 #include "tools/scaling/tables.h"
 
-namespace lockstep::scaling {
+namespace lockstep::scaling::study_test {
 namespace {
 
 TEST(Plan, strong_and_weak_scaling_share_their_reference) {
@@ -125,4 +126,4 @@ TEST(StudyTables, csv_has_a_number_for_every_name) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling
+}  // namespace lockstep::scaling::study_test

@@ -4,7 +4,7 @@
 #include "trainer/run/state_kinds.h"
 #include "trainer/setup/parts.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::changed_resume_test {
 namespace {
 
 using ChangedResume = SavedRuns;
@@ -135,4 +135,4 @@ TEST(StateKinds, a_newer_version_is_rejected) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::changed_resume_test

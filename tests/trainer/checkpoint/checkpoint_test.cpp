@@ -13,7 +13,7 @@
 #include "core/error.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::checkpoint_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -244,4 +244,4 @@ TEST(Checkpoint, unwritable_place_fails_on_every_rank_and_leaves_the_old_ones) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::checkpoint_test

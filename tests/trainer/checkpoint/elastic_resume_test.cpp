@@ -11,7 +11,7 @@
 #include "trainer/optim/optimizer.h"
 #include "trainer/setup/compression.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::elastic_resume_test {
 namespace {
 
 class ElasticResume : public testing::TestWithParam<std::string> {
@@ -66,4 +66,4 @@ TEST_P(ElasticResume, goes_on_with_what_every_compressor_remembers) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::elastic_resume_test

@@ -16,7 +16,7 @@
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/weights/weights.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::manifest_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -243,4 +243,4 @@ TEST(CheckpointName, is_relative_to_the_run_and_empty_for_none) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::manifest_test

@@ -9,7 +9,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::periodic_checkpoint_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -113,4 +113,4 @@ TEST_F(GuardTest, ranks_that_save_alone_at_once_leave_one_whole_checkpoint_of_al
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::periodic_checkpoint_test

@@ -9,11 +9,11 @@
 #include "data/hdf5/hdf5_file.h"
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/recorded_run.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/optim/optimizer.h"
-#include "trainer/setup/parts.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::resume_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -210,4 +210,4 @@ TEST(Resume, checkpoint_of_two_ranks_continues_on_four) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::resume_test

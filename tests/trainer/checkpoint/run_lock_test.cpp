@@ -18,7 +18,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::run_lock_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -123,4 +123,4 @@ TEST_F(Claims, tells_a_job_that_another_has_taken_its_place) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::run_lock_test

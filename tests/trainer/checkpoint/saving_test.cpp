@@ -14,7 +14,7 @@
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/step/clock.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::saving_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -260,4 +260,4 @@ TEST(StepClock, two_steps_that_the_host_sees_at_once_have_their_own_times) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::saving_test

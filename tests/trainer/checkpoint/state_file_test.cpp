@@ -14,7 +14,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::state_file_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -166,4 +166,4 @@ TEST_F(StateFile, what_is_not_there_cannot_be_flushed) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::state_file_test

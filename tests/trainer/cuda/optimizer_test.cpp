@@ -9,7 +9,7 @@
 #include "tests/support/gpu.h"
 #include "tests/trainer/optim/optimizer_rig.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::optimizer_test {
 namespace {
 
 struct Case {
@@ -206,4 +206,4 @@ TEST(GpuOptimizerCases, name_every_optimizer_of_the_table) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::optimizer_test

@@ -7,9 +7,9 @@
 #include "data/loader/store_images.h"
 #include "tests/support/gpu.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/setup/parts.h"
+#include "trainer/builtin/data_sets.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::stored_images_test {
 namespace {
 
 void write_split(data::Hdf5File& out, const std::string& split, std::int64_t count) {
@@ -111,4 +111,4 @@ TEST_F(StoredImagesOnGpu, are_left_to_the_host_where_they_take_too_much_or_ranks
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::stored_images_test

@@ -11,7 +11,7 @@
 #include "tests/support/gpu.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::training_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -312,4 +312,4 @@ TEST_F(GpuTraining, two_ranks_do_not_share_a_gpu_unnoticed) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::training_test

@@ -9,10 +9,10 @@
 #include "data/inference/sample_schema.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/inference/evaluation_run.h"
-#include "trainer/setup/parts.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::climate_test {
 namespace {
 
 constexpr int kDays = 12;
@@ -115,4 +115,4 @@ TEST_F(Sea, is_refused_until_the_user_says_what_land_is) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::climate_test

@@ -8,7 +8,7 @@
 
 #include "trainer/files/png.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::confusion_test {
 namespace {
 
 std::vector<double> counted(Confusion& confusion, const std::vector<float>& scores,
@@ -69,4 +69,4 @@ TEST(Png, holds_its_rows_and_right_checksums) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::confusion_test

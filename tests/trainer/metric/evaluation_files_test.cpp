@@ -7,11 +7,11 @@
 #include "comm/worlds.h"
 #include "tests/data/grid_files.h"
 #include "tests/support/tiny_run.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/stage_in.h"
 #include "trainer/metric/evaluate.h"
-#include "trainer/setup/parts.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::evaluation_files_test {
 namespace {
 
 TEST(EvaluationFiles, are_evaluated_and_not_trained_on) {
@@ -39,7 +39,7 @@ TEST(EvaluationFiles, area_weights_follow_the_latitudes_of_the_file) {
         data::open_samples({path}, "/", {.settings = settings, .targets = data::Targets::numbers});
     const auto metric =
         make_metric("rmse", Options::of(metrics().row("rmse").settings, {{"by_area", "true"}}),
-                    judged_samples(data::describe_samples(*set, settings, false)));
+                    judged_samples(data::DatasetSource(*set, settings, {}).spec().at("target")));
     const std::vector<float> zeros(16);
     std::vector<float> prediction(16);
     prediction[1] = 1;  // row 0, column 1
@@ -80,4 +80,4 @@ TEST(EvaluationFiles, stage_in_copies_more_compressed_files_than_can_be_open) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::evaluation_files_test

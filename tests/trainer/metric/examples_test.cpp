@@ -4,10 +4,10 @@
 #include <gtest/gtest.h>
 
 #include "tests/data/data_files.h"
-#include "trainer/setup/parts.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
+#include "trainer/builtin/data_sets.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::examples_test {
 namespace {
 
 TEST(Examples, of_masks_have_the_mean_loss_of_the_pixels_that_count) {
@@ -27,8 +27,11 @@ TEST(Examples, of_masks_have_the_mean_loss_of_the_pixels_that_count) {
   ExampleCollector keeper(*samples, spec, settings, 1);
   const std::vector<float> input(12), losses{1, 1, 1, 1, /**/ -1, -1, -1, -1, /**/ -1, 3, -1, -1};
   const std::vector<std::int32_t> labels(12);
-  keeper.look({.losses = losses, .target = labels.data(), .target_shape = {3, 2, 2}, .rows = 3},
-              {.input = input.data(), .target = labels.data(), .rows = 3, .indices = {0, 1, 2}});
+  keeper.look(
+      {.losses = losses, .target = labels.data(), .target_shape = {3, 2, 2}, .rows = 3},
+      {.tensors = {{.name = "input", .data = input.data()}, {.name = "target", .data = labels.data()}},
+       .rows = 3,
+       .indices = {0, 1, 2}});
   std::vector<double> told;
   for (const Example& example : keeper.examples()) {
     EXPECT_TRUE(example.hardest) << "nothing of the sample in the middle counts";
@@ -38,4 +41,4 @@ TEST(Examples, of_masks_have_the_mean_loss_of_the_pixels_that_count) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::examples_test

@@ -9,7 +9,7 @@
 #include "comm/collectives.h"
 #include "comm/worlds.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::large_sum_test {
 namespace {
 
 /// Mostly counts. Some fractions and huge integers, whose sum depends on the order, on some of the ranks.
@@ -41,4 +41,4 @@ TEST(LargeSum, has_the_bits_of_rank_order_without_gathering_every_copy) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::large_sum_test

@@ -9,7 +9,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/metric/metric.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::metric_fit_test {
 namespace {
 
 const std::map<std::string, Judged> kKinds = {
@@ -112,4 +112,4 @@ TEST(MetricFit, a_misfit_is_refused_before_a_step_is_trained) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::metric_fit_test

@@ -8,7 +8,7 @@
 #include "core/random.h"
 #include "trainer/metric/metric.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::metric_test {
 namespace {
 
 using Results = std::vector<std::pair<std::string, double>>;
@@ -256,4 +256,4 @@ TEST(Metrics, automatic_choice_follows_the_data) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::metric_test

@@ -12,7 +12,7 @@
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::output_places_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -48,7 +48,7 @@ const std::map<std::string, Writer> kWriters = {
 /// What stands at the place that is written to.
 const std::map<std::string, std::function<void(const std::string&)>> kObstacles = {
     {"pipe", [](const std::string& path) { EXPECT_EQ(mkfifo(path.c_str(), 0600), 0); }},
-    {"folder", [](const std::string& path) { fs::create_directories(path); }},
+    {"directory", [](const std::string& path) { fs::create_directories(path); }},
 };
 
 TEST(OutputPlaces, pipes_and_folders_are_refused_by_every_writer_and_stay_what_they_are) {
@@ -84,4 +84,4 @@ TEST(OutputPlaces, files_are_replaced_by_every_writer) {  // negative control
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::output_places_test

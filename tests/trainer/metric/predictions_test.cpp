@@ -17,7 +17,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/inference/evaluation_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::predictions_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -118,7 +118,7 @@ TEST_F(Predictions, leave_the_files_of_others_alone) {
 }
 
 TEST_F(Predictions, that_would_take_the_place_of_a_folder_are_refused_and_leave_nothing) {
-  expect_error(Fault::data, {file("run"), "folder"},
+  expect_error(Fault::data, {file("run"), "directory"},
                [&] { static_cast<void>(evaluate(1, {}, file("run"))); });
   EXPECT_FALSE(fs::exists(file("run.partial")));
   EXPECT_TRUE(fs::exists(file("run") + "/checkpoints/latest"));
@@ -223,4 +223,4 @@ TEST(EvaluatedSamples, no_limit_overflows_into_fewer) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::predictions_test

@@ -6,18 +6,19 @@
 
 #include <cmath>
 
+#include "data/loader/loader.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::test_time_augmentation_test {
 namespace {
 
-data::LoaderSpec images(const Shape& shape) { return {.input = shape, .target = Shape{}, .classes = 3}; }
+data::Feature images(const Shape& shape) { return {.name = "input", .shape = shape}; }
 
 TEST(TestTimeAugmentation, are_the_image_its_mirror_image_and_both_shifted) {
   const std::vector<float> image{1, 2, 3,  //
                                  4, 5, 6};
-  TestTimeAugmentation views(6, images({1, 2, 3}), 1);
+  TestTimeAugmentation views(6, images({1, 2, 3}), {}, 1);
   const std::vector<std::vector<float>> expected{{1, 2, 3, 4, 5, 6}, {3, 2, 1, 6, 5, 4},  //
                                                  {5, 4, 5, 2, 1, 2}, {5, 4, 5, 2, 1, 2},  //
                                                  {5, 6, 5, 2, 3, 2}, {5, 6, 5, 2, 3, 2}};
@@ -72,9 +73,9 @@ TEST(TestTimeAugmentation, of_samples_that_are_no_images_are_refused) {
   const data::LoaderSpec masks{.input = {1, 4, 4}, .target = {4, 4}, .classes = 3};
   for (const data::LoaderSpec& spec : {rows, masks})
     expect_error(Fault::config, {"eval.views 2"},
-                 [&] { static_cast<void>(TestTimeAugmentation(2, spec, 1)); });
-  EXPECT_EQ(TestTimeAugmentation(1, rows, 1).count(), 1);
+                 [&] { static_cast<void>(TestTimeAugmentation(2, images(spec.input), spec.target, 1)); });
+  EXPECT_EQ(TestTimeAugmentation(1, images(rows.input), {}, 1).count(), 1);
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::test_time_augmentation_test

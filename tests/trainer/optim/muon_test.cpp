@@ -10,7 +10,7 @@
 #include "tests/trainer/optim/optimizer_rig.h"
 #include "trainer/device/cpu/orthogonal.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::muon_test {
 namespace {
 
 struct Matrix {
@@ -186,4 +186,4 @@ TEST(Matrices, are_weights_between_hidden_features) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::muon_test

@@ -10,7 +10,7 @@
 #include "comm/worlds.h"
 #include "tests/trainer/optim/optimizer_rig.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::onebit_adam_test {
 namespace {
 
 constexpr int kSteps = 6;
@@ -147,4 +147,4 @@ TEST(OneBitAdam, freezes_after_a_fifth_of_the_training_but_never_before_a_step) 
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::onebit_adam_test

@@ -7,7 +7,7 @@
 #include "core/tensor/state.h"
 #include "tests/trainer/optim/optimizer_rig.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::optimizer_conformance_test {
 namespace {
 
 class EveryOptimizer : public ::testing::TestWithParam<std::string> {
@@ -178,4 +178,4 @@ TEST(Optimizers, unknown_name_is_refused_with_the_nearest) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::optimizer_conformance_test

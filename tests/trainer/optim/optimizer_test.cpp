@@ -12,7 +12,7 @@
 #include "tests/trainer/optim/optimizer_rig.h"
 #include "trainer/device/optimizer_rules.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::optimizer_test {
 namespace {
 
 using Vector = std::vector<double>;
@@ -285,4 +285,4 @@ TEST(TrustRatio, step_length_is_in_proportion_to_the_weights) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::optimizer_test

@@ -11,7 +11,7 @@
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/optim/parameter_rates.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::parameter_rates_test {
 namespace {
 
 Overrides join(Overrides first, const Overrides& second) {
@@ -172,4 +172,4 @@ TEST(RateFactorsOf, what_means_nothing_is_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::parameter_rates_test

@@ -7,7 +7,7 @@
 #include "core/error.h"
 #include "trainer/optim/rate_schedule.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::rate_test {
 namespace {
 
 using Pairs = std::vector<std::pair<std::string, std::string>>;
@@ -157,4 +157,4 @@ TEST(Rate, one_step_of_training_has_a_rate) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::rate_test

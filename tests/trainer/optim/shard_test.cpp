@@ -9,7 +9,7 @@
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/optim/optimizer.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::shard_test {
 namespace {
 
 SlotLayout layout_of_sizes(const std::vector<std::int64_t>& sizes) {
@@ -165,4 +165,4 @@ TEST_P(ShardedAdam, plan_tells_what_a_rank_keeps) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::shard_test

@@ -5,7 +5,7 @@
 
 #include <limits>
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::step_decisions_test {
 namespace {
 
 constexpr float kInfinity = std::numeric_limits<float>::infinity();
@@ -101,4 +101,4 @@ TEST(LossScaling, at_the_least_scale_overflow_is_divergence) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::step_decisions_test

@@ -9,7 +9,7 @@
 
 #include "comm/worlds.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::exchange_cost_test {
 namespace {
 
 TEST(ExchangeCost, suggested_period_is_the_shortest_with_a_tenth_of_the_time_for_exchanges) {
@@ -73,4 +73,4 @@ TEST(ExchangeMeter, is_silent_where_ranks_wait_for_no_exchange) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::exchange_cost_test

@@ -10,7 +10,7 @@
 
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::line_file_test {
 namespace {
 
 /// While it lives no file of this process can grow beyond `bytes`, as on a full disk.
@@ -71,4 +71,4 @@ TEST(LineFile, replaced_text_is_the_new_one) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::line_file_test

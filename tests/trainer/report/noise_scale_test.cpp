@@ -11,7 +11,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::noise_scale_test {
 namespace {
 
 constexpr int kDimensions = 20;
@@ -148,4 +148,4 @@ TEST(LocalNorm, is_refused_where_there_is_nothing_to_compare) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::noise_scale_test

@@ -12,7 +12,7 @@
 #include "core/json_text.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::outcome_file_test {
 namespace {
 
 class OutcomeFile : public testing::Test {
@@ -75,4 +75,4 @@ TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::outcome_file_test

@@ -7,9 +7,9 @@
 
 #include "data/hdf5/hdf5_file.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/setup/schema.h"
+#include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::plan_text_test {
 namespace {
 
 /// Samples of zeros for both splits: a plan looks at shapes only.
@@ -213,4 +213,4 @@ TEST_F(PlanText, sharded_optimizer_remembers_its_part_only) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::plan_text_test

@@ -5,7 +5,7 @@
 
 #include <cmath>
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::progress_line_test {
 namespace {
 
 TEST(SmallCurve, goes_from_an_eighth_to_a_whole_block) {
@@ -28,4 +28,4 @@ TEST(FittedLine, keeps_what_is_wanted_most_in_its_place) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::progress_line_test

@@ -14,7 +14,7 @@
 #include "trainer/report/progress.h"
 #include "trainer/report/run_log.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::resumed_log_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -254,4 +254,4 @@ TEST(RunDirectory, of_a_job_at_work_is_refused_whole_until_it_ends) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::resumed_log_test

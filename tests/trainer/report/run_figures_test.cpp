@@ -18,7 +18,7 @@
 #include "trainer/report/progress.h"
 #include "trainer/report/run_log.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::run_figures_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -259,4 +259,4 @@ TEST_F(FreshDirectory, without_a_place_for_runs_is_refused_with_the_cure) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::run_figures_test

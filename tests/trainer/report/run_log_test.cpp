@@ -14,7 +14,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/report/progress.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::run_log_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -192,7 +192,7 @@ TEST(RunLog, terminal_omits_the_wait_of_one_rank_and_an_empty_state_hash) {
       for (int step = 0; step < 6; ++step) log.step(record(step, 1.25f));
       log.finish(end);
     });
-    for (const char* part : {"communication wait", ", state "})
+    for (const char* part : {"communication wait", ", buffers "})
       EXPECT_EQ(text.find(part) == std::string::npos, plain) << text;
   }
 }
@@ -313,4 +313,4 @@ TEST(RunLog, tells_energy_where_devices_count_it) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::run_log_test

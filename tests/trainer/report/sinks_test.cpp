@@ -12,7 +12,7 @@
 #include "tests/support/scratch_directory.h"
 #include "trainer/report/tensorboard.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::sinks_test {
 namespace {
 
 std::string hexadecimal(const std::string& bytes) {
@@ -169,4 +169,4 @@ TEST(Sinks, unknown_one_is_refused_and_none_leaves_the_log_alone) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::sinks_test

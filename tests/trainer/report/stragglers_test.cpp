@@ -11,7 +11,7 @@
 #include "comm/transport/report.h"
 #include "comm/worlds.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::stragglers_test {
 namespace {
 
 TEST(StragglerStatistics, the_rank_that_waits_least_is_the_last_and_costs_what_the_others_wait_longer) {
@@ -74,4 +74,4 @@ TEST(StragglerDetector, ranks_that_take_turns_are_not_named) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::stragglers_test

@@ -11,7 +11,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/run/trace_window.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::trace_test {
 namespace {
 
 using Json = nlohmann::json;
@@ -160,4 +160,4 @@ TEST(TraceText, names_processes_and_tracks_and_counts_microseconds) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::trace_test

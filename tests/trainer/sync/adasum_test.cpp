@@ -7,7 +7,7 @@
 #include "tests/trainer/sync/rule_bench.h"
 #include "trainer/sync/adasum.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::adasum_test {
 namespace {
 
 using Pair = std::array<float, 2>;
@@ -40,4 +40,4 @@ TEST(Adasum, takes_the_mean_of_parallel_ways_at_any_number_of_ranks) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::adasum_test

@@ -10,7 +10,7 @@
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::bounded_staleness_test {
 namespace {
 
 Overrides bounded(int bound, const Overrides& more = {}) {
@@ -155,4 +155,4 @@ TEST(BoundedStaleness, refuses_what_makes_ranks_wait_in_every_step) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::bounded_staleness_test

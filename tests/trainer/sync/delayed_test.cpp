@@ -9,7 +9,7 @@
 
 #include "tests/trainer/sync/rule_bench.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::delayed_test {
 namespace {
 
 Overrides delayed(int steps, const Overrides& more = {}) {
@@ -154,4 +154,4 @@ TEST(Delayed, refuses_compressed_gradients_with_the_reason) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::delayed_test

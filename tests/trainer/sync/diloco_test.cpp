@@ -3,7 +3,7 @@
 
 #include "tests/trainer/sync/rule_runs.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::diloco_test {
 namespace {
 
 Overrides diloco(int period, const Overrides& more = {}) {
@@ -177,4 +177,4 @@ TEST(StreamingDiloco, refuses_fragments_that_do_not_fit_with_the_cure) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::diloco_test

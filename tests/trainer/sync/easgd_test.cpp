@@ -6,7 +6,7 @@
 
 #include "tests/trainer/sync/rule_bench.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::easgd_test {
 namespace {
 
 constexpr int kTied = 4;
@@ -69,4 +69,4 @@ TEST(Easgd, without_a_spring_leaves_replicas_alone) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::easgd_test

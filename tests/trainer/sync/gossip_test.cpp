@@ -12,7 +12,7 @@
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/sync/links.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::gossip_test {
 namespace {
 
 Overrides gossip(const std::string& graph) {
@@ -206,4 +206,4 @@ TEST(Gossip, waits_for_neighbours_alone) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::gossip_test

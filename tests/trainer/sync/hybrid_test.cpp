@@ -7,7 +7,7 @@
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::hybrid_test {
 namespace {
 
 Overrides hybrid(int groups, int staleness, const Overrides& more = {}) {
@@ -154,4 +154,4 @@ TEST(Hybrid, refuses_groups_of_different_sizes) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::hybrid_test

@@ -10,7 +10,7 @@
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::local_sgd_test {
 namespace {
 
 Overrides local(int period, const Overrides& more = {}) {
@@ -205,4 +205,4 @@ TEST(LocalSgd, does_not_send_a_momentum_of_zero) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::local_sgd_test

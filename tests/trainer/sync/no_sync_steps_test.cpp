@@ -9,10 +9,10 @@
 #include "comm/worlds.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/report/run_log.h"
-#include "trainer/setup/run_plan.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::no_sync_steps_test {
 namespace {
 
 TEST(NoSyncSteps, give_back_the_model_of_the_last_step_before_them) {
@@ -58,4 +58,4 @@ TEST(NoSyncSteps, are_refused_where_replicas_train_by_themselves) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::no_sync_steps_test

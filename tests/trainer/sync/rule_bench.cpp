@@ -1,6 +1,7 @@
 #include "tests/trainer/sync/rule_bench.h"
 
 #include "core/vector/vector.h"
+#include "trainer/builtin/data_sets.h"
 #include "trainer/device/backends.h"
 
 namespace lockstep::trainer {
@@ -20,9 +21,10 @@ RuleBench::RuleBench(comm::World& world, const std::string& data, const Override
     : config_(bench_config(data, overrides)),
       data_(open_dataset(config_)),
       plan_(plan_of(config_, *data_, world.rank(), world.size())),
-      loader_(open_training_loader(config_, *data_, plan_, Device{})),
+      loader_(open_training_loader(config_, training_source(config_, *data_), plan_, Device{})),
       collectives_(connect(config_, world, Device{}, make_schedule(config_, Device{}, true))),
-      replica_(loader_->spec(), replica_options(config_, Device{}, plan_.microbatch, true)),
+      replica_(config_, training_source(config_, *data_).samples(),
+               module_options(config_, Device{}, plan_.microbatch, true)),
       optimizer_(optimizers().create("sgd", config_.part("optimizer"), replica_.store().layout(), Device{})),
       compute_(make_stream(Device{})),
       options_(step_options(config_, plan_, Device{})),

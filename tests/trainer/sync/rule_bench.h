@@ -8,6 +8,7 @@
 
 #include "comm/worlds.h"
 #include "tests/support/tiny_run.h"
+#include "trainer/builtin/graph_replica.h"
 #include "trainer/setup/parts.h"
 #include "trainer/sync/registry.h"
 
@@ -37,7 +38,7 @@ class RuleBench {
   BatchPlan plan_;
   std::unique_ptr<data::Loader> loader_;
   std::unique_ptr<comm::Collectives> collectives_;
-  Replica replica_;
+  GraphReplica replica_;
   std::unique_ptr<Optimizer> optimizer_;
   std::unique_ptr<Stream> compute_;
   StepOptions options_;

@@ -7,7 +7,7 @@
 
 #include "tests/trainer/sync/rule_bench.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::slowmo_test {
 namespace {
 
 constexpr int kSlow = 4, kSlowSteps = 8;
@@ -103,4 +103,4 @@ TEST(SlowMo, keeps_what_replicas_learned_when_they_meet_at_rate_zero) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::slowmo_test

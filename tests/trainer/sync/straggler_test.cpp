@@ -6,10 +6,10 @@
 
 #include "core/device/stream.h"
 #include "tests/support/untouched_stream.h"
+#include "trainer/builtin/config_schema.h"
 #include "trainer/run/straggler.h"
-#include "trainer/setup/schema.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::straggler_test {
 namespace {
 
 Config slow_rank(const std::string& factor) {
@@ -65,4 +65,4 @@ TEST(Straggler, by_turns_slows_one_rank_a_step) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::straggler_test

@@ -11,7 +11,7 @@
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/sync/registry.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::sync_conformance_test {
 namespace {
 
 class EveryRule : public testing::TestWithParam<std::string> {
@@ -195,4 +195,4 @@ INSTANTIATE_TEST_SUITE_P(Table, EveryRule, testing::ValuesIn(all_rules()),
                          [](const auto& row) { return row.param; });
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::sync_conformance_test

@@ -12,7 +12,7 @@
 #include "trainer/files/run_lock.h"
 #include "trainer/weights/weights.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::copied_run_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -126,4 +126,4 @@ TEST(SharedRun, claim_holds_against_a_user_who_cannot_write_or_read_it) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::copied_run_test

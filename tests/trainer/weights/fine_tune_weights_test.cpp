@@ -7,7 +7,7 @@
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/weights.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::fine_tune_weights_test {
 namespace {
 
 using models::fields;
@@ -204,4 +204,4 @@ TEST(FineTuneWeights, padding_of_a_vocabulary_is_left_out) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::fine_tune_weights_test

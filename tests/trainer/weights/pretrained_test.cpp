@@ -8,12 +8,13 @@
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/weights/weights_subject.h"
+#include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/saved_schema.h"
-#include "trainer/setup/parts.h"
 #include "trainer/weights/published_normalisation.h"
 #include "trainer/weights/weight_match.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::pretrained_test {
 namespace {
 
 using Numbers = std::vector<double>;
@@ -49,14 +50,14 @@ TEST(PretrainedChannels, rgb_filters_are_summed_for_grey_and_repeated_for_more_c
     spec.input = {channels, 8, 8};
     spec.target_dtype = Dtype::i32;
     spec.classes = 2;
-    return Replica(spec,
-                   replica_options(tiny_config(".", "images", {"model.name=resnet"}), Device{}, 2, false));
+    const Config config = tiny_config(".", "images", {"model.name=resnet"});
+    return GraphReplica(config, spec, module_options(config, Device{}, 2, false));
   };
   const Subject rgb("resnet", {}, models::images({3, 8, 8}, 2), 1);
-  Replica grey = replica(1), four = replica(4);
+  GraphReplica grey = replica(1), four = replica(4);
   const NamedTensors tensors = collect_weights(*rgb.model, rgb.store);
   const std::vector<float>& filters = tensors.at("conv1.weight").values;
-  const auto load = [&](Replica& into, const WeightOptions& options) {
+  const auto load = [&](GraphReplica& into, const WeightOptions& options) {
     return assign_weights(tensors, "w", into.model(), into.store(), options).at(0);
   };
   expect_says(load(grey, {MismatchPolicy::new_head}), "summed over RGB");
@@ -152,4 +153,4 @@ TEST_F(PretrainedNormalisation, image_processor_options_are_converted_and_checke
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::pretrained_test

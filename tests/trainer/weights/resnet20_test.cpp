@@ -17,7 +17,7 @@
 #include "tests/models/model_support.h"
 #include "trainer/weights/weights.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::resnet20_test {
 namespace {
 
 constexpr std::int64_t kRecords = 4000;
@@ -134,4 +134,4 @@ TEST_F(ResNet20, cpu_backend_gets_3688_of_4000_right_with_the_published_logits) 
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::resnet20_test

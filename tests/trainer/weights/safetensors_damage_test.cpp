@@ -10,7 +10,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/weights/safetensors.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::safetensors_damage_test {
 namespace {
 
 class DamagedSafetensors : public testing::Test {
@@ -126,4 +126,4 @@ TEST_F(DamagedSafetensors, bytes_of_two_tensors_or_of_none_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::safetensors_damage_test

@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "tests/trainer/weights/weights_subject.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::safetensors_test {
 namespace {
 
 class Safetensors : public testing::Test {
@@ -180,4 +180,4 @@ TEST_F(Safetensors, full_disk_is_reported) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::safetensors_test

@@ -13,7 +13,7 @@
 #include "trainer/weights/pickle.h"
 #include "trainer/weights/weight_names.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::torch_file_test {
 namespace {
 
 class TorchFile : public testing::Test {
@@ -172,4 +172,4 @@ TEST_F(TorchFile, random_damage_is_rejected_by_name_or_read_safely) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::torch_file_test

@@ -15,7 +15,7 @@
 #include "tests/trainer/weights/torch_files.h"
 #include "trainer/weights/safetensors.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::weight_file_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -150,4 +150,4 @@ TEST(ForeignWeights, are_known_by_their_first_bytes_and_answered_with_python) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::weight_file_test

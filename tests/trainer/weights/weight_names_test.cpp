@@ -8,7 +8,7 @@
 #include "tests/trainer/weights/weights_subject.h"
 #include "trainer/weights/weights.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::weight_names_test {
 namespace {
 
 using models::images;
@@ -200,4 +200,4 @@ TEST(WeightNames, square_matrices_alone_tell_no_order) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::weight_names_test

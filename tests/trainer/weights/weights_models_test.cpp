@@ -15,7 +15,7 @@
 #include "trainer/weights/state_dict.h"
 #include "trainer/weights/weights.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::weights_models_test {
 namespace {
 
 using models::fields;
@@ -196,4 +196,4 @@ TEST(WeightsOfModels, file_cut_anywhere_is_refused_by_name_and_changes_nothing) 
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::weights_models_test

@@ -17,7 +17,7 @@
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
 
-namespace lockstep::trainer {
+namespace lockstep::trainer::weights_test {
 namespace {
 
 using models::images;
@@ -243,4 +243,4 @@ TEST(Weights, published_resnet20_state_dict_loads) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer
+}  // namespace lockstep::trainer::weights_test

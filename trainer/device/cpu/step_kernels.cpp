@@ -89,7 +89,7 @@ void agree(StepScalars* scalars, const StepTail* tail, float mean, Stream& strea
   stream.host([=] { agree_step(*scalars, *tail, mean); });
 }
 
-void mix(FlatSpan values, FlatSpan mixed, float keep, const StepScalars* scalars, Stream& stream) {
+void mix_values(FlatSpan values, FlatSpan mixed, float keep, const StepScalars* scalars, Stream& stream) {
   stream.host([=] {
     if (scalars->skip == kSkipNonfinite) return;
     const auto own = values.as<float>(), fresh = mixed.as<float>();
@@ -125,7 +125,7 @@ const StepKernels cpu_step_kernels = {
     .update_average = update_average,
     .report = report,
     .agree = agree,
-    .mix = mix,
+    .mix = mix_values,
     .read = read,
     .acknowledge = acknowledge,
     .note = note,

@@ -6,7 +6,7 @@
 #include "core/error.h"
 #include "tests/comm/cuda/fake_nccl/fake_nccl.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::communicator_test {
 namespace {
 
 class CommunicatorTest : public testing::Test {
@@ -56,4 +56,4 @@ TEST_F(CommunicatorTest, that_is_being_aborted_keeps_nobody_waiting) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::communicator_test

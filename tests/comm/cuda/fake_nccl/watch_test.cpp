@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "tests/comm/cuda/fake_nccl/fake_nccl.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::watch_test {
 namespace {
 
 /// Two transports of one family; a stream that stands still between two points until all were aborted.
@@ -85,4 +85,4 @@ TEST_F(NcclWatchTest, work_that_ends_in_time_is_let_be) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::watch_test

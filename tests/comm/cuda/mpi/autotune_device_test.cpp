@@ -7,7 +7,7 @@
 #include "core/device/backends.h"
 #include "tests/comm/cuda/device_sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::autotune_device_test {
 namespace {
 
 class DeviceAutotune : public ::testing::Test {
@@ -68,4 +68,4 @@ TEST_F(DeviceAutotune, halves_are_measured_as_halves_and_the_cache_answers_for_t
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::autotune_device_test

@@ -7,7 +7,7 @@
 #include "tests/support/compress_rig.h"
 #include "tests/support/mpi_main.h"
 
-namespace lockstep::comm::compress {
+namespace lockstep::comm::compress::compress_exchange_test {
 namespace {
 
 World& world() { return lockstep::testing::mpi_world(); }
@@ -156,4 +156,4 @@ TEST_P(GpuCompressor, samples_see_what_the_hosts_see) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::compress
+}  // namespace lockstep::comm::compress::compress_exchange_test

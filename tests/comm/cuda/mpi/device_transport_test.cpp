@@ -4,7 +4,7 @@
 
 #include "tests/comm/cuda/device_sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::device_transport_test {
 namespace {
 
 constexpr const char* kDirect = "mpi:gpu_messages=direct";
@@ -52,4 +52,4 @@ INSTANTIATE_TEST_SUITE_P(transports, DeviceTransport,
                          });
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::device_transport_test

@@ -11,7 +11,7 @@
 #include "core/cuda/cuda.h"
 #include "tests/comm/cuda/device_sums.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::peer_test {
 namespace {
 
 /// Messages go by MPI.
@@ -165,4 +165,4 @@ TEST_F(PeerSum, duplicates_do_not_mix) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::peer_test

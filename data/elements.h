@@ -1,17 +1,43 @@
-// Missing values, such as sea temperature on land: NaN for floats, the minimum value for signed integers.
-// Unsigned integers cannot be missing. `data.missing` selects how they are handled.
+// Elements of arrays whose type is known only at run time. A missing element, such as sea temperature on
+// land, is NaN in floats and the minimum in signed integers; other types have none.
 #pragma once
 
 #include <cstddef>
 #include <cstdint>
 #include <limits>
-#include <memory>
 #include <type_traits>
 
+#include "core/inline.h"
 #include "data/dataset.h"
-#include "data/loader/assemble.h"
 
 namespace lockstep::data {
+
+/// Element `i` of an array of numbers, as T.
+template <class T>
+[[nodiscard]] LOCKSTEP_INLINE T element_as(const std::byte* data, Dtype dtype, std::size_t i) {
+  switch (dtype) {
+    case Dtype::f64:
+      return static_cast<T>(reinterpret_cast<const double*>(data)[i]);
+    case Dtype::f32:
+      return static_cast<T>(reinterpret_cast<const float*>(data)[i]);
+    case Dtype::bf16:
+      return static_cast<T>(static_cast<float>(reinterpret_cast<const Bf16*>(data)[i]));
+    case Dtype::f16:
+      return static_cast<T>(static_cast<float>(reinterpret_cast<const F16*>(data)[i]));
+    case Dtype::i64:
+      return static_cast<T>(reinterpret_cast<const std::int64_t*>(data)[i]);
+    case Dtype::i32:
+      return static_cast<T>(reinterpret_cast<const std::int32_t*>(data)[i]);
+    case Dtype::u16:
+      return static_cast<T>(reinterpret_cast<const std::uint16_t*>(data)[i]);
+    case Dtype::u8:
+      return static_cast<T>(reinterpret_cast<const std::uint8_t*>(data)[i]);
+  }
+  return T{};
+}
+
+/// `count` numbers converted to f32.
+void to_floats(const std::byte* from, Dtype dtype, std::size_t count, float* into);
 
 /// The sentinel for a missing element.
 template <class T>
@@ -37,12 +63,5 @@ inline constexpr T kMissing = std::is_integral_v<T> ? std::numeric_limits<T>::mi
 /// How many elements of `count` samples are missing.
 [[nodiscard]] std::int64_t count_missing(const TensorSpec& tensor, const std::byte* samples,
                                          std::int64_t count);
-
-/// Wraps an assembler to apply `data.missing`. Missing elements are rejected, with file, sample and count, or
-/// replaced by the mean; a missing target can also stay NaN, which losses ignore. Without `refuse_nan` (see
-/// AssemblerOptions), NaN that no attribute declares as missing is passed to the model.
-[[nodiscard]] std::unique_ptr<Assembler> treat_missing(std::unique_ptr<Assembler> assembler,
-                                                       const Dataset& dataset, const Options& settings,
-                                                       bool refuse_nan);
 
 }  // namespace lockstep::data

@@ -1,4 +1,4 @@
-#include "data/schema/missing.h"
+// Applies the setting data.missing to assembled samples.
 
 #include <algorithm>
 #include <cmath>
@@ -8,6 +8,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/loader/assemble.h"
 
 namespace lockstep::data {
 namespace {
@@ -121,32 +122,6 @@ class Treated final : public Assembler {
 };
 
 }  // namespace
-
-const void* missing_mark(Dtype dtype) {
-  static const double f64 = kMissing<double>;
-  static const float f32 = kMissing<float>;
-  static const std::int64_t i64 = kMissing<std::int64_t>;
-  static const std::int32_t i32 = kMissing<std::int32_t>;
-  switch (dtype) {
-    case Dtype::f64:
-      return &f64;
-    case Dtype::f32:
-      return &f32;
-    case Dtype::i64:
-      return &i64;
-    case Dtype::i32:
-      return &i32;
-    default:
-      return nullptr;
-  }
-}
-
-std::int64_t count_missing(const TensorSpec& tensor, const std::byte* samples, std::int64_t count) {
-  std::int64_t gaps = 0;
-  const auto elements = static_cast<std::size_t>(count * tensor.shape.count());
-  for (std::size_t i = 0; i < elements; ++i) gaps += is_missing(samples, tensor.dtype, i) ? 1 : 0;
-  return gaps;
-}
 
 std::unique_ptr<Assembler> treat_missing(std::unique_ptr<Assembler> assembler, const Dataset& dataset,
                                          const Options& settings, bool refuse_nan) {

@@ -1,0 +1,56 @@
+// Opens a split of HDF5 files as a Dataset.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "core/config/options.h"
+#include "data/dataset.h"
+
+namespace lockstep::data {
+
+/// The target that no loss counts where no other label is named: the default `ignore_index` of the loss.
+inline constexpr std::int32_t kIgnoredTarget = -100;
+
+/// A fact of a data set, stated once all its labels were read: none is ignored or missing.
+inline constexpr const char* kAllLabelsCount = "all_labels_count";
+
+/// What a model predicts, where the type of the targets leaves it open: whole numbers in floats may be
+/// either.
+enum class Targets : std::uint8_t { any, classes, numbers };
+
+/// The setting "cache_mb" in bytes.
+[[nodiscard]] std::size_t cache_bytes_of(const Options& settings);
+
+/// Decoded data that a data set keeps in memory at most, unless told otherwise.
+inline constexpr std::size_t kDefaultCacheBytes = std::size_t{512} << 20;
+
+/// Opens one HDF5 file, several, or globs as one data set, in the order given (globs sorted). `split` picks a
+/// group ("train", "test", "validation", or "/" for the top); files without it are left out when others have
+/// it. Throws Fault::data naming file and cure; `split_key` is the setting that names the split.
+[[nodiscard]] std::unique_ptr<Dataset> open_hdf5(const std::vector<std::string>& files,
+                                                 const std::string& split,
+                                                 std::size_t cache_bytes = kDefaultCacheBytes,
+                                                 const std::string& split_key = "data.split");
+
+/// How a split is to be read.
+struct ReadingOptions {
+  Options settings = {};  ///< of loader_settings()
+  Targets targets = Targets::any;
+  const Dataset* trained =
+      nullptr;  ///< what the model was trained on: its classes and its normalisation hold
+  std::string split_key = "data.split";
+  std::string note = {};     ///< a sentence to go before those of the data
+  bool check_labels = true;  ///< refuse labels outside the classes now, not when they are fed
+};
+
+/// The same as people mean it (docs/data-format.md): channels first, one class number a label whatever its
+/// form, other datasets left out; Dataset::notes() tells what was changed or assumed. Labels are checked.
+/// Throws like open_hdf5(), and Fault::config with a question where a form may mean two things.
+[[nodiscard]] std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files,
+                                                    const std::string& split, const ReadingOptions& how);
+
+}  // namespace lockstep::data

@@ -1,0 +1,112 @@
+// The trainer's view of data: a DataSource describes one split and creates loaders for it.
+//
+// Each epoch has one global order, a function of seed and epoch. With G microbatches of m samples per step,
+// microbatch j of step t starts at position (t * G + j) * m, for any number of ranks. Exact resume depends on
+// this, so a source must derive its random numbers from the seed and that position.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "core/device/memory.h"
+#include "core/tensor/microbatch.h"
+#include "data/sampler.h"
+
+namespace lockstep::data {
+
+struct Grid;
+
+/// Describes one tensor of a sample.
+struct Feature {
+  std::string name;
+  Dtype dtype = Dtype::f32;
+  Shape shape = {};                ///< without the batch axis
+  std::int64_t classes = 0;        ///< the number of classes or the vocabulary size; 0 for continuous values
+  bool tokens = false;             ///< the classes are the tokens of a text
+  std::vector<double> scale = {};  ///< per channel: what normalisation divided by; empty: not normalised
+  std::string units = {};          ///< before normalisation, such as "K"
+  std::shared_ptr<const Grid> grid = {};  ///< coordinates, if there are any
+};
+
+struct SourceSpec {
+  std::string name;  ///< for the log
+  std::int64_t samples = 0;
+  std::vector<Feature> features;
+  Tail tail = Tail::drop;
+  /// False promises that no target is ignored or missing, which saves a small all-reduce per step.
+  bool may_mask = true;
+
+  /// Throws Fault::config, listing the available names, if there is no such feature.
+  [[nodiscard]] const Feature& at(std::string_view feature) const;
+};
+
+/// The microbatches of one rank. Used by one thread at a time.
+class Loader {
+ public:
+  virtual ~Loader() = default;
+  /// Blocks until the shard's next microbatch is read. The last LoaderOptions::keep results stay valid, until
+  /// seek(). After the last sample of an evaluation, microbatches have no valid rows. A read error is
+  /// rethrown by every call until seek().
+  [[nodiscard]] virtual const Microbatch& next() = 0;
+  /// The microbatch that next() will return after `ahead` other calls, `ahead` < LoaderOptions::prefetch.
+  /// Blocks until it is read. Null if reading failed: next() throws that error in its turn.
+  [[nodiscard]] virtual const Microbatch* peek(std::int64_t ahead) = 0;
+  /// Moves to the shard's first microbatch of `step` without reading earlier ones.
+  virtual void seek(std::int64_t step) = 0;
+  /// The total time spent waiting for data.
+  [[nodiscard]] virtual double waited_s() const = 0;
+  /// A log message about the last partial batch of an epoch, or empty.
+  [[nodiscard]] virtual std::string tail_note() const { return {}; }
+};
+
+struct LoaderOptions {
+  std::uint64_t seed = 0;
+  std::int64_t microbatch = 1;
+  Shard shard = {};
+  Tail tail = Tail::drop;
+  bool train = true;        ///< shuffle and augment; false: one pass in order, with padding at the end
+  bool refuse_nan = false;  ///< reject NaN in inputs even if the data declares no missing values
+  int keep = 2;             ///< microbatches that stay valid
+  int prefetch = 4;         ///< microbatches read ahead
+  /// If not null, the first tensor holds views of these device-resident images.
+  std::shared_ptr<const StoredImages> images = {};
+  /// Allocates the tensors, for example in pinned memory; empty: plain host memory.
+  std::function<Memory(std::size_t)> allocate = {};
+};
+
+/// One split of a dataset, identical on all ranks. Most sources derive from IndexedSource.
+class DataSource {
+ public:
+  virtual ~DataSource() = default;
+  [[nodiscard]] virtual const SourceSpec& spec() const noexcept = 0;
+  /// The source must outlive the loader.
+  [[nodiscard]] virtual std::unique_ptr<Loader> make_loader(const LoaderOptions& options) const = 0;
+  /// Must be equal on all ranks. The default assumes that every rank can read every sample.
+  [[nodiscard]] virtual std::int64_t steps_per_epoch(const Shard& shard, std::int64_t microbatch) const;
+  /// Labels for the confusion matrix. The default is "class 0", "class 1" and so on.
+  [[nodiscard]] virtual std::vector<std::string> class_names(const Feature& target) const;
+};
+
+/// A source that reads samples of a fixed shape by index, like a map-style dataset in PyTorch. It gets
+/// shuffling, sharding and prefetching from this class.
+class IndexedSource : public DataSource {
+ public:
+  explicit IndexedSource(SourceSpec spec, int threads = 1);
+  [[nodiscard]] const SourceSpec& spec() const noexcept final { return spec_; }
+  [[nodiscard]] std::unique_ptr<Loader> make_loader(const LoaderOptions& options) const final;
+  /// Writes `pick.samples` into one dense array per feature. Called by `threads` threads per loader.
+  virtual void read(const Pick& pick, const LoaderOptions& options,
+                    std::span<std::byte* const> tensors) const = 0;
+
+ private:
+  SourceSpec spec_;
+  int threads_;
+};
+
+}  // namespace lockstep::data

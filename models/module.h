@@ -1,0 +1,101 @@
+// The trainer's view of a model. A Module computes losses and gradients; the trainer owns parameters,
+// gradients and buffers as flat arrays and passes them to every call. Those arrays may move between calls.
+//
+// Calls come from one thread. They enqueue work on the given stream; a module on the CPU may instead call
+// Stream::synchronize() and compute on the calling thread.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "core/tensor/microbatch.h"
+#include "core/tensor/parameters.h"
+#include "models/pass.h"
+#include "models/weight_conventions.h"
+
+namespace lockstep::models {
+
+/// Reports that the gradients of the first `complete` trainable parameters are final, in stream order. Their
+/// all-reduce can then overlap the rest of backward.
+using ReadyHook = std::function<void(int complete)>;
+
+/// An output with its loss. Training minimises the weighted sum of the heads' losses; each is the mean over
+/// the unmasked labels of the global batch.
+struct Head {
+  std::string name;
+  /// The batch tensor with its labels: i32 classes, or f32 values in which NaN means missing. Empty for a
+  /// loss without labels.
+  std::string target = {};
+  float weight = 1;  ///< with 0, the head is only evaluated: backward gets the scale 0
+  /// A value of the setting metric.name, or empty to report only the loss. For the first head with a metric,
+  /// "auto" defers to that setting.
+  std::string metric = {};
+  /// Needed for a metric: [N, K] or [N, K, H, W] for K classes, [N, T, K] for tokens, else like the target.
+  Shape output = {};
+  std::int64_t ignore_index = -100;  ///< the class label that is masked
+};
+
+struct ModuleSpec {
+  std::string name;  ///< for the log
+  /// In the order in which backward completes their gradients, identical on all ranks. Offsets into a Pass
+  /// are those of parameters.trainable() and parameters.frozen().
+  SlotLayout parameters;
+  std::vector<Head> heads;
+  /// Running statistics. Each step moves a buffer towards the mean of Pass::statistics by its momentum.
+  SlotLayout buffers = {};
+  std::vector<float> buffer_momenta = {};
+  bool capturable = false;         ///< forward and backward can be captured in a CUDA graph
+  bool recomputes_losses = false;  ///< implements Module::losses_of()
+};
+
+struct ModuleOptions {
+  std::string backend = "cpu";
+  BackendOptions backend_options;  ///< device, precision and threads
+  std::int64_t microbatch = 1;
+  std::uint64_t seed = 0;
+  bool training = true;
+  bool plan_only = false;  ///< only the spec is needed: allocate nothing
+  /// Whether the config freezes a parameter. The spec must then give it Role::frozen.
+  std::function<bool(const std::string& parameter)> frozen = [](const std::string&) { return false; };
+};
+
+class Module {
+ public:
+  virtual ~Module() = default;
+  [[nodiscard]] virtual const ModuleSpec& spec() const noexcept = 0;
+  /// Writes the initial parameters and buffers, which must depend only on the seed.
+  virtual void initialise(std::uint64_t seed, ParameterStore& store) = 0;
+
+  /// Takes the input of the next forward pass. The batch is valid until the stream has run this call's work,
+  /// so copy what is needed later. Never part of a CUDA graph.
+  virtual void feed(const Microbatch& batch, Stream& stream) = 0;
+  /// Computes all heads. `pass` is valid only during the call.
+  virtual void forward(const Pass& pass, Stream& stream) = 0;
+  /// Adds a head's unweighted mean loss over its count_labels() labels to *sum, in device memory. Adds 0 if
+  /// there are none.
+  virtual void add_loss(std::size_t head, float* sum, Stream& stream) = 0;
+  /// Writes the gradient of the sum of Pass::scale_of(head) times each mean loss to Pass::gradients, or adds
+  /// it if Pass::accumulate is set. Calling `ready` is optional.
+  virtual void backward(const Pass& pass, const ReadyHook& ready, Stream& stream) = 0;
+
+  /// The denominator of a head's mean loss. The default counts the class labels that are not ignored, or the
+  /// samples with at least one target value. May be called for batches that are not yet fed.
+  [[nodiscard]] virtual std::int64_t count_labels(std::size_t head, const Microbatch& batch) const;
+
+  /// For heads with a metric: copy the output and the unreduced losses of the last forward pass to the host.
+  /// There is one loss per class label, or else per sample; those of masked labels are not used.
+  virtual void read_output(std::size_t head, float* output, Stream& stream);
+  virtual void read_losses(std::size_t head, float* losses, Stream& stream);
+  /// For test-time augmentation: the unreduced losses of an averaged output on the host. Blocks.
+  virtual void losses_of(std::size_t head, const float* output, const Microbatch& batch, float* losses);
+
+  /// Used to load init.weights.
+  [[nodiscard]] virtual const WeightConventions& weight_conventions() const;
+};
+
+using ModuleFactory = std::function<std::unique_ptr<Module>(const ModuleOptions&)>;
+
+}  // namespace lockstep::models

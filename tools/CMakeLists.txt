@@ -1,0 +1,51 @@
+# Tools built on the trainer: benchmarks, reports, scaling studies, forecasts and the doctor.
+lockstep_library(
+  tools
+  SOURCES bench/bench_averaging.cpp
+          bench/bench_codecs.cpp
+          bench/bench_compress.cpp
+          bench/bench_families.cpp
+          bench/bench_rig.cpp
+          bench/bench_step.cpp
+          bench/bench_step_report.cpp
+          bench/bench_tables.cpp
+          doctor/disks.cpp
+          doctor/gpus.cpp
+          doctor/input.cpp
+          doctor/interfaces.cpp
+          doctor/links.cpp
+          doctor/process.cpp
+          doctor/registry.cpp
+          doctor/report.cpp
+          doctor/speed.cpp
+          doctor/time_left.cpp
+          forecast/exchange_times.cpp
+          forecast/forecast.cpp
+          forecast/load.cpp
+          forecast/report.cpp
+          forecast/samples.cpp
+          report/bar_chart.cpp
+          report/chart.cpp
+          report/comparison.cpp
+          report/escape.cpp
+          report/evaluation_page.cpp
+          report/evaluation_record.cpp
+          report/page.cpp
+          report/run_record.cpp
+          report/runs_page.cpp
+          report/runs_text.cpp
+          report/statistics.cpp
+          scaling/analysis.cpp
+          scaling/bottleneck.cpp
+          scaling/findings.cpp
+          scaling/forecast_text.cpp
+          scaling/machine.cpp
+          scaling/plan.cpp
+          scaling/run_times.cpp
+          scaling/study.cpp
+          scaling/study_file.cpp
+          scaling/study_page.cpp
+          scaling/tables.cpp
+          scaling/traces.cpp
+  LINKS lockstep::trainer
+  PRIVATE_LINKS lockstep_hdf5)

@@ -1,0 +1,76 @@
+#include "trainer/builtin/config_schema.h"
+
+#include <algorithm>
+#include <vector>
+
+#include "core/system/path_text.h"
+#include "data/loader/loader.h"
+#include "models/zoo/model.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+constexpr Setting kModel[] = {
+    {"recompute", SettingType::text, "none",
+     "activation checkpointing (gradient checkpointing); blocks: keep only the activations between blocks of "
+     "layers, chosen to minimise memory, and recompute the rest in the backward pass; bitwise identical "
+     "results for up to a third more compute",
+     "none|blocks"},
+};
+
+constexpr Setting kData[] = {
+    {"files", SettingType::texts, "[]", "HDF5 files or glob patterns of the dataset", kPath},
+    {"generate", SettingType::text, "none",
+     "synthetic dataset to generate (as by `lockstep data generate`) if data.files does not exist",
+     "none|weather|noise_images|noise_tokens"},
+    {"split", SettingType::text, "train", "dataset split to train on"},
+    {"stage_in", SettingType::text, "",
+     "node-local scratch directory, such as $TMPDIR, to which data.files is copied before training; the "
+     "source is read once for all nodes; empty: read the files in place",
+     kPath},
+};
+
+constexpr Setting kEvalData[] = {
+    {"files", SettingType::texts, "[]",
+     "HDF5 files or glob patterns of the evaluation dataset; empty: data.files", kPath},
+    {"split", SettingType::text, "test",
+     "dataset split to evaluate on; if this is not set and there is no test split: validation, or the only "
+     "other split"},
+};
+
+constexpr Setting kInitData[] = {
+    {"normalisation", SettingType::text, "auto",
+     "source of the input mean and standard deviation if neither data.mean nor data.deviation is set: the "
+     "pretrained weights or the dataset; auto: the weights, if inputs are 8-bit images and the weights come "
+     "from timm or transformers or were fine-tuned from those",
+     "auto|weights|data"},
+};
+
+std::vector<Setting> inserted(std::span<const Setting> base, std::ptrdiff_t position,
+                              std::span<const Setting> more) {
+  std::vector<Setting> all(base.begin(), base.end());
+  all.insert(all.begin() + position, more.begin(), more.end());
+  return all;
+}
+
+}  // namespace
+
+Schema config_schema() {
+  Schema schema = trainer_schema();
+  const auto section = [&](const char* path) {
+    return std::ranges::find(schema.sections, path, &SectionSchema::path);
+  };
+  static const std::vector<Setting> kAllData = inserted(data::loader_settings(), 0, kData);
+  static const std::vector<Setting> kAllEval = inserted(section("eval")->settings, 1, kEvalData);
+  static const std::vector<Setting> kAllInit = inserted(kInitData, 0, section("init")->settings);
+  section("eval")->settings = kAllEval;
+  section("init")->settings = kAllInit;
+  schema.sections.insert(section("optimizer"), {"model", kModel});
+  schema.sections.insert(section("eval"), {"data", kAllData});
+  schema.kinds.insert(schema.kinds.begin(),
+                      {models::models().schema(""), models::losses().schema("softmax_cross_entropy")});
+  return schema;
+}
+
+}  // namespace lockstep::trainer

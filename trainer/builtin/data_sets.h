@@ -1,0 +1,39 @@
+// Opens the datasets that the sections "data" and "eval" of a config name.
+#pragma once
+
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "data/loader/dataset_source.h"
+#include "trainer/setup/parts.h"
+
+namespace lockstep::trainer {
+
+/// The settings of the loss, with data.ignore_label applied.
+[[nodiscard]] Options loss_settings(const Config& config);
+/// The class label that the loss ignores.
+[[nodiscard]] std::int64_t ignore_index(const Config& config);
+/// False if every target of the training set is known to count in the loss.
+[[nodiscard]] bool may_mask(const Config& config, const data::Dataset& dataset);
+
+/// The training split.
+[[nodiscard]] std::unique_ptr<data::Dataset> open_dataset(const Config& config);
+/// The evaluation split.
+[[nodiscard]] std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config);
+/// Likewise, but throws Fault::data unless its samples fit a model that trains on `trained`.
+[[nodiscard]] std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config,
+                                                                 const data::Dataset& trained);
+/// The evaluation split with the classes and the normalisation of `known`.
+[[nodiscard]] std::unique_ptr<data::Dataset> open_judged_set(const Config& config,
+                                                             const data::Dataset& known);
+/// The log messages of both splits, without duplicates.
+[[nodiscard]] std::vector<std::string> data_notes(const data::Dataset& trained,
+                                                  const data::Dataset& evaluated);
+
+/// `dataset` must outlive the source and its loaders.
+[[nodiscard]] data::DatasetSource training_source(const Config& config, const data::Dataset& dataset);
+/// The batch plan of a new run.
+[[nodiscard]] BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks);
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,42 @@
+#include "trainer/builtin/graph_replica.h"
+
+#include "trainer/builtin/data_sets.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+models::Task task_of(const data::LoaderSpec& spec) {
+  return {
+      .input = spec.input, .input_dtype = spec.input_dtype, .target = spec.target, .classes = spec.classes};
+}
+
+std::unique_ptr<models::Model> configured_model(const Config& config) {
+  return models::models().create(config.part_name("model"), config.part("model"));
+}
+
+}  // namespace
+
+models::Graph graph_of(const Config& config, const data::LoaderSpec& samples,
+                       const models::ModuleOptions& options) {
+  const auto model = configured_model(config);
+  const models::OpSpec loss =
+      models::losses().create(config.part_name("loss"), loss_settings(config))->spec();
+  models::Graph graph = models::build_graph(*model, task_of(samples), options.microbatch, &loss);
+  graph.freeze_if(options.frozen);
+  return graph;
+}
+
+std::unique_ptr<models::GraphModule> make_graph_module(const Config& config, const data::LoaderSpec& samples,
+                                                       const models::ModuleOptions& options) {
+  return std::make_unique<models::GraphModule>(config.part_name("model"), graph_of(config, samples, options),
+                                               options, config.section("model").text("recompute") == "blocks",
+                                               configured_model(config));
+}
+
+GraphReplica plan_model(const Config& config, const data::LoaderSpec& samples, std::int64_t microbatch,
+                        int ranks) {
+  return {config, samples, planning_options(config, microbatch, ranks)};
+}
+
+}  // namespace lockstep::trainer

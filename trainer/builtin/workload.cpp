@@ -1,0 +1,132 @@
+#include "trainer/builtin/workload.h"
+
+#include <algorithm>
+#include <filesystem>
+
+#include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/data_weights.h"
+#include "trainer/builtin/examples.h"
+#include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/saved_schema.h"
+#include "trainer/builtin/stage_in.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Stored in checkpoints, so it omits directories, which change when a run is moved.
+std::string evaluation_name(const Options& eval) {
+  std::string name = eval.text("split");
+  for (const std::string& file : eval.texts("files"))
+    name += " " + std::filesystem::path(file).filename().string();
+  return name;
+}
+
+class BuiltinWorkload final : public Workload {
+ public:
+  explicit BuiltinWorkload(const Config& config) : config_(config), settings_(config.section("data")) {}
+
+  [[nodiscard]] WorkloadTraits traits() const override {
+    constexpr std::string_view kKey = "synchronised_norm";
+    const std::string model = config_.part_name("model");
+    const Options settings = config_.part("model");
+    const bool declared = std::ranges::count(models::models().row(model).settings, kKey, &Setting::key) > 0;
+    return {.synchronised_norm =
+                declared && settings.boolean(kKey) ? "model." + model + "." + std::string(kKey) : "",
+            .rank_dependent_order = settings_.text("sharding") == "files" ? "data.sharding=files" : "",
+            .check = [model, settings] { static_cast<void>(models::models().create(model, settings)); }};
+  }
+
+  void open(comm::World& world, Device device) override {
+    device_ = device;
+    stage_in_.emplace(config_, world);
+    train_set_ = open_dataset(stage_in_->config());
+    eval_set_ = open_evaluation_set(stage_in_->config(), *train_set_);
+    training_.emplace(training_source(config_, *train_set_)).keep_images_on(device);
+    evaluation_.emplace(*eval_set_, settings_,
+                        data::DatasetSource::Use{.name = evaluation_name(config_.section("eval"))});
+  }
+
+  [[nodiscard]] const data::DataSource& training_data() const override { return *training_; }
+  [[nodiscard]] const data::DataSource& evaluation_data() const override { return *evaluation_; }
+
+  std::unique_ptr<models::Module> make_module(const models::ModuleOptions& options) override {
+    auto made = make_graph_module(config_, training_->samples(), options);
+    graph_ = &made->executor().graph();
+    return made;
+  }
+
+  void initialise(ParameterStore& store, comm::Control& control) override {
+    stage_in_->release();
+    initialise_from_data(*graph_, store, *train_set_, settings_, control);
+  }
+
+  [[nodiscard]] Messages check_weights(const std::string& weights) const override {
+    const std::string difference = schema_mismatch(weights, *train_set_, settings_);
+    return {difference.empty() ? "" : difference + "; the weights were trained on the latter",
+            normalisation_mismatch(weights, *train_set_, settings_)};
+  }
+
+  /// Other classes, tokens or columns are an error; another normalisation is only reported.
+  [[nodiscard]] Messages check_resume(const std::string& run, comm::Control& control) const override {
+    const auto on_rank_zero = [&](auto compare) {
+      return control.broadcast(control.rank() == 0 ? compare(run, *train_set_, settings_) : std::string());
+    };
+    if (const std::string difference = on_rank_zero(schema_mismatch); !difference.empty()) {
+      throw Error(
+          Fault::data, difference,
+          "restore the original dataset, or start a new run from these weights: --set init.weights=" + run);
+    }
+    return {on_rank_zero(normalisation_mismatch)};
+  }
+
+  Messages start(const std::string& run_directory, int rank) override {
+    if (rank == 0) write_saved_schema(run_directory, *train_set_, settings_);
+    evaluation_->keep_images_on(device_);  // in the memory that training has left
+    Messages messages = data_notes(*train_set_, *eval_set_);
+    messages.insert(messages.begin(), stage_in_->text());
+    return messages;
+  }
+
+  [[nodiscard]] std::unique_ptr<ExampleObserver> observe_examples(std::int64_t microbatches) const override {
+    return std::make_unique<ExampleCollector>(*eval_set_, evaluation_->samples(), settings_, microbatches);
+  }
+
+ private:
+  const Config& config_;
+  Options settings_;
+  Device device_;
+  std::optional<StageIn> stage_in_;
+  std::unique_ptr<data::Dataset> train_set_, eval_set_;
+  std::optional<data::DatasetSource> training_, evaluation_;
+  const models::Graph* graph_ = nullptr;  ///< owned by the module
+};
+
+}  // namespace
+
+std::unique_ptr<Workload> builtin_workload(const Config& config) {
+  return std::make_unique<BuiltinWorkload>(config);
+}
+
+RunPlan plan_run(const Config& config, const RunSite& site) {
+  return plan_run(config, site, BuiltinWorkload(config).traits());
+}
+
+RunPlan require_plan(const Config& config, const RunSite& site) {
+  return require_plan(config, site, BuiltinWorkload(config).traits());
+}
+
+Outcome train(const Config& config, comm::World& world, RunLog& log, const TrainingOptions& options) {
+  return train(config, world, builtin_workload(config), log, options);
+}
+
+std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, int ranks) {
+  const auto dataset = open_dataset(config);
+  static_cast<void>(open_evaluation_set(config, *dataset));
+  const data::DatasetSource source = training_source(config, *dataset);
+  const BatchPlan batches = plan_of(config, source, 0, ranks, plan.batch);
+  return model_conflicts(
+      config, plan, plan_model(config, source.samples(), batches.microbatch, ranks).spec().parameters, ranks);
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,32 @@
+// Example predictions for the evaluation report, each with its input and target.
+#pragma once
+
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "trainer/files/png.h"
+#include "trainer/metric/metric.h"
+
+namespace lockstep::trainer {
+
+struct Example {
+  std::string place;  ///< file and sample index
+  double loss = 0;
+  bool wrong = false;        ///< misclassified
+  bool hardest = false;      ///< selected for its high loss, not by position
+  std::string target, said;  ///< class probabilities or values; empty if shown as images or tokens
+  std::vector<std::pair<std::string, ReportImage>> pictures;  ///< with captions
+  std::vector<std::pair<std::string, std::string>> fields;    ///< tabular data: column names and values
+  std::vector<std::pair<std::string, double>> tokens;         ///< text: each token and its loss
+};
+
+/// Sees the microbatches that rank 0 evaluates, and selects examples from them.
+class ExampleObserver {
+ public:
+  virtual ~ExampleObserver() = default;
+  virtual void look(const Evaluated& batch, const Microbatch& fed) = 0;
+  [[nodiscard]] virtual std::vector<Example> examples() const = 0;
+};
+
+}  // namespace lockstep::trainer

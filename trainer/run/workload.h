@@ -1,0 +1,59 @@
+// What a run trains: a Module, and a DataSource each for training and evaluation. Use make_workload(), or
+// derive from Workload to act at the stages of a run, as the built-in models and datasets do.
+#pragma once
+
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "comm/transport.h"
+#include "data/source.h"
+#include "models/module.h"
+#include "trainer/metric/example.h"
+#include "trainer/setup/run_plan.h"
+
+namespace lockstep::trainer {
+
+/// The trainer first calls the methods in the order in which they are declared.
+class Workload {
+ public:
+  using Messages = std::vector<std::string>;  ///< for the log; empty ones are skipped
+
+  virtual ~Workload() = default;
+  [[nodiscard]] virtual WorkloadTraits traits() const { return {}; }
+  /// Collective. Called once the config is known to be valid.
+  virtual void open(comm::World& /*world*/, Device /*device*/) {}
+
+  [[nodiscard]] virtual const data::DataSource& training_data() const = 0;
+  [[nodiscard]] virtual const data::DataSource& evaluation_data() const = 0;
+  [[nodiscard]] virtual std::unique_ptr<models::Module> make_module(const models::ModuleOptions& options) = 0;
+
+  /// Collective. Follows Module::initialise(), for initial weights that depend on the data.
+  virtual void initialise(ParameterStore& /*store*/, comm::Control& /*control*/) {}
+  /// Compares the data with that on which the loaded `weights` were trained.
+  [[nodiscard]] virtual Messages check_weights(const std::string& /*weights*/) const { return {}; }
+  /// Collective. Throws if a resumed run was trained on incompatible data.
+  [[nodiscard]] virtual Messages check_resume(const std::string& /*run_directory*/,
+                                              comm::Control& /*control*/) const {
+    return {};
+  }
+  /// Called before the first step. May write into the run directory.
+  [[nodiscard]] virtual Messages start(const std::string& /*run_directory*/, int /*rank*/) { return {}; }
+  /// Selects examples for the report from an evaluation of so many microbatches; null: none.
+  [[nodiscard]] virtual std::unique_ptr<ExampleObserver> observe_examples(
+      std::int64_t /*microbatches*/) const {
+    return nullptr;
+  }
+};
+
+/// The sources must outlive the run. Checkpoints record the name of `evaluation`: if it changes, earlier
+/// results no longer count as the best.
+[[nodiscard]] std::unique_ptr<Workload> make_workload(models::ModuleFactory module,
+                                                      const data::DataSource& training,
+                                                      const data::DataSource& evaluation,
+                                                      WorkloadTraits traits = {});
+
+/// Throws unless both sources have samples, and tensors of the same names, types and shapes.
+void check_sources(const Workload& workload);
+
+}  // namespace lockstep::trainer
