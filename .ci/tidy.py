@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
 """Runs clang-tidy on the lines that were added to C++ files since a commit.
 
-    .ci/tidy.py COMMIT BUILD
+    .ci/tidy.py COMMIT BUILD [SINCE]
 
 BUILD is a finished build by Ninja, which knows the headers that each source read. So the fewest of its sources are parsed that show every
 changed file once, and those of joined sources are parsed together. Changed files that the build did not compile (those for GPUs, say) are
-named. Ends with 1 when clang-tidy finds something.
+named. With SINCE, only files that differ from that commit are checked. Ends with 1 when clang-tidy finds something.
 """
 import json
 import os
@@ -20,10 +20,10 @@ def output_of(*command: str) -> str:
 
 
 def added_lines(commit: str) -> dict[str, list[list[int]]]:
-    """Ranges of added lines by file."""
+    """Ranges of added lines by file. A moved file keeps its old lines."""
     added: dict[str, list[list[int]]] = {}
     name = ""
-    for line in output_of("git", "diff", "-U0", "--no-color", "--no-prefix", commit, "--", "*.cpp", "*.h").splitlines():
+    for line in output_of("git", "diff", "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix", commit, "--", "*.cpp", "*.h").splitlines():
         if line.startswith("+++ "):
             name = line[4:]
         elif found := re.match(r"@@ -\S+ \+(\d+)(?:,(\d+))? @@", line):
@@ -73,17 +73,20 @@ def without_precompiled_headers(build: str) -> str:
 
 
 def main() -> int:
-    commit, build = sys.argv[1:]
+    commit, build, *since = sys.argv[1:]
     added = added_lines(commit)
+    if since:
+        changed = output_of("git", "diff", "--name-only", *since).splitlines()
+        added = {name: lines for name, lines in added.items() if name in changed}
     reads = sources_and_reads(build, set(added))
     chosen = fewest(reads) if reads else []
     unread = sorted(set(added) - set().union(*reads.values()))
     print(f"clang-tidy: {len(added)} changed files by {len(chosen)} sources" + (f"; not in this build: {' '.join(unread)}" if unread else ""))
     gcc_headers = output_of("g++", "-print-file-name=include").strip()  # OpenMP's is part of each compiler
-    lines = json.dumps([{"name": name, "lines": ranges} for name, ranges in added.items()])
     commands = without_precompiled_headers(build)
 
     def check(source: str) -> subprocess.CompletedProcess[str]:
+        lines = json.dumps([{"name": name, "lines": added[name]} for name in sorted(reads[source])])
         command = ["clang-tidy", "-p", commands, "--quiet", "--header-filter=.*", f"--extra-arg=-idirafter{gcc_headers}", f"--line-filter={lines}", source]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
