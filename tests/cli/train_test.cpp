@@ -233,7 +233,7 @@ TEST_F(Train, rules_of_compression_are_told_and_those_that_match_nothing_noted) 
       "--run-dir " +
           file("run"),
       "$MPI -n 2");
-  EXPECT_PRED2(holds, output, "compression none with 3 overrides");
+  EXPECT_PRED2(holds, output, "compression: none with 3 overrides");
   EXPECT_PRED2(holds, output, "matches 'stge*' in compress.rules");
   EXPECT_FALSE(holds(output, "matches 'fc.*'"));
 }
