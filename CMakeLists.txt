@@ -1,5 +1,5 @@
 # Lockstep: MPI-native distributed data-parallel training. One library per top-level directory; links point down only
-# (core <- comm, data, models <- trainer <- tools <- cli; core <- slurm <- cli). tests/project/layering.sh checks the includes.
+# (core <- comm, data, models <- trainer <- tools <- cli <- api; core <- slurm <- cli). tests/project/layering.sh checks the includes.
 cmake_minimum_required(VERSION 3.25)
 project(lockstep VERSION 0.3.0 LANGUAGES C CXX)
 
@@ -38,6 +38,7 @@ add_subdirectory(slurm)
 add_subdirectory(trainer)
 add_subdirectory(tools)
 add_subdirectory(cli)
+add_subdirectory(api)
 include(LockstepInstall)  # what is installed and packaged
 
 if(LOCKSTEP_TESTS)

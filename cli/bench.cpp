@@ -200,6 +200,7 @@ int bench_step(Context& context) {
   const auto words = parse_bench(step_usage(), context);
   if (!words) return 0;
   const Config config = load_config(*words);
+  static_cast<void>(trainer::configured_model(config));
   if (const std::string made = trainer::generate_missing_data(config, *comm::make_self_world());
       !made.empty())
     std::printf("%s\n", made.c_str());

@@ -1,5 +1,5 @@
 // A subcommand of `lockstep`: its name, one line for the overview, and what it does. Adding one is a file and
-// a row in main.cpp's table.
+// a row in dispatch.cpp's table.
 #pragma once
 
 #include <functional>
@@ -50,5 +50,8 @@ struct Command {
 
 extern const Command kBench, kData, kDoctor, kEval, kExport, kForecast, kGenerate, kPredict, kReport, kScale,
     kSlurm, kTrain;
+
+/// Runs a command line and returns its exit code. An error ends the process.
+int dispatch(int argc, char** argv);
 
 }  // namespace lockstep::programs

@@ -14,6 +14,9 @@ ConfigSource ConfigSource::recipe(const std::string& file) {
   ConfigSource source;
   source.file_ = file;
   source.text_ = read_config_text(file);
+  if (file.ends_with(".py"))
+    source.text_ = "model: {name: torch, torch: {file: " + to_text(YamlScalar{file, true}) +
+                   "}}\noptimizer: adamw\nrate: {peak: 0.001}\nbatch: {per_rank: 32}\ntrain: {epochs: 10}\n";
   return source;
 }
 
@@ -32,6 +35,10 @@ Config ConfigSource::resolve(const std::vector<std::string>& typed,
   std::vector<std::string> overrides = amendments_;
   overrides.insert(overrides.end(), typed.begin(), typed.end());
   overrides.insert(overrides.end(), last.begin(), last.end());
+  // The defaults of a Python file give way to the settings that they would conflict with.
+  for (const auto& [key, reset] :
+       {std::pair{"batch.global", "batch.per_rank=0"}, {"train.steps", "train.epochs=0"}})
+    if (file_.ends_with(".py") && sets_key(overrides, key)) overrides.insert(overrides.begin(), reset);
   const Config config = Config::parse(text_, file_, overrides, trainer::config_schema());
   if (input_directories_.empty()) return config;
   for (const trainer::InputSetting& setting : trainer::input_settings(config)) {

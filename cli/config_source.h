@@ -10,7 +10,8 @@ namespace lockstep::programs {
 
 class ConfigSource {
  public:
-  /// Paths are relative to the current directory. Throws Fault::config for an unreadable file.
+  /// A Python file stands for a config that trains it with defaults. Paths are relative to the current
+  /// directory. Throws Fault::config for an unreadable file.
   [[nodiscard]] static ConfigSource recipe(const std::string& file);
   /// Relative input paths keep their meaning in any working directory.
   [[nodiscard]] static ConfigSource stored(const std::string& file);

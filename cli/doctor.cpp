@@ -9,6 +9,7 @@
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/installation.h"
 #include "comm/worlds.h"
 #include "slurm/bad_nodes.h"
 #include "tools/doctor/interfaces.h"
@@ -195,6 +196,7 @@ int run_doctor(Context& context) {
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);
   if (!words) return 0;
+  load_python_model(context, config_of(*words));
   Report report(launch, path_word(*words, "json"));
   // Where all ranks hang the first should speak before another ends the job.
   Watchdog watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),

@@ -47,7 +47,8 @@ void keep_for_reports(const std::string& run, const std::string& weights,
 int run_eval(Context& context) {
   const auto words = parse_words(eval_usage(), context);
   if (!words) return 0;
-  const auto [config, weights, run, note, learned] = find_trained_model(*words);
+  const auto [config, weights, run, note, learned] =
+      find_trained_model(context, *words, trainer::TorchUse::Purpose::evaluate);
   const std::string predictions = path_word(*words, "predictions");
   if (!predictions.empty()) {
     std::vector<std::string> inputs = config.section("data").texts("files");

@@ -5,7 +5,6 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/trained_model.h"
-#include "trainer/builtin/config_schema.h"
 #include "trainer/inference/exported_model.h"
 
 namespace lockstep::programs {
@@ -16,18 +15,20 @@ cxxopts::Options export_usage() {
   cxxopts::Options options(
       "lockstep export",
       "Exports a checkpoint's weights with the parameter names of torchvision (resnet, vgg16)\n"
-      "or Hugging Face (gpt2).\n");
+      "or Hugging Face (gpt2), or as the state dict of a PyTorch model.\n");
   options.positional_help("CHECKPOINT OUT").show_positional_help();
   options.add_options()                                                                       //
       ("checkpoint", "checkpoint directory or run directory", cxxopts::value<std::string>())  //
-      ("out", "output file or, for gpt2, a Hugging Face transformers model directory",
+      ("out", "output file, or a Hugging Face transformers model directory",
        cxxopts::value<std::string>())  //
       ("format",
        "safetensors, hdf5 or transformers (default: hdf5 if OUT ends in .h5 or .hdf5, transformers if it is "
-       "a directory or ends in /, otherwise safetensors)",
+       "a directory or ends in /, otherwise safetensors); for PyTorch models also torch (default for .pt, "
+       ".pth and .bin) and peft (a directory with only the adapters)",
        cxxopts::value<std::string>()->default_value(""))  //
       ("config", "resolved config of the run (default: config.yaml of the run directory)",
-       cxxopts::value<std::string>()->default_value(""))  //
+       cxxopts::value<std::string>()->default_value(""))                                              //
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
       ("h,help", "show this help");
   options.parse_positional({"checkpoint", "out"});
   return options;
@@ -70,12 +71,21 @@ int run_export(Context& context) {
   const std::string named = path_word(*words, "config");
   const std::string config_file = named.empty() ? checkpoint_config(checkpoint) : named;
   const auto format = (*words)["format"].as<std::string>();
-  const Config config = Config::load(config_file, {}, trainer::config_schema());
+  const auto overrides =
+      words->count("set") > 0 ? (*words)["set"].as<std::vector<std::string>>() : std::vector<std::string>();
+  const Config config = ConfigSource::stored(config_file).resolve(overrides);
+  const std::string run = std::filesystem::path(config_file).parent_path().string();
+  load_python_model(context, config,
+                    {trainer::TorchUse::Purpose::infer, run, !sets_key(overrides, "model.torch.file")});
+  const bool pickled = trainer::is_torch_model(config) && format.empty() &&
+                       (out.ends_with(".pt") || out.ends_with(".pth") || out.ends_with(".bin"));
   const std::size_t tensors =
       trainer::export_model(config, {.checkpoint = checkpoint,
-                                     .run = std::filesystem::path(config_file).parent_path().string(),
+                                     .run = run,
                                      .out = out,
-                                     .format = format_of(format, out)});
+                                     .format = pickled ? "torch" : format_of(format, out)});
+  if (trainer::is_torch_model(config))
+    for (const std::string& note : trainer::take_torch_notes()) std::printf("note     %s\n", note.c_str());
   std::printf("note     weights of %s\n", checkpoint_text(checkpoint).c_str());
   std::printf("wrote %zu tensors to %s\n", tensors, out.c_str());
   if (may_mean_folder(config, format, out))

@@ -9,6 +9,7 @@
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/installation.h"
 #include "comm/forecast/link_text.h"
 #include "comm/forecast/measured_link.h"
 #include "comm/named.h"
@@ -130,13 +131,14 @@ int run_forecast(Context& context) {
   const auto words = parse_bench(forecast_usage(), context);
   if (!words) return 0;
   const Options options = checked(*words);
+  const Config config = load_config(*words);
+  load_python_model(context, config);
   const trainer::Machine machine = machine_of(options);
   const std::string named = options.text("schedule");
   trainer::ScheduleChoice choice{.all = !named.empty()};
   if (choice.all && named != "all") choice.names = comm::split_parts(named);
   const trainer::StepLoad load = trainer::load_of(
-      load_config(*words),
-      {.input = shape_called(options.text("sample")), .classes = options.integer("classes")});
+      config, {.input = shape_called(options.text("sample")), .classes = options.integer("classes")});
   trainer::Forecast all;
   for (const std::int64_t ranks : options.integers("ranks")) {
     std::ranges::move(trainer::forecast(load, machine, static_cast<int>(ranks), choice),

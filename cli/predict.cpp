@@ -11,6 +11,7 @@
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/prediction_run.h"
 #include "trainer/inference/prediction_writer.h"
+#include "trainer/inference/torch_inference.h"
 
 namespace lockstep::programs {
 
@@ -63,9 +64,13 @@ data::SampleSchema known_samples(const TrainedModel& model) {
 }
 
 /// Returns how many answers there are.
-std::int64_t answer(const cxxopts::ParseResult& words, const std::vector<std::string>& files,
-                    const trainer::PredictionOptions& options) {
-  const TrainedModel model = find_trained_model(words);
+std::int64_t answer(const Context& context, const cxxopts::ParseResult& words,
+                    const std::vector<std::string>& files, const trainer::PredictionOptions& options) {
+  const TrainedModel model = find_trained_model(context, words);
+  if (trainer::is_torch_model(model.config) && trainer::torch_has_dataset()) {
+    tell_note(model.note);
+    return trainer::predict_torch(model.config, model.weights, files, options);
+  }
   data::SampleSchema samples = known_samples(model);
   const auto word = [&](const char* name) { return words[name].as<std::string>(); };
   tell_note(model.note);
@@ -95,7 +100,7 @@ int run_predict(Context& context) {
   const std::string output = path_word(*words, "output");
   data::protect_inputs(files);
   trainer::check_prediction_path(output);
-  const std::int64_t answers = answer(*words, files, {.output = output, .note = tell_note});
+  const std::int64_t answers = answer(context, *words, files, {.output = output, .note = tell_note});
   if (!output.empty())
     std::printf("wrote %lld predictions to %s\n", static_cast<long long>(answers), output.c_str());
   return 0;

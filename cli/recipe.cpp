@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <system_error>
 
+#include "cli/installation.h"
 #include "core/error.h"
 #include "core/excerpt.h"
 
@@ -15,17 +16,6 @@ namespace fs = std::filesystem;
 
 constexpr const char* kEnding = ".yaml";
 
-/// In an installed prefix the program lies in bin/; in a build folder at its top.
-fs::path recipes_folder() {
-  std::error_code unknown;
-  const fs::path place = fs::read_symlink("/proc/self/exe", unknown).parent_path();
-  for (const fs::path& prefix : {place.parent_path(), place}) {
-    fs::path folder = prefix / "share/lockstep/configs";
-    if (fs::is_directory(folder, unknown)) return folder;
-  }
-  return {};
-}
-
 bool is_there(const fs::path& path) {
   std::error_code unknown;
   return fs::exists(path, unknown) && !fs::is_directory(path, unknown);
@@ -36,7 +26,7 @@ bool is_there(const fs::path& path) {
 std::vector<std::string> recipe_names() {
   std::vector<std::string> names;
   std::error_code unreadable;
-  for (const auto& entry : fs::directory_iterator(recipes_folder(), unreadable))
+  for (const auto& entry : fs::directory_iterator(shared_directory("configs"), unreadable))
     if (entry.path().extension() == kEnding) names.push_back(entry.path().stem().string());
   std::ranges::sort(names);
   return names;
@@ -50,7 +40,7 @@ Recipe find_recipe(const std::string& word) {
     return {own, known ? "'" + own + "' in the current directory overrides the bundled recipe '" + word + "'"
                        : ""};
   }
-  if (known) return {(recipes_folder() / (word + kEnding)).string(), ""};
+  if (known) return {(shared_directory("configs") / (word + kEnding)).string(), ""};
   std::error_code unknown;
   if (is_there(fs::path(word) / "config.yaml"))
     throw Error(Fault::config, "'" + excerpt(word) + "' is a run directory, not a config",

@@ -9,6 +9,7 @@
 
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/installation.h"
 #include "cli/slurm_arguments.h"
 #include "cli/slurm_checks.h"
 #include "cli/slurm_request.h"
@@ -151,6 +152,8 @@ int run_slurm(Context& context) {
   const auto words = parse_words(slurm_usage(), Context(static_cast<int>(pointers.size()), pointers.data()));
   if (!words) return 0;
   const SlurmRequest request = read_request(*words, all.sbatch);
+  for (const RequestedRun& run : request.runs)
+    load_python_model(context, run.config, {trainer::TorchUse::Purpose::check});
   for (const std::string& note : request.notes) std::fprintf(stderr, "note: %s\n", readable(note).c_str());
   Job job = request.job;
   add_lead_time(job);

@@ -19,6 +19,7 @@
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/workload.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/external/torch_model.h"
 #include "trainer/run/resume.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/weights/weight_file.h"
@@ -89,7 +90,9 @@ class JobChecker {
       return warn("only the first runs of the sweep were checked against the dataset");
     std::vector<Error> conflicts;
     try {
-      if (trainer::file_to_generate(config).empty())
+      if (trainer::is_torch_model(config))
+        check_torch_file(config);
+      else if (trainer::file_to_generate(config).empty())
         conflicts = trainer::model_conflicts(config, plan, allocation_.ranks);
     } catch (const Error& error) {
       reject(error.fault(), error.what(), error.hint());
@@ -97,9 +100,16 @@ class JobChecker {
     trainer::require_none(conflicts);
   }
 
+  /// A login node may be too small for the model and its dataset, so the file is only imported.
+  static void check_torch_file(const Config& config) {
+    trainer::open_torch_model(config, {trainer::TorchUse::Purpose::check});
+    if (!trainer::torch_has_dataset()) static_cast<void>(trainer::torch_source(config, true));
+  }
+
   void check_inputs(const RequestedRun& run) {
     const std::vector<trainer::InputSetting> settings = trainer::input_settings(run.config);
-    if (std::ranges::count(settings, "data.files", &trainer::InputSetting::key) == 0)
+    if (!trainer::is_torch_model(run.config) &&
+        std::ranges::count(settings, "data.files", &trainer::InputSetting::key) == 0)
       reject(Fault::config, "data.files is empty", "set it to the files of the dataset");
     // Initial weights are not read once there is a checkpoint.
     const bool resumes =
@@ -119,7 +129,7 @@ class JobChecker {
           static_cast<void>(trainer::open_weights(path));
         } else {
           for (const std::string& file : data::expand_globs({path}))
-            expect_file(file, {.what = "the data file"});
+            expect_file(file, {.what = setting.key.ends_with(".files") ? "the data file" : "the file"});
         }
       }
     } catch (const Error& error) {
@@ -135,7 +145,7 @@ class JobChecker {
     const std::string named = config.part_name("device");
     const bool finds_gpu = allocation_.gpus_per_node > 0 && is_built(DeviceKind::cuda);
     const std::string device = named != "auto" ? named : finds_gpu ? "cuda" : "cpu";
-    if (!build_supports(device))
+    if (!build_supports(device) && (device == "cuda" || !trainer::is_torch_model(config)))
       reject(Fault::device, "this build of lockstep does not support device " + device,
              "choose another device, or submit with a build that has it (docs/install.md)");
     if (allocation_.idle_gpus > 0)

@@ -7,6 +7,7 @@
 
 #include "cli/config_file.h"
 #include "cli/config_source.h"
+#include "cli/installation.h"
 #include "cli/slurm_arguments.h"
 #include "core/config/config_text.h"
 #include "core/config/yaml_text.h"
@@ -220,7 +221,7 @@ class RequestReader {
     const Options options = config.section("slurm");
     const auto number = [&](const char* key) { return static_cast<int>(options.integer(key)); };
     Job job{.name = job_name(),
-            .program = fs::read_symlink("/proc/self/exe").string(),
+            .program = program_path().string(),
             .snapshot = snapshot_of(config) + annotation(kJobNameLabel, job_name()),
             .folder = trainer::working_directory(),
             .run_directory = run_,

@@ -6,6 +6,7 @@
 
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/installation.h"
 #include "comm/collectives.h"
 #include "comm/flight_records.h"
 #include "comm/worlds.h"
@@ -34,9 +35,11 @@ cxxopts::Options train_usage() {
       "lockstep train",
       "Trains the model defined by a config file, in one process or under mpirun / srun.\n"
       "See docs/settings.md for all settings.\n");
-  options.positional_help("CONFIG.yaml").show_positional_help();
+  options.positional_help("CONFIG.yaml | MODEL.py").show_positional_help();
   options.add_options()  //
-      ("config", "config file or name of a bundled recipe, e.g. quickstart; optional with --resume",
+      ("config",
+       "config file, Python file with a PyTorch model, or name of a bundled recipe, e.g. quickstart; "
+       "optional with --resume",
        cxxopts::value<std::string>())  //
       ("s,set", "override a config setting, e.g. --set optimizer.name=adamw",
        cxxopts::value<std::vector<std::string>>())  //
@@ -153,7 +156,7 @@ std::unique_ptr<trainer::RunLog> open_log(const comm::World& world, const std::s
 
 /// Puts the run directory into `options` as soon as it is this job's.
 int train(comm::World& world, const Config& config, const cxxopts::ParseResult& words,
-          trainer::TrainingOptions& options, trainer::RunLock& claim) {
+          trainer::TrainingOptions& options, trainer::RunLock& claim, const trainer::SignalWatch& signals) {
   comm::Control control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                                comm::schedules().create("recursive_doubling", Options())));
   trainer::require_same_settings(config, control);
@@ -162,6 +165,7 @@ int train(comm::World& world, const Config& config, const cxxopts::ParseResult& 
   // A run that is refused leaves no directory.
   const auto run =
       trainer::prepare_run(config, world, trainer::builtin_workload(config), options.run_directory);
+  signals.renew();  // a model's Python code may have installed its own handlers
   if (!options.run_directory.empty() && nothing_left(control, options.run_directory, config, run->plan()))
     return 0;
   options.run_directory = agree_on_directory(control, config, words, claim);
@@ -188,16 +192,18 @@ int run_train(Context& context) {
     throw Error(Fault::config, "--resume needs a run directory", "pass it with --run-dir");
   const auto job = read_slurm_job();
   options.job_end = trainer::job_end(config.section("run"), context.rank() == 0 ? job : std::nullopt);
+  const std::string resumed = options.resume ? path_word(*words, "run-dir") : "";
+  load_python_model(context, config, {.run = resumed});
+  signals.renew();
   comm::World& world = context.world();
   signals.renew();
   if (const std::string made = trainer::generate_missing_data(config, world); !made.empty())
     std::printf("%s\n", made.c_str());
-  const std::string resumed = options.resume ? path_word(*words, "run-dir") : "";
   config = trainer::with_initial_normalisation(config, resumed);
   if (words->count("dry-run") > 0) return dry_run(world, config, resumed);
   trainer::RunLock claim({.on_loss = give_way});
   try {
-    return train(world, config, *words, options, claim);
+    return train(world, config, *words, options, claim, signals);
   } catch (...) {
     trainer::write_failure(options.run_directory, standing);
     throw;

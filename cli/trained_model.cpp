@@ -57,7 +57,8 @@ std::string checkpoint_text(const std::string& path) {
   return directory.lexically_normal().string() + role;
 }
 
-TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
+TrainedModel find_trained_model(const Context& context, const cxxopts::ParseResult& words,
+                                trainer::TorchUse::Purpose purpose) {
   if (words.count("config") == 0)
     throw Error(Fault::config, "no run directory given", "pass a run directory, or a config with --weights");
   const std::string place = path_word(words, "config");
@@ -70,7 +71,9 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
     if (words.count("weights") == 0)
       throw Error(Fault::config, "'" + excerpt(place) + "' is not a run directory",
                   "pass a directory written by `lockstep train`, or a config with --weights");
-    return with_weights_normalisation({load_config(words), path_word(words, "weights"), "", ""});
+    const Config named = load_config(words);
+    load_python_model(context, named, {purpose});
+    return with_weights_normalisation({named, path_word(words, "weights"), "", ""});
   }
   std::vector<std::string> overrides;
   if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
@@ -81,6 +84,7 @@ TrainedModel find_trained_model(const cxxopts::ParseResult& words) {
   if (sets("data.files=") && !sets("eval.files=")) overrides.emplace_back("eval.files=[]");
   TrainedModel model{.config = load_config(ConfigSource::stored(config), overrides), .weights = place};
   const std::string run = fs::path(config).parent_path().string();
+  load_python_model(context, model.config, {purpose, run, !sets_key(overrides, "model.torch.file")});
   if (!changes_data(overrides)) model.run = run;
   if (!changes_reading(overrides)) model.learned = run;
   if (words.count("weights") > 0) {

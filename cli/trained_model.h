@@ -4,6 +4,7 @@
 #include <cxxopts.hpp>
 #include <string>
 
+#include "cli/installation.h"
 #include "core/config/options.h"
 
 namespace lockstep::programs {
@@ -18,8 +19,10 @@ struct TrainedModel {
 
 /// Reads the options "config", "weights" and "set". "config" may also be a run directory, a checkpoint, or
 /// the link `latest` or `best`; the run's stored config is then used. Throws Fault::config if no weights are
-/// specified.
-[[nodiscard]] TrainedModel find_trained_model(const cxxopts::ParseResult& words);
+/// specified. Calls load_python_model().
+[[nodiscard]] TrainedModel find_trained_model(
+    const Context& context, const cxxopts::ParseResult& words,
+    trainer::TorchUse::Purpose purpose = trainer::TorchUse::Purpose::infer);
 
 /// Returns RUN/config.yaml given RUN, RUN/checkpoints/step-N or its manifest; empty if there is none.
 [[nodiscard]] std::string find_run_config(const std::string& checkpoint);

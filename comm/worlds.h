@@ -24,6 +24,9 @@ void run_ranks_as_threads(const Topology& topology, const std::function<void(Wor
 /// When it is destroyed it waits for all ranks to come there (for at most a minute); while an exception
 /// unwinds, or after a transport failed, it leaves MPI as it is: print, then call abort_job().
 [[nodiscard]] std::unique_ptr<World> make_mpi_world(int* argc, char*** argv);
+/// Collective. The ranks of a communicator, given by its Fortran handle. The caller initialises MPI with
+/// MPI_THREAD_MULTIPLE and finalises it.
+[[nodiscard]] std::unique_ptr<World> make_mpi_world(int communicator);
 
 /// "Open MPI 4.1.4": the MPI library that the program runs with. Needs no job.
 [[nodiscard]] std::string mpi_library();

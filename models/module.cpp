@@ -18,6 +18,11 @@ Error not_implemented(const ModuleSpec& spec, std::size_t head, const std::strin
 
 }  // namespace
 
+std::int64_t ModuleSpec::statistics_count() const {
+  return buffers.stored_count() +
+         (reports_usage ? std::ranges::count(parameters.slots(), Role::trainable, &Slot::role) : 0);
+}
+
 std::int64_t Module::count_labels(std::size_t head, const Microbatch& batch) const {
   const Head& counted = spec().heads[head];
   if (counted.target.empty() || batch.rows == 0) return batch.rows;

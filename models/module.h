@@ -8,9 +8,12 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
+#include "core/error.h"
 #include "core/tensor/microbatch.h"
 #include "core/tensor/parameters.h"
 #include "models/pass.h"
@@ -49,6 +52,22 @@ struct ModuleSpec {
   std::vector<float> buffer_momenta = {};
   bool capturable = false;         ///< forward and backward can be captured in a CUDA graph
   bool recomputes_losses = false;  ///< implements Module::losses_of()
+  /// The only head's labels are known after forward: Module::counted() replaces count_labels().
+  bool counts_in_forward = false;
+  /// Backward fills Pass::used. As in PyTorch, the optimizer skips parameters that a step did not use.
+  bool reports_usage = false;
+  bool reads_working_copy = true;  ///< false: the module casts the f32 parameters itself
+  bool synchronous = false;      ///< computes on the calling thread, so enqueueing steps ahead gains nothing
+  bool defers_failures = false;  ///< implements Module::failure()
+  bool loads_weights = false;    ///< has applied init.weights itself
+  std::vector<std::string> metrics = {};  ///< the names of Module::metric_sums()
+  std::int64_t other_parameters = 0;      ///< frozen elements that the module stores itself
+
+  [[nodiscard]] std::int64_t parameter_count() const {
+    return parameters.canonical_count() + other_parameters;
+  }
+  /// The elements of Pass::statistics and Pass::used, which are all-reduced together.
+  [[nodiscard]] std::int64_t statistics_count() const;
 };
 
 struct ModuleOptions {
@@ -84,6 +103,15 @@ class Module {
   /// The denominator of a head's mean loss. The default counts the class labels that are not ignored, or the
   /// samples with at least one target value. May be called for batches that are not yet fed.
   [[nodiscard]] virtual std::int64_t count_labels(std::size_t head, const Microbatch& batch) const;
+
+  /// With ModuleSpec::counts_in_forward: the denominator of the last forward pass's loss.
+  [[nodiscard]] virtual double counted() const { return 0; }
+  /// A sum and a count for each of ModuleSpec::metrics, from the last forward pass of an evaluation.
+  [[nodiscard]] virtual std::span<const double> metric_sums() const { return {}; }
+
+  /// An error in forward or backward that the module did not throw. From then on it produces NaN, so all
+  /// ranks skip the step, and can save a checkpoint together before they fail.
+  [[nodiscard]] virtual std::optional<Error> failure() const { return std::nullopt; }
 
   /// For heads with a metric: copy the output and the unreduced losses of the last forward pass to the host.
   /// There is one loss per class label, or else per sample; those of masked labels are not used.

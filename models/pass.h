@@ -64,7 +64,12 @@ struct Pass {
   bool losses_only = false;
   /// For measurements: attention runs its matrix products alone, on whatever lies in memory.
   bool products_only = false;
-  /// Where an executor tells what kernels do when; null: nowhere.
+  /// With ModuleSpec::reports_usage, unless empty: backward writes or adds 1 for each trainable parameter
+  /// that it uses, and 0 for the others.
+  FlatSpan used;
+  bool leading = false;     ///< the first microbatch of rank 0
+  bool count_only = false;  ///< forward runs only for Module::counted(), and has no statistics
+                            /// Where an executor tells what kernels do when; null: nowhere.
   Trace* trace = nullptr;
 
   /// The factor of the gradient of a head's mean loss: its weight, its share of the step's labels, and the

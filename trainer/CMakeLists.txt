@@ -18,6 +18,13 @@ lockstep_library(
           checkpoint/state_broadcast.cpp
           checkpoint/state_file.cpp
           device/backends.cpp
+          external/abi.cpp
+          external/external_module.cpp
+          external/external_source.cpp
+          external/external_spec.cpp
+          external/external_workload.cpp
+          external/python.cpp
+          external/torch_model.cpp
           files/file_broadcast.cpp
           files/line_file.cpp
           files/png.cpp
@@ -27,6 +34,8 @@ lockstep_library(
           inference/exported_model.cpp
           inference/next_token_model.cpp
           inference/prediction_writer.cpp
+          inference/torch_inference.cpp
+          inference/trained_replica.cpp
           inference/transformers_folder.cpp
           inference/write_hdf5.cpp
           inference/write_lines.cpp
@@ -97,6 +106,7 @@ lockstep_library(
           step/model_update.cpp
           step/moving_average.cpp
           step/replica.cpp
+          step/shared_error.cpp
           step/step_reduction.cpp
           sync/bounded_staleness.cpp
           sync/bulk.cpp

@@ -51,7 +51,7 @@ std::optional<MPI_Datatype> mpi_datatype(Dtype dtype) {
 
 std::vector<Baseline> mpi_baselines(MpiJob& job) {
   MPI_Comm comm = MPI_COMM_NULL;
-  check_mpi(MPI_Comm_dup(MPI_COMM_WORLD, &comm), "MPI_Comm_dup");
+  check_mpi(MPI_Comm_dup(job.world, &comm), "MPI_Comm_dup");
   job.measured.push_back(comm);
   return {{"mpi_blocking", [comm](FlatSpan data) { blocking(comm, data); }},
           {"mpi_nonblocking", [comm](FlatSpan data) { in_parts(comm, data, 1); }},

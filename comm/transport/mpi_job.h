@@ -39,7 +39,7 @@ void check_mpi(int code, std::string_view call);
 class MpiWatch {
  public:
   /// Collective.
-  MpiWatch();
+  explicit MpiWatch(MPI_Comm world);
   MpiWatch(const MpiWatch&) = delete;
   MpiWatch& operator=(const MpiWatch&) = delete;
   /// Stops answering.
@@ -131,7 +131,10 @@ class MpiWatch {
 
 /// Shared by the world and its transports.
 struct MpiJob {
-  Topology topology = 1;    ///< of MPI_COMM_WORLD, which all transports span
+  explicit MpiJob(MPI_Comm ranks) : world(ranks), watch(ranks) {}
+
+  MPI_Comm world;
+  Topology topology = 1;    ///< of `world`, which all transports span
   bool crowded = false;     ///< this node has more ranks than processors that they may run on
   bool cuda_aware = false;  ///< MPI moves GPU memory
   MpiWatch watch;

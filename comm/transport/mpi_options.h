@@ -1,4 +1,4 @@
-// Details of the MPI transport that only tests change.
+// Details of the MPI transport that only tests and the C API change.
 #pragma once
 
 #include <cstdint>
@@ -13,7 +13,7 @@ struct MpiOptions {
   std::int64_t piece_bytes = std::int64_t{1} << 30;
   /// How long a rank that is done waits for the others before it gives up on an orderly end.
   double farewell_s = 60;
-  /// How long the ranks may take to come together at the start.
+  /// How long the ranks may take to connect before the process exits; 0: no limit.
   double start_s = 300;
 };
 /// make_mpi_world() of worlds.h with these details.

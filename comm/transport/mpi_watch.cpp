@@ -41,8 +41,8 @@ bool complete_by(MPI_Request& request, const Deadline& deadline, bool crowded,
   }
 }
 
-MpiWatch::MpiWatch() {
-  check_mpi(MPI_Comm_dup(MPI_COMM_WORLD, &comm_), "MPI_Comm_dup");
+MpiWatch::MpiWatch(MPI_Comm world) {
+  check_mpi(MPI_Comm_dup(world, &comm_), "MPI_Comm_dup");
   MPI_Comm_set_errhandler(comm_, MPI_ERRORS_RETURN);
   MPI_Comm_rank(comm_, &rank_);
   MPI_Comm_size(comm_, &size_);

@@ -7,6 +7,7 @@
 #include <chrono>
 #include <cstdio>
 #include <exception>
+#include <optional>
 #include <string>
 #include <thread>
 #include <utility>
@@ -39,11 +40,12 @@ std::atomic<MpiWatch*> watch_of_process{nullptr};
 
 class MpiWorld final : public World {
  public:
-  explicit MpiWorld(MpiOptions options) : options_(options), job_(std::make_shared<MpiJob>()) {
-    MPI_Comm_rank(MPI_COMM_WORLD, &rank_);
-    MPI_Comm_size(MPI_COMM_WORLD, &size_);
+  /// Takes ownership of `ranks`. For MPI_COMM_WORLD that means finalising MPI.
+  MpiWorld(MpiOptions options, MPI_Comm ranks) : options_(options), job_(std::make_shared<MpiJob>(ranks)) {
+    MPI_Comm_rank(job_->world, &rank_);
+    MPI_Comm_size(job_->world, &size_);
     MPI_Comm node = MPI_COMM_NULL;
-    check_mpi(MPI_Comm_split_type(MPI_COMM_WORLD, MPI_COMM_TYPE_SHARED, rank_, MPI_INFO_NULL, &node),
+    check_mpi(MPI_Comm_split_type(job_->world, MPI_COMM_TYPE_SHARED, rank_, MPI_INFO_NULL, &node),
               "MPI_Comm_split_type");
     MPI_Comm_rank(node, &local_rank_);
     MPI_Comm_size(node, &local_size_);
@@ -57,8 +59,7 @@ class MpiWorld final : public World {
     job_->crowded = local_size_ > processors_;
     MPI_Comm_free(&node);
     std::vector<int> leaders(static_cast<std::size_t>(size_));
-    check_mpi(MPI_Allgather(&leader, 1, MPI_INT, leaders.data(), 1, MPI_INT, MPI_COMM_WORLD),
-              "MPI_Allgather");
+    check_mpi(MPI_Allgather(&leader, 1, MPI_INT, leaders.data(), 1, MPI_INT, job_->world), "MPI_Allgather");
     job_->topology = Topology(leaders);
     job_->cuda_aware = cuda_aware();
     job_->watch.guard(job_->topology);
@@ -81,8 +82,9 @@ class MpiWorld final : public World {
     job_->watch.release();
     for (MPI_Win& window : job_->windows) MPI_Win_free(&window);
     for (MPI_Comm& comm : job_->measured) MPI_Comm_free(&comm);
+    MPI_Comm ranks = job_->world;
     job_.reset();
-    MPI_Finalize();
+    ranks == MPI_COMM_WORLD ? MPI_Finalize() : MPI_Comm_free(&ranks);
   }
 
   [[nodiscard]] int rank() const noexcept override { return rank_; }
@@ -92,12 +94,12 @@ class MpiWorld final : public World {
   [[nodiscard]] int processors() const noexcept override { return processors_; }
   [[nodiscard]] std::string host() const override { return this_host(); }
   [[nodiscard]] std::unique_ptr<Transport> transport(double deadline_s) override {
-    return make_mpi_transport(job_, MPI_COMM_WORLD, deadline_s, options_.piece_bytes);
+    return make_mpi_transport(job_, job_->world, deadline_s, options_.piece_bytes);
   }
   [[nodiscard]] bool takes_gpu_memory() const override { return job_->cuda_aware; }
   [[nodiscard]] std::vector<Baseline> baselines() override { return mpi_baselines(*job_); }
   [[nodiscard]] std::shared_ptr<Watchpost> watchpost() override {
-    return make_mpi_watchpost(job_, MPI_COMM_WORLD, options_.farewell_s);
+    return make_mpi_watchpost(job_, job_->world, options_.farewell_s);
   }
   [[nodiscard]] bool speaks() const noexcept override { return job_->speaks; }
   [[nodiscard]] std::string description() const override {
@@ -135,7 +137,8 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv) {
 
 std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions& options) {
   const Launch launch = read_launch();  // MPI_Init sets variables of its own
-  const StartGuard guard(launch.rank, options.start_s);
+  std::optional<StartGuard> guard;
+  if (options.start_s > 0) guard.emplace(launch.rank, options.start_s);
   int provided = MPI_THREAD_SINGLE;
   check_mpi(MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, &provided), "MPI_Init_thread");
   MPI_Comm_set_errhandler(MPI_COMM_WORLD, MPI_ERRORS_RETURN);
@@ -151,7 +154,14 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
     MPI_Finalize();  // all ranks come here together
     throw;
   }
-  return std::make_unique<MpiWorld>(options);
+  return std::make_unique<MpiWorld>(options, MPI_COMM_WORLD);
+}
+
+std::unique_ptr<World> make_mpi_world(int communicator) {
+  MPI_Comm ranks = MPI_COMM_NULL;
+  check_mpi(MPI_Comm_dup(MPI_Comm_f2c(communicator), &ranks), "MPI_Comm_dup");
+  MPI_Comm_set_errhandler(ranks, MPI_ERRORS_RETURN);
+  return std::make_unique<MpiWorld>(MpiOptions{}, ranks);
 }
 
 std::string mpi_library() {

@@ -1,5 +1,8 @@
 // A config: the keys given by file and --set, checked against the schema, and the scopes that read them.
 #include "core/config/config_keys.h"
+
+#include <algorithm>
+
 #include "core/config/config_text.h"
 #include "core/config/options.h"
 #include "core/config/setting_value.h"
@@ -44,8 +47,25 @@ GivenMap given_below(const GivenMap& given, const std::string& path, std::span<c
   return below;
 }
 
+/// Adds or replaces one entry of a mapping. Returns false if `leaf` belongs to none.
+bool apply_entry(const YamlLeaf& leaf, const KnownKeys& known, GivenMap& given) {
+  const std::string key = known.mapping_of(leaf);
+  if (key.empty()) return false;
+  YamlValue list{YamlForm::list, {}};
+  if (key != leaf.path) {
+    const std::string name = leaf.path.substr(key.size() + 1) + "=";
+    if (given.contains(key)) list.items = parse_yaml_value(given[key].value).items;
+    std::erase_if(list.items, [&](const YamlScalar& item) { return item.text.starts_with(name); });
+    list.items.push_back({name + to_text(leaf.value), true});
+    std::ranges::sort(list.items, {}, &YamlScalar::text);
+  }
+  given[key] = {to_text(list), leaf.origin};
+  return true;
+}
+
 void apply_file(const std::vector<YamlLeaf>& leaves, const KnownKeys& known, GivenMap& given) {
   for (const YamlLeaf& leaf : leaves) {
+    if (apply_entry(leaf, known, given)) continue;
     const std::string key = known.key_of(leaf);
     if (key.empty()) continue;
     const auto [place, inserted] = given.emplace(key, Given{to_text(leaf.value), leaf.origin});
@@ -64,6 +84,7 @@ void apply_overrides(const std::vector<std::string>& overrides, const KnownKeys&
     const std::size_t mark = assignment.rfind(" # ");
     const std::string comment = mark == std::string::npos ? "" : assignment.substr(mark + 3);
     for (const YamlLeaf& leaf : override_leaves(assignment)) {
+      if (apply_entry(leaf, known, given)) continue;
       const std::string key = known.key_of(leaf);
       if (key.empty()) continue;
       given[key] = {to_text(leaf.value), is_kept_origin(comment) ? comment : leaf.origin};

@@ -77,6 +77,16 @@ std::string KnownKeys::key_of(const YamlLeaf& leaf) const {
       is_kind ? "select one with '" + name->first + "'" : "set one of the keys in this section instead");
 }
 
+std::string KnownKeys::mapping_of(const YamlLeaf& leaf) const {
+  const bool empty = leaf.value.form == YamlForm::map || leaf.value.form == YamlForm::null;
+  for (std::string key = empty ? leaf.path : parent_of(leaf.path); !key.empty(); key = parent_of(key)) {
+    const auto found = keys_.find(key);
+    if (found != keys_.end() && found->second.setting != nullptr && found->second.setting->mapping)
+      return key;
+  }
+  return "";
+}
+
 void KnownKeys::check(const std::string& key, const Given& given) const {
   const KnownKey& known = keys_.at(key);
   if (known.setting != nullptr) {

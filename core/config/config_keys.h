@@ -28,6 +28,8 @@ class KnownKeys {
   /// The key that a leaf of a config sets: its path, or `kind.name` for the short form `kind: name`, or empty
   /// for a section left empty. Throws Fault::config, with the nearest valid key, when there is none.
   [[nodiscard]] std::string key_of(const YamlLeaf& leaf) const;
+  /// The Setting::mapping of which `leaf` is an entry, or an empty mapping itself; otherwise "".
+  [[nodiscard]] std::string mapping_of(const YamlLeaf& leaf) const;
   /// Throws Fault::config when the value does not fit the key.
   void check(const std::string& key, const Given& given) const;
   [[nodiscard]] const KnownKey& at(const std::string& key) const { return keys_.at(key); }

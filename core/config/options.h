@@ -28,6 +28,8 @@ struct Setting {
   const char* fallback;      ///< YAML text of the default; nullptr: must be given; "" for text means empty
   std::string_view meaning;  ///< one line for --help and docs, with the unit
   std::string_view choices = {};  ///< for text: "a|b|c"; for numbers: a range "[0,1]", "(0,inf)"; empty: any
+  /// For a list of "name=value" texts that a config may also write as a YAML mapping, or as KEY.name=value.
+  bool mapping = false;
 };
 
 /// A value with where it came from ("quickstart.yaml:12", "--set", "default").

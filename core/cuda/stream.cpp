@@ -94,6 +94,7 @@ class CudaStream final : public Stream {
   }
 
   [[nodiscard]] Device device() const noexcept override { return device_; }
+  [[nodiscard]] void* native_handle() override { return cuda::native(*this); }
   [[nodiscard]] cudaStream_t get() const noexcept { return stream_; }
   [[nodiscard]] void* scratch() const noexcept { return scratch_.data(); }
 

@@ -42,6 +42,8 @@ class Stream {
   virtual ~Stream() = default;
 
   [[nodiscard]] virtual Device device() const noexcept = 0;
+  /// The cudaStream_t of a stream on a GPU; null on the host.
+  [[nodiscard]] virtual void* native_handle() { return nullptr; }
   /// Enqueues host work in stream order. The work must not call synchronize() on its own stream.
   virtual void host(std::function<void()> work) = 0;
   /// A point after everything enqueued so far.

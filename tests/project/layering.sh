@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$1"
 
-find core comm data models slurm trainer tools cli tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
+find core comm data models slurm trainer tools cli api include tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
   awk -v most_files=42 '
   function fail(text) { print text; failed = 1 }
   function directory(path) { sub(/[^\/]*$/, "", path); return path }

@@ -21,6 +21,7 @@
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/workload.h"
+#include "trainer/external/torch_data.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/placement.h"
 
@@ -67,6 +68,33 @@ double step_rate(const Config& config, Device device, int ranks) {
   models::Rig rig(graph, *backend, {.compute = how.compute, .threads = how.threads},
                   {.fuse = true, .reuse_memory = true});
   return rate_of(0, [&] { rig.step(); });
+}
+
+/// Both rates of a PyTorch model, in one call, because Python code must not run on two threads at once.
+Feed torch_rates(const Config& config, Device device, int rank, int ranks) {
+  const trainer::TorchData data(config);
+  const trainer::RunPlan run = trainer::require_plan(config, {ranks});
+  const trainer::BatchPlan plan = trainer::plan_of(config, data.source(), rank, ranks, run.batch);
+  models::ModuleOptions options = trainer::module_options(config, device, plan.microbatch, true);
+  options.backend_options.ranks = ranks;
+  trainer::Replica replica(trainer::make_torch_module(config, data.task(), options), options);
+  trainer::require_none(trainer::model_conflicts(config, run, replica.spec().parameters, ranks));
+  const auto loader = trainer::open_training_loader(config, data.source(), plan, device);
+  const double loaded = rate_of(1, [&] { static_cast<void>(loader->next()); });
+  const Microbatch& batch = loader->next();
+  const FlatArray statistics = make_array(device, Dtype::f32, replica.store().state().count);
+  const auto compute = trainer::compute_stream(config, device);
+  models::Pass pass = replica.pass(models::Mode::train, replica.store().values());
+  pass.statistics = statistics.span;
+  const auto step = [&, &model = replica.module()] {
+    model.feed(batch, *compute);
+    model.forward(pass, *compute);
+    model.backward(
+        pass, [](int) {}, *compute);
+    compute->synchronize();
+    if (const auto failure = model.failure()) throw Error(*failure);
+  };
+  return {.loaded = loaded, .computed = rate_of(0, step)};
 }
 
 /// Collective. The file that rank 0 will generate when training starts; empty when there is none.
@@ -135,7 +163,8 @@ Finding assess_feed(const std::vector<Answer<Feed>>& feeds, const Places& places
   if (scarcest->loaded >= scarcest->computed) return found;
   found.state = State::note;
   found.cure =
-      "data loading is the bottleneck: raise data.threads, give each rank more cores, or copy the files to "
+      "data loading is the bottleneck: raise data.threads or model.torch.workers, give each rank more cores, "
+      "or copy the files to "
       "each node's local disk";
   return found;
 }
@@ -170,6 +199,10 @@ Finding check_loader(Job& job) {
   if (!pending_file(job).empty()) return {.value = "not measured: the data is not generated yet"};
   const int rank = job.world.rank(), ranks = job.world.size();
   const Device device = own_device(job);
+  if (trainer::is_torch_model(job.config))
+    return assess_feed(ask(job, CheckScope::ranks,
+                           [=, config = job.config] { return torch_rates(config, device, rank, ranks); }),
+                       job.places);
   auto feeds = ask(job, CheckScope::ranks, [=, config = job.config] {
     return Feed{.loaded = loader_rate(config, device, rank, ranks)};
   });

@@ -2,12 +2,14 @@
 
 #include <algorithm>
 #include <map>
+#include <optional>
 #include <string>
 
 #include "comm/buckets.h"
 #include "core/dtype.h"
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/workload.h"
+#include "trainer/external/torch_data.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/synchronisation.h"
@@ -59,9 +61,39 @@ std::int64_t microbatches_of(const Options& batch) {
 }
 
 /// Statistics of normalisation layers and the step's own numbers, which go out before all gradients.
-StepLoad::Sum agreement_of(const GraphReplica& replica) {
-  const std::int64_t elements = replica.executor().state_layout().stored_count() + kTailElements;
+StepLoad::Sum agreement_of(const models::ModuleSpec& spec) {
+  const std::int64_t elements = spec.statistics_count() + kTailElements;
   return {0, {.summed = static_cast<double>(elements) * sizeof(float)}};
+}
+
+struct ModelTimeline {
+  models::ModuleSpec spec;
+  std::map<std::string, double> complete;
+  double forward = 0;
+  std::string note;
+};
+
+ModelTimeline graph_timeline(const Config& config, const GivenSamples& given) {
+  const PlannedSamples samples = planned_samples(config, given);
+  const GraphReplica replica = plan_model(config, samples.spec, kPlannedSamples);
+  return {replica.spec(), completion_of(replica), forward_share(replica), samples.note};
+}
+
+/// Runs the model once, on its data or on zeros of the given shape.
+ModelTimeline torch_timeline(const Config& config, const GivenSamples& given) {
+  std::optional<TorchData> data;
+  PlannedSamples samples;
+  if (given.input.rank() == 0 && given.classes == 0)
+    data.emplace(config);
+  else
+    samples = planned_samples(config, given);
+  const auto model =
+      make_torch_module(config, data ? data->task() : ExternalTask{data::features_of(samples.spec)},
+                        planning_options(config, kPlannedSamples, 1));
+  const TorchProfile profile = torch_profile();
+  return {model->spec(), profile.ready,
+          profile.forward_flops / std::max(1.0, profile.forward_flops + profile.backward_flops),
+          samples.note};
 }
 
 }  // namespace
@@ -72,21 +104,19 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
     throw Error(Fault::config, "cannot forecast the traffic of synchronisation rule '" + plan.sync.name + "'",
                 "choose bulk, delayed, local_sgd, slowmo, easgd or diloco: --set sync.name=bulk");
   }
-  const PlannedSamples samples = planned_samples(config, given);
-  const GraphReplica replica = plan_model(config, samples.spec, kPlannedSamples);
-  const SlotLayout& all = replica.executor().parameter_layout();
+  const ModelTimeline model = (is_torch_model(config) ? torch_timeline : graph_timeline)(config, given);
+  const SlotLayout& all = model.spec.parameters;
   const SlotLayout layout = all.trainable();
-  const std::map<std::string, double> complete = completion_of(replica);
   const comm::ExchangeOptions exchange = exchange_options(config);
   const double narrower =
       static_cast<double>(size_of(dtype_named(config.section("train").text("gradients")))) / sizeof(float);
   const bool overlap = config.section("exchange").boolean("overlap");
-  StepLoad load{.sums = {agreement_of(replica)},
-                .parameters = all.canonical_count(),
-                .forward = forward_share(replica),
+  StepLoad load{.sums = {agreement_of(model.spec)},
+                .parameters = model.spec.parameter_count(),
+                .forward = model.forward,
                 .microbatches = microbatches_of(config.section("batch")),
                 .rhythm = *plan.sync.traits.rhythm,
-                .note = samples.note};
+                .note = model.note};
   for (const Error& conflict :
        plan.conflicts.empty() ? model_conflicts(config, plan, all, kSeveralRanks) : plan.conflicts)
     load.conflicts.emplace_back(conflict.what());
@@ -94,7 +124,7 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
        comm::split_into_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {
     double ready = overlap ? 0 : 1;
     for (int slot = bucket.first_slot; slot < bucket.last_slot; ++slot)
-      ready = std::max(ready, complete.at(layout.slots()[static_cast<std::size_t>(slot)].name));
+      ready = std::max(ready, model.complete.at(layout.slots()[static_cast<std::size_t>(slot)].name));
     load.sums.push_back({ready, comm::wire_shares(layout, bucket, exchange.compression)});
     load.sums.back().wire.summed *= narrower;
   }

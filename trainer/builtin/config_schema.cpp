@@ -6,6 +6,7 @@
 #include "core/system/path_text.h"
 #include "data/loader/loader.h"
 #include "models/zoo/model.h"
+#include "trainer/external/torch_model.h"
 
 namespace lockstep::trainer {
 
@@ -70,6 +71,10 @@ Schema config_schema() {
   schema.sections.insert(section("eval"), {"data", kAllData});
   schema.kinds.insert(schema.kinds.begin(),
                       {models::models().schema(""), models::losses().schema("softmax_cross_entropy")});
+  schema.kinds.front().rows.push_back(
+      {"torch", "any PyTorch module, defined in a Python file", torch_settings()});
+  schema.kinds.front().rows.push_back(
+      {"external", "a model that a C or C++ program passes to liblockstep", {}});
   return schema;
 }
 

@@ -9,6 +9,8 @@
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/workload.h"
+#include "trainer/external/torch_data.h"
+#include "trainer/metric/target.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/placement.h"
@@ -37,6 +39,21 @@ std::string memory_text(double bytes) {
   return format(unit == 0 ? "%.0f %s" : "%.1f %s", bytes, units[unit]);
 }
 
+/// The part of a plan that depends on the kind of model.
+struct ModelPlan {
+  models::ModuleSpec spec;
+  BatchPlan batches;
+  std::string table, work;
+  double activation_bytes = 0, other_weight_bytes = 0;
+  std::int64_t image_bytes = 0;
+  std::vector<std::string> notes;
+};
+
+std::string compute_line(double forward, double backward, std::int64_t microbatch) {
+  return format("compute      %.3f GFLOP forward, %.3f GFLOP backward per microbatch of %lld\n",
+                forward * 1e-9, backward * 1e-9, static_cast<long long>(microbatch));
+}
+
 std::string operations_table(const models::Executor& executor) {
   std::string table = format("%-34s %-26s %-20s %12s %10s %10s\n", "operation", "kind", "output",
                              "parameters", "MFLOP fwd", "activation");
@@ -58,28 +75,28 @@ std::string work_lines(const models::Executor& executor, std::int64_t microbatch
     repeated += node.repeated ? node.work.forward_flops : 0;
     kernels += node.repeated ? 1 : 0;
   }
-  std::string lines = format("compute      %.3f GFLOP forward, %.3f GFLOP backward per microbatch of %lld\n",
-                             forward * 1e-9, backward * 1e-9, static_cast<long long>(microbatch));
+  std::string lines = compute_line(forward, backward, microbatch);
   if (kernels > 0)
     lines += format("recomputed   %d of %d kernels, %.3f GFLOP extra (activation checkpointing)\n", kernels,
                     executor.kernels(), repeated * 1e-9);
   return lines;
 }
 
-std::string memory_lines(const GraphReplica& replica, const Optimizer& optimizer, const BatchPlan& plan,
-                         const Options& train, int sharded_over, std::int64_t image_bytes) {
-  const SlotLayout& all = replica.executor().parameter_layout();
+std::string memory_lines(const ModelPlan& model, const Optimizer& optimizer, const Options& train,
+                         int sharded_over) {
+  const SlotLayout& all = model.spec.parameters;
+  const std::int64_t image_bytes = model.image_bytes;
   const SlotLayout layout = all.trainable();
   const auto elements = static_cast<double>(layout.stored_count());
   const double array = 4.0 * static_cast<double>(all.stored_count());
   const int gradient_arrays =
-      train.boolean("reproducible") ? comm::tree_arrays(static_cast<int>(plan.shard.count)) : 1;
+      train.boolean("reproducible") ? comm::tree_arrays(static_cast<int>(model.batches.shard.count)) : 1;
   const double gradient_bytes =
       elements * gradient_arrays * static_cast<double>(size_of(dtype_named(train.text("gradients"))));
   const double optimizer_bytes =
       static_cast<double>(largest_part(layout, sharded_over)) * optimizer.state_bytes_per_parameter();
-  const double activations = static_cast<double>(replica.executor().arena_bytes());
-  return "memory per rank\n" + format("  weights      %s\n", memory_text(array).c_str()) +
+  const double activations = model.activation_bytes, weights = array + model.other_weight_bytes;
+  return "memory per rank\n" + format("  weights      %s\n", memory_text(weights).c_str()) +
          format("  gradients    %s (%d arrays)\n", memory_text(gradient_bytes).c_str(), gradient_arrays) +
          format("  optimizer    %s", memory_text(optimizer_bytes).c_str()) +
          (sharded_over > 1 ? "; " + sharding_text(optimizer, layout, sharded_over) : "") + "\n" +
@@ -87,7 +104,7 @@ std::string memory_lines(const GraphReplica& replica, const Optimizer& optimizer
          (image_bytes > 0
               ? format("  images       %s\n", memory_text(static_cast<double>(image_bytes)).c_str())
               : "") +
-         format("  total        %s\n", memory_text(array + gradient_bytes + optimizer_bytes + activations +
+         format("  total        %s\n", memory_text(weights + gradient_bytes + optimizer_bytes + activations +
                                                    static_cast<double>(image_bytes))
                                            .c_str()) +
          format("  checkpoint   %s more on rank 0 while a checkpoint is written\n",
@@ -117,14 +134,15 @@ std::string traffic_line(const WireCosts& wire, std::int64_t period, std::int64_
                 static_cast<long long>(window));
 }
 
-std::string exchange_lines(const Config& config, const GraphReplica& replica, const BatchPlan& plan,
-                           const RunSite& site, const RunPlan& run) {
+std::string exchange_lines(const Config& config, const ModelPlan& model, Device device, const RunSite& site,
+                           const RunPlan& run) {
+  const BatchPlan& plan = model.batches;
   const int ranks = plan.shard.ranks;
-  StepOptions options = step_options(config, plan, replica.device(), site.resumed.has_value());
-  fit_buckets(options, replica.executor().parameter_layout().trainable());
-  const WireCosts wire(replica.spec(), dtype_named(config.section("train").text("gradients")), options, ranks,
+  StepOptions options = step_options(config, plan, device, site.resumed.has_value());
+  fit_buckets(options, model.spec.parameters.trainable());
+  const WireCosts wire(model.spec, dtype_named(config.section("train").text("gradients")), options, ranks,
                        run.all_reduce);
-  const std::string name = schedule_name(config, replica.device(), site.one_node);
+  const std::string name = schedule_name(config, device, site.one_node);
   std::string lines = format("all-reduce algorithm %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks,
                              wire.buckets().size());
   if (name == "auto")
@@ -171,6 +189,48 @@ std::int64_t image_bytes_of(const Config& config, const data::Dataset& trained,
          data::stored_image_bytes(evaluated, settings, false, device);
 }
 
+ModelPlan plan_graph(const Config& config, const BatchSize& size, const models::ModuleOptions& options) {
+  const auto dataset = open_dataset(config);
+  const auto evaluated = open_evaluation_set(config, *dataset);  // found missing now, not after training
+  const data::DatasetSource source = training_source(config, *dataset);
+  const BatchPlan plan = plan_of(config, source, 0, options.backend_options.ranks, size);
+  std::vector<std::string> notes = data_notes(*dataset, *evaluated);
+  notes.push_back(open_training_loader(config, source, plan, {})->tail_note());
+  const GraphReplica replica(config, source.samples(), options);
+  return {.spec = replica.spec(),
+          .batches = plan,
+          .table = operations_table(replica.executor()),
+          .work = work_lines(replica.executor(), plan.microbatch),
+          .activation_bytes = static_cast<double>(replica.executor().arena_bytes()),
+          .image_bytes = image_bytes_of(config, *dataset, *evaluated, replica.device()),
+          .notes = notes};
+}
+
+ModelPlan plan_torch(const Config& config, const BatchSize& size, const models::ModuleOptions& options) {
+  const TorchData data(config);
+  ModelPlan model{.batches = plan_of(config, data.source(), 0, options.backend_options.ranks, size)};
+  if (data.hdf5() != nullptr)
+    model.notes = data_notes(*data.hdf5(), *open_evaluation_set(config, *data.hdf5()));
+  const Replica replica(make_torch_module(config, data.task(), options), options);
+  Target(config.section("train.until"))
+      .expect_from(plan_evaluation(replica, data.source().spec(), evaluation_options(config, size.microbatch))
+                       .results);
+  const TorchProfile profile = torch_profile();
+  model.spec = replica.spec();
+  model.table =
+      format("%-72s %-20s %12s\n", "trainable parameter, in the order of backward", "shape", "elements");
+  for (const Slot& slot : model.spec.parameters.slots())
+    if (slot.role == Role::trainable)
+      model.table += format("%-72.160s %-20s %12lld\n", slot.name.c_str(), slot.shape.text().c_str(),
+                            static_cast<long long>(slot.shape.count()));
+  model.work = compute_line(profile.forward_flops, profile.backward_flops, size.microbatch);
+  model.activation_bytes = profile.activation_bytes;
+  model.other_weight_bytes = profile.frozen_bytes;
+  std::ranges::move(take_torch_notes(), std::back_inserter(model.notes));
+  model.notes.push_back(open_training_loader(config, data.source(), model.batches, {})->tail_note());
+  return model;
+}
+
 }  // namespace
 
 std::string describe_plan(const Config& config, int ranks, bool one_node,
@@ -178,34 +238,28 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
   const Device device = lone_device(config);
   const RunSite site{ranks, device.kind, one_node, resumed};
   const RunPlan run = require_plan(config, site);
-  const auto dataset = open_dataset(config);
-  const auto evaluated = open_evaluation_set(config, *dataset);  // found missing now, not after training
-  const data::DatasetSource source = training_source(config, *dataset);
-  const BatchPlan plan = plan_of(config, source, 0, ranks, run.batch);
-  const auto loader = open_training_loader(config, source, plan, {});
-  models::ModuleOptions planned = module_options(config, device, plan.microbatch, true);
-  planned.plan_only = true;
-  planned.backend_options.ranks = ranks;
-  const GraphReplica replica(config, source.samples(), planned);
-  const SlotLayout layout = replica.executor().parameter_layout();
+  models::ModuleOptions options = module_options(config, device, run.batch.microbatch, true);
+  options.plan_only = true;
+  options.backend_options.ranks = ranks;
+  const ModelPlan model = (is_torch_model(config) ? plan_torch : plan_graph)(config, run.batch, options);
+  const BatchPlan& plan = model.batches;
+  const SlotLayout& layout = model.spec.parameters;
   require_none(model_conflicts(config, run, layout, ranks));
   const SlotLayout trainable = layout.trainable();
-  const auto optimizer = make_optimizer(config, layout, trainable, replica.device());
+  const auto optimizer = make_optimizer(config, layout, trainable, device);
   const int sharded_over = config.section("optimizer").boolean("shard") ? ranks : 1;
-  return config.resolved() + "\n" + operations_table(replica.executor()) + "\n" +
-         format("parameters   %lld\n", static_cast<long long>(layout.canonical_count())) +
-         work_lines(replica.executor(), plan.microbatch) +
+  return config.resolved() + "\n" + model.table + "\n" +
+         format("parameters   %lld\n", static_cast<long long>(model.spec.parameter_count())) + model.work +
          format(
              "batch        %lld samples per step in %lld microbatches, %lld of them on rank 0; %lld steps, "
              "%lld per epoch\n",
              static_cast<long long>(plan.global), static_cast<long long>(plan.shard.per_step),
              static_cast<long long>(plan.shard.count), static_cast<long long>(plan.steps),
              static_cast<long long>(plan.steps_per_epoch)) +
-         memory_lines(replica, *optimizer, plan, config.section("train"), sharded_over,
-                      image_bytes_of(config, *dataset, *evaluated, device)) +
-         exchange_lines(config, replica, plan, site, run) + note_lines(run.notes) +
+         memory_lines(model, *optimizer, config.section("train"), sharded_over) +
+         exchange_lines(config, model, device, site, run) + note_lines(run.notes) +
          note_lines({rates_text(*optimizer, layout), resumed ? "" : weights_note(config)}) +
-         note_lines(data_notes(*dataset, *evaluated)) + note_lines({loader->tail_note()});
+         note_lines(model.notes);
 }
 
 }  // namespace lockstep::trainer

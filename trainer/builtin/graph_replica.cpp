@@ -11,11 +11,18 @@ models::Task task_of(const data::LoaderSpec& spec) {
       .input = spec.input, .input_dtype = spec.input_dtype, .target = spec.target, .classes = spec.classes};
 }
 
-std::unique_ptr<models::Model> configured_model(const Config& config) {
-  return models::models().create(config.part_name("model"), config.part("model"));
-}
-
 }  // namespace
+
+std::unique_ptr<models::Model> configured_model(const Config& config) {
+  const std::string name = config.part_name("model");
+  if (name == "torch")
+    throw Error(Fault::config, "this command supports only the built-in models, not model 'torch'",
+                "to time a step, run `lockstep train CONFIG --steps 30`");
+  if (name == "external")
+    throw Error(Fault::config, "model 'external' exists only in the program that passes it to liblockstep",
+                "run that program; of the commands, only export and report work with its runs");
+  return models::models().create(name, config.part("model"));
+}
 
 models::Graph graph_of(const Config& config, const data::LoaderSpec& samples,
                        const models::ModuleOptions& options) {

@@ -10,6 +10,9 @@
 
 namespace lockstep::trainer {
 
+/// Throws Fault::config unless the config names a built-in model with valid settings.
+[[nodiscard]] std::unique_ptr<models::Model> configured_model(const Config& config);
+
 /// The model's graph, with its loss and its frozen parameters. Throws Fault::config if it does not fit the
 /// samples.
 [[nodiscard]] models::Graph graph_of(const Config& config, const data::LoaderSpec& samples,

@@ -9,6 +9,7 @@
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/stage_in.h"
+#include "trainer/external/torch_model.h"
 
 namespace lockstep::trainer {
 
@@ -30,11 +31,13 @@ class BuiltinWorkload final : public Workload {
     constexpr std::string_view kKey = "synchronised_norm";
     const std::string model = config_.part_name("model");
     const Options settings = config_.part("model");
-    const bool declared = std::ranges::count(models::models().row(model).settings, kKey, &Setting::key) > 0;
+    const bool declared = std::ranges::any_of(models::models().rows(), [&](const auto& row) {
+      return row.name == model && std::ranges::count(row.settings, kKey, &Setting::key) > 0;
+    });
     return {.synchronised_norm =
                 declared && settings.boolean(kKey) ? "model." + model + "." + std::string(kKey) : "",
             .rank_dependent_order = settings_.text("sharding") == "files" ? "data.sharding=files" : "",
-            .check = [model, settings] { static_cast<void>(models::models().create(model, settings)); }};
+            .check = [&config = config_] { static_cast<void>(configured_model(config)); }};
   }
 
   void open(comm::World& world, Device device) override {
@@ -58,7 +61,7 @@ class BuiltinWorkload final : public Workload {
 
   void initialise(ParameterStore& store, comm::Control& control) override {
     stage_in_->release();
-    initialise_from_data(*graph_, store, *train_set_, settings_, control);
+    if (graph_ != nullptr) initialise_from_data(*graph_, store, *train_set_, settings_, control);
   }
 
   [[nodiscard]] Messages check_weights(const std::string& weights) const override {
@@ -105,15 +108,19 @@ class BuiltinWorkload final : public Workload {
 }  // namespace
 
 std::unique_ptr<Workload> builtin_workload(const Config& config) {
+  return is_torch_model(config) ? torch_workload(config) : hdf5_workload(config);
+}
+
+std::unique_ptr<Workload> hdf5_workload(const Config& config) {
   return std::make_unique<BuiltinWorkload>(config);
 }
 
 RunPlan plan_run(const Config& config, const RunSite& site) {
-  return plan_run(config, site, BuiltinWorkload(config).traits());
+  return plan_run(config, site, builtin_workload(config)->traits());
 }
 
 RunPlan require_plan(const Config& config, const RunSite& site) {
-  return require_plan(config, site, BuiltinWorkload(config).traits());
+  return require_plan(config, site, builtin_workload(config)->traits());
 }
 
 Outcome train(const Config& config, comm::World& world, RunLog& log, const TrainingOptions& options) {

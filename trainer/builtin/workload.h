@@ -10,8 +10,10 @@
 
 namespace lockstep::trainer {
 
-/// `config` must outlive the workload.
+/// The model that the config names, which may be a PyTorch model. `config` must outlive the workload.
 [[nodiscard]] std::unique_ptr<Workload> builtin_workload(const Config& config);
+/// The HDF5 datasets, with a built-in model if make_module() is called.
+[[nodiscard]] std::unique_ptr<Workload> hdf5_workload(const Config& config);
 
 /// The functions of run_plan.h and training.h for builtin_workload().
 [[nodiscard]] RunPlan plan_run(const Config& config, const RunSite& site);

@@ -121,11 +121,13 @@ StoredTensors open_model_state(const std::string& path) {
   return as_checkpoint_fault([&] {
     StoredTensors tensors;
     const auto file = data::Hdf5File::open(path);
-    // Averaged weights come last, for they take the place of the values.
+    // Averaged weights come last, for they take the place of the values. Bit patterns
+    // (python/lockstep/_state.py) cannot be averaged.
     for (const std::string group : {"/model/values", "/model/state", "/average"}) {
       if (!file.has_group(group)) continue;
       for (const std::string& name : file.datasets(group))
-        tensors[name] = slot_of(file.dataset(group + "/" + name));
+        if (group != "/average" || !name.ends_with(":bits"))
+          tensors[name] = slot_of(file.dataset(group + "/" + name));
     }
     if (!tensors.empty()) return tensors;
     throw Error(Fault::checkpoint, "the checkpoint file '" + path + "' contains no model",

@@ -14,12 +14,14 @@
 #include "data/text/tokenizer.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/examples.h"
-#include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/saved_schema.h"
+#include "trainer/external/torch_model.h"
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_file.h"
+#include "trainer/inference/torch_inference.h"
+#include "trainer/inference/trained_replica.h"
 #include "trainer/setup/placement.h"
-#include "trainer/weights/weights.h"
+#include "trainer/step/shared_error.h"
 
 namespace lockstep::trainer {
 
@@ -58,6 +60,11 @@ std::vector<std::int32_t> opening(const data::Tokenizer& tokenizer) {
   }
 }
 
+Error no_predictions() {
+  return {Fault::config, "--predictions needs HDF5 data and a built-in loss",
+          "run `lockstep predict` with --output instead"};
+}
+
 /// A recipe may name data in which the numbers mean something else than to the run that its weights are of.
 std::unique_ptr<data::Dataset> open_evaluated(const Config& config, const std::string& weights,
                                               const data::Dataset* known) {
@@ -77,18 +84,28 @@ std::int64_t evaluation_microbatch(const Config& config) {
 
 Evaluation evaluate_file(const Config& config, const std::string& file, comm::World& world,
                          const std::string& predictions, const data::Dataset* known) {
+  comm::Control control(host_collectives(config, world));
+  std::unique_ptr<data::DataSource> own;
+  if (is_torch_model(config)) run_on_all_ranks(control, [&] { own = torch_source(config, false); });
+  if (own && !predictions.empty()) throw no_predictions();
+  if (own) return evaluate_torch(config, file, *own, world, control);
   const auto dataset = open_evaluated(config, file, known);
   if (world.rank() == 0)
     for (const std::string& note : dataset->notes()) log::warn("{}", note);
   const std::int64_t microbatch = evaluation_microbatch(config);
   const data::DatasetSource source(*dataset, config.section("data"), {});
   const data::LoaderSpec& spec = source.samples();
-  GraphReplica replica(config, spec, module_options(config, device_of(config, world), microbatch, false));
-  std::vector<std::string> notes = load_trained_weights(config, file, replica.model(), replica.store());
+  std::vector<std::string> notes;
+  const TrainedWeights weights{file, [&](const std::string& note) { notes.push_back(note); }};
+  const models::ModuleOptions wanted = module_options(config, device_of(config, world), microbatch, false);
+  std::unique_ptr<Replica> loaded;
+  run_on_all_ranks(control, [&] {
+    loaded = std::make_unique<Replica>(trained_replica(config, weights, spec, wanted, &source));
+  });
+  Replica& replica = *loaded;
   if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
     notes.push_back(std::move(other));
   const auto compute = compute_stream(config, replica.device());
-  comm::Control control(host_collectives(config, world));
   EvaluationOptions options = evaluation_options(config, microbatch);
   options.refuse_nan = true;
   options.examples = [&](std::int64_t microbatches) {
@@ -96,7 +113,9 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   };
   std::optional<PredictionFile> kept;
   if (!predictions.empty()) {
-    kept.emplace(predictions, replica.graph(), evaluated_samples(spec.samples, options), microbatch,
+    const models::Head& head = replica.spec().heads.front();
+    if (head.metric.empty()) throw no_predictions();
+    kept.emplace(predictions, head.output, evaluated_samples(spec.samples, options), microbatch,
                  host_collectives(config, world), spec);
     options.show = [&](const Evaluated& batch) { kept->add(batch); };
   }
@@ -108,6 +127,10 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
 
 void generate(const Config& config, const std::string& file, const GenerationOptions& options,
               const std::function<void(const std::string&)>& piece) {
+  if (is_torch_model(config) && torch_has_dataset())
+    throw Error(Fault::config,
+                "generate needs the tokenizer of an HDF5 dataset, but the model has its own dataset",
+                "define predict(model, batch) and run `lockstep predict`, or export the model");
   const auto opened = options.samples == nullptr ? open_dataset(config) : nullptr;
   const data::Dataset& dataset = opened ? *opened : *options.samples;
   const std::string stored = dataset.fact("tokenizer");

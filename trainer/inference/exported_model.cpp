@@ -13,6 +13,8 @@
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/external/torch_model.h"
+#include "trainer/inference/torch_inference.h"
 #include "trainer/inference/transformers_folder.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
@@ -49,6 +51,9 @@ models::Graph graph_from_weights(const models::Model& model, const NamedTensors&
 }
 
 void check_format(const ExportOptions& options, const std::string& model) {
+  if (model == "torch" &&
+      (options.format == "transformers" || options.format == "peft" || options.format == "torch"))
+    return;  // Python checks the output
   if (options.format == "transformers") {
     if (model == "gpt2") return;
     throw Error(
@@ -60,7 +65,7 @@ void check_format(const ExportOptions& options, const std::string& model) {
   }
   if (options.format != "safetensors" && options.format != "hdf5")
     throw Error(Fault::config, fmt::format("unknown export format '{}'", options.format),
-                "use safetensors, hdf5 or transformers");
+                "use safetensors, hdf5 or transformers; PyTorch models also have torch and peft");
   data::check_extension(options.out, "weights as safetensors or HDF5", {".safetensors", ".h5", ".hdf5"});
   data::check_output(options.out, Fault::checkpoint);
 }
@@ -69,9 +74,15 @@ void check_format(const ExportOptions& options, const std::string& model) {
 
 std::size_t export_model(const Config& config, const ExportOptions& options) {
   check_format(options, config.part_name("model"));
-  const auto model = models::models().create(config.part_name("model"), config.part("model"));
-  NamedTensors slots = read_all(open_model_state(shared_state_file(options.checkpoint)));
   const auto samples = read_saved_schema(options.run);
+  auto facts =
+      samples ? facts_beside(*samples, config.section("data")) : std::map<std::string, std::string>();
+  if (samples && config.section("init").text("normalisation") == "weights")
+    facts["normalisation"] = "weights";
+  if (is_torch_model(config)) return export_torch(config, options, facts);
+  const std::string name = config.part_name("model");
+  const auto model = name == "external" ? nullptr : models::models().create(name, config.part("model"));
+  NamedTensors slots = read_all(open_model_state(shared_state_file(options.checkpoint)));
   if (options.format == "transformers") {
     const models::Graph graph = graph_from_weights(*model, slots);
     const std::string stored = samples ? samples->fact("tokenizer") : "";
@@ -80,11 +91,7 @@ std::size_t export_model(const Config& config, const ExportOptions& options) {
     write_transformers_folder(options.out, graph, tensors, tokenizer.get());
     return tensors.size();
   }
-  auto facts =
-      samples ? facts_beside(*samples, config.section("data")) : std::map<std::string, std::string>();
-  if (samples && config.section("init").text("normalisation") == "weights")
-    facts["normalisation"] = "weights";
-  const NamedTensors tensors = with_foreign_names(*model, std::move(slots));
+  const NamedTensors tensors = model ? with_foreign_names(*model, std::move(slots)) : std::move(slots);
   options.format == "hdf5" ? write_state_dict(options.out, tensors, facts)
                            : write_safetensors(options.out, tensors, facts);
   return tensors.size();

@@ -11,7 +11,7 @@ struct ExportOptions {
   std::string checkpoint;  ///< or run directory
   std::string run;         ///< run directory with the dataset schema, which may be absent
   std::string out;
-  std::string format;  ///< "safetensors", "hdf5" or "transformers"
+  std::string format;  ///< "safetensors", "hdf5", "transformers", "torch" or "peft"
 };
 
 /// Writes the weights under the names of the model's ecosystem, together with class names and normalisation,

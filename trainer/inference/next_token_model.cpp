@@ -4,21 +4,19 @@
 
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 
 NextTokenModel::NextTokenModel(const Config& config, const std::string& file, const data::LoaderSpec& spec,
                                const std::function<void(const std::string&)>& note)
-    : replica_(config, spec, module_options(config, lone_device(config), 1, false)),
+    : replica_(
+          trained_replica(config, {file, note}, spec, module_options(config, lone_device(config), 1, false))),
       compute_(compute_stream(config, replica_.device())),
       context_(static_cast<std::size_t>(spec.input.count())),
       vocabulary_(static_cast<std::size_t>(spec.classes)),
       input_(context_),
       target_(context_),
       scores_(context_ * vocabulary_) {
-  for (const std::string& each : load_trained_weights(config, file, replica_.model(), replica_.store()))
-    if (note) note(each);
   replica_.refresh_working(replica_.store().values(), *compute_);
 }
 
@@ -27,9 +25,13 @@ std::span<const float> NextTokenModel::after(std::span<const std::int32_t> text)
   // What stands behind the text does not matter: attention is causal.
   std::ranges::fill(input_, 0);
   std::ranges::copy(seen, input_.begin());
-  replica_.executor().feed(input_.data(), target_.data(), *compute_);
-  replica_.executor().forward(replica_.pass(models::Mode::evaluate, replica_.store().values()), *compute_);
-  replica_.executor().read_prediction(scores_.data(), *compute_);
+  const Shape shape{1, std::ssize(input_)};
+  const Microbatch batch{.tensors = {{kInputTensor, Dtype::i32, shape, input_.data()},
+                                     {kTargetTensor, Dtype::i32, shape, target_.data()}},
+                         .rows = 1};
+  replica_.module().feed(batch, *compute_);
+  replica_.module().forward(replica_.pass(models::Mode::evaluate, replica_.store().values()), *compute_);
+  replica_.module().read_output(0, scores_.data(), *compute_);
   compute_->synchronize();
   return std::span<const float>(scores_).subspan((seen.size() - 1) * vocabulary_, vocabulary_);
 }

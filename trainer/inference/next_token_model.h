@@ -10,7 +10,7 @@
 
 #include "core/config/options.h"
 #include "data/loader/loader.h"
-#include "trainer/builtin/graph_replica.h"
+#include "trainer/inference/trained_replica.h"
 
 namespace lockstep::trainer {
 
@@ -26,7 +26,7 @@ class NextTokenModel {
   [[nodiscard]] std::span<const float> after(std::span<const std::int32_t> text);
 
  private:
-  GraphReplica replica_;
+  Replica replica_;
   std::unique_ptr<Stream> compute_;
   std::size_t context_, vocabulary_;
   std::vector<std::int32_t> input_, target_;

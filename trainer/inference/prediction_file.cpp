@@ -117,7 +117,7 @@ struct PredictionFile::State {
   bool finished = false;
 };
 
-PredictionFile::PredictionFile(const std::string& path, const models::Graph& graph, std::int64_t samples,
+PredictionFile::PredictionFile(const std::string& path, const Shape& output, std::int64_t samples,
                                std::int64_t microbatch, std::unique_ptr<comm::Collectives> collectives,
                                const data::LoaderSpec& spec)
     : state_(std::make_unique<State>(State{
@@ -128,13 +128,11 @@ PredictionFile::PredictionFile(const std::string& path, const models::Graph& gra
           .spec = spec,
           .collectives = std::move(collectives),
       })) {
-  const auto value = [&](int id) { return graph.values()[static_cast<std::size_t>(id)]; };
-  const Shape target = without_first(value(graph.target()).shape);
-  const std::int64_t losses = value(graph.loss()).shape.count() / microbatch;
-  state_->columns.emplace_back("prediction", Dtype::f32, without_first(value(graph.prediction()).shape),
-                               microbatch);
+  const Shape& target = spec.target;
+  const std::int64_t losses = spec.target_dtype == Dtype::i32 ? target.count() : 1;
+  state_->columns.emplace_back("prediction", Dtype::f32, without_first(output), microbatch);
   state_->columns.emplace_back("loss", Dtype::f32, loss_row(target, losses), microbatch);
-  state_->columns.emplace_back("target", value(graph.target()).dtype, target, microbatch);
+  state_->columns.emplace_back("target", spec.target_dtype, target, microbatch);
   if (state_->collectives->rank() != 0) return;
   data::check_output(path, Fault::data);
   state_->file = data::Hdf5File::create(state_->aside);

@@ -8,7 +8,6 @@
 
 #include "comm/collectives.h"
 #include "data/loader/loader.h"
-#include "models/graph/graph.h"
 #include "trainer/metric/evaluate.h"
 
 namespace lockstep::trainer {
@@ -18,10 +17,10 @@ namespace lockstep::trainer {
 class PredictionFile {
  public:
   /// Collective. `samples` of the split are evaluated in microbatches, shared out as evaluation_share() says;
-  /// `spec` tells how their targets were normalised. Throws Fault::data when the file cannot be made.
-  PredictionFile(const std::string& path, const models::Graph& graph, std::int64_t samples,
-                 std::int64_t microbatch, std::unique_ptr<comm::Collectives> collectives,
-                 const data::LoaderSpec& spec = {});
+  /// `spec` describes their targets, and `output` is the model's for one microbatch. Throws Fault::data when
+  /// the file cannot be made.
+  PredictionFile(const std::string& path, const Shape& output, std::int64_t samples, std::int64_t microbatch,
+                 std::unique_ptr<comm::Collectives> collectives, const data::LoaderSpec& spec);
   PredictionFile(const PredictionFile&) = delete;
   PredictionFile& operator=(const PredictionFile&) = delete;
   /// Removes what was written unless finish() ran.

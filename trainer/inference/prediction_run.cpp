@@ -7,13 +7,12 @@
 #include "data/schema/tensor_access.h"
 #include "data/text/text_reader.h"
 #include "data/text/tokenizer.h"
-#include "trainer/builtin/graph_replica.h"
 #include "trainer/inference/evaluation_run.h"
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_writer.h"
+#include "trainer/inference/trained_replica.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
 
@@ -78,13 +77,11 @@ class Answerer {
   Answerer(const Config& config, const std::string& file, const data::LoaderSpec& spec,
            std::int64_t microbatch, const std::function<void(const std::string&)>& note)
       : spec_(spec),
-        replica_(config, spec, module_options(config, lone_device(config), microbatch, false)),
+        replica_(trained_replica(config, {file, note}, spec,
+                                 module_options(config, lone_device(config), microbatch, false))),
         compute_(compute_stream(config, replica_.device())) {
-    for (const std::string& each : load_trained_weights(config, file, replica_.model(), replica_.store()))
-      if (note) note(each);
     replica_.refresh_working(replica_.store().values(), *compute_);
-    const models::Graph& graph = replica_.graph();
-    const Shape& shape = graph.values()[static_cast<std::size_t>(graph.prediction())].shape;
+    const Shape& shape = replica_.spec().heads.front().output;
     each_ = static_cast<std::size_t>(shape.count() / microbatch);
     said_.resize(static_cast<std::size_t>(shape.count()));
   }
@@ -94,9 +91,9 @@ class Answerer {
   void read(const Microbatch& fed) {
     models::Pass pass = replica_.pass(models::Mode::evaluate, replica_.store().values());
     pass.rows = fed.rows;
-    replica_.executor().feed(fed, *compute_);
-    replica_.executor().forward(pass, *compute_);
-    replica_.executor().read_prediction(said_.data(), *compute_);
+    replica_.module().feed(fed, *compute_);
+    replica_.module().forward(pass, *compute_);
+    replica_.module().read_output(0, said_.data(), *compute_);
     compute_->synchronize();
   }
   /// To one of its rows: probabilities, or numbers in the units of the data. Call once for each.
@@ -109,7 +106,7 @@ class Answerer {
 
  private:
   data::LoaderSpec spec_;
-  GraphReplica replica_;
+  Replica replica_;
   std::unique_ptr<Stream> compute_;
   std::size_t each_ = 0;
   std::vector<float> said_;

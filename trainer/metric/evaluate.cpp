@@ -12,6 +12,7 @@
 #include "trainer/metric/confusion.h"
 #include "trainer/metric/head_evaluation.h"
 #include "trainer/metric/test_time_augmentation.h"
+#include "trainer/step/shared_error.h"
 
 namespace lockstep::trainer {
 
@@ -21,7 +22,7 @@ namespace {
 class Evaluator {
  public:
   Evaluator(const Replica& replica, const data::SourceSpec& data, const EvaluationOptions& options)
-      : module_(replica.module()) {
+      : module_(replica.module()), own_sums_(2 * replica.spec().metrics.size() + 1) {
     heads_.reserve(replica.spec().heads.size());
     for (std::size_t head = 0; head < replica.spec().heads.size(); ++head) {
       heads_.emplace_back(replica, head, data, options, primary_ == nullptr);
@@ -42,10 +43,34 @@ class Evaluator {
   void add(const Microbatch& batch, const models::Pass& pass, Stream& compute) {
     views_ ? forward_views(batch, pass, compute) : forward(batch, pass, compute);
     for (HeadEvaluation& head : heads_) head.add(batch);
+    std::ranges::transform(module_.metric_sums(), own_sums_, own_sums_.begin(), std::plus<>());
+    own_sums_.back() += static_cast<double>(batch.rows);
   }
 
   /// Collective, unless `control` is null: then the results are those of this rank.
   [[nodiscard]] Evaluation results(comm::Control* control) const {
+    Evaluation all = head_results(control);
+    const std::vector<std::string>& names = module_.spec().metrics;
+    const bool only_loss = all.values.size() == 1;
+    if (names.empty() && !only_loss) return all;
+    std::vector<double> sums = own_sums_;
+    if (control != nullptr) control->sum(sums);
+    for (std::size_t i = 0; i < names.size(); ++i) {
+      const double mean = sums[2 * i] / sums[2 * i + 1];
+      const auto known = std::ranges::find(all.values, names[i], &std::pair<std::string, double>::first);
+      const bool selects_best = only_loss && names[i] == "accuracy";
+      all.larger_is_better = all.larger_is_better || selects_best;
+      if (known != all.values.end())
+        known->second = mean;
+      else
+        all.values.emplace(selects_best ? all.values.begin() : all.values.end(), names[i], mean);
+    }
+    if (only_loss) all.values.emplace_back("samples", sums.back());
+    return all;
+  }
+
+ private:
+  [[nodiscard]] Evaluation head_results(comm::Control* control) const {
     if (heads_.size() == 1)
       return {heads_[0].results(control), heads_[0].larger_is_better(), 0, heads_[0].units()};
     Evaluation all{{{"loss", 0}}, false};
@@ -59,7 +84,6 @@ class Evaluator {
     return all;
   }
 
- private:
   void forward(const Microbatch& batch, const models::Pass& pass, Stream& compute) {
     module_.feed(batch, compute);
     module_.forward(pass, compute);
@@ -81,6 +105,7 @@ class Evaluator {
   }
 
   models::Module& module_;
+  std::vector<double> own_sums_;  ///< Module::metric_sums(), then the number of samples
   std::vector<HeadEvaluation> heads_;
   const HeadEvaluation* primary_ = nullptr;
   std::optional<TestTimeAugmentation> views_;
@@ -141,7 +166,9 @@ EvaluationPlan plan_evaluation(const Replica& replica, const data::SourceSpec& d
   std::string sum;
   for (const HeadEvaluation& each : heads)
     sum += fmt::format("{}{} x {}/loss", sum.empty() ? "" : " + ", each.head().weight, each.head().name);
-  return {evaluator.results(nullptr).values, heads.size() == 1 ? heads[0].metric_name() : sum};
+  const auto values = evaluator.results(nullptr).values;
+  if (heads.size() > 1) return {values, sum};
+  return {values, heads[0].has_metric() ? heads[0].metric_name() : values.front().first};
 }
 
 Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& source,
@@ -180,7 +207,10 @@ Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& s
     }
     if (details) details->add(primary->last(), batch);
     if (details && options.show) options.show(primary->last());
+    if (!options.show && replica.module().failure()) break;  // show() may be collective
   }
+  if (replica.spec().defers_failures)
+    if (const auto error = first_error(replica.module().failure(), control)) throw SharedError(*error);
   if (control.maximum(done < shard.count ? 1 : 0) > 0) return {};
 
   Evaluation evaluation = evaluator.results(&control);

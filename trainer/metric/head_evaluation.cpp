@@ -116,7 +116,9 @@ void HeadEvaluation::check_target(const BatchTensor& target, std::int64_t rows) 
 }
 
 void HeadEvaluation::add(const Microbatch& batch) {
-  const auto labels = static_cast<double>(module_.count_labels(index_, batch));
+  const double labels = module_.spec().counts_in_forward
+                            ? module_.counted()
+                            : static_cast<double>(module_.count_labels(index_, batch));
   labels_ += labels;
   if (!metric_) {
     float mean = 0;

@@ -39,6 +39,13 @@ extern "C" void on_signal(int number) {
   std::raise(number);
 }
 
+void mask_stop_signals(int how) {
+  sigset_t set;
+  sigemptyset(&set);
+  for (const Handled& each : kSignals) sigaddset(&set, each.number);
+  pthread_sigmask(how, &set, nullptr);
+}
+
 void install(bool first) {
   struct sigaction action = {};
   action.sa_handler = on_signal;
@@ -58,6 +65,7 @@ SignalWatch::SignalWatch() {
   received_signal = 0;
   interrupted_ns = 0;
   install(true);
+  mask_stop_signals(SIG_UNBLOCK);
 }
 
 SignalWatch::~SignalWatch() {
@@ -70,6 +78,13 @@ std::string SignalWatch::name() const {
   for (const Handled& each : kSignals)
     if (each.number == received_signal) return each.name;
   return {};
+}
+
+void hand_over_signals() {
+  struct sigaction action = {};
+  if (sigaction(SIGTERM, nullptr, &action) != 0 || action.sa_handler != on_signal) return;
+  mask_stop_signals(SIG_BLOCK);
+  if (received_signal != 0) std::raise(received_signal);
 }
 
 std::string agreed_reason(const std::string& reason, comm::Control& control) {

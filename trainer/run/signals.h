@@ -26,6 +26,10 @@ class SignalWatch {
   [[nodiscard]] std::string name() const;
 };
 
+/// Call before exec(). Blocks the signals of a live SignalWatch, so that the new program's SignalWatch
+/// receives them, including one that has already arrived.
+void hand_over_signals();
+
 /// Collective: why the run stops, by the first rank that has a reason; a signal need not reach all.
 [[nodiscard]] std::string agreed_reason(const std::string& reason, comm::Control& control);
 

@@ -55,11 +55,10 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
       agreement_(site_, options.rule),
       model_(site_, beside(exchange_.compression(), optimizer), agreement_, options),
       synchroniser_(make_synchroniser(options, site_, exchange_, agreement_, model_)),
-      labels_(options.mask.host != nullptr
-                  ? std::make_unique<LabelCounts>(replica.module(), options_, *synchroniser_)
-                  : nullptr),
+      labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(site_, options_, *synchroniser_)
+                                           : nullptr),
       own_norm_(options.own_norm ? std::make_unique<LocalNorm>(site_) : nullptr),
-      microbatches_(site_, agreement_, own_norm_.get(), options),
+      microbatches_(site_, agreement_, own_norm_.get(), labels_.get(), options),
       recordings_(site_) {
   decide_recording();  // before anything is enqueued: it may refuse
   model_.begin();
@@ -134,7 +133,7 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
   if (enqueued_ == 0)  // what began the run belongs to no step
     site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });
   const std::vector<LossWeight> weights =
-      labels_ ? labels_->weights(step, loader) : std::vector<LossWeight>();
+      labels_ && !labels_->late() ? labels_->weights(step, loader) : std::vector<LossWeight>();
   const std::size_t per_microbatch = weights.size() / static_cast<std::size_t>(options_.microbatches);
   const auto record = open_record(opening, asks_late ? asks : StepRequests{});
   for (std::int64_t j = 0; j < options_.microbatches; ++j) {

@@ -43,12 +43,12 @@ class Training final : public PreparedRun {
         data_(workload_->training_data()),
         plan_(plan_of(config, data_, world.rank(), world.size(), run_plan_.batch)),
         device_(device),
+        saving_(host_collectives(config, world)),
+        replica_(make_replica()),
         label_counts_(counts_labels() ? host_collectives(config, world) : nullptr),
         loader_(open_training_loader(
             config, data_, plan_, device_,
             label_counts_ ? LabelCounts::lookahead(plan_.shard.count, run_plan_.sync.traits) : 0)),
-        saving_(host_collectives(config, world)),
-        replica_(make_replica()),
         compute_(compute_stream(config, replica_.device())),
         rate_(make_rate(config, plan_.global, plan_.steps)) {
     const ParameterStore& store = replica_.store();
@@ -71,7 +71,8 @@ class Training final : public PreparedRun {
  private:
   /// Collective. Whether the microbatches of a step may differ in how many labels count.
   bool counts_labels() {
-    return plan_.shard.per_step > 1 && control_.maximum(data_.spec().may_mask ? 1 : 0) > 0;
+    const bool may_differ = data_.spec().may_mask || replica_.spec().counts_in_forward;
+    return plan_.shard.per_step > 1 && control_.maximum(may_differ ? 1 : 0) > 0;
   }
   [[nodiscard]] StateKinds kinds() const {
     return state_kinds(config_, run_plan_.sync, replica_.store().frozen_layout());
@@ -109,12 +110,12 @@ class Training final : public PreparedRun {
   const data::DataSource& data_;
   BatchPlan plan_;
   Device device_;
-  std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
-  std::unique_ptr<data::Loader> loader_;
   comm::Control saving_;
   std::unique_ptr<comm::Collectives> collectives_;     ///< of gradients
   std::unique_ptr<comm::Collectives> batch_norm_sum_;  ///< a duplicate
   Replica replica_;
+  std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
+  std::unique_ptr<data::Loader> loader_;
   std::unique_ptr<Stream> compute_;
   RateSchedule rate_;
   std::unique_ptr<Optimizer> optimizer_;
@@ -183,7 +184,9 @@ void Training::make_engine(const StateReader& saved, std::int64_t step) {
 }
 
 void Training::load_weights() {
-  weight_notes_ = load_initial_weights(config_, replica_.module().weight_conventions(), replica_.store());
+  weight_notes_.emplace();
+  if (!replica_.spec().loads_weights)
+    weight_notes_ = load_initial_weights(config_, replica_.module().weight_conventions(), replica_.store());
   const std::string weights = config_.section("init").text("weights");
   if (weights.empty()) return;
   for (const std::string& note : workload_->check_weights(weights)) weight_notes_->push_back(note);
@@ -228,7 +231,7 @@ Progress Training::resume() {
 void Training::introduce(const Progress& from) {
   RunFacts facts = facts_of(config_, world_, plan_, data_.spec(), device_);
   facts.model = replica_.spec().name;
-  facts.parameters = replica_.store().all_parameters().canonical_count();
+  facts.parameters = replica_.spec().parameter_count();
   facts.first_step = from.first;
   facts.more_samples = from.more_samples;
   facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());

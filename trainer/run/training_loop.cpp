@@ -9,6 +9,7 @@
 #include "trainer/run/refit_statistics.h"
 #include "trainer/run/signals.h"
 #include "trainer/setup/parts.h"
+#include "trainer/step/shared_error.h"
 
 namespace lockstep::trainer {
 
@@ -49,14 +50,20 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
 }
 
 Outcome TrainingLoop::run() {
+  const auto with_checkpoint = [this](const Error& error) {
+    return Error(error.fault(), error.what(),
+                 error.hint() + (error.hint().empty() ? "" : "; ") + saver_.kept_text());
+  };
   try {
     const Outcome outcome = work();
     report_progress();
     return outcome;
+  } catch (const SharedError& error) {
+    report_progress();
+    throw SharedError(with_checkpoint(error), error.origin());
   } catch (const Error& error) {
     rescue(error.fault());
-    const std::string hint = error.hint() + (error.hint().empty() ? "" : "; ");
-    throw Error(error.fault(), error.what(), hint + saver_.kept_text());
+    throw with_checkpoint(error);
   } catch (const std::exception&) {
     rescue(Fault::internal);
     log::warn("{}", saver_.kept_text());
@@ -126,6 +133,7 @@ void TrainingLoop::check_stop_request() {
 /// last, which all learn first.
 void TrainingLoop::average_replicas() {
   at_.wire_bytes += run_.engine.drain();
+  end_if_module_failed(at_.done - 1);
   if (run_.engine.out_of_sync()) {
     if (run_.control.maximum(bad_step_ ? 1 : 0) > 0) handle_nonfinite(at_.done - 1);
     run_.engine.average_replicas();
@@ -182,8 +190,9 @@ void TrainingLoop::advance(std::int64_t boundary) {
   const auto asked = [options = &run_.options, limit = limit_] {
     return (options->asked_to_stop && !options->asked_to_stop().empty()) || !limit->reached().empty();
   };
+  const int in_flight = run_.replica.spec().synchronous ? 1 : kInFlight;
   while (at_.done < boundary) {
-    while (at_.next < boundary && !stop_ && !guard_due_ && run_.engine.in_flight() < kInFlight) {
+    while (at_.next < boundary && !stop_ && !guard_due_ && run_.engine.in_flight() < in_flight) {
       trace_.before(at_.next, run_.engine, run_.compute, run_.control);
       straggler_.delay(at_.next, run_.compute);
       unsent_.before(at_.next, run_.engine, run_.compute);
@@ -253,6 +262,7 @@ void TrainingLoop::report_progress() const {
 /// its bad step, because it skipped every step after that too.
 void TrainingLoop::handle_nonfinite(std::int64_t step) {
   while (run_.engine.in_flight() > 0) at_.wire_bytes += run_.engine.collect().wire_bytes;
+  end_if_module_failed(step);
   const std::int64_t mine = bad_step_.value_or(step);
   const auto first = static_cast<std::int64_t>(-run_.control.maximum(-static_cast<double>(mine)));
   const std::string culprit = diagnose_nonfinite(run_.replica, run_.loader, run_.plan,
@@ -263,6 +273,29 @@ void TrainingLoop::handle_nonfinite(std::int64_t step) {
   if (stop || at_.skips > run_.config.section("train").integer("max_skips"))
     throw diverged(first, culprit, !stop);
   run_.log.note("skipped step " + std::to_string(first) + ": " + culprit);
+  skip_through(step);
+}
+
+/// Collective, with no step in flight. `step` is the last one that ran. Under a relaxed rule other ranks have
+/// moved on, so the steps since the failure count as skipped.
+void TrainingLoop::end_if_module_failed(std::int64_t step) {
+  if (!run_.replica.spec().defers_failures) return;
+  const auto error = first_error(run_.replica.module().failure(), run_.control);
+  if (!error) return;
+  if (urgent_saver_) urgent_saver_->end();
+  unsent_.end(run_.engine);
+  if (!run_.engine.keeps_one_model() || run_.engine.delay() > 0) {
+    tell("the gradients from the failure up to step " + std::to_string(step + 1) + " are skipped");
+    skip_through(step);
+    at_.wire_bytes += run_.engine.drain();
+    run_.engine.average_replicas();
+  }
+  saver_.save(SaveReason::guard);
+  saver_.finish_writing();
+  throw SharedError(*error);
+}
+
+void TrainingLoop::skip_through(std::int64_t step) {
   run_.engine.acknowledge();
   bad_step_.reset();
   at_.done = at_.next = step + 1;

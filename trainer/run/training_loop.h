@@ -65,6 +65,8 @@ class TrainingLoop {
   void advance(std::int64_t boundary);
   void finish_step();
   void handle_nonfinite(std::int64_t step);
+  void skip_through(std::int64_t step);
+  void end_if_module_failed(std::int64_t step);
   void average_replicas();
   void refit_average();
   void save_periodic_checkpoint();

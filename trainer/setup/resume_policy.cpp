@@ -12,6 +12,9 @@ namespace {
 constexpr ResumePolicy kResumePolicies[] = {
     {"ignored", "has no effect once the checkpoint holds a value",
      "init.weights init.mismatch init.prefix train.loss_scale"},
+    {"reloads",
+     "the Python file is imported anew, and must build the saved parameters and the same frozen ones",
+     "model.torch.*"},
     {"must fit", "rejected unless the saved parameters, classes and optimizer state are still compatible",
      "optimizer.name model.name model.*.* data.input data.target data.classes data.first_label data.layout "
      "data.shape "

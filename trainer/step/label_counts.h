@@ -6,6 +6,11 @@
 // The host counts labels in the prefetched microbatches and all-reduces one integer per head before the step
 // is enqueued. Gradients therefore have their final scale from the start: compression, delayed updates and
 // CUDA graphs need not know of masks.
+//
+// A module may know its count only after forward. The counts are then all-reduced between the last forward
+// and backward pass, and what was accumulated so far is rescaled. That would change the rounding in
+// reproducible mode, and stop ranks from running ahead, so there an additional forward pass counts in
+// advance.
 #pragma once
 
 #include <cstdint>
@@ -14,6 +19,7 @@
 #include <vector>
 
 #include "data/source.h"
+#include "trainer/step/context.h"
 #include "trainer/step/synchroniser.h"
 
 namespace lockstep::trainer {
@@ -21,7 +27,7 @@ namespace lockstep::trainer {
 class LabelCounts {
  public:
   /// Collective. The arguments must outlive it.
-  LabelCounts(const models::Module& module, const StepOptions& options, const Synchroniser& rule);
+  LabelCounts(const StepContext& site, const StepOptions& options, const Synchroniser& rule);
 
   /// How many microbatches the loader must prefetch for a rank that runs `microbatches` per step.
   [[nodiscard]] static std::int64_t lookahead(std::int64_t microbatches, const SyncTraits& traits) {
@@ -32,25 +38,38 @@ class LabelCounts {
   /// `step`, whose first microbatch is the loader's next, as [microbatch, head].
   [[nodiscard]] std::vector<LossWeight> weights(std::int64_t step, data::Loader& loader);
 
+  /// Whether after_forward() replaces weights().
+  [[nodiscard]] bool late() const noexcept;
+  struct LateWeight {
+    LossWeight own;
+    LossWeight earlier = {};  ///< factors for the gradients and losses of the step's earlier microbatches
+  };
+  /// Collective and blocking for the last microbatch `j` of a step.
+  [[nodiscard]] LateWeight after_forward(std::int64_t step, std::int64_t j);
+
  private:
   struct Count {
     std::int64_t step = 0;
-    std::vector<std::int64_t> own;      ///< [microbatch, head]
-    std::vector<std::int64_t> replica;  ///< over the ranks that compute one gradient together
-    std::vector<std::int64_t> global;   ///< over all ranks, where replicas report their losses together
+    std::vector<double> own;      ///< [microbatch, head]
+    std::vector<double> replica;  ///< over the ranks that compute one gradient together
+    std::vector<double> global;   ///< over all ranks, where replicas report their losses together
     Event reduced;
   };
 
   /// Counts the step after the pending ones and starts its all-reduce.
   void start(std::int64_t step, data::Loader& loader);
+  [[nodiscard]] double labels_of(std::size_t head, const Microbatch& batch) const;
+  void all_reduce(Count& count);
+  [[nodiscard]] LossWeight weight_of(double own, const Count& count, std::size_t head) const;
   [[nodiscard]] bool reports_globally(std::int64_t step) const;
 
-  const models::Module& module_;
+  const StepContext& site_;
   const StepOptions& options_;
   const Synchroniser& rule_;
   std::unique_ptr<comm::Collectives> group_;  ///< of a replica with several ranks, under a local rule
-  std::deque<Count> pending_;                 ///< consecutive steps; a rank that may run ahead counts ahead
-  std::unique_ptr<Stream> stream_;            ///< destroyed first: its tasks use the members above
+  double unit_ = 0, total_ = 0;     ///< late counts: the first nonzero one of this step, and their sum
+  std::deque<Count> pending_;       ///< consecutive steps; a rank that may run ahead counts ahead
+  std::unique_ptr<Stream> stream_;  ///< destroyed first: its tasks use the members above
 };
 
 }  // namespace lockstep::trainer

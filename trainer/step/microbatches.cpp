@@ -5,12 +5,13 @@
 
 #include "core/device/recording.h"
 #include "core/error.h"
+#include "core/vector/vector.h"
 
 namespace lockstep::trainer {
 
 Microbatches::Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm,
-                           const StepOptions& options)
-    : site_(site), agreement_(agreement), own_norm_(own_norm), options_(options) {
+                           LabelCounts* labels, const StepOptions& options)
+    : site_(site), agreement_(agreement), own_norm_(own_norm), labels_(labels), options_(options) {
   const std::vector<models::Head>& heads = site.replica.spec().heads;
   if (options.mask.host != nullptr ||
       std::ranges::any_of(heads, [](const models::Head& head) { return head.weight != 1; })) {
@@ -56,6 +57,18 @@ void Microbatches::weigh(std::span<const LossWeight> of_labels) {
   }
 }
 
+void Microbatches::weigh_after_forward(std::int64_t step, std::int64_t j) {
+  agreement_.begin_wait();
+  const auto [own, earlier] = labels_->after_forward(step, j);
+  agreement_.end_wait();
+  weigh({&own, 1});
+  const FlatSpan statistics = agreement_.statistics();
+  if (earlier.gradient != 1)
+    vector::scale(earlier.gradient, site_.replica.store().gradients(), site_.compute);
+  if (earlier.reported != 1)
+    vector::scale(earlier.reported, statistics.part(statistics.count - kTailElements, 1), site_.compute);
+}
+
 void Microbatches::add_losses(float* sum) {
   const bool weighted = !head_scales_.empty();
   const std::vector<models::Head>& heads = site_.replica.spec().heads;
@@ -74,7 +87,9 @@ std::int64_t Microbatches::recording_key(std::int64_t j) const {
 models::Pass Microbatches::pass_of(std::int64_t j, FlatSpan statistics) {
   models::Pass pass = site_.replica.pass(models::Mode::train, site_.replica.store().values());
   if (gradient_tree_) pass.gradients = gradient_tree_->target(static_cast<int>(j));
-  pass.statistics = statistics.part(0, statistics.count - kTailElements);
+  pass.statistics = statistics.part(0, pass.state.count);
+  pass.used = statistics.part(pass.state.count, statistics.count - kTailElements - pass.state.count);
+  pass.leading = j == 0 && site_.collectives.rank() == 0;
   pass.accumulate = !gradient_tree_ && j > 0;
   pass.trace = site_.trace;
   pass.first_sample = first_position_;
@@ -92,9 +107,13 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
   if (is_last(j)) synchroniser.begin({.step = opening.step, .rate = opening.rate, .scale = opening.mean});
   if (!pass.accumulate) agreement_.begin_losses(statistics, j == 0);
   model.forward(pass, site_.compute);
+  if (labels_ != nullptr && labels_->late()) weigh_after_forward(opening.step, j);
   add_losses(StepReduction::loss_in(statistics));
-  if (statistics_tree_) statistics_tree_->complete(index, statistics.count, site_.compute);
-  if (is_last(j)) synchroniser.losses_ready();
+  const auto statistics_ready = [&] {
+    if (statistics_tree_) statistics_tree_->complete(index, statistics.count, site_.compute);
+    if (is_last(j)) synchroniser.losses_ready();
+  };
+  if (pass.used.count == 0) statistics_ready();
   const auto all = static_cast<int>(site_.replica.store().layout().slots().size());
   int reported = 0;
   const models::ReadyHook ready = [&](int complete) {
@@ -106,6 +125,8 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
   };
   model.backward(pass, ready, site_.compute);
   ready(all);
+  // After all buckets, because ranks that use different parameters start them at different times.
+  if (pass.used.count > 0) statistics_ready();
   if (is_last(j)) synchroniser.update();
 }
 

@@ -11,6 +11,7 @@
 #include "comm/tree_accumulator.h"
 #include "core/device/memory.h"
 #include "data/source.h"
+#include "trainer/step/label_counts.h"
 #include "trainer/step/local_norm.h"
 #include "trainer/step/step_reduction.h"
 #include "trainer/step/synchroniser.h"
@@ -19,8 +20,8 @@ namespace lockstep::trainer {
 
 class Microbatches {
  public:
-  /// `own_norm` may be null. The referenced objects must outlive this one. Enqueues nothing.
-  Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm,
+  /// `own_norm` and `labels` may be null. The referenced objects must outlive this one. Enqueues nothing.
+  Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm, LabelCounts* labels,
                const StepOptions& options);
 
   /// Enqueues feeding the loader's next microbatch. Blocks for data and for buffers in use.
@@ -40,10 +41,12 @@ class Microbatches {
   void gradients_ready(std::int64_t j, int complete, Synchroniser& synchroniser);
   [[nodiscard]] LossWeight* weights() const noexcept { return static_cast<LossWeight*>(weights_.data()); }
   void add_losses(float* sum);
+  void weigh_after_forward(std::int64_t step, std::int64_t j);
 
   const StepContext& site_;
   StepReduction& agreement_;
   LocalNorm* own_norm_;
+  LabelCounts* labels_;
   StepOptions options_;
   Memory weights_;                         ///< one LossWeight per head; empty if all are always 1
   std::vector<const float*> head_scales_;  ///< their gradient factors

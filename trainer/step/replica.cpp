@@ -22,6 +22,8 @@ void check_module_spec(const models::ModuleSpec& spec, const models::ModuleOptio
     require(std::isfinite(head.weight), "has a non-finite weight for head '" + head.name + "'",
             "set Head::weight to a finite number");
   }
+  require(!spec.counts_in_forward || spec.heads.size() == 1,
+          "counts labels in forward, but has several heads", "override Module::count_labels() instead");
   require(spec.buffer_momenta.size() == spec.buffers.slots().size(), "does not have one momentum per buffer",
           "fill ModuleSpec::buffer_momenta");
   for (const Slot& slot : spec.parameters.slots())
@@ -35,7 +37,7 @@ void check_module_spec(const models::ModuleSpec& spec, const models::ModuleOptio
 Replica::Replica(std::unique_ptr<models::Module> module, const models::ModuleOptions& options)
     : module_(std::move(module)),
       device_(options.backend_options.device),
-      compute_(options.backend_options.compute),
+      compute_(spec().reads_working_copy ? options.backend_options.compute : Dtype::f32),
       seed_(options.seed) {
   check_module_spec(spec(), options);
   if (options.plan_only) return;

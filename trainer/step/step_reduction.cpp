@@ -17,8 +17,8 @@ StepTail* tail_of(FlatSpan statistics) noexcept {
 StepReduction::StepReduction(const StepContext& site, const StepRule& rule)
     : site_(site),
       rule_(rule),
-      statistics_(
-          make_array(site.replica.device(), Dtype::f32, site.replica.store().state().count + kTailElements)),
+      statistics_(make_array(site.replica.device(), Dtype::f32,
+                             site.replica.spec().statistics_count() + kTailElements)),
       scalars_(make_array(site.replica.device(), Dtype::u8, sizeof(StepScalars))),
       squares_(make_array(site.replica.device(), Dtype::f64, 2)) {
   StepScalars start;

@@ -20,6 +20,9 @@ namespace {
 
 constexpr const char* kChooseModel =
     "use the model and settings (depth, shortcut, layers) that the file was saved with";
+constexpr const char* kUseTorch =
+    "; for an architecture that is not built in, define it in PyTorch and use model.name=torch "
+    "(docs/pytorch.md)";
 
 std::vector<float> transposed(const std::vector<float>& values, std::int64_t rows, std::int64_t cols) {
   std::vector<float> result(values.size());
@@ -90,7 +93,7 @@ void expect_all(const Matching& found, const std::string& origin) {
   throw Error(Fault::checkpoint, what,
               without_biases
                   ? "the file has no biases; load it for training with init.weights, which sets them to 0"
-                  : kChooseModel);
+                  : std::string(kChooseModel) + kUseTorch);
 }
 
 /// Whether a tensor without a slot belongs to a head that is drawn anew, or to no part of the model at all.
@@ -114,7 +117,7 @@ void expect_most(const Matching& found, const std::vector<WeightTarget>& places,
     throw Error(Fault::checkpoint,
                 fmt::format("'{}' belongs to a different model: {} of {} parameter tensors do not match: {}",
                             origin, found.misfits.size(), places.size(), mismatch_text(found.misfits)),
-                kChooseModel);
+                std::string(kChooseModel) + kUseTorch);
   }
   if (misfits == MismatchPolicy::new_slots) return;
   const std::string_view first = first_layer(layout), last = layer_of(layout.slots().front().name);

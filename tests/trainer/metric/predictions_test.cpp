@@ -125,10 +125,12 @@ TEST_F(Predictions, that_would_take_the_place_of_a_folder_are_refused_and_leave_
 }
 
 /// A file for 3 samples of one number in microbatches of two, on a rank of its own.
-std::unique_ptr<PredictionFile> small_file(const std::string& path, const data::LoaderSpec& spec = {}) {
+std::unique_ptr<PredictionFile> small_file(const std::string& path, data::LoaderSpec spec = {}) {
+  spec.target = Shape{1};
+  spec.target_dtype = Dtype::f32;
   const auto world = comm::make_self_world();
   return std::make_unique<PredictionFile>(
-      path, models::graph_of("mlp", {}, {.input = Shape{1}, .target = Shape{1}}, 2), 3, 2,
+      path, Shape{2, 1}, 3, 2,
       comm::make_collectives(world->transport(10), comm::schedules().create("recursive_doubling", {})), spec);
 }
 void add_two(PredictionFile& file, std::vector<float> numbers, std::int64_t rows) {

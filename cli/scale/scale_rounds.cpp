@@ -1,4 +1,4 @@
-#include "cli/scale_rounds.h"
+#include "cli/scale/scale_rounds.h"
 
 #include <algorithm>
 #include <cstdio>

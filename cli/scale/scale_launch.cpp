@@ -1,4 +1,4 @@
-#include "cli/scale_launch.h"
+#include "cli/scale/scale_launch.h"
 
 #include <fcntl.h>
 #include <spawn.h>
@@ -12,6 +12,7 @@
 #include <fstream>
 #include <thread>
 
+#include "cli/installation.h"
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "tools/scaling/study.h"
@@ -90,7 +91,7 @@ void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::s
   if (const int each = starter.ranks_per_node; each > 0)
     all.push_back("--nodes=" + std::to_string((ranks + each - 1) / each));
   all.insert(all.end(), starter.options.begin(), starter.options.end());
-  all.push_back(std::filesystem::read_symlink("/proc/self/exe").string());
+  all.push_back(program_path().string());
   all.insert(all.end(), words.begin(), words.end());
   const int code = await(start(all, log), signals);
   if (code != 0 && signals.name().empty()) throw error_of(code, ranks, log);

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "cli/scale_rounds.h"
+#include "cli/scale/scale_rounds.h"
 #include "core/config/options.h"
 #include "tools/scaling/plan.h"
 

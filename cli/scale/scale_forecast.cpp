@@ -1,4 +1,4 @@
-#include "cli/scale_forecast.h"
+#include "cli/scale/scale_forecast.h"
 
 #include <spdlog/fmt/fmt.h>
 
@@ -6,7 +6,7 @@
 #include <cmath>
 
 #include "cli/config_file.h"
-#include "cli/scale_arguments.h"
+#include "cli/scale/scale_arguments.h"
 #include "comm/forecast/link_text.h"
 #include "tools/scaling/analysis.h"
 

@@ -11,9 +11,10 @@
 
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/installation.h"
 #include "cli/recipe.h"
-#include "cli/scale_arguments.h"
-#include "cli/scale_forecast.h"
+#include "cli/scale/scale_arguments.h"
+#include "cli/scale/scale_forecast.h"
 #include "cli/version.h"
 #include "comm/worlds.h"
 #include "core/system/output.h"
@@ -211,6 +212,7 @@ int run_scale(Context& context) {
   Study study = planned(*words, config);
   if ((*words)["minutes"].as<double>() > 0) check_points(study, *words, timing, config);
   const ForecastRequest request = parse_forecast_request(*words);
+  if (!request.ranks.empty()) load_python_model(context, config);
   check_forecast(request, load_config(*words, study.curves.front().settings));
   Rounds rounds = rounds_of(*words, name);
   rounds.words = launch_words(*words, timing);

@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "cli/scale_launch.h"
+#include "cli/scale/scale_launch.h"
 #include "core/config/options.h"
 #include "tools/scaling/study.h"
 

@@ -1,4 +1,4 @@
-#include "cli/scale_arguments.h"
+#include "cli/scale/scale_arguments.h"
 
 #include <algorithm>
 #include <cstdlib>
@@ -6,7 +6,7 @@
 #include <sstream>
 
 #include "cli/config_file.h"
-#include "cli/scale_forecast.h"
+#include "cli/scale/scale_forecast.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
 #include "slurm/sweep.h"

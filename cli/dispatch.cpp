@@ -1,0 +1,173 @@
+// The `lockstep` command. Only this file prints errors and picks exit codes; a failed rank ends the whole
+// job.
+#include <sys/resource.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <chrono>
+#include <csignal>
+#include <cstdio>
+#include <cstdlib>
+#include <cstring>
+#include <exception>
+#include <new>
+#include <stdexcept>
+#include <string>
+#include <thread>
+
+#include "cli/command.h"
+#include "cli/recipe.h"
+#include "cli/version.h"
+#include "comm/worlds.h"
+#include "core/device/memory.h"
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "trainer/step/shared_error.h"
+
+namespace lockstep::programs {
+
+comm::World& Context::world() {
+  if (!world_) world_ = comm::make_mpi_world(&argc_, &argv_);
+  return *world_;
+}
+
+bool Context::works_alone() const {
+  if (rank() == 1)
+    std::fprintf(stderr, "this command runs in one process: rank 0 does the work and the other ranks exit\n");
+  return rank() == 0;
+}
+
+namespace {
+
+const Command* const kCommands[] = {&kTrain, &kEval,  &kPredict,  &kGenerate, &kExport, &kData,
+                                    &kBench, &kScale, &kForecast, &kReport,   &kSlurm,  &kDoctor};
+
+void print_overview() {
+  std::printf(
+      "lockstep %s: data-parallel training over MPI\n\n"
+      "usage: lockstep COMMAND ...               one process\n"
+      "       mpirun -n 4 lockstep COMMAND ...   four ranks\n\n"
+      "commands:\n",
+      LOCKSTEP_VERSION);
+  for (const Command* command : kCommands) {
+    std::printf("  %-10s %s\n", std::string(command->name).c_str(), std::string(command->summary).c_str());
+  }
+  std::string recipes;
+  for (const std::string& name : recipe_names()) recipes += (recipes.empty() ? "" : ", ") + name;
+  std::printf(
+      "\nbundled recipes: %s\n\n"
+      "Run `lockstep COMMAND --help` for options and `lockstep --version` for build details.\n"
+      "To get started, run `lockstep train quickstart`.\n",
+      recipes.c_str());
+}
+
+/// An error that every rank meets alike (a bad config) is printed once: rank 0 prints at once and ends the
+/// job, the others would only print if rank 0 were still at work after this long.
+constexpr std::chrono::milliseconds kLetRankZeroSpeak{1000};
+/// Before MPI starts nobody can end the job but the launcher, which takes about a second to see that rank 0
+/// has failed.
+constexpr std::chrono::milliseconds kLetLauncherSee{4000};
+
+void print_error(const char* kind, const std::string& origin, const std::string& what,
+                 const std::string& hint) {
+  const std::string where = origin.empty() ? "" : " [" + origin + "]";
+  const bool traceback = what.find("\nTraceback") != std::string::npos;
+  std::fprintf(stderr, "\nlockstep: %s error%s: %s\n", kind, where.c_str(),
+               (traceback ? what : readable(what)).c_str());
+  if (!hint.empty()) std::fprintf(stderr, "  hint: %s\n", hint.c_str());
+}
+
+[[noreturn]] void fail(Context& context, int exit_code, const char* kind, const std::string& what,
+                       const std::string& hint) {
+  const comm::World* const world = context.started();
+  if (context.rank() != 0 && (world == nullptr || !world->speaks())) {
+    std::signal(SIGTERM, SIG_DFL);  // by which a launcher ends those that have nothing to add
+    std::this_thread::sleep_for(world == nullptr ? kLetLauncherSee : kLetRankZeroSpeak);
+  }
+  const bool several = world != nullptr && world->size() > 1;
+  print_error(kind, several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "", what,
+              hint);
+  if (world != nullptr) comm::abort_job(exit_code);
+  std::exit(exit_code);
+}
+
+/// "2.4 GiB": what the system lets this process have.
+std::string memory_text() {
+  const auto pages = static_cast<std::size_t>(std::max(0L, ::sysconf(_SC_PHYS_PAGES)));
+  rlimit allowed{};
+  ::getrlimit(RLIMIT_AS, &allowed);
+  return bytes_text(std::min<std::size_t>(pages * static_cast<std::size_t>(::sysconf(_SC_PAGESIZE)),
+                                          static_cast<std::size_t>(allowed.rlim_cur)));
+}
+
+/// A size that was asked for, by a setting or a file, is more than there is.
+[[noreturn]] void fail_without_memory(Context& context) {
+  std::string words;
+  for (int i = 0; i < context.argc(); ++i) words += std::string(i > 0 ? " " : "") + context.argv()[i];
+  fail(context, static_cast<int>(Fault::device), fault_name(Fault::device),
+       "out of memory in `lockstep " + excerpt(words) + "`: this process is limited to " + memory_text(),
+       "use a smaller file, batch or model, or raise the memory limit (ulimit -v, Slurm's --mem)");
+}
+
+/// Data sets may have thousands of files, and systems allow 1,024 open ones unless asked for more. Launchers
+/// look at every descriptor that a process may have, so that it is not as many as there can be.
+void allow_more_files() {
+  constexpr rlim_t kFiles = 65536;
+  rlimit allowed{};
+  if (::getrlimit(RLIMIT_NOFILE, &allowed) != 0 || allowed.rlim_cur >= kFiles) return;
+  allowed.rlim_cur = std::min(allowed.rlim_max, kFiles);
+  ::setrlimit(RLIMIT_NOFILE, &allowed);
+}
+
+int run(const Command& command, Context& context) {
+  allow_more_files();
+  try {
+    const int code = command.run(context);
+    context.finish();
+    return code;
+  } catch (const trainer::SharedError& error) {
+    std::fflush(stdout);
+    if (context.rank() == 0)
+      print_error(fault_name(error.fault()), error.origin(), error.what(), error.hint());
+    context.finish();
+    return error.exit_code();
+  } catch (const Error& error) {
+    fail(context, error.exit_code(), fault_name(error.fault()), error.what(), error.hint());
+  } catch (const std::bad_alloc&) {
+    fail_without_memory(context);
+  } catch (const std::length_error&) {  // a container that no memory could hold
+    fail_without_memory(context);
+  } catch (const std::exception& error) {
+    fail(context, static_cast<int>(Fault::internal), "internal", error.what(),
+         "this is a bug in Lockstep: please report it");
+  }
+}
+
+}  // namespace
+
+int dispatch(int argc, char** argv) {
+  const std::string name = argc > 1 ? argv[1] : "--help";
+  if (name == "--help" || name == "-h" || name == "help") {
+    print_overview();
+    return 0;
+  }
+  if (name == "--version") {
+    std::printf("%s", version_text().c_str());
+    return 0;
+  }
+  std::vector<std::string> names;
+  for (const Command* command : kCommands) {
+    if (command->name == name) {
+      Context context(argc - 1, argv + 1);
+      return run(*command, context);
+    }
+    names.emplace_back(command->name);
+  }
+  const std::string meant = nearest(name, names);
+  std::fprintf(stderr, "lockstep: unknown command '%s'%s\n", name.c_str(),
+               meant.empty() ? "" : (": did you mean '" + meant + "'?").c_str());
+  std::fprintf(stderr, "  hint: `lockstep --help` lists the commands\n");
+  return static_cast<int>(Fault::config);
+}
+
+}  // namespace lockstep::programs

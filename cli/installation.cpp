@@ -1,0 +1,59 @@
+#include "cli/installation.h"
+
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstdlib>
+#include <cstring>
+#include <vector>
+
+#include "core/system/path_text.h"
+#include "trainer/external/python.h"
+#include "trainer/run/signals.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+[[noreturn]] void exec_python(const Context& context, const std::string& python) {
+  const std::filesystem::path package = shared_directory("python");
+  if (package.empty())
+    throw Error(Fault::config, "the Python package of '" + program_path().string() + "' is missing",
+                "install with `cmake --install`, the .deb or pip instead of copying the executable");
+  std::vector<std::string> words{python, package / "lockstep/_launch.py", program_path()};
+  words.insert(words.end(), context.argv(), context.argv() + context.argc());
+  std::vector<char*> arguments(words.size() + 1);
+  for (std::size_t i = 0; i < words.size(); ++i) arguments[i] = words[i].data();
+  ::setenv("PYTHONHASHSEED", "0", 0);  // a vocabulary built from a set must be the same on all ranks
+  trainer::hand_over_signals();
+  ::execvp(python.c_str(), arguments.data());
+  throw Error(Fault::config, "cannot run '" + python + "': " + std::strerror(errno),
+              "install Python and PyTorch (python3 -m pip install torch), or set model.torch.python to an "
+              "interpreter that has PyTorch");
+}
+
+}  // namespace
+
+std::filesystem::path program_path() {
+  if (trainer::python_frontend() != nullptr) return trainer::python_frontend()->program;
+  std::error_code unknown;
+  return std::filesystem::read_symlink("/proc/self/exe", unknown);
+}
+
+std::filesystem::path shared_directory(const std::string& name) {
+  const std::filesystem::path directory = program_path().parent_path();
+  std::error_code unknown;
+  for (const std::filesystem::path& prefix : {directory.parent_path(), directory})
+    if (std::filesystem::is_directory(prefix / "share/lockstep" / name, unknown))
+      return prefix / "share/lockstep" / name;
+  return {};
+}
+
+void load_python_model(const Context& context, const Config& config, const trainer::TorchUse& use) {
+  if (!trainer::is_torch_model(config)) return;
+  if (trainer::python_frontend() == nullptr)
+    exec_python(context, expand_path(config.part("model").text("python")));
+  trainer::open_torch_model(config, use);
+}
+
+}  // namespace lockstep::programs

@@ -1,0 +1,22 @@
+// Locates the files of this installation, and restarts a command under Python for PyTorch models.
+#pragma once
+
+#include <filesystem>
+#include <string>
+
+#include "cli/command.h"
+#include "trainer/external/torch_model.h"
+
+namespace lockstep::programs {
+
+/// The `lockstep` executable, even if the process is Python.
+[[nodiscard]] std::filesystem::path program_path();
+
+/// share/lockstep/`name` in the prefix or the build directory; empty if it is missing.
+[[nodiscard]] std::filesystem::path shared_directory(const std::string& name);
+
+/// Does nothing for built-in models. Otherwise replaces the process with Python, which runs the command again
+/// from the start; there, this call opens the model's file. Call it before MPI starts and before any output.
+void load_python_model(const Context& context, const Config& config, const trainer::TorchUse& use = {});
+
+}  // namespace lockstep::programs

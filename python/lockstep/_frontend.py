@@ -1,0 +1,179 @@
+"""Runs the `lockstep` command in this process, and serves its requests (trainer/external/python.h)."""
+
+from __future__ import annotations
+
+import ctypes
+import io
+import json
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from . import _abi, _export
+from ._datasets import Datasets
+from ._library import CONFIG, LockstepError, library
+from ._loader import Loader, request_of
+from ._messages import as_error, note, notes, with_status
+from ._predict import Predictor
+from ._replica import Replica
+from ._runner import Runner
+from ._script import Arguments, Script, Task
+from ._settings import Settings
+
+
+class Frontend:
+    """Its public methods are the requests."""
+
+    script: Script
+    runner: Runner
+
+    def __init__(self) -> None:
+        self.loader: Loader | None = None
+        self.failure: LockstepError | None = None
+        self.data_failure = LockstepError("the file defines no dataset()")
+        self.opened = ""
+
+    def open(
+        self,
+        file: str,
+        args: dict[str, Any],
+        workers: int,
+        seed: int,
+        purpose: str,
+        run: str,
+        run_copy: bool,
+        train_split: str,
+        eval_split: str,
+    ) -> None:
+        """Runs before MPI starts. Its errors are raised by later requests, when ranks can agree on them."""
+        if purpose == "check" and file == self.opened:
+            return
+        self.opened, self.failure = file, None
+        torch.set_num_threads(1)  # as in the workers
+        try:
+            self.script = Script(file, Task(Arguments.from_paths(args), seed), run, run_copy)
+            if purpose != "train" and self.script.record:
+                self.script.restore_task()
+            if self.script.defines("dataset") and purpose != "check":
+                self._open_data(purpose, workers, train_split, eval_split)
+            elif not self.script.defines("dataset"):
+                self._check_without_dataset(workers)
+        except BaseException as error:
+            self.failure = as_error(error, CONFIG, f"importing '{file}' raised ")
+
+    def _check_without_dataset(self, workers: int) -> None:
+        if self.script.defines("collate"):
+            raise LockstepError("the file defines collate() but no dataset()", "transform HDF5 batches in loss()")
+        if workers:
+            note("model.torch.workers has no effect without dataset(): data.threads applies to the HDF5 loader")
+
+    def _open_data(self, purpose: str, workers: int, train_split: str, eval_split: str) -> None:
+        known = purpose != "train" and bool(self.script.record)
+        try:
+            datasets = Datasets(self.script, train_split, eval_split, needs_training=not known)
+        except LockstepError as error:
+            if not (known and purpose == "infer"):
+                raise
+            self.data_failure = error
+            return
+        # Only a worker can stay in the run's working directory.
+        self.loader = Loader(datasets, 0 if purpose == "infer" else max(workers, self.script.moved))
+
+    def has_dataset(self) -> bool:
+        return self.script.defines("dataset")
+
+    def split(self, training: bool) -> dict[str, Any]:
+        assert self.loader
+        datasets = self.loader.datasets
+        name = f"dataset('{datasets.names[training]}')"
+        return {"name": name, "samples": len(datasets.splits[training]), "prefetch": 2 * len(self.loader.workers)}
+
+    def configure(self, args: dict[str, Any], **settings: Any) -> None:
+        self.settings, task = Settings(**settings), self.script.task
+        task.args = Arguments.from_paths(args)
+        if hdf5 := self.settings.hdf5:
+            task.input, task.target, task.classes = tuple(hdf5["input"]), tuple(hdf5["target"]), hdf5["classes"]
+
+    def keep_copy(self, run: str) -> None:
+        self.script.keep_copy(run)
+        note(f"PyTorch {torch.__version__} in {sys.executable}")
+
+    def take_notes(self) -> list[str]:
+        taken, notes[:] = list(notes), []
+        return taken
+
+    def profile(self) -> dict[str, Any]:
+        assert isinstance(self.runner, Replica)
+        return self.runner.profile
+
+    def predict(self, inputs: list[str], output: str) -> dict[str, Any]:
+        self.predictor = Predictor(self.runner, self.loader.datasets if self.loader else self.data_failure, inputs)
+        return self.predictor.begin(output)
+
+    def next_prediction(self) -> dict[str, Any]:
+        return self.predictor.next_row()
+
+    def export(self, path: str, kind: str, facts: dict[str, str]) -> int | list[dict[str, Any]]:
+        if kind != "hdf5":
+            return _export.write(self.script, self.runner.model, Path(path), kind, facts)
+        self.exported = _export.as_floats(self.runner.model)
+        return [
+            {"name": name, "shape": list(each.shape), "address": each.data_ptr()}
+            for name, each in self.exported.items()
+        ]
+
+    def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
+        if self.failure and method != b"open":
+            raise self.failure
+        self.reply = json.dumps(getattr(self, method.decode())(**json.loads(arguments) or {})).encode()
+        reply[0] = self.reply
+
+    def _describe(self, _: int, task: Any, spec: Any) -> None:
+        kind = Replica if self.settings.training else Runner
+        self.runner = kind(self.script, self.loader, self.settings, task.contents)
+        spec[0] = self.spec = self.runner.describe(task.contents)
+
+    def _on_pass(self, method: str) -> Any:
+        def callback(_: int, call: Any) -> None:
+            with self.runner.on_stream(call.contents):
+                getattr(self.runner, method)(call.contents)
+
+        return _abi.OnPass(with_status(callback))
+
+    def _on_batch(self, method: Callable[..., None]) -> Any:
+        """Errors are ignored here: they recur when the model takes the batch."""
+        return _abi.OnBatch(with_status(lambda _, batch: method(self.loader, request_of(batch.contents))))
+
+    def _callbacks(self, program: bytes) -> _abi.Frontend:
+        model = _abi.Model(
+            struct_size=ctypes.sizeof(_abi.Model),
+            describe=_abi.Describe(with_status(self._describe)),
+            initialise=self._on_pass("initialise"),
+            forward=self._on_pass("forward"),
+            backward=self._on_pass("backward"),
+            read=_abi.Read(with_status(lambda _, output, losses: self.runner.read(output, losses))),
+            release=_abi.Release(lambda _: self.runner.release()),
+        )
+        data = _abi.Data(
+            ctypes.sizeof(_abi.Data), prefetch=self._on_batch(Loader.prefetch), wait=self._on_batch(Loader.wait)
+        )
+        return _abi.Frontend(program, _abi.Call(with_status(self._call)), ctypes.pointer(model), ctypes.pointer(data))
+
+
+def run_command(arguments: list[str]) -> int:
+    """`arguments` start with the path of the executable."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # an aborted job does not flush Python's buffers
+    words = [os.fsencode(each) for each in arguments]
+    frontend = Frontend()
+    callbacks = frontend._callbacks(words[0])
+    status = library().lockstep_private_main(
+        len(words), (ctypes.c_char_p * (len(words) + 1))(*words), ctypes.byref(callbacks)
+    )
+    if frontend.loader:
+        frontend.loader.close()
+    return int(status)

@@ -1,0 +1,53 @@
+"""The script with which the `lockstep` executable replaces itself: _launch.py PROGRAM COMMAND [ARGUMENT...].
+
+Any Python 3 must be able to parse this file, so that an old one gets a clear error.
+"""
+
+import os
+import signal
+import sys
+import time
+
+
+def reject(problem: str, hint: str) -> None:
+    ranks = [os.environ.get(name) for name in ("OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID")]
+    if next(filter(None, ranks), "0") != "0":
+        signal.pthread_sigmask(signal.SIG_SETMASK, [])
+        time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
+    sys.stderr.write("\nlockstep: config error: %s\n  hint: %s\n" % (problem, hint))
+    sys.exit(2)
+
+
+def require_torch(program: str) -> None:
+    other = "set model.torch.python to an interpreter that has it"
+    if sys.hexversion < 0x03090000:
+        reject("'%s' is older than Python 3.9" % sys.executable, "install a newer Python with PyTorch, or " + other)
+    hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (sys.executable, other)
+    try:
+        import torch
+    except (ImportError, OSError) as error:
+        environment = os.path.dirname(os.path.dirname(program))
+        if os.path.exists(environment + "/pyvenv.cfg") and not os.path.samefile(environment, sys.prefix):
+            hint = "activate the environment with `source %s/bin/activate`, %s" % (environment, hint)
+        reject("'%s' cannot import PyTorch: %s" % (sys.executable, error), hint)
+    if not hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
+        reject("PyTorch 2.1 or newer is needed, but '%s' has %s" % (sys.executable, torch.__version__), hint)
+
+
+def main() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
+    package = os.path.dirname(os.path.abspath(__file__))
+    sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]
+    require_torch(sys.argv[1])  # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
+
+    from lockstep._frontend import run_command
+    from lockstep._library import LockstepError
+
+    try:
+        sys.exit(run_command(sys.argv[1:]))
+    except LockstepError as error:
+        reject(error.message, error.hint)
+
+
+if __name__ == "__main__":
+    main()

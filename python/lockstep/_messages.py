@@ -1,0 +1,56 @@
+"""Notes for the log, and Python exceptions as Lockstep errors."""
+
+from __future__ import annotations
+
+import functools
+import os
+import traceback
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import torch
+
+from ._library import CONFIG, DEVICE, LockstepError, library
+
+notes: list[str] = []
+
+
+def note(text: str) -> None:
+    if text not in notes:
+        notes.append(text)
+
+
+def listing(names: Iterable[str]) -> str:
+    quoted = [f"'{name}'" for name in names]
+    return ", ".join(quoted[:4]) + (f" and {len(quoted) - 4} more" if len(quoted) > 4 else "")
+
+
+def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> LockstepError:
+    """Keeps the traceback from the first frame outside this package."""
+    if isinstance(error, LockstepError):
+        return error
+    frames = error.__traceback__
+    while frames and frames.tb_next and frames.tb_frame.f_code.co_filename.startswith(os.path.dirname(__file__) + "/"):
+        frames = frames.tb_next
+    text = "".join(traceback.format_exception(type(error), error, frames)).rstrip()
+    summary = ": ".join([type(error).__name__, *str(error).splitlines()[:1]])
+    hint = ""
+    if isinstance(error, (MemoryError, torch.cuda.OutOfMemoryError)) or "can't allocate memory" in summary:
+        status, hint = DEVICE, "lower batch.microbatch, or set model.recompute=blocks"
+    return LockstepError(f"{context}{summary}\n{text}", hint, status)
+
+
+def with_status(function: Callable[..., object]) -> Callable[..., int]:
+    """Makes a C callback of `function`. Without this, ctypes would print an exception and carry on."""
+
+    @functools.wraps(function)
+    def callback(*arguments: Any) -> int:
+        try:
+            function(*arguments)
+        except BaseException as raised:
+            error = as_error(raised)
+            texts = (text.encode(errors="replace") for text in (error.message, error.hint))
+            return int(library().lockstep_fail(error.status, *texts))
+        return 0
+
+    return callback

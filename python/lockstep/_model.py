@@ -1,0 +1,112 @@
+"""Builds the user's module, rejects what cannot be trained, and applies compilation and checkpointing."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import os
+from collections.abc import Iterator
+
+import torch
+from torch import nn
+from torch.utils.checkpoint import checkpoint
+
+from ._library import DEVICE, LockstepError
+from ._script import Script
+
+TRAINABLE_DTYPES = (torch.float32, torch.bfloat16, torch.float16, torch.complex64)
+
+
+def plain_name(name: str) -> str:
+    """Without the wrappers of torch.compile."""
+    return name.replace("_orig_mod.", "")
+
+
+def stored_name(name: str) -> str:
+    """As in a checkpoint, where a slash would start an HDF5 group."""
+    return plain_name(name).replace("/", "%2F")
+
+
+def select_device(gpu: int, threads: int, precision: str, reproducible: bool) -> torch.device:
+    torch.set_num_threads(threads)
+    if gpu < 0:
+        return torch.device("cpu")
+    if not torch.cuda.is_available():
+        hint = "install a CUDA build of PyTorch that the driver supports, or set device=cpu"
+        raise LockstepError(f"the device is a GPU, but PyTorch {torch.__version__} cannot use CUDA", hint, DEVICE)
+    torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = precision != "f32"
+    if reproducible:
+        os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
+        torch.use_deterministic_algorithms(True)
+    torch.cuda.set_device(gpu)
+    torch.cuda.init()
+    return torch.device("cuda", gpu)
+
+
+def build(script: Script) -> nn.Module:
+    model = script.call_with_task("model")
+    if not isinstance(model, nn.Module):
+        hint = "return one module, which may be an nn.ModuleDict; the config selects the optimizer"
+        raise LockstepError(f"model() returned {type(model).__name__} instead of a torch.nn.Module", hint)
+    for name, tensor in itertools.chain(model.named_parameters(), model.named_buffers()):
+        if tensor.is_meta:
+            raise LockstepError(f"'{name}' is on the meta device", "load the whole model, without offloading")
+    return model
+
+
+def reject_unsupported(model: nn.Module) -> None:
+    for name, module in model.named_modules():
+        where = f"'{name}'" if name else "the model"
+        if isinstance(module, nn.SyncBatchNorm):
+            raise LockstepError(f"SyncBatchNorm ({where}) is not supported", "use BatchNorm or GroupNorm")
+        if isinstance(module, (nn.DataParallel, nn.parallel.DistributedDataParallel)):
+            raise LockstepError(
+                f"{type(module).__name__} ({where}) is not supported", "return the module that it wraps"
+            )
+        if isinstance(module, (nn.Embedding, nn.EmbeddingBag)) and module.max_norm is not None:
+            message = f"max_norm ({where}) is not supported: it modifies different weights on each rank"
+            raise LockstepError(message, "normalise the output of the embedding instead")
+    for name, parameter in model.named_parameters():
+        if parameter.requires_grad and (parameter.dtype not in TRAINABLE_DTYPES or parameter.layout != torch.strided):
+            kind = parameter.dtype if parameter.layout == torch.strided else parameter.layout
+            hint = "use dense float32, bfloat16, float16 or complex64 parameters, or your own loop (docs/own-loop.md)"
+            raise LockstepError(f"training a {kind} parameter ('{name}') is not supported", hint)
+
+
+def repeated_blocks(module: nn.Module) -> Iterator[nn.Module]:
+    """The outermost composite members of ModuleList and Sequential containers."""
+    containers = (nn.ModuleList, nn.Sequential, nn.ModuleDict)
+    for child in module.children():
+        composite = next(child.children(), None) is not None and next(child.parameters(), None) is not None
+        inner = list(repeated_blocks(child))
+        is_block = isinstance(module, containers) and composite and type(child).forward is not nn.Module.forward
+        yield from [child] if is_block and not (isinstance(child, containers) and inner) else inner
+
+
+def compile_blocks(model: nn.Module) -> None:
+    """A graph of the whole model would deliver all gradients at its end, too late to overlap."""
+    for block in dict.fromkeys(repeated_blocks(model)) or [model]:
+        block.forward = torch.compile(block.forward)
+
+
+def recompute_blocks(model: nn.Module) -> None:
+    if getattr(model, "supports_gradient_checkpointing", False):  # transformers must also turn off its cache
+        model.gradient_checkpointing_enable(gradient_checkpointing_kwargs={"use_reentrant": False})
+        return
+    blocks = dict.fromkeys(repeated_blocks(model))
+    if not blocks:
+        message = "model.recompute is 'blocks', but the model has no ModuleList or Sequential of blocks"
+        raise LockstepError(message, "call torch.utils.checkpoint in the model instead")
+    for block in blocks:
+        block.forward = functools.partial(checkpoint, block.forward, use_reentrant=False)
+
+
+def hidden_matrices(model: nn.Module, ordered: list[nn.Parameter]) -> set[nn.Parameter]:
+    """The weights for Muon: not embeddings, nor the first and last layer. `ordered` is in backward order."""
+    embeddings = {each.weight for each in model.modules() if isinstance(each, (nn.Embedding, nn.EmbeddingBag))}
+    weights = {each for name, each in model.named_parameters() if "weight" in name.rpartition(".")[2]}
+    matrices = [each for each in ordered if each in weights and each.ndim > 1 and not each.is_complex()]
+    tied_head = any(
+        isinstance(each, nn.Linear) and each._parameters.get("weight") in embeddings for each in model.modules()
+    )
+    return set(matrices[0 if tied_head else 1 : -1]) - embeddings

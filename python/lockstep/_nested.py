@@ -1,0 +1,59 @@
+"""Operations on batches, which are arbitrarily nested containers of tensors."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+from collections.abc import Callable, MutableMapping
+from typing import Any
+
+import torch
+
+
+def map_leaves(function: Callable[[Any], Any], value: Any) -> Any:
+    """Copies the containers, keeping their types."""
+    if isinstance(value, MutableMapping):
+        mapping = copy.copy(value)
+        for key, item in value.items():
+            mapping[key] = map_leaves(function, item)
+        return mapping
+    if hasattr(value, "to"):  # tensors, packed sequences, graphs
+        return function(value)
+    if isinstance(value, (list, tuple)):
+        items = [map_leaves(function, item) for item in value]
+        return type(value)(*items) if hasattr(value, "_fields") else type(value)(items)
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        record = copy.copy(value)
+        for field in dataclasses.fields(value):
+            object.__setattr__(record, field.name, map_leaves(function, getattr(value, field.name)))
+        return record
+    return function(value)
+
+
+def tensors_in(value: Any) -> list[torch.Tensor]:
+    found = []
+
+    def collect(leaf: Any) -> Any:
+        if isinstance(leaf, torch.Tensor):
+            found.append(leaf)
+        return leaf
+
+    map_leaves(collect, value)
+    return found
+
+
+def to_device(batch: Any, device: torch.device) -> Any:
+    def move(leaf: Any) -> Any:
+        if type(leaf) is torch.Tensor and leaf.is_cpu and leaf.layout == torch.strided and leaf.is_contiguous():
+            return leaf.pin_memory().to(device, non_blocking=True)
+        return leaf.to(device) if hasattr(leaf, "to") else leaf
+
+    return batch if device.type == "cpu" else map_leaves(move, batch)
+
+
+def same(first: torch.Tensor | None, second: torch.Tensor | None) -> bool:
+    """Equality in which NaN equals NaN."""
+    if first is None or second is None or first.shape != second.shape:
+        return first is second
+    first, second = first.to_dense(), second.to_dense().to(first.device)
+    return bool(((first == second) | (first.isnan() & second.isnan())).all())

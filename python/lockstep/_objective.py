@@ -1,0 +1,194 @@
+"""The loss and the metrics: those of the user's file, or defaults. Each is a mean with its count."""
+
+from __future__ import annotations
+
+import math
+import numbers
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import torch
+import torch.nn.functional as F
+
+from ._library import DATA, LockstepError
+from ._messages import note
+from ._nested import map_leaves, tensors_in
+from ._script import Script
+from ._settings import Settings
+
+OWN_LOSS = "define loss(model, batch), which returns a mean, or a sum and a count"
+
+
+class Loss(NamedTuple):
+    mean: torch.Tensor
+    labels: float | None = None  # None: the mean is over the samples
+
+
+def is_pair(batch: Any) -> bool:
+    return isinstance(batch, (tuple, list)) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)
+
+
+def main_output(output: Any) -> Any:
+    """Unwraps the results of transformers and torchvision."""
+    if isinstance(output, Mapping):
+        return next((output[key] for key in ("logits", "out") if key in output), output)
+    return output[0] if isinstance(output, (tuple, list)) and output else output
+
+
+def apply(model: torch.nn.Module, inputs: Any) -> torch.Tensor:
+    output = main_output(model(**inputs) if isinstance(inputs, Mapping) else model(inputs))
+    if not isinstance(output, torch.Tensor):
+        hint = OWN_LOSS + "; for `lockstep predict`, define predict(model, batch)"
+        raise LockstepError(f"the model returned a {type(output).__name__} instead of a tensor", hint)
+    return output
+
+
+def scalar(value: Any, what: str) -> float:
+    if isinstance(value, numbers.Real) or math.prod(getattr(value, "shape", (0,))) == 1:
+        return float(value.item() if hasattr(value, "item") else value)
+    raise LockstepError(f"{what} is not a single number", "return a mean, or a sum and a count")
+
+
+class Objective:
+    def __init__(self, script: Script, model: torch.nn.Module, settings: Settings) -> None:
+        self.script, self.model, self.options, self.hdf5 = script, model, dict(settings.loss), settings.hdf5
+        self.own = script.defines("loss")
+        if self.own and settings.loss["label_smoothing"]:
+            raise LockstepError("label_smoothing has no effect, because the file defines loss()", "remove one of them")
+        # The output and unreduced losses of the last evaluation. With HDF5 data the built-in metrics read them.
+        self.output: Any = None
+        self.rows: Any = None
+        self.builtin_metrics = bool(self.hdf5) and not self.own
+        self.soft_labels: bool | None = None
+        self.shifts_labels = any(
+            type(each).__name__.endswith(("ForCausalLM", "LMHeadModel"))
+            or getattr(each, "loss_type", "") == "ForCausalLM"
+            for each in model.modules()
+        )
+
+    def loss(self, batch: Any, training: bool) -> Loss:
+        if self.own:
+            return self._checked(self.script.module.loss(self.model, batch))
+        if is_pair(batch):
+            return self._supervised(apply(self.model, batch[0]), batch[1], training)
+        output = self.model(**batch) if isinstance(batch, Mapping) else None
+        mean = output.get("loss") if isinstance(output, Mapping) else getattr(output, "loss", None)
+        if mean is None:
+            message = "the default loss needs (input, target) pairs, or dicts from which the model computes a loss"
+            raise LockstepError(message, OWN_LOSS)
+        return Loss(self._checked(mean).mean, self.count(batch))
+
+    def count(self, batch: Any) -> float | None:
+        """The labels of a default loss, which are known without running the model."""
+        if is_pair(batch):
+            classified = self.options["name"] == "softmax_cross_entropy" and not batch[1].is_floating_point()
+            return float((batch[1].long() != self.options["ignore_index"]).sum()) if classified else None
+        labels = batch.get("labels")
+        if not isinstance(labels, torch.Tensor) or labels.is_floating_point():
+            return None
+        return float(((labels[..., 1:] if self.shifts_labels and labels.ndim > 1 else labels) != -100).sum())
+
+    def _checked(self, result: Any) -> Loss:
+        value, count = result if isinstance(result, (tuple, list)) and len(result) == 2 else (result, None)
+        if not isinstance(value, torch.Tensor) or value.numel() != 1:
+            what = f"a tensor of shape {list(value.shape)}" if isinstance(value, torch.Tensor) else type(value).__name__
+            raise LockstepError(
+                f"loss() returned {what} instead of a scalar tensor", "return a mean, or a sum and a count"
+            )
+        if count is None:
+            return Loss(value.reshape(()))
+        if getattr(count, "requires_grad", False):
+            raise LockstepError("the count that loss() returned requires a gradient", "to combine two losses, add them")
+        labels = scalar(count, "the count that loss() returned")
+        return Loss(value.reshape(()).float() / (labels or 1), labels)
+
+    def _supervised(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> Loss:
+        output = output.float()
+        if self.options["name"] == "softmax_cross_entropy" and target.is_floating_point() and self.soft_labels is None:
+            distribution = target.ndim > 1 and target.shape[1] > 1 and bool((target >= 0).all())
+            self.soft_labels = distribution and not self.hdf5 and bool(((target.sum(1) - 1).abs() < 1e-3).all())
+            if not self.soft_labels:
+                note("the targets are real numbers: using the loss mse")
+                self.options["name"] = "mse"
+        if self.options["name"] == "softmax_cross_entropy":
+            rows, counted = self._cross_entropy(output, target, training)
+        else:
+            rows, counted = self._regression(output, target.float())
+        if not training:
+            self.output, self.rows = output.detach(), rows.detach().masked_fill(~counted, -1)
+        mean = rows.sum() / counted.sum().clamp(min=1)
+        return Loss(mean, None if self.hdf5 else self.count((None, target)))
+
+    def _cross_entropy(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> tuple[Any, Any]:
+        smoothing, ignored = self.options["label_smoothing"] if training else 0, self.options["ignore_index"]
+        if self.soft_labels:
+            rows = F.cross_entropy(output, target.float(), reduction="none", label_smoothing=smoothing)
+            return rows, torch.ones_like(rows, dtype=torch.bool)
+        if output.ndim == 3 and output.shape[:2] == target.shape or output.ndim == 2 and target.numel() == len(output):
+            output, target = output.flatten(0, -2), target.flatten()
+        if output.ndim < 2 or output.shape[1] < 2 or output.shape[:1] + output.shape[2:] != target.shape:
+            raise self._mismatch(output, target)
+        rows = F.cross_entropy(output, target.long(), reduction="none", ignore_index=ignored, label_smoothing=smoothing)
+        return rows, target.long() != ignored
+
+    def _regression(self, output: torch.Tensor, target: torch.Tensor) -> tuple[Any, Any]:
+        """Each sample's mean over its values. The HDF5 loader marks missing values with NaN."""
+        if output.squeeze().shape != target.squeeze().shape:
+            raise self._mismatch(output, target)
+        output, target = output.reshape(len(target), -1), target.reshape(len(target), -1)
+        present = ~target.isnan() if self.hdf5 else torch.ones_like(target, dtype=torch.bool)
+        target = torch.where(present, target, output.detach())
+        if self.options["name"] == "mse":
+            errors = F.mse_loss(output, target, reduction="none")
+        else:
+            errors = F.smooth_l1_loss(output, target, reduction="none", beta=self.options["beta"])
+        return errors.sum(1) / present.sum(1).clamp(min=1), present.any(1)
+
+    def _mismatch(self, output: torch.Tensor, target: torch.Tensor) -> LockstepError:
+        shapes = f"an output of shape {list(output.shape)} with targets of shape {list(target.shape)}"
+        return LockstepError(f"the loss {self.options['name']} cannot compare {shapes}", OWN_LOSS, DATA)
+
+    def evaluate(self, batch: Any, samples: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
+        """Returns the loss, and a sum and a count per metric."""
+        outputs = []
+        if self.script.defines("metrics"):
+            untouched = map_leaves(lambda leaf: leaf.clone() if isinstance(leaf, torch.Tensor) else leaf, batch)
+            return self.loss(batch, False), self._own_metrics(untouched, samples)
+        if self.builtin_metrics or isinstance(self.model, torch.jit.ScriptModule):
+            return self.loss(batch, False), {}
+        target = batch[1] if is_pair(batch) else batch.get("labels") if isinstance(batch, Mapping) else None
+        with self.model.register_forward_hook(lambda _model, _inputs, output: outputs.append(main_output(output))):
+            loss = self.loss(batch, False)
+        return loss, self._accuracy(outputs[0], target) if len(outputs) == 1 else {}
+
+    def _own_metrics(self, batch: Any, samples: int) -> dict[str, tuple[float, float]]:
+        metrics, sums = self.script.module.metrics(self.model, batch), {}
+        if not isinstance(metrics, Mapping) or "loss" in metrics or "samples" in metrics:
+            message = "metrics() must return a dict, without the keys 'loss' and 'samples'"
+            raise LockstepError(message, "return {name: mean} or {name: (sum, count)}")
+        for name, value in metrics.items():
+            what = f"the metric '{name}'"
+            if isinstance(value, (tuple, list)) and len(value) == 2:
+                sums[str(name)] = scalar(value[0], what), scalar(value[1], what)
+            else:
+                sums[str(name)] = scalar(value, what) * samples, samples
+        return sums
+
+    def _accuracy(self, output: Any, target: Any) -> dict[str, tuple[float, float]]:
+        """Only for a classifier. Under the user's loss, an output of another width may be an embedding."""
+        if not (isinstance(output, torch.Tensor) and isinstance(target, torch.Tensor)) or target.is_floating_point():
+            return {}
+        if output.ndim != 2 or output.shape[1] < 2 or output.shape[:1] != target.shape:
+            return {}
+        if self.own and output.shape[1] != self.script.task.classes:
+            return {}
+        counted = target.long() != self.options["ignore_index"]
+        return {"accuracy": (float(((output.argmax(1) == target) & counted).sum()), float(counted.sum()))}
+
+    def warn_of_padding(self, batch: Any, loss: Loss) -> None:
+        if self.own and loss.labels is None:
+            if any(each.dtype == torch.int64 and bool((each.to_dense() == -100).any()) for each in tensors_in(batch)):
+                note(
+                    "loss() returns a mean, but the batch has masked labels (-100): return a sum and a count, so "
+                    "that the result does not depend on the microbatch size"
+                )

@@ -1,0 +1,221 @@
+"""Trial passes before training. They find the order of the gradients and what else a forward pass changes.
+
+All ranks run them on the same two microbatches, and so reach the same result. Their effects are undone, except for a
+data-dependent initialisation.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fnmatch
+from collections.abc import Callable
+
+import torch
+from torch import nn
+
+from ._library import LockstepError
+from ._messages import listing, note
+from ._nested import same
+from ._objective import Loss
+from ._settings import Settings
+from ._state import StatePlan, unsupported_by_rule
+from ._variables import Counter, ExtraState, Variable, variables_of
+
+SMALL = 1024  # elements; a buffer up to this size is saved even if the trial passes do not change it
+Snapshot = dict[Variable, torch.Tensor]
+
+
+def snapshot(variables: list[Variable]) -> Snapshot:
+    return {each: None if (value := each.get()) is None else value.detach().clone() for each in variables}
+
+
+def restore(saved: Snapshot, variables: list[Variable]) -> None:
+    for variable in variables:
+        value, current = saved[variable], variable.get()
+        if value is not None and current is not None and value.shape == current.shape and not same(value, current):
+            variable.set(value)
+
+
+def is_batch_norm(variable: Variable) -> bool:
+    statistics = ("running_mean", "running_var", "num_batches_tracked")
+    return isinstance(variable.module, nn.modules.batchnorm._BatchNorm) and variable.key in statistics
+
+
+class Probe:
+    """`forward(i)` computes the training loss of example i. `stored` are the parameters that the "
+    "trainer will own."""
+
+    def __init__(
+        self, model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable[[int], Loss], settings: Settings
+    ) -> None:
+        self.model, self.stored, self.forward, self.settings = model, stored, forward, settings
+        self.rules = [rule.rpartition("=")[::2] for rule in settings.buffers]
+        everything = list(variables_of(model))
+        self.weights = [each for each in everything if each.in_place and each.get() in stored]
+        self.others = [each for each in everything if not (each.in_place and each.get() in stored)]
+        for pattern, kind in self.rules:
+            if kind not in ("mean", "first") or not fnmatch.filter([each.name for each in self.others], pattern):
+                message = f"model.torch.buffers: '{pattern}={kind}' is malformed or matches no buffer"
+                raise LockstepError(message, 'use "pattern=mean" or "pattern=first"')
+        self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
+        self.fired: list[nn.Parameter] = []
+        self.plan = StatePlan()
+        self._run()
+        tracked = {*self.plan.averaged, *self.plan.exact}
+        self.constants = [
+            each for each in self.others if each.persistent and each not in tracked and each.get() is not None
+        ]
+
+    def _rule_for(self, variable: Variable) -> str:
+        return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(variable.name, pattern)), "")
+
+    def _run(self) -> None:
+        # An EMA teacher is about as large as its student. A frozen base model may be too large to copy.
+        affordable = sum(each.get().numel() for each in self.frozen) <= 2 * sum(each.numel() for each in self.stored)
+        watched = [each for each in self.others if affordable or each not in self.frozen or self._rule_for(each)]
+        start, flags = snapshot(watched + self.weights), self._flags()
+        self.loss = self._backward()
+        watched = [
+            each
+            for each in watched
+            if not isinstance(each, Counter) or type(getattr(each.module, each.key)) in (int, float)
+        ]
+        initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
+        weights = snapshot(self.weights) if initialises else start
+        first = snapshot(watched)
+        repeated_loss, repeated = self._trial(0, watched, weights, bool(self.frozen) and affordable)
+        restore(first, watched)
+        _, varied = self._trial(1, watched, weights, bool(self.frozen) and affordable)
+        undone = []
+        for variable in watched:
+            history = start[variable], first[variable], repeated[variable], varied[variable]
+            if self._classify(variable, *history) and not (initialises and same(history[1], history[2])):
+                undone.append(variable)
+        restore(first, [*self.plan.averaged, *self.plan.exact])
+        again, _ = self._trial(0, [], weights, bool(self.frozen) and affordable)
+        if not torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True):
+            note(
+                "resume will not be exact: the loss depends on state outside the module's parameters and "
+                "buffers, or on a random generator of its own"
+            )
+        restore(first, [*self.plan.averaged, *self.plan.exact])
+        restore(start, undone)
+
+    def _flags(self) -> list[bool]:
+        return [value for each in self.model.modules() for value in vars(each).values() if isinstance(value, bool)]
+
+    def _backward(self) -> Loss:
+        def record(parameter: nn.Parameter) -> None:
+            self.fired.append(parameter)
+            parameter.grad = None
+
+        with contextlib.ExitStack() as hooks:
+            for parameter in self.stored:
+                if parameter.requires_grad:
+                    hooks.enter_context(parameter.register_post_accumulate_grad_hook(record))
+            loss = self.forward(0)
+            if self.fired:
+                raise backward_in_loss()
+            if loss.mean.requires_grad:
+                self._warn_of_outsiders(loss.mean)
+                loss.mean.backward()
+        if not self.fired and loss.labels != 0:
+            hint = "compute it from the model's output, without detach(), item() or no_grad()"
+            raise LockstepError("the loss depends on no trainable parameter", hint)
+        return Loss(loss.mean.detach(), loss.labels)
+
+    def _warn_of_outsiders(self, loss: torch.Tensor) -> None:
+        pending, seen = [loss.grad_fn], {None}
+        while pending:
+            if (node := pending.pop()) not in seen:
+                seen.add(node)
+                pending += [following for following, _ in node.next_functions]
+                leaf = getattr(node, "variable", None)
+                if isinstance(leaf, nn.Parameter) and leaf.numel() and leaf not in self.stored:
+                    note(
+                        "the loss uses parameters that are not registered in the module from model(): they are neither "
+                        "trained nor saved"
+                    )
+
+    def _trial(
+        self, example: int, watched: list[Variable], weights: Snapshot, perturb: bool
+    ) -> tuple[torch.Tensor, Snapshot]:
+        """Perturbing the weights reveals frozen parameters that follow them."""
+        for parameter in self.stored if perturb else ():
+            parameter.data.mul_(0.75).add_(0.01)
+        loss = self.forward(example).mean.detach()
+        if perturb:
+            restore(weights, self.weights)
+        elif modified := [
+            each.name for each in self.weights if not torch.allclose(weights[each], each.get(), equal_nan=True)
+        ]:
+            message = f"the forward pass modifies {listing(modified)}, so replicas would diverge"
+            raise LockstepError(message, "use torch.nn.utils.parametrize, or make it a buffer")
+        return loss, snapshot(watched)
+
+    def _classify(
+        self, variable: Variable, start: torch.Tensor, first: torch.Tensor, repeated: torch.Tensor, varied: torch.Tensor
+    ) -> bool:
+        """Adds it to the plan, given its values before and after one pass, and after a second one on "
+        "either example."""
+        if first is None or first.numel() == 0 or first.layout != torch.strided:
+            return False
+        if any(other is None or other.shape != first.shape for other in (repeated, varied)):
+            if variable.persistent:
+                hint = "give it a fixed shape, or register it with persistent=False if it is a cache"
+                raise LockstepError(f"the buffer '{variable.name}' changes its shape in the forward pass", hint)
+            return False
+        rule, follows_data = self._rule_for(variable), not same(repeated, varied)
+        moves = not same(first, repeated) or (follows_data and variable.persistent)
+        if is_batch_norm(variable) and first.is_floating_point() and rule != "first":
+            self.plan.averaged[variable] = variable.module.momentum or 1
+        elif variable.in_place and (
+            rule == "mean" or (moves and not rule and is_statistic(start, first, varied, follows_data))
+        ):
+            if not first.is_floating_point():
+                raise LockstepError(f"'{variable.name}' has type {first.dtype} and cannot be averaged", "use 'first'")
+            self.plan.averaged[variable] = 1
+        elif moves or rule or is_batch_norm(variable):
+            if not is_batch_norm(variable) and (self.settings.delayed or (self.settings.local_steps and follows_data)):
+                raise unsupported_by_rule(variable, self.settings.rule)
+            self.plan.exact.append(variable)
+        elif variable.persistent and (
+            not same(start, first)
+            or isinstance(variable, ExtraState)
+            or (first.numel() <= SMALL and variable not in self.frozen)
+        ):
+            self.plan.exact.append(variable)
+            self.plan.idle.append(variable)
+        else:
+            return False
+        return True
+
+
+def is_statistic(start: torch.Tensor, first: torch.Tensor, second: torch.Tensor, follows_data: bool) -> bool:
+    """False for counters, for queues, which change other elements in each pass, and for what f32 "
+    "cannot hold."""
+    start = first + 1 if start is None or start.shape != first.shape else start
+    if first.dtype not in (torch.float32, torch.bfloat16, torch.float16) or not (start + second).isfinite().all():
+        return False
+    if not follows_data:
+        return not same(second, second.round())
+    shifts = any(shifted(first, second, axis) for axis in range(first.ndim))
+    return bool(((start != first) & (first != second)).any()) and not shifts
+
+
+def shifted(first: torch.Tensor, second: torch.Tensor, axis: int) -> bool:
+    """Whether a slice from either end has moved elsewhere, as in a queue that is built with cat() "
+    "or roll()."""
+    before, after = (each.movedim(axis, 0).reshape(each.shape[axis], -1) for each in (first, second))
+    return any(
+        not same(before[end], after[end])
+        and before[end].any()
+        and (before == before[end]).all(1).sum() == 1
+        and (after == before[end]).all(1).any()
+        for end in (0, -1)
+    )
+
+
+def backward_in_loss() -> LockstepError:
+    hint = "return the loss instead; for several optimizers, as in a GAN, write your own loop (docs/own-loop.md)"
+    return LockstepError("calling backward() inside loss() or the model is not supported", hint)

@@ -1,0 +1,176 @@
+"""Runs a module with fixed weights: the callbacks of lockstep_model for evaluation and prediction."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+
+from . import _abi, _model, _weights
+from ._library import LockstepError
+from ._loader import Loader, request_of
+from ._messages import listing
+from ._nested import to_device
+from ._objective import Loss, Objective, apply
+from ._script import Script
+from ._seeds import derive, seed_all
+from ._settings import Settings
+
+AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
+
+
+class Runner:
+    def __init__(self, script: Script, loader: Loader | None, settings: Settings, task: _abi.Task) -> None:
+        self.script, self.loader, self.settings = script, loader, settings
+        self.microbatch, self.precision = task.microbatch, task.precision.decode()
+        self.device = _model.select_device(task.gpu, task.threads, self.precision, settings.reproducible)
+        seed_all(task.seed, self.device)
+        self.model = _model.build(script)
+        # Checkpoints leave out frozen parameters, so a trained model may need its initial weights too.
+        trained = settings.weights or script.record
+        if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
+            _weights.load(self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
+        if settings.weights:
+            _weights.load(self.model, settings.weights)
+        self.model.to(self.device).eval()
+        self.objective = Objective(script, self.model, settings)
+        self.predicts = task.example_count == 0 and not settings.training
+        self.evaluates_gradients = False
+        self.metrics: list[str] = []
+        self.scalars: dict[int, torch.Tensor] = {}
+
+    def describe(self, task: _abi.Task) -> _abi.Spec:
+        spec = _abi.Spec(type(getattr(self.model, "_orig_mod", self.model)).__name__.encode())
+        hdf5, shape = self.settings.hdf5, []
+        if not self.predicts:
+            loss, metrics = self._first_evaluation(task)
+            self.metrics = list(metrics)
+            spec.counts_labels = loss.labels is not None
+            spec.metrics = (ctypes.c_char_p * len(metrics))(*(name.encode() for name in metrics))
+            spec.metric_count = len(metrics)
+        if hdf5 and (self.predicts or self.objective.builtin_metrics):
+            shape = [self.microbatch, *hdf5["target"]]
+            if hdf5["classes"]:
+                self.class_axis = len(shape) if hdf5["tokens"] else 1
+                shape.insert(
+                    self.class_axis, hdf5["classes"] if self.predicts else self.objective.output.shape[self.class_axis]
+                )
+        self.output_shape, self.counts = shape, bool(spec.counts_labels)
+        spec.output_shape, spec.output_ndim = (ctypes.c_int64 * len(shape))(*shape), len(shape)
+        self.objective.output = self.objective.rows = None
+        return spec
+
+    def _first_evaluation(self, task: _abi.Task) -> tuple[Loss, dict[str, tuple[float, float]]]:
+        """A loss of a derivative, as in physics-informed networks, needs autograd in evaluation too."""
+        try:
+            return self._evaluate(self.example(task, 0), self.microbatch, 0)
+        except RuntimeError as error:
+            if "does not require grad" not in str(error):
+                raise
+        self.evaluates_gradients = True
+        return self._evaluate(self.example(task, 0), self.microbatch, 0)
+
+    def example(self, task: _abi.Task, i: int) -> Any:
+        if task.example_count > 0:
+            return self.batch(task.examples[i].contents)
+        hdf5 = self.settings.hdf5 or {}  # a forecast without data
+        dtype = torch.int64 if hdf5["classes"] else torch.float32
+        return torch.zeros(self.microbatch, *hdf5["input"]), torch.zeros(self.microbatch, *hdf5["target"], dtype=dtype)
+
+    def batch(self, batch: _abi.Batch) -> Any:
+        if self.loader is not None:
+            return to_device(self.loader.take(request_of(batch)), self.device)
+        # Copies, because the HDF5 loader reuses its memory.
+        views = (batch.tensors[i].view() for i in range(batch.tensor_count))
+        return to_device(
+            tuple(each.clone() if each.is_floating_point() else each.long() for each in views), self.device
+        )
+
+    @contextlib.contextmanager
+    def computing(self, training: bool, position: int, gradients: bool) -> Iterator[None]:
+        """Autocast is entered anew for each pass, because it caches the weights."""
+        seed_all(derive(self.script.task.seed, "model", training, position), self.device)
+        dtype = AUTOCAST.get(self.precision)
+        with (
+            torch.set_grad_enabled(gradients),
+            torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext(),
+        ):
+            yield
+
+    @contextlib.contextmanager
+    def on_stream(self, call: _abi.Pass) -> Iterator[None]:
+        """Enqueues PyTorch's kernels on the trainer's compute stream."""
+        with (
+            torch.cuda.stream(torch.cuda.ExternalStream(call.stream, self.device))
+            if call.stream
+            else contextlib.nullcontext(),
+            torch.no_grad(),
+        ):
+            yield
+
+    def scalar_at(self, address: int) -> torch.Tensor:
+        if address not in self.scalars:
+            self.scalars[address] = _abi.tensor_at(address, (), self.device)
+        return self.scalars[address]
+
+    def initialise(self, call: _abi.Pass) -> None:
+        if self.device.type == "cuda":
+            torch.cuda.synchronize()
+            torch.cuda.empty_cache()  # the trainer's stream cannot reuse the blocks of the default stream
+
+    def _evaluate(self, batch: Any, samples: int, position: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
+        with self.computing(False, position, self.evaluates_gradients):
+            return self.objective.evaluate(batch, samples)
+
+    def forward(self, call: _abi.Pass) -> None:
+        request = call.batch.contents
+        batch = self.batch(request)
+        if self.predicts:
+            with self.computing(False, request.position, False):
+                own = self.script.defines("predict")
+                self.objective.output = (
+                    self.script.module.predict(self.model, batch) if own else apply(self.model, batch[0])
+                )
+            return
+        loss, metrics = self._evaluate(batch, request.size, request.position)
+        self.report_loss(loss, call)
+        if (new := metrics.keys() - self.metrics) and self.script.defines("metrics"):
+            hint = "always return the same keys, with the count 0 where a metric does not apply"
+            raise LockstepError(f"metrics() returned {listing(sorted(new))}, but not for the first microbatch", hint)
+        for i, name in enumerate(self.metrics):
+            call.metrics[2 * i], call.metrics[2 * i + 1] = metrics.get(name, (0, 0))
+
+    def report_loss(self, loss: Loss, call: _abi.Pass) -> torch.Tensor:
+        """Returns the tensor to differentiate. The mean over no labels may be NaN, and is replaced."""
+        if loss.labels is not None:
+            if not self.counts:
+                raise LockstepError("loss() returned a count, but not for the first microbatch", "always return one")
+            call.count[0] = loss.labels
+        mean = torch.zeros_like(loss.mean) if loss.labels == 0 else loss.mean
+        self.scalar_at(call.loss).copy_(mean)
+        return mean
+
+    def backward(self, call: _abi.Pass) -> None:
+        raise LockstepError("this model was loaded for inference")
+
+    def read(self, output_address: int | None, losses_address: int | None) -> None:
+        if losses_address:
+            _abi.tensor_at(losses_address, self.objective.rows.shape).copy_(self.objective.rows)
+        if output_address:
+            output = self.objective.output.detach()
+            target = _abi.tensor_at(output_address, self.output_shape)[: len(output)]
+            if self.script.task.classes and output.ndim == target.ndim:  # a padded vocabulary has more logits
+                output = output.split(target.shape[self.class_axis], self.class_axis)[0]
+            if output.squeeze().shape != target.squeeze().shape:
+                message = (
+                    f"the model's output has shape {list(output.shape)}, but the dataset needs {list(target.shape)}"
+                )
+                raise LockstepError(message, "define predict(model, batch) to convert it")
+            target.copy_(output.reshape(target.shape))
+
+    def release(self) -> None:
+        self.scalars.clear()

@@ -1,0 +1,162 @@
+"""The user's Python file, and the copy of it in the run directory."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import itertools
+import json
+import linecache
+import os
+import shutil
+import sys
+import types
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from ._library import LockstepError
+from ._messages import note
+from ._seeds import seed_host
+
+RECORD = "torch.json"
+
+
+class Arguments(dict[str, Any]):
+    """model.torch.args, readable as args["width"] or args.width."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in self:
+            raise AttributeError(f"model.torch.args has no '{name}'")
+        return self[name]
+
+    @classmethod
+    def from_paths(cls, values: dict[str, Any]) -> Arguments:
+        root = cls()
+        for path, value in values.items():
+            *parents, name = path.split(".")
+            node = root
+            for parent in parents:
+                node = node.setdefault(parent, cls())
+            node[name] = value
+        return root
+
+
+@dataclass
+class Task:
+    """What model(task) receives. Shapes are those of one sample; unknown values are empty or 0."""
+
+    args: Arguments
+    seed: int
+    input: tuple[int, ...] = ()
+    target: tuple[int, ...] = ()
+    classes: int = 0
+    class_names: list[str] = field(default_factory=list)
+
+
+class Script:
+    def __init__(self, file: str, task: Task, run: str, run_copy: bool) -> None:
+        self.task, self.path, self.directory = task, Path(os.path.abspath(file)), os.getcwd()
+        self.record: dict[str, Any] = {}
+        if run and Path(run, RECORD).exists():
+            self.record = json.loads(Path(run, RECORD).read_text())
+            same_file = not self.path.exists() or os.path.realpath(self.path) == os.path.realpath(self.record["file"])
+            if same_file and os.path.isdir(self.record["directory"]):
+                self.path, self.directory = Path(self.record["file"]), self.record["directory"]
+        source = self._choose_source(Path(run, Path(self.record["file"]).name) if self.record else None, run_copy)
+        self.source = source.read_bytes()
+        self.module = self._execute(os.path.abspath(source))
+        if not self.defines("model"):
+            hint = "add `def model(task):`, which returns a torch.nn.Module (docs/pytorch.md)"
+            raise LockstepError(f"'{file}' defines no function model(task)", hint)
+
+    def _choose_source(self, copy: Path | None, run_copy: bool) -> Path:
+        if copy is None or not copy.is_file():
+            if not self.path.is_file():
+                raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
+        elif not self.path.is_file():
+            note(f"'{self.path}' is missing: using the run's copy, '{copy}'")
+            return copy
+        elif copy.read_bytes() != self.path.read_bytes():
+            used = (
+                f"the run's copy; --set model.torch.file={self.path} selects the new one"
+                if run_copy
+                else "the new version"
+            )
+            note(f"'{self.path}' has changed and differs from the file that the run was trained with: using {used}")
+            return copy if run_copy else self.path
+        return self.path
+
+    def _execute(self, origin: str) -> types.ModuleType:
+        """Imports it as Python would a script: its directory is searched first."""
+        stem = self.path.stem
+        module = types.ModuleType(stem if stem.isidentifier() and stem not in sys.modules else "lockstep_model_file")
+        module.__file__ = str(self.path) if self.path.parent.is_dir() else origin
+        sys.modules[module.__name__] = module
+        sys.path.insert(0, os.path.dirname(module.__file__))
+        sys.argv = [module.__file__]
+        linecache.getlines(origin)
+        with self.setting_up():
+            exec(compile(self.source, origin, "exec", dont_inherit=True), module.__dict__)
+        return module
+
+    @property
+    def moved(self) -> bool:
+        """Whether the run was started in another working directory, to which the file's paths are relative."""
+        return self.directory != os.getcwd()
+
+    @contextlib.contextmanager
+    def setting_up(self) -> Iterator[None]:
+        """Seeds the generators alike on all ranks, and enters the run's working directory."""
+        seed_host(self.task.seed)
+        before = os.getcwd()
+        os.chdir(self.directory)
+        try:
+            yield
+        finally:
+            os.chdir(before)
+
+    def defines(self, name: str) -> bool:
+        """Imported modules and variables, such as `from sklearn import metrics`, do not count."""
+        return callable(getattr(self.module, name, None))
+
+    def call_with_task(self, name: str, *arguments: Any) -> Any:
+        """Appends the task if the function has one more parameter, which is required or called `task`."""
+        function = getattr(self.module, name)
+        rest = list(inspect.signature(function).parameters.values())[len(arguments) :]
+        if (
+            rest
+            and rest[0].kind != rest[0].VAR_KEYWORD
+            and (rest[0].name == "task" or rest[0].default is rest[0].empty)
+        ):
+            arguments += (self.task,)
+        with self.setting_up():
+            return function(*arguments)
+
+    def restore_task(self) -> None:
+        task, saved = self.task, self.record
+        task.input, task.target = tuple(saved["input"]), tuple(saved["target"])
+        task.classes, task.class_names = saved["classes"], saved["class_names"]
+
+    def keep_copy(self, run: str) -> None:
+        """Earlier versions stay as NAME.py.1 and so on."""
+        copy = Path(run, self.path.name)
+        if copy.exists() and copy.read_bytes() != self.source:
+            copy.rename(next(old for n in itertools.count(1) if not (old := Path(f"{copy}.{n}")).exists()))
+        record = {name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")}
+        text = json.dumps({"file": str(self.path), "directory": self.directory, **record}, indent=2) + "\n"
+        for path, content in (copy, self.source), (Path(run, RECORD), text.encode()):
+            with replacing(path) as partial:
+                partial.write_bytes(content)
+
+
+@contextlib.contextmanager
+def replacing(path: Path) -> Iterator[Path]:
+    """Yields a temporary path, which becomes `path` only if the block succeeds."""
+    partial = Path(f"{path}.partial-{os.getpid()}")
+    try:
+        yield partial
+        partial.replace(path)
+    finally:
+        shutil.rmtree(partial) if partial.is_dir() else partial.unlink(missing_ok=True)

@@ -1,0 +1,27 @@
+"""The parts of the config that affect a PyTorch model, as trainer/external/torch_model.cpp sends them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True)
+class Settings:
+    hdf5: dict[str, Any] | None  # the shapes and classes of the HDF5 loader's samples
+    loss: dict[str, Any]
+    training: bool
+    plan_only: bool
+    weights: str  # trained weights, for evaluation, prediction and export
+    init_weights: str
+    init_mismatch: str
+    init_prefix: str
+    compile: bool
+    recompute: bool
+    buffers: list[str]
+    reproducible: bool
+    overlap: bool
+    compressed: bool
+    rule: str  # sync.name
+    local_steps: bool  # replicas differ between synchronisations
+    delayed: bool

@@ -1,0 +1,35 @@
+"""Fixtures for the tests of PyTorch models. LOCKSTEP_PROGRAM names the executable, LOCKSTEP_DEVICE cpu or cuda."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+PROGRAM = Path(os.environ.get("LOCKSTEP_PROGRAM", ROOT / "build/release/lockstep")).absolute()
+DEVICE = os.environ.get("LOCKSTEP_DEVICE", "cpu")
+
+
+def launch(command, cwd, ranks=1, status=0, env=None, timeout=600):
+    """Returns stdout and stderr together. Python scripts can import lockstep."""
+    launcher = ["mpirun", "--oversubscribe", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
+    path = os.pathsep.join(filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.environ.get("PYTHONPATH")]))
+    done = subprocess.run(
+        [*launcher, *map(str, command)],
+        cwd=cwd,
+        env={**os.environ, "PYTHONPATH": path, "OMP_NUM_THREADS": "1", **(env or {})},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=timeout,
+    )
+    assert done.returncode == status, done.stdout
+    return done.stdout
+
+
+@pytest.fixture
+def lockstep(tmp_path):
+    """Runs the command in the test's directory: lockstep("train", "net.py", ranks=2)."""
+    return lambda *arguments, **options: launch([PROGRAM, *arguments], tmp_path, **options)
