@@ -1,6 +1,10 @@
 #include "cli/config_source.h"
 
+#include <sys/mman.h>
+#include <unistd.h>
+
 #include <algorithm>
+#include <filesystem>
 #include <utility>
 
 #include "core/config/config_text.h"
@@ -9,11 +13,30 @@
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::programs {
+namespace {
+
+/// A command may read its config twice, and again after it restarts under Python. If `file` is an inherited
+/// pipe, this replaces it with a file in memory.
+void keep_piped_text(const std::string& file, const std::string& text) {
+  std::error_code unknown;
+  const std::filesystem::path path = file == "/dev/stdin" ? "/dev/fd/0" : file;
+  if ((path.parent_path() != "/dev/fd" && path.parent_path() != "/proc/self/fd") ||
+      !std::filesystem::is_fifo(path, unknown))
+    return;
+  const int memory = ::memfd_create("config", 0);
+  if (memory < 0) return;
+  if (::write(memory, text.data(), text.size()) == std::ssize(text))
+    ::dup2(memory, std::stoi(path.filename()));
+  ::close(memory);
+}
+
+}  // namespace
 
 ConfigSource ConfigSource::recipe(const std::string& file) {
   ConfigSource source;
   source.file_ = file;
   source.text_ = read_config_text(file);
+  keep_piped_text(file, source.text_);
   if (file.ends_with(".py"))
     source.text_ = "model: {name: torch, torch: {file: " + to_text(YamlScalar{file, true}) +
                    "}}\noptimizer: adamw\nrate: {peak: 0.001}\nbatch: {per_rank: 32}\ntrain: {epochs: 10}\n";

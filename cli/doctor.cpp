@@ -160,9 +160,8 @@ double limit_of(const cxxopts::ParseResult& words) {
 }
 
 /// Collective.
-int examine(comm::World& world, const cxxopts::ParseResult& words, const Beginning& beginning, Report& report,
-            Watchdog& watchdog) {
-  const Config config = config_of(words);
+int examine(comm::World& world, const Config& config, const cxxopts::ParseResult& words,
+            const Beginning& beginning, Report& report, Watchdog& watchdog) {
   std::string_view at = "ranks";
   try {
     auto transport = world.transport(doctor::kPeers_s);
@@ -196,7 +195,6 @@ int run_doctor(Context& context) {
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);
   if (!words) return 0;
-  load_python_model(context, config_of(*words));
   Report report(launch, path_word(*words, "json"));
   // Where all ranks hang the first should speak before another ends the job.
   Watchdog watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),
@@ -204,11 +202,15 @@ int run_doctor(Context& context) {
                       report.add(check, finding);
                       end_job(report.finish());
                     });
+  watchdog.expect("config", "reading the config or importing its model did not finish",
+                  "check the file system, or raise --time-limit");
+  const Config config = config_of(*words);
+  load_python_model(context, config);
   watchdog.expect("ranks", "MPI initialisation did not complete",
                   doctor::interface_hint(doctor::own_interfaces(), doctor::own_choice()));
   int code = 0;
   try {
-    code = examine(context.world(), *words, beginning, report, watchdog);
+    code = examine(context.world(), config, *words, beginning, report, watchdog);
   } catch (const Error& error) {
     if (context.started() != nullptr) throw;
     report.add("ranks", {.state = State::bad, .value = error.what(), .cure = error.hint()});

@@ -246,7 +246,7 @@ void save_slots(StateWriter& writer, const SlotLayout& layout, FlatSpan array) {
     check_array(slot, array);
     const bool as_it_lies = slot.storage == nullptr && array.dtype == Dtype::f32 && array.device == Device{};
     if (as_it_lies) {  // copied but once, for steps wait for this
-      writer.floats(slot.name, slot.shape, place_of(slot, array).as<float>());
+      writer.lasting_floats(slot.name, slot.shape, place_of(slot, array).as<float>());
     } else {
       writer.floats(slot.name, slot.shape, read_slot(slot, array));
     }

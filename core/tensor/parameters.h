@@ -149,6 +149,7 @@ class ParameterStore {
 void write_slot(const Slot& slot, FlatSpan array, std::span<const float> canonical);
 
 /// Saves and loads a whole flat array (a momentum, a residual) slot by slot in canonical form under `scope`.
+/// The array must not be a temporary (StateMap::borrows).
 void save_slots(StateWriter& writer, const SlotLayout& layout, FlatSpan array);
 void load_slots(const StateReader& reader, const SlotLayout& layout, FlatSpan array);
 /// As load_slots(), but slots that were not saved keep their elements.

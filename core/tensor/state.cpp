@@ -65,6 +65,12 @@ void StateWriter::floats(std::string_view key, const Shape& shape, std::span<con
   put(key, Dtype::f32, shape, std::as_bytes(values));
 }
 
+void StateWriter::lasting_floats(std::string_view key, const Shape& shape, std::span<const float> values) {
+  if (!map_->borrows) return floats(key, shape, values);
+  put(key, Dtype::f32, {0}, {});
+  map_->entries[join(prefix_, key)] = {Dtype::f32, shape, {}, std::as_bytes(values)};
+}
+
 void StateWriter::integers(std::string_view key, std::span<const std::int64_t> values) {
   put(key, Dtype::i64, {static_cast<std::int64_t>(values.size())}, std::as_bytes(values));
 }

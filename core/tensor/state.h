@@ -22,6 +22,7 @@ struct StateEntry {
   Dtype dtype = Dtype::u8;
   Shape shape;
   std::vector<std::byte> bytes;
+  std::span<const std::byte> borrowed = {};  ///< replaces `bytes`; see StateMap::borrows
 };
 
 /// A flat map from "scope/scope/key" to tensors; scalars are tensors of shape [], text is u8. Keys keep their
@@ -33,6 +34,8 @@ class StateMap {
   /// What an earlier state leaves to this one: entries of the same keys are written into its memory. To fill
   /// new pages takes ten times as long.
   Entries spare;
+  /// For a map that is only written to a file, before the next step: large arrays need not be copied.
+  bool borrows = false;
 };
 
 /// Writes below a prefix of a StateMap.
@@ -41,6 +44,8 @@ class StateWriter {
   explicit StateWriter(StateMap& map, std::string prefix = {}) : map_(&map), prefix_(std::move(prefix)) {}
   [[nodiscard]] StateWriter scope(std::string_view name) const;
   void floats(std::string_view key, const Shape& shape, std::span<const float> values);
+  /// The same for values that stay in place until the next step.
+  void lasting_floats(std::string_view key, const Shape& shape, std::span<const float> values);
   void integers(std::string_view key, std::span<const std::int64_t> values);
   void integer(std::string_view key, std::int64_t value);
   void real(std::string_view key, double value);

@@ -85,10 +85,10 @@ void write_state_file(const std::string& path, const StateMap& state) {
     for (const auto& [key, entry] : state.entries) {
       make_groups(file, key);
       data::Hdf5Array array = file.make_dataset("/" + key, entry.dtype, entry.shape);
-      if (entry.bytes.empty()) continue;
-      std::vector<std::byte>& bytes =
-          const_cast<std::vector<std::byte>&>(entry.bytes);  // read only: FlatSpan has no const form
-      write_in_blocks(array, elements(bytes, entry.dtype, entry.shape), entry.shape);
+      const std::span<const std::byte> bytes = entry.borrowed.empty() ? entry.bytes : entry.borrowed;
+      if (bytes.empty()) continue;
+      auto* data = const_cast<std::byte*>(bytes.data());  // read only: FlatSpan has no const form
+      write_in_blocks(array, {data, entry.shape.count(), entry.dtype}, entry.shape);
     }
     file.close();
   });

@@ -64,9 +64,9 @@ KeepRule Checkpointer::rule(const Progress& at) const {
   return keep;
 }
 
-Checkpoint Checkpointer::gather(const Progress& at, bool guard, bool alone, StateMap::Entries spare) const {
+Checkpoint Checkpointer::gather(const Progress& at, bool guard, bool alone, StateMap shared_map) const {
   Checkpoint checkpoint;
-  checkpoint.shared.spare = std::move(spare);
+  checkpoint.shared = std::move(shared_map);
   checkpoint.step = at.done;
   checkpoint.fingerprint = hash_text(run_.config.fingerprint());
   checkpoint.guard = guard;
@@ -88,18 +88,20 @@ double Checkpointer::write(const Progress& at, const Checkpoint& checkpoint) con
 }
 
 /// Where all that differs per rank is what updates change, the copy can be made while the next step runs.
-void Checkpointer::begin(bool guard) {
-  const bool held = run_.control.rank() == 0 && run_.engine.saves_alone() && run_.engine.hold_updates();
+void Checkpointer::begin(bool guard, bool waits) {
+  const bool held =
+      !waits && run_.control.rank() == 0 && run_.engine.saves_alone() && run_.engine.hold_updates();
   Checkpoint checkpoint;
-  if (!held) checkpoint = gather(run_.at, guard, false, std::move(spare_));
+  if (!held) checkpoint = gather(run_.at, guard, false, {.spare = std::move(spare_), .borrows = waits});
   auto work = [this, at = run_.at, guard, held, checkpoint = std::move(checkpoint)]() mutable {
     if (held) {
       const Held until_copied(run_.engine);
-      checkpoint = gather(at, guard, false, std::move(spare_));
+      checkpoint = gather(at, guard, false, {.spare = std::move(spare_)});
     }
     ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kPoliteness);  // of this thread alone
     const double seconds = write(at, checkpoint);
     spare_ = std::move(checkpoint.shared.entries);
+    std::erase_if(spare_, [](const auto& entry) { return !entry.second.borrowed.empty(); });
     return seconds;
   };
   const std::lock_guard guard_writing(lock_);
@@ -142,11 +144,17 @@ void Checkpointer::look() {
 
 void Checkpointer::save(SaveReason occasion) {
   const auto start = Clock::now();
-  save_now(occasion);
+  save_now(occasion, !background_);
   blocked_s_ += seconds_since(start);
 }
 
-void Checkpointer::save_now(SaveReason occasion) {
+void Checkpointer::save_and_wait(SaveReason occasion) {
+  const auto start = Clock::now();
+  save_now(occasion, true);
+  blocked_s_ += seconds_since(start);
+}
+
+void Checkpointer::save_now(SaveReason occasion, bool waits) {
   await_writing();
   if (run_.at.done == 0) return;  // what a new run begins with
   if (run_.at.saved == run_.at.done) {
@@ -155,9 +163,10 @@ void Checkpointer::save_now(SaveReason occasion) {
     return;
   }
   run_.compute.synchronize();
-  if (occasion == SaveReason::last) return close(run_.at.done, write(run_.at, gather(run_.at, false, false)));
-  begin(occasion == SaveReason::guard);
-  if (!background_) await_writing();
+  if (occasion == SaveReason::last)
+    return close(run_.at.done, write(run_.at, gather(run_.at, false, false, {.borrows = true})));
+  begin(occasion == SaveReason::guard, waits);
+  if (waits) await_writing();
 }
 
 void Checkpointer::add_evaluation() {

@@ -49,6 +49,8 @@ class Checkpointer {
   /// completed step unless it is already saved. The final save blocks and throws on failure; other failures
   /// are logged by finish_writing(), and training continues.
   void save(SaveReason occasion);
+  /// save() and finish_writing(), which together need no copy of the model.
+  void save_and_wait(SaveReason occasion);
   /// Blocks until the write started by save() has completed or failed.
   void finish_writing();
   /// Non-blocking finish_writing(): does nothing while the write is in progress.
@@ -77,13 +79,12 @@ class Checkpointer {
     std::shared_future<double> seconds;
   };
   /// Gathers the complete checkpoint if `alone`, otherwise this rank's shard. `spare`: see StateMap.
-  [[nodiscard]] Checkpoint gather(const Progress& at, bool guard, bool alone,
-                                  StateMap::Entries spare = {}) const;
+  [[nodiscard]] Checkpoint gather(const Progress& at, bool guard, bool alone, StateMap shared_map = {}) const;
   [[nodiscard]] KeepRule rule(const Progress& at) const;
   void write_alone(const Progress& at, const Checkpoint& checkpoint) const;
   [[nodiscard]] std::int64_t newest() const;
-  void begin(bool guard);
-  void save_now(SaveReason occasion);
+  void begin(bool guard, bool waits);
+  void save_now(SaveReason occasion, bool waits);
   void await_writing();
   void close(std::int64_t step, double seconds);
   [[nodiscard]] double write(const Progress& at, const Checkpoint& checkpoint) const;
