@@ -6,6 +6,7 @@ lockstep_sources(
   SOURCES command.cpp
           context.cpp
           status.cpp
+          train.cpp
           weights.cpp
   LINKS MPI::MPI_CXX)
 add_subdirectory(collectives)

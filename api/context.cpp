@@ -62,8 +62,9 @@ int lockstep_init_fortran(int comm, lockstep_context** context) {
 int lockstep_init_world(lockstep_context** context) {
   using namespace lockstep;
   return api::create_context(context, [] {
-    return api::mpi_is_running() ? api::world_of(MPI_COMM_WORLD)
-                                 : comm::make_mpi_world(nullptr, nullptr, {.start_s = 0});
+    return api::mpi_is_running()
+               ? api::world_of(MPI_COMM_WORLD)
+               : comm::make_mpi_world(nullptr, nullptr, {.start_s = 0, .stack_traces = false});
   });
 }
 

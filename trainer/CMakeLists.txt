@@ -84,6 +84,7 @@ lockstep_library(
           run/time_limit.cpp
           run/trace_window.cpp
           run/training.cpp
+          run/training_job.cpp
           run/training_loop.cpp
           run/workload.cpp
           setup/batch_plan.cpp

@@ -126,7 +126,7 @@ std::string record_text(int rank, const std::vector<Call>& calls, const std::vec
 
 void enable_flight_records(const std::string& folder) {
   const std::lock_guard lock(directory_mutex);
-  record_directory = folder + "/flight-records";
+  record_directory = folder.empty() ? "" : folder + "/flight-records";
 }
 
 std::string flight_records_directory() {

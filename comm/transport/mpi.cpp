@@ -27,7 +27,12 @@ class MpiTransport final : public HostTransport {
         id_(id),
         piece_bytes_(piece_bytes) {}
   ~MpiTransport() override {
-    if (!job_->failed) MPI_Comm_free(&comm_);
+    if (job_->isolated) {  // after an error of this rank, peers may still send to it
+      const std::lock_guard lock(job_->windows_mutex);
+      job_->retired.push_back(comm_);
+    } else if (!job_->failed) {
+      MPI_Comm_free(&comm_);
+    }
   }
 
   [[nodiscard]] std::unique_ptr<Transport> duplicate() override {
@@ -154,6 +159,10 @@ std::unique_ptr<Transport> make_mpi_transport(std::shared_ptr<MpiJob> job, MPI_C
   };
   MPI_Comm own = MPI_COMM_NULL;
   MPI_Request request = MPI_REQUEST_NULL;
+  if (job->isolated) {  // in Open MPI, an abandoned MPI_Comm_idup blocks the creation of other communicators
+    check_mpi(MPI_Ibarrier(comm, &request), "MPI_Ibarrier");
+    require(request);
+  }
   check_mpi(MPI_Comm_idup(comm, &own, &request), "MPI_Comm_idup");
   require(request);
   MPI_Comm_set_errhandler(own, MPI_ERRORS_RETURN);

@@ -30,7 +30,8 @@ std::string contact_text(const Contact& contact) {
 
 }  // namespace
 
-void MpiWatch::guard(const Topology& topology) {
+void MpiWatch::guard(const Topology& topology, bool stack_traces) {
+  stack_traces_ = stack_traces;
   if (size_ == 1) return;
   lifeline_.emplace(topology.nodes() == 1);
   Contact own = lifeline_->contact();
@@ -125,7 +126,7 @@ void MpiWatch::answer_curious() {
 const std::string& MpiWatch::record() {
   const std::lock_guard recording(recording_);
   if (doing_) return *doing_;
-  const std::vector<ThreadStack> stacks = stacks_of_threads();
+  const std::vector<ThreadStack> stacks = stack_traces_ ? stacks_of_threads() : std::vector<ThreadStack>();
   doing_ = busy_text(stacks);
   std::vector<Call> calls;
   {

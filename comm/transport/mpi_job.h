@@ -46,7 +46,7 @@ class MpiWatch {
   ~MpiWatch();
 
   /// Collective, once. From now on the loss of a rank is noticed.
-  void guard(const Topology& topology);
+  void guard(const Topology& topology, bool stack_traces);
 
   /// Where this rank is on a transport. Any thread.
   void publish(int transport, const Position& position);
@@ -110,6 +110,7 @@ class MpiWatch {
   MPI_Comm comm_ = MPI_COMM_NULL;
   int rank_ = 0;
   int size_ = 1;
+  bool stack_traces_ = true;
   std::vector<Contact> contacts_;
   std::atomic<bool> lost_{false};
   std::atomic<int> differing_{-1};  ///< a transport on which ranks call different things; -1: none
@@ -137,10 +138,12 @@ struct MpiJob {
   Topology topology = 1;    ///< of `world`, which all transports span
   bool crowded = false;     ///< this node has more ranks than processors that they may run on
   bool cuda_aware = false;  ///< MPI moves GPU memory
+  bool isolated = false;    ///< of run_isolated(): an error does not end the job
   MpiWatch watch;
-  std::atomic<int> transports{0};  ///< rank 0's count names them
-  std::vector<MPI_Win> windows;    ///< shared memory: lives until the end of the job
-  std::mutex windows_mutex;
+  std::atomic<int> transports{0};   ///< rank 0's count names them
+  std::vector<MPI_Win> windows;     ///< shared memory: lives until the end of the job
+  std::vector<MPI_Comm> retired;    ///< of destroyed transports, if `isolated`
+  std::mutex windows_mutex;         ///< guards both
   std::vector<MPI_Comm> measured;   ///< communicators of mpi_baselines()
   std::atomic<bool> failed{false};  ///< a transport gave up: MPI cannot be finalised any more
   std::atomic<bool> speaks{false};  ///< the others leave it to this rank to tell why
@@ -165,6 +168,11 @@ struct MpiJob {
 /// makes the report. Blocks for some seconds, longer where another rank reports first. MPI cannot be
 /// finalised afterwards.
 [[nodiscard]] Error report_expired(MpiJob& job, int transport, Expired expired);
+
+/// Collective over `comm`, at the end of an isolated job. Returns the error that caused those of the other
+/// ranks, stops the watch, and makes `job.failed` equal on all ranks. Throws if a rank does not arrive.
+[[nodiscard]] std::optional<Error> agree_on_error(MpiJob& job, MpiJob& parent, MPI_Comm comm,
+                                                  const std::optional<Error>& own, double deadline_s);
 
 /// Why a transport could not be made: not all ranks came, or one is lost.
 [[nodiscard]] Error not_all_came(MpiJob& job, const Deadline& deadline);

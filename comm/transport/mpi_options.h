@@ -15,6 +15,8 @@ struct MpiOptions {
   double farewell_s = 60;
   /// How long the ranks may take to connect before the process exits; 0: no limit.
   double start_s = 300;
+  /// Whether the report of a timeout has stack traces. Taking them installs a signal handler.
+  bool stack_traces = true;
 };
 /// make_mpi_world() of worlds.h with these details.
 [[nodiscard]] std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions& options);

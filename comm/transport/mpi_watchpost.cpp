@@ -27,7 +27,7 @@ Error with_records(const Error& error) {
 
 /// Returns `error`, late when another rank is to tell it.
 Error leave_or_tell(MpiJob& job, bool told_elsewhere, Error error) {
-  if (told_elsewhere) std::this_thread::sleep_for(kLeaveReport);
+  if (told_elsewhere && !job.isolated) std::this_thread::sleep_for(kLeaveReport);
   job.speaks = true;
   return error;
 }

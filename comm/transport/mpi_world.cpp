@@ -13,6 +13,7 @@
 #include <utility>
 #include <vector>
 
+#include "comm/transport/isolated_world.h"
 #include "comm/transport/mpi_job.h"
 #include "comm/transport/mpi_options.h"
 #include "comm/transport/processors.h"
@@ -35,8 +36,15 @@ bool cuda_aware() {
 /// So long a rank that failed takes to end the job, at most.
 constexpr std::chrono::seconds kAbortedWithin{2};
 
-/// That of the one world, for abort_job(); null: there is none.
+/// That of MPI_COMM_WORLD, for abort_job(); null: there is none.
 std::atomic<MpiWatch*> watch_of_process{nullptr};
+
+MPI_Comm duplicate_communicator(MPI_Comm ranks) {
+  MPI_Comm copy = MPI_COMM_NULL;
+  check_mpi(MPI_Comm_dup(ranks, &copy), "MPI_Comm_dup");
+  MPI_Comm_set_errhandler(copy, MPI_ERRORS_RETURN);
+  return copy;
+}
 
 class MpiWorld final : public World {
  public:
@@ -62,15 +70,16 @@ class MpiWorld final : public World {
     check_mpi(MPI_Allgather(&leader, 1, MPI_INT, leaders.data(), 1, MPI_INT, job_->world), "MPI_Allgather");
     job_->topology = Topology(leaders);
     job_->cuda_aware = cuda_aware();
-    job_->watch.guard(job_->topology);
-    watch_of_process = &job_->watch;
+    job_->watch.guard(job_->topology, options_.stack_traces);
+    if (ranks == MPI_COMM_WORLD) watch_of_process = &job_->watch;
   }
   MpiWorld(const MpiWorld&) = delete;
   MpiWorld& operator=(const MpiWorld&) = delete;
   // Without MPI there is no way to go on: what fails here ends the process.
   // NOLINTNEXTLINE(bugprone-exception-escape)
   ~MpiWorld() override {
-    watch_of_process = nullptr;
+    if (!job_) return;
+    if (job_->world == MPI_COMM_WORLD) watch_of_process = nullptr;
     if (job_->failed || std::uncaught_exceptions() > exceptions_) {
       job_->watch.stop(true);
       return;
@@ -79,12 +88,20 @@ class MpiWorld final : public World {
       tell_of_missing();
       return;
     }
-    job_->watch.release();
-    for (MPI_Win& window : job_->windows) MPI_Win_free(&window);
-    for (MPI_Comm& comm : job_->measured) MPI_Comm_free(&comm);
-    MPI_Comm ranks = job_->world;
-    job_.reset();
-    ranks == MPI_COMM_WORLD ? MPI_Finalize() : MPI_Comm_free(&ranks);
+    release();
+  }
+
+  void run_isolated(const IsolatedWork& work) {
+    if (job_->failed || job_->watch.loss())
+      throw Error(Fault::communication, "these ranks can no longer communicate", "see the earlier error");
+    MPI_Comm results = duplicate_communicator(job_->world);
+    MpiWorld world(options_, duplicate_communicator(job_->world));
+    world.job_->isolated = true;
+    const std::optional<Error> own = work(world);
+    const std::optional<Error> error = agree_on_error(*world.job_, *job_, results, own, world.deadline_s_);
+    MPI_Comm_free(&results);
+    world.release();
+    if (error) throw Error(*error);
   }
 
   [[nodiscard]] int rank() const noexcept override { return rank_; }
@@ -94,6 +111,7 @@ class MpiWorld final : public World {
   [[nodiscard]] int processors() const noexcept override { return processors_; }
   [[nodiscard]] std::string host() const override { return this_host(); }
   [[nodiscard]] std::unique_ptr<Transport> transport(double deadline_s) override {
+    if (job_->isolated) deadline_s_ = deadline_s;
     return make_mpi_transport(job_, job_->world, deadline_s, options_.piece_bytes);
   }
   [[nodiscard]] bool takes_gpu_memory() const override { return job_->cuda_aware; }
@@ -107,6 +125,17 @@ class MpiWorld final : public World {
   }
 
  private:
+  /// Collective, once all ranks are known to be done.
+  void release() {
+    const std::shared_ptr<MpiJob> job = std::exchange(job_, nullptr);
+    if (!job->failed) job->watch.release();
+    for (MPI_Win& window : job->windows) MPI_Win_free(&window);
+    if (job->failed) return;  // unmatched messages could reach a new communicator that reuses an id
+    for (MPI_Comm& comm : job->measured) MPI_Comm_free(&comm);
+    for (MPI_Comm& comm : job->retired) MPI_Comm_free(&comm);
+    job->world == MPI_COMM_WORLD ? MPI_Finalize() : MPI_Comm_free(&job->world);
+  }
+
   /// Of the ranks that did not come to the end.
   void tell_of_missing() {
     const auto loss = job_->watch.loss();
@@ -120,6 +149,7 @@ class MpiWorld final : public World {
   }
 
   MpiOptions options_;
+  double deadline_s_ = options_.farewell_s;  ///< in an isolated world, that of its transports
   int exceptions_ = std::uncaught_exceptions();
   int rank_ = 0;
   int size_ = 1;
@@ -158,10 +188,12 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
 }
 
 std::unique_ptr<World> make_mpi_world(int communicator) {
-  MPI_Comm ranks = MPI_COMM_NULL;
-  check_mpi(MPI_Comm_dup(MPI_Comm_f2c(communicator), &ranks), "MPI_Comm_dup");
-  MPI_Comm_set_errhandler(ranks, MPI_ERRORS_RETURN);
-  return std::make_unique<MpiWorld>(MpiOptions{}, ranks);
+  return std::make_unique<MpiWorld>(MpiOptions{.stack_traces = false},
+                                    duplicate_communicator(MPI_Comm_f2c(communicator)));
+}
+
+void run_isolated(World& parent, const IsolatedWork& work) {
+  dynamic_cast<MpiWorld&>(parent).run_isolated(work);
 }
 
 std::string mpi_library() {

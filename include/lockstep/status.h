@@ -1,7 +1,8 @@
 // Versions and errors of the Lockstep C API.
 //
 // Within one ABI version, functions keep their signatures and structs only gain fields at the end.
-// Zero-initialise the structs that you fill in, and set `struct_size` where there is one.
+// Zero-initialise the structs that you fill in, and set `struct_size` where there is one. The library must be
+// at least as new as the headers that a program was compiled with.
 #pragma once
 
 #define LOCKSTEP_ABI_VERSION 1

@@ -1,1 +1,20 @@
+# liblockstep as its users see it: these tests link only the shared library.
+add_executable(test_api main.cpp errors_test.cpp training_test.cpp)
+lockstep_use_profile(test_api test ${LOCKSTEP_JOIN_TESTS})
+target_link_libraries(test_api PRIVATE lockstep_shared MPI::MPI_CXX lockstep_sanitizer_defaults)
 
+function(lockstep_api_test ranks filter)
+  add_test(NAME mpi.api.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --oversubscribe --bind-to none -n ${ranks} $<TARGET_FILE:test_api>
+                                         --gtest_filter=${filter})
+  lockstep_mpi_properties(mpi.api.${ranks} ${ranks})
+endfunction()
+lockstep_api_test(1 -*.split_*:*.lost_lock_*:*.hdf5_*)
+lockstep_api_test(3 -*.split_*)
+lockstep_api_test(4 *.split_*)
+
+add_test(NAME api.headers_and_symbols COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/headers_and_symbols.sh $<TARGET_FILE:lockstep_shared>
+                                              ${CMAKE_C_COMPILER} ${CMAKE_CXX_COMPILER} ${MPI_C_INCLUDE_DIRS})
+find_package(Python3 3.9 QUIET COMPONENTS Interpreter)
+if(Python3_FOUND)
+  add_test(NAME api.ctypes_layout COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/ctypes_layout.py ${CMAKE_C_COMPILER})
+endif()

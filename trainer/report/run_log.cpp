@@ -17,6 +17,7 @@
 #include "trainer/report/log_lines.h"
 #include "trainer/report/progress.h"
 #include "trainer/report/progress_line.h"
+#include "trainer/report/sinks.h"
 #include "trainer/report/step_statistics.h"
 
 namespace lockstep::trainer {
@@ -36,10 +37,11 @@ Json latecomers_json(const StragglerStatistics& late) {
 
 class TerminalLog final : public RunLog {
  public:
-  TerminalLog(const std::string& directory, std::int64_t log_every)
+  TerminalLog(const std::string& directory, std::int64_t log_every, bool quiet)
       : directory_(directory),
         log_every_(log_every),
-        live_(isatty(STDOUT_FILENO) != 0 && isatty(STDERR_FILENO) != 0) {}
+        quiet_(quiet),
+        live_(!quiet && isatty(STDOUT_FILENO) != 0 && isatty(STDERR_FILENO) != 0) {}
 
   void start(const RunFacts& facts) override {
     facts_ = facts;
@@ -182,6 +184,7 @@ class TerminalLog final : public RunLog {
     return unknown ? Json() : Json(bytes);
   }
   void print(const std::string& line) {
+    if (quiet_) return;
     std::printf("%s%s\n", live_line_ ? "\r\033[K" : "", line.c_str());
     std::fflush(stdout);
     live_line_ = false;
@@ -249,6 +252,7 @@ class TerminalLog final : public RunLog {
 
   std::string directory_;
   std::int64_t log_every_;
+  bool quiet_;
   bool live_;  ///< a terminal; mpirun gives ranks a pseudo-terminal for stdout alone
   bool blocks_ = terminal_knows_blocks();
   bool live_line_ = false;
@@ -279,7 +283,11 @@ class SilentLog final : public RunLog {
 }  // namespace
 
 std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every) {
-  return std::make_unique<TerminalLog>(directory, log_every);
+  return std::make_unique<TerminalLog>(directory, log_every, /*quiet=*/false);
+}
+
+std::unique_ptr<RunLog> make_file_log(const std::string& directory, std::int64_t log_every) {
+  return std::make_unique<TerminalLog>(directory, log_every, /*quiet=*/true);
 }
 
 std::unique_ptr<RunLog> make_silent_log() { return std::make_unique<SilentLog>(); }

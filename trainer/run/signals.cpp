@@ -24,6 +24,7 @@ constexpr std::int64_t kOnePress = 1'000'000'000;
 std::atomic<int> received_signal{0};
 std::atomic<std::int64_t> interrupted_ns{0};  ///< when SIGINT came first
 struct sigaction previous[std::size(kSignals)];
+sigset_t previous_mask;
 
 extern "C" void on_signal(int number) {
   int none = 0;
@@ -39,11 +40,11 @@ extern "C" void on_signal(int number) {
   std::raise(number);
 }
 
-void mask_stop_signals(int how) {
+void mask_stop_signals(int how, sigset_t* before = nullptr) {
   sigset_t set;
   sigemptyset(&set);
   for (const Handled& each : kSignals) sigaddset(&set, each.number);
-  pthread_sigmask(how, &set, nullptr);
+  pthread_sigmask(how, &set, before);
 }
 
 void install(bool first) {
@@ -65,10 +66,11 @@ SignalWatch::SignalWatch() {
   received_signal = 0;
   interrupted_ns = 0;
   install(true);
-  mask_stop_signals(SIG_UNBLOCK);
+  mask_stop_signals(SIG_UNBLOCK, &previous_mask);
 }
 
 SignalWatch::~SignalWatch() {
+  pthread_sigmask(SIG_SETMASK, &previous_mask, nullptr);
   for (std::size_t i = 0; i < std::size(kSignals); ++i) sigaction(kSignals[i].number, &previous[i], nullptr);
 }
 

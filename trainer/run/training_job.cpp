@@ -1,0 +1,144 @@
+#include "trainer/run/training_job.h"
+
+#include <cstdio>
+#include <filesystem>
+#include <utility>
+
+#include "comm/flight_records.h"
+#include "core/system/log.h"
+#include "trainer/metric/target.h"
+#include "trainer/report/sinks.h"
+#include "trainer/run/diagnose.h"
+#include "trainer/run/outcome_file.h"
+#include "trainer/run/resume.h"
+#include "trainer/setup/input_paths.h"
+#include "trainer/setup/parts.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// The loop logs each step and evaluation before it saves them, so this is where a lost lock ends the run.
+class JobLog final : public RunLog {
+ public:
+  JobLog(std::unique_ptr<RunLog> log, const JobOptions& options, const std::atomic<bool>& lock_lost)
+      : log_(std::move(log)), options_(options), lock_lost_(lock_lost) {}
+
+  void start(const RunFacts& facts) override { locked().start(facts); }
+  void step(const StepRecord& record) override {
+    options_.after_step(record.result.step + 1);
+    locked().step(record);
+  }
+  void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
+    locked().evaluation(step, evaluation, best);
+  }
+  void noise(std::int64_t step, const NoiseScale& scale) override { locked().noise(step, scale); }
+  void checkpoint(std::int64_t step, const std::string& path, double seconds) override {
+    locked().checkpoint(step, path, seconds);
+  }
+  void note(std::string_view sentence) override { locked().note(sentence); }
+  void finish(const RunEnd& end) override { locked().finish(end); }
+
+ private:
+  RunLog& locked() {
+    if (lock_lost_) throw Error(Fault::busy, "another job has taken over the run directory");
+    return *log_;
+  }
+
+  std::unique_ptr<RunLog> log_;
+  const JobOptions& options_;
+  const std::atomic<bool>& lock_lost_;
+};
+
+}  // namespace
+
+TrainingJob::TrainingJob(JobOptions options)
+    : options_(std::move(options)), lock_({.on_loss = [this] {
+        lock_lost_ = true;
+        options_.on_lock_loss();
+      }}) {
+  TrainingOptions& training = options_.training;
+  training.standing = &standing_;
+  // A stop request would write a checkpoint.
+  training.asked_to_stop = [this, asked = training.asked_to_stop] {
+    return asked && !lock_lost_ ? asked() : std::string();
+  };
+}
+
+/// A resumed run locks its directory before setup, which can take minutes. Empty if it does not exist yet.
+std::string TrainingJob::lock_existing(comm::Control& control) {
+  std::error_code unknown;
+  const bool found = control.rank() == 0 && std::filesystem::is_directory(options_.directory, unknown);
+  if (found) {
+    lock_.take(options_.directory);
+    open_outcome(options_.directory);
+  }
+  return control.broadcast(found ? options_.directory : "");
+}
+
+std::string TrainingJob::create_directory(const Config& config, comm::Control& control) {
+  std::string created;
+  if (control.rank() == 0) {
+    created = make_run_directory(options_.directory, options_.name, options_.training.resume,
+                                 stored_config_text(config), &lock_);
+    open_outcome(created);
+  }
+  return control.broadcast(created);
+}
+
+/// For rank 0: the steps of a run that is complete or has reached its target, or else -1. Such a run keeps
+/// its summary, so a chain of jobs can resume it any number of times.
+std::int64_t TrainingJob::finished_after(const Config& config, const BatchPlan& plan) const {
+  const std::string target = Target(config.section("train.until")).text();
+  const std::int64_t done = done_after(directory());
+  const bool reached = !target.empty() && reached_by(directory()) == target;
+  if (done < 0 || (done < plan.steps && !reached)) return -1;
+  write_outcome(directory(), {.end = {.status = "done"}}, {});
+  if (options_.quiet) return done;
+  if (const std::string unseen = unseen_text(config, directory(), plan); !reached && !unseen.empty())
+    std::printf("note     %s\n", unseen.c_str());
+  std::printf("the run in %s is already done after %lld steps%s: nothing to do\n", directory().c_str(),
+              static_cast<long long>(done), reached ? (" and reached " + target).c_str() : "");
+  return done;
+}
+
+std::unique_ptr<RunLog> TrainingJob::open_log(const Config& config, int rank,
+                                              std::chrono::system_clock::time_point data_opened) const {
+  log::configure({.rank = rank,
+                  .file = directory() + "/rank-" + std::to_string(rank) + ".log",
+                  .terminal = !options_.quiet});
+  comm::enable_flight_records(directory());
+  if (rank != 0) return make_silent_log();
+  const Options settings = config.section("run");
+  const std::int64_t every = settings.integer("log_every");
+  return with_sinks(options_.quiet ? make_file_log(directory(), every) : make_run_log(directory(), every),
+                    settings.texts("sinks"),
+                    {.directory = directory(), .log_every = every, .data_opened = data_opened});
+}
+
+Outcome TrainingJob::run(const Config& config, comm::World& world, std::unique_ptr<Workload> workload) {
+  comm::Control control(host_collectives(config, world));
+  require_same_settings(config, control);
+  if (options_.training.resume) options_.training.run_directory = lock_existing(control);
+  const auto data_opened = std::chrono::system_clock::now();
+  const auto prepared = prepare_run(config, world, std::move(workload), directory());
+  options_.after_setup();
+  if (lock_lost_) throw Error(Fault::busy, "another job has taken over the run directory");
+  if (!directory().empty()) {
+    const std::int64_t own = world.rank() == 0 ? finished_after(config, prepared->plan()) : -1;
+    const auto steps = static_cast<std::int64_t>(control.maximum(static_cast<double>(own)));
+    if (steps >= 0) return {.end = {.status = "done", .steps = steps}};
+  }
+  options_.training.run_directory = create_directory(config, control);
+  JobLog log(open_log(config, world.rank(), data_opened), options_, lock_lost_);
+  for (const std::string& note : config.notes()) log.note(note);
+  const Outcome outcome = prepared->run(log, options_.training);
+  if (world.rank() == 0) write_outcome(directory(), outcome, standing_);
+  return outcome;
+}
+
+void TrainingJob::record_failure() const noexcept {
+  if (!lock_lost_) write_failure(directory(), standing_);
+}
+
+}  // namespace lockstep::trainer

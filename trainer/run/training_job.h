@@ -1,0 +1,55 @@
+// A training run together with its run directory: the lock, the logs and outcome.json. `lockstep train` and
+// lockstep_train() differ only in how they get the config and report errors.
+#pragma once
+
+#include <atomic>
+#include <chrono>
+#include <functional>
+#include <memory>
+#include <string>
+
+#include "comm/collectives.h"
+#include "trainer/files/run_lock.h"
+#include "trainer/run/training.h"
+
+namespace lockstep::trainer {
+
+struct JobOptions {
+  std::string directory;  ///< empty: runs/<name>-<number>
+  std::string name;
+  TrainingOptions training;  ///< the job sets `run_directory` and `standing`
+  bool quiet = false;        ///< nothing is printed
+  std::function<void()> after_setup = [] {};
+  /// Called on every rank with the number of finished steps.
+  std::function<void(std::int64_t)> after_step = [](std::int64_t) {};
+  /// Called from another thread of rank 0 when another job takes over the directory. If it returns, run()
+  /// throws Fault::busy there after the current step, without saving.
+  std::function<void()> on_lock_loss = [] {};
+};
+
+/// Holds the lock on the run directory until it is destroyed.
+class TrainingJob {
+ public:
+  explicit TrainingJob(JobOptions options);
+
+  /// Collective; call once. A run that is rejected leaves no directory, and a finished one is not changed.
+  [[nodiscard]] Outcome run(const Config& config, comm::World& world, std::unique_ptr<Workload> workload);
+  /// Call from a catch clause. Records the error in outcome.json, if the directory is this job's.
+  void record_failure() const noexcept;
+  /// Empty until the job has locked it.
+  [[nodiscard]] const std::string& directory() const noexcept { return options_.training.run_directory; }
+
+ private:
+  [[nodiscard]] std::string lock_existing(comm::Control& control);
+  [[nodiscard]] std::string create_directory(const Config& config, comm::Control& control);
+  [[nodiscard]] std::int64_t finished_after(const Config& config, const BatchPlan& plan) const;
+  [[nodiscard]] std::unique_ptr<RunLog> open_log(const Config& config, int rank,
+                                                 std::chrono::system_clock::time_point data_opened) const;
+
+  JobOptions options_;
+  Standing standing_;
+  std::atomic<bool> lock_lost_{false};
+  RunLock lock_;
+};
+
+}  // namespace lockstep::trainer
