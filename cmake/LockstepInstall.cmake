@@ -17,10 +17,29 @@ endforeach()
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS "${PROJECT_SOURCE_DIR}/configs" ${recipes})
 
 # Libraries outside of the system's folders, as modules of a cluster provide them, are found again.
-set_target_properties(lockstep PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
+set_target_properties(lockstep lockstep_shared PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
 install(TARGETS lockstep RUNTIME DESTINATION bin)
 install(DIRECTORY "${recipes_folder}" DESTINATION share/lockstep)
 install(FILES "${PROJECT_SOURCE_DIR}/LICENSE" DESTINATION share/doc/lockstep RENAME copyright)
+
+# The library is in lib/ on every system, because the Python package looks for it there (python/lockstep/_library.py).
+install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_SKIP)
+if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
+  install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_ONLY)
+endif()
+install(DIRECTORY "${PROJECT_SOURCE_DIR}/include/lockstep" DESTINATION include)
+
+include(CMakePackageConfigHelpers)
+set(package "${PROJECT_BINARY_DIR}/package/LockstepConfig")
+# The prefix /usr makes the file resolve the link from /lib to /usr/lib. It is relocatable all the same.
+configure_package_config_file("${PROJECT_SOURCE_DIR}/packaging/LockstepConfig.cmake.in" "${package}.cmake"
+                              INSTALL_DESTINATION lib/cmake/Lockstep INSTALL_PREFIX /usr)
+write_basic_package_version_file("${package}Version.cmake" COMPATIBILITY AnyNewerVersion)
+install(FILES "${package}.cmake" "${package}Version.cmake" DESTINATION lib/cmake/Lockstep)
+
+# Without the files that running them in the source tree creates.
+install(DIRECTORY "${PROJECT_SOURCE_DIR}/python" "${PROJECT_SOURCE_DIR}/examples" DESTINATION share/lockstep
+        FILES_MATCHING REGEX "[.](cpp|jsonl|md|py|txt|typed|yaml)$" REGEX "/(__pycache__|build|runs|[.][^/]*)$" EXCLUDE)
 
 # The manual page is made from what the program says of itself, so the program runs once more.
 set(manual "${PROJECT_BINARY_DIR}/lockstep.1")
@@ -58,4 +77,8 @@ set(CPACK_DEBIAN_PACKAGE_SECTION science)
 set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
 set(CPACK_DEBIAN_PACKAGE_DEPENDS openmpi-bin)
 set(CPACK_DEBIAN_PACKAGE_RECOMMENDS "hdf5-filter-plugin, hdf5-filter-plugin-blosc-serial")
+set(CPACK_DEBIAN_PACKAGE_SUGGESTS "python3, libopenmpi-dev")
+set(CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA "${PROJECT_SOURCE_DIR}/packaging/prerm")
+set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
+set(CPACK_PRE_BUILD_SCRIPTS "${PROJECT_SOURCE_DIR}/packaging/system_python.cmake")
 include(CPack)

@@ -30,6 +30,10 @@ _lockstep() {
       *) # The first word of a command that takes a recipe.
         if [ "$COMP_CWORD" -eq $((${#command[@]} + 1)) ] && "$program" "${command[@]}" --help 2>/dev/null | grep -qF CONFIG.yaml; then
           words=$("$program" --help 2>/dev/null | sed -n 's/^bundled recipes: //p' | tr -d ,)
+          # The shell offers files only if nothing else matches, so a recipe would hide models with the same prefix.
+          if compgen -W "$words" -- "$current" >/dev/null; then
+            while read -r word; do COMPREPLY+=("$word"); done < <(compgen -f -- "$current" | grep -E '\.(py|yaml)$')
+          fi
         fi
         ;;
     esac

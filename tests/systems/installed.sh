@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # installed.sh BUILD [PART...]: installs the program as users do, and each time runs the quickstart on two ranks in an empty folder.
+# It also imports the Python package, trains examples/fno if the python3 on PATH has PyTorch, and builds examples/cpp against the prefix.
 #
 #   BUILD    a finished build folder, such as build/release
 #   PART     all of these when none is named:
 #     prefix   `cmake --install` under a prefix, which is then moved
 #     deb      the package of `cpack -G DEB`, in a bare system that debootstrap makes of this machine's release; where it cannot, in a copy of
 #              this system that vanishes afterwards (both need root)
-#     pip      `pip install git+URL` of HEAD in a fresh virtual environment
+#     pip      `pip install git+URL` of HEAD in a fresh virtual environment, and the wheel that this built in another
 #
 # What cannot run here is skipped by name. pip compiles everything again: with ccache and CMAKE_CXX_COMPILER_LAUNCHER=ccache it finds what
 # BUILD compiled.
@@ -36,10 +37,46 @@ quickstart_with() {
   [ -f "$empty/run/summary.json" ]
 }
 
+# logged COMMAND...: prints its output only if it fails.
+logged() { "$@" >"$work/log" 2>&1 || { tail -60 "$work/log"; return 1; }; }
+
+# import_with PREFIX PYTHON...: the package and the library that it loads both come from PREFIX.
+import_with() {
+  (cd "$work" && "${@:2}" -B -c '
+import sys, lockstep, lockstep._library
+for path in lockstep.__file__, lockstep._library.library()._name:
+    assert path.startswith(sys.argv[1]), path' "$1")
+}
+
+# example_with PREFIX: trains a copy of its PyTorch example, with the python3 on PATH.
+example_with() {
+  python3 -c 'import importlib.util, sys; sys.exit(not importlib.util.find_spec("torch"))' ||
+    { echo "skipped: examples/fno, because python3 has no PyTorch"; return; }
+  local copy
+  copy=$(mktemp -d -p "$work")
+  cp -r "$1/share/lockstep/examples/fno/." "$copy"
+  logged env -C "$copy" -u PYTHONPATH timeout -k 9 900 "$1/bin/lockstep" train fno.yaml --steps 3
+  grep '^eval ' "$work/log"
+}
+
+# library_with PREFIX: builds and runs its C++ example.
+library_with() {
+  local binary
+  binary=$(mktemp -d -p "$work")
+  logged cmake -S "$1/share/lockstep/examples/cpp" -B "$binary" "-DCMAKE_PREFIX_PATH=$1"
+  logged cmake --build "$binary"
+  logged env -C "$binary" timeout -k 9 300 mpirun -n 2 --bind-to none ./fit_line
+  grep -F 'y = 3.00 x -1.00' "$work/log"
+}
+
 try_prefix() {
   cmake --install "$build" --prefix "$work/first" >"$work/log" || { cat "$work/log"; return 1; }
   mv "$work/first" "$work/moved"
+  [ -z "$(find "$work/moved/share/lockstep" -type l -o -name __pycache__)" ]
   quickstart_with "$work/moved/bin"
+  library_with "$work/moved"
+  import_with "$work/moved" env "PYTHONPATH=$work/moved/share/lockstep/python" python3
+  example_with "$work/moved"
   MANPATH=$work/moved/share/man man -w lockstep 2>/dev/null || echo "there is no man here: the page was not looked up"
 }
 
@@ -87,6 +124,9 @@ try_deb() {
   command -v dpkg-shlibdeps >/dev/null || { echo "skipped: dpkg-dev is not installed"; return; }
   (cd "$build" && cpack -G DEB -B "$work/packages" >"$work/log") || { cat "$work/log"; return 1; }
   dpkg --field "$work"/packages/*.deb Package Version Architecture Depends
+  dpkg --extract "$work"/packages/*.deb "$work/unpacked"
+  import_with "$work/unpacked" env "PYTHONPATH=$work/unpacked/usr/lib/python3/dist-packages" python3
+  example_with "$work/unpacked/usr"
   [ "$(id -u)" -eq 0 ] || { echo "skipped: only root can install it"; return; }
   local run="rm -rf /empty && mkdir /empty && cd /empty && { $quickstart >log 2>&1 || { cat log; exit 1; }; } && grep '^eval ' log && test -f run/summary.json"
   if make_bare_system; then
@@ -104,10 +144,18 @@ try_pip() {
   "$work/environment/bin/pip" download -q --no-deps --retries 1 -d "$work/needed" "$needed" >"$work/log" 2>&1 ||
     { echo "skipped: pip cannot get $needed here"; return; }
   # pip clones into TMPDIR; the compiler cache takes paths below CCACHE_BASEDIR as relative, and minds the compiler's name, which pip would
-  # take from Python.
-  CC=cc CXX=c++ TMPDIR=$work CCACHE_BASEDIR=$work CCACHE_NOHASHDIR=1 "$work/environment/bin/pip" install "git+file://$source" >"$work/log" 2>&1 ||
-    { tail -40 "$work/log"; return 1; }
+  # take from Python. pip keeps the wheel in its cache if the URL names a commit and the package.
+  CC=cc CXX=c++ TMPDIR=$work CCACHE_BASEDIR=$work CCACHE_NOHASHDIR=1 logged env -u PIP_NO_CACHE_DIR \
+    "$work/environment/bin/pip" install --cache-dir "$work/cache" "git+file://$source@$(git -C "$source" rev-parse HEAD)#egg=lockstep"
   quickstart_with "$work/environment/bin"
+  python3 -m venv "$work/from-wheel"
+  logged "$work/from-wheel/bin/pip" install --no-index "$(find "$work/cache" -name 'lockstep-*.whl')"
+  local environment
+  for environment in "$work/environment" "$work/from-wheel"; do
+    [ "$(find "$environment" -name 'liblockstep*' | wc -l)" -eq 1 ]
+    import_with "$environment" "$environment/bin/python" -I # which has no PyTorch
+    example_with "$environment"
+  done
   "$work/environment/bin/pip" show lockstep | sed -n '/^\(Name\|Version\|License\)/p'
 }
 
