@@ -1,1 +1,7 @@
-
+lockstep_sources(
+  lockstep_shared collectives
+  PROFILE general
+  SOURCES communicator.cpp
+          functions.cpp
+          gradient_exchange.cpp
+  LINKS MPI::MPI_CXX)

@@ -1,5 +1,47 @@
-"""Data-parallel training of PyTorch models over MPI."""
+"""Data-parallel training of PyTorch models over MPI. These functions are for your own loop: see docs/own-loop.md."""
 
+import importlib
+from typing import TYPE_CHECKING
+
+from ._job import allgather_object, barrier, broadcast_object, init, is_initialized, local_rank, local_size
+from ._job import rank, shutdown, size
 from ._library import LockstepError
 
-__all__ = ["LockstepError"]
+if TYPE_CHECKING:
+    from ._collectives import Average, Sum, allgather, allreduce, allreduce_, broadcast, broadcast_
+    from ._collectives import broadcast_optimizer_state, broadcast_parameters
+    from ._optimizer import Compression, DistributedOptimizer
+else:
+
+    def __getattr__(name):
+        """Imports PyTorch only when a name that needs it is used."""
+        if name not in __all__:
+            raise AttributeError(f"module 'lockstep' has no attribute '{name}'")
+        module = "._optimizer" if name in ("Compression", "DistributedOptimizer") else "._collectives"
+        return globals().setdefault(name, getattr(importlib.import_module(module, __name__), name))
+
+
+__all__ = [
+    "Average",
+    "Compression",
+    "DistributedOptimizer",
+    "LockstepError",
+    "Sum",
+    "allgather",
+    "allgather_object",
+    "allreduce",
+    "allreduce_",
+    "barrier",
+    "broadcast",
+    "broadcast_",
+    "broadcast_object",
+    "broadcast_optimizer_state",
+    "broadcast_parameters",
+    "init",
+    "is_initialized",
+    "local_rank",
+    "local_size",
+    "rank",
+    "shutdown",
+    "size",
+]

@@ -1,0 +1,136 @@
+#include "api/collectives/communicator.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <chrono>
+#include <future>
+#include <set>
+#include <vector>
+
+#include "comm/compress/compressor.h"
+#include "comm/compress/rules.h"
+#include "comm/exchange_settings.h"
+#include "core/device/backends.h"
+#include "core/device/event_state.h"
+#include "core/random.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::api {
+namespace {
+
+constexpr double kYear_s = 365.0 * 24 * 3600;
+
+Config default_loop_config() {
+  Schema schema = trainer::trainer_schema();
+  const std::set<std::string> kept{"run", "train", "allreduce", "compress", "exchange", "transport"};
+  std::erase_if(schema.sections, [&](const SectionSchema& section) { return !kept.contains(section.path); });
+  std::erase_if(schema.kinds, [&](const KindSchema& kind) { return !kept.contains(kind.kind); });
+  return Config::parse("{}", "settings", {}, std::move(schema));
+}
+
+void reject_trainer_components(const Config& config) {
+  for (const std::string kind : {"allreduce", "compress"}) {
+    if (config.part_name(kind) == "auto")
+      throw Error(Fault::config, kind + ".name 'auto' needs Lockstep's training loop", "choose one by name");
+  }
+  for (const std::string& name : comm::SlotRules(comm::exchange_options(config, {}).compression).names()) {
+    if (!comm::fits(name, {}))
+      throw Error(Fault::config, "compressor '" + name + "' needs Lockstep's optimizer",
+                  "choose another, such as powersgd, or use `lockstep train`");
+  }
+}
+
+Config with_loop_settings(const Config& base, const char* const* settings) {
+  constexpr std::string_view kKeys[] = {"allreduce.", "compress.", "exchange.", "transport.",
+                                        "run.deadline_s="};
+  std::vector<std::string> overrides;
+  for (; settings != nullptr && *settings != nullptr; ++settings) {
+    const std::string& setting = overrides.emplace_back(*settings);
+    if (std::ranges::none_of(kKeys, [&](std::string_view key) { return setting.starts_with(key); }))
+      throw Error(Fault::config, "'" + setting + "' does not apply to your own training loop",
+                  "the settings are allreduce.*, compress.*, exchange.*, transport.* and run.deadline_s");
+  }
+  Config config = base.with(overrides);
+  reject_trainer_components(config);
+  return config;
+}
+
+}  // namespace
+
+Communicator::Communicator(comm::World& world, const char* const* settings)
+    : world_(world),
+      config_(with_loop_settings(default_loop_config(), settings)),
+      deadline_s_(std::min(config_.section("run").real("deadline_s"), kYear_s)),
+      control_(comm::make_collectives(world.transport(kYear_s), comm::schedule_called("recursive_doubling"))),
+      matcher_(make_stream(Device{}, {.name = "match calls"})) {
+  compare(fmt::format("init with settings {:x}", config_.fingerprint()));
+}
+
+Config Communicator::configure(const char* const* settings) const {
+  return with_loop_settings(config_, settings);
+}
+
+void Communicator::compare(const std::string& call) {
+  const auto hashes = control_.gather(static_cast<std::int64_t>(name_hash(call)));
+  const auto other = std::ranges::find_if(hashes, [&](std::int64_t hash) { return hash != hashes.front(); });
+  if (other == hashes.end()) return;
+  const auto rank = static_cast<std::size_t>(other - hashes.begin());
+  const std::vector<std::string> calls = control_.gather(call);
+  throw Error(
+      Fault::config,
+      fmt::format("mismatched collectives\n  rank 0: {}\n  rank {}: {}", calls.front(), rank, calls[rank]),
+      "all ranks must make the same calls in the same order; check that they have equally many batches");
+}
+
+void Communicator::match(const std::string& call, Timeout timeout) {
+  if (size() == 1) return;
+  if (timed_out_) throw Error(Fault::communication, "an earlier collective timed out", "end the job");
+  const auto task = std::make_shared<std::packaged_task<void()>>([this, call] { compare(call); });
+  std::future<void> result = task->get_future();
+  matcher_->host([task] { (*task)(); });
+  timed_out_ = timeout == Timeout::deadline &&
+               result.wait_for(std::chrono::duration<double>(deadline_s_)) == std::future_status::timeout;
+  if (timed_out_)
+    throw Error(Fault::communication, fmt::format("not all ranks reached {} within {} s", call, deadline_s_),
+                "if a rank needs longer between two collectives, increase run.deadline_s");
+  result.get();
+}
+
+std::unique_ptr<comm::Collectives> Communicator::connect(const Config& config, Device device) {
+  bool needs_mpi = device.kind == DeviceKind::cpu;
+  if (!needs_mpi && config.part_name("transport") == "auto") {
+    const auto gpus = control_.gather(world_.host() + " " + backend_of(device).identity(device));
+    needs_mpi = std::set<std::string>(gpus.begin(), gpus.end()).size() < gpus.size();
+  }
+  return trainer::connect(needs_mpi ? config.with({"transport.name=mpi"}) : config, world_, device,
+                          trainer::make_schedule(config, device, trainer::on_one_node(world_)));
+}
+
+Stream& Communicator::stream(Device device) {
+  std::unique_ptr<Stream>& stream = channel(device).stream;
+  if (!stream) stream = make_stream(device, {.name = "collectives"});
+  if (stream->device() != device)
+    throw Error(Fault::device,
+                "this rank uses " + name_of(stream->device()) + ", but got data on " + name_of(device),
+                "use one GPU per rank");
+  return *stream;
+}
+
+void Communicator::complete(Device device) {
+  if (device.kind == DeviceKind::cpu) return stream(device).synchronize();
+  if (const auto failure = stream(device).record().state()->failure()) throw Error(*failure);
+}
+
+void Communicator::run(const std::string& call, Device device,
+                       const std::function<void(comm::Collectives&, Stream&)>& work) {
+  match(call);
+  Stream& ordered = stream(device);
+  std::unique_ptr<comm::Collectives>& collectives = channel(device).collectives;
+  if (!collectives) collectives = connect(config_, device);
+  work(*collectives, ordered);
+  complete(device);
+}
+
+}  // namespace lockstep::api

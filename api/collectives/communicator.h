@@ -1,0 +1,55 @@
+// The connections behind a lockstep_comm, and the check that all ranks make the same call.
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <string>
+
+#include "comm/collectives.h"
+#include "core/config/options.h"
+
+namespace lockstep::api {
+
+class Communicator {
+ public:
+  enum class Timeout { deadline, none };
+
+  /// Collective. `world` must outlive it.
+  Communicator(comm::World& world, const char* const* settings);
+
+  [[nodiscard]] int size() const noexcept { return world_.size(); }
+  /// Its config with more settings. Throws Fault::config for those that need the trainer.
+  [[nodiscard]] Config configure(const char* const* settings) const;
+  /// Collective, blocks. Throws Fault::config on all ranks unless they pass the same text.
+  void match(const std::string& call, Timeout timeout = Timeout::deadline);
+  /// Collective, blocks; only after match().
+  [[nodiscard]] bool on_any_rank(bool condition) { return control_.maximum(condition ? 1 : 0) > 0; }
+  /// Collective; only after match(). A new connection. Ranks that share a GPU default to MPI.
+  [[nodiscard]] std::unique_ptr<comm::Collectives> connect(const Config& config, Device device);
+
+  /// The stream that the caller orders its work against.
+  [[nodiscard]] Stream& stream(Device device);
+  /// Waits for the host stream, but not for that of a GPU. Throws the failure of either.
+  void complete(Device device);
+  /// Collective. Matches `call`, enqueues `work` and completes it.
+  void run(const std::string& call, Device device,
+           const std::function<void(comm::Collectives&, Stream&)>& work);
+
+ private:
+  struct Channel {
+    std::unique_ptr<comm::Collectives> collectives;
+    std::unique_ptr<Stream> stream;
+  };
+  [[nodiscard]] Channel& channel(Device device) { return device.kind == DeviceKind::cpu ? host_ : gpu_; }
+  void compare(const std::string& call);
+
+  comm::World& world_;
+  Config config_;
+  double deadline_s_;
+  bool timed_out_ = false;
+  comm::Control control_;  ///< has no timeout: one rank may still evaluate long after the others are done
+  Channel host_, gpu_;
+  std::unique_ptr<Stream> matcher_;  ///< runs compare(), so that match() can stop waiting
+};
+
+}  // namespace lockstep::api

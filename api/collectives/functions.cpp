@@ -1,0 +1,234 @@
+// The functions of lockstep/collectives.h: argument checks and conversions.
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <set>
+
+#include "api/call.h"
+#include "api/collectives/gradient_exchange.h"
+#include "comm/worlds.h"
+#include "core/device/backends.h"
+#include "core/random.h"
+#include "trainer/external/abi.h"
+
+struct lockstep_exchange {
+  lockstep_comm* owner;
+  lockstep::api::GradientExchange gradients;
+};
+
+struct lockstep_comm {
+  lockstep::api::Communicator ranks;
+  std::vector<std::unique_ptr<lockstep_exchange>> exchanges = {};
+  int created = 0;
+};
+
+namespace lockstep::api {
+namespace {
+
+template <class T>
+T& pointee(T* argument, const char* name) {
+  require_argument(static_cast<const void*>(argument), name);
+  return *argument;
+}
+
+Device device_numbered(int gpu) { return gpu < 0 ? Device{} : Device{DeviceKind::cuda, gpu}; }
+
+Dtype dtype_numbered(std::int32_t dtype) {
+  if (dtype < LOCKSTEP_F64 || dtype > LOCKSTEP_U8)
+    throw Error(Fault::config, "dtype is not a lockstep_dtype");
+  return static_cast<Dtype>(dtype);
+}
+
+Shape shape_at(const std::int64_t* extents, std::int32_t ndim) {
+  if (ndim > 0) require_argument(extents, "shape");
+  if (ndim < 0 || std::any_of(extents, extents + ndim, [](std::int64_t extent) { return extent < 0; }))
+    throw Error(Fault::config, "ndim or a dimension is negative");
+  return Shape(std::vector<std::int64_t>(extents, extents + ndim));
+}
+
+FlatSpan buffer_span(const lockstep_buffer* buffer) {
+  if (pointee(buffer, "buffer").count < 0) throw Error(Fault::config, "count is negative");
+  if (buffer->count > 0) require_argument(buffer->data, "data");
+  return {buffer->data, buffer->count, dtype_numbered(buffer->dtype), device_numbered(buffer->gpu)};
+}
+
+std::string tagged(const std::string& call, const char* tag) {
+  return tag == nullptr ? call : fmt::format("{} ({})", tag, call);
+}
+
+void run_collective(lockstep_comm* handle, const std::string& name, FlatSpan data, const char* tag,
+                    const std::function<void(comm::Collectives&, Stream&)>& work) {
+  const std::string call =
+      fmt::format("{} of {} {} on {}", name, data.count, name_of(data.dtype), backend_of(data.device).name);
+  Communicator& ranks = pointee(handle, "comm").ranks;
+  if (data.count == 0) return ranks.match(tagged(call, tag));
+  ranks.run(tagged(call, tag), data.device, work);
+}
+
+SlotLayout gradient_layout(const lockstep_parameter* parameters, std::int64_t count) {
+  require_argument(parameters, "parameters");
+  std::vector<SlotSpec> specs;
+  std::set<std::string> names;
+  for (std::int64_t i = 0; i < count; ++i) {
+    require_argument(parameters[i].name, "name");
+    specs.push_back({.name = parameters[i].name, .shape = shape_at(parameters[i].shape, parameters[i].ndim)});
+    if (!names.insert(specs.back().name).second || specs.back().shape.count() == 0)
+      throw Error(Fault::config, "parameter '" + specs.back().name + "' is empty or listed twice");
+  }
+  if (specs.empty()) throw Error(Fault::config, "an exchange needs at least one parameter");
+  return SlotLayout(std::move(specs));
+}
+
+std::uint64_t gradient_layout_hash(const SlotLayout& layout) {
+  std::string text;
+  for (const Slot& slot : layout.slots()) {
+    text += ";" + slot.name;
+    for (const std::int64_t extent : slot.shape.extents()) text += "," + std::to_string(extent);
+  }
+  return name_hash(text);
+}
+
+}  // namespace
+}  // namespace lockstep::api
+
+using namespace lockstep;
+using namespace lockstep::api;
+
+int lockstep_comm_create(lockstep_context* context, const char* const* settings, lockstep_comm** comm) {
+  return guarded([&] {
+    pointee(comm, "comm") = nullptr;
+    *comm = new lockstep_comm{Communicator(*pointee(context, "context").world, settings)};
+  });
+}
+
+int lockstep_comm_free(lockstep_comm* comm) {
+  return guarded([&] {
+    if (comm == nullptr) return;
+    comm->ranks.match("shutdown or exit", Communicator::Timeout::none);
+    for (const auto& exchange : comm->exchanges) exchange->gradients.cancel();
+    delete comm;
+  });
+}
+
+void lockstep_comm_abort(int exit_code) { comm::abort_job(exit_code); }
+
+int lockstep_comm_check(const lockstep_comm* comm, const char* const* settings) {
+  return guarded([&] { static_cast<void>(pointee(comm, "comm").ranks.configure(settings)); });
+}
+
+int lockstep_comm_stream(lockstep_comm* comm, int gpu, void** stream) {
+  return guarded([&] {
+    pointee(stream, "stream") = nullptr;
+    if (is_built(DeviceKind::cuda))
+      *stream = pointee(comm, "comm").ranks.stream(device_numbered(gpu)).native_handle();
+  });
+}
+
+int lockstep_allreduce(lockstep_comm* comm, const lockstep_buffer* buffer, const char* tag) {
+  return guarded([&] {
+    const FlatSpan data = buffer_span(buffer);
+    if (data.dtype == Dtype::u8 || data.dtype == Dtype::u16)
+      throw Error(Fault::config, "all-reduce does not support unsigned integers", "convert them to I32");
+    run_collective(comm, "all-reduce", data, tag,
+                   [&](auto& ranks, Stream& stream) { ranks.sum(data, stream); });
+  });
+}
+
+int lockstep_allgather(lockstep_comm* comm, const lockstep_buffer* buffer, void* all, const char* tag) {
+  return guarded([&] {
+    const FlatSpan data = buffer_span(buffer);
+    if (data.count > 0) require_argument(all, "all");
+    run_collective(comm, "all-gather", data, tag, [&](auto& ranks, Stream& stream) {
+      ranks.gather(data, {all, data.count * ranks.size(), data.dtype, data.device}, stream);
+    });
+  });
+}
+
+int lockstep_broadcast(lockstep_comm* comm, const lockstep_buffer* buffer, int root, const char* tag) {
+  return guarded([&] {
+    const FlatSpan data = buffer_span(buffer);
+    if (const int size = pointee(comm, "comm").ranks.size(); root < 0 || root >= size)
+      throw Error(Fault::config, fmt::format("root rank {} is not between 0 and {}", root, size - 1));
+    run_collective(comm, fmt::format("broadcast from rank {}", root), data, tag,
+                   [&](auto& ranks, Stream& stream) { ranks.broadcast(data, root, stream); });
+  });
+}
+
+int lockstep_barrier(lockstep_comm* comm, const char* tag) {
+  return guarded([&] { pointee(comm, "comm").ranks.match(tagged("barrier", tag)); });
+}
+
+int lockstep_exchange_create(lockstep_comm* comm, const lockstep_parameter* parameters, int64_t count,
+                             int gpu, const char* const* settings, lockstep_exchange** exchange) {
+  return guarded([&] {
+    pointee(exchange, "exchange") = nullptr;
+    Communicator& ranks = pointee(comm, "comm").ranks;
+    const Config config = ranks.configure(settings);
+    const SlotLayout layout = gradient_layout(parameters, count);
+    const Device device = device_numbered(gpu);
+    ranks.match(fmt::format("a new exchange on {} with parameters {:x} and settings {:x}",
+                            backend_of(device).name, gradient_layout_hash(layout), config.fingerprint()));
+    std::unique_ptr<lockstep_exchange> created(
+        new lockstep_exchange{comm, GradientExchange(ranks, comm->created++, layout, device, config)});
+    *exchange = comm->exchanges.emplace_back(std::move(created)).get();
+  });
+}
+
+int lockstep_exchange_free(lockstep_exchange* exchange) {
+  return guarded([&] {
+    if (exchange == nullptr) return;
+    exchange->gradients.cancel();
+    std::erase_if(exchange->owner->exchanges, [&](const auto& each) { return each.get() == exchange; });
+  });
+}
+
+const lockstep_exchange_info* lockstep_exchange_describe(const lockstep_exchange* exchange) {
+  return &exchange->gradients.info();
+}
+
+int64_t lockstep_exchange_bytes_sent(const lockstep_exchange* exchange) {
+  return exchange->gradients.bytes_sent();
+}
+
+int lockstep_exchange_ready(lockstep_exchange* exchange, int64_t count, float learning_rate) {
+  return guarded([&] { pointee(exchange, "exchange").gradients.ready(count, learning_rate); });
+}
+
+int lockstep_exchange_finish(lockstep_exchange* exchange) {
+  return guarded([&] { pointee(exchange, "exchange").gradients.finish(); });
+}
+
+int lockstep_exchange_cancel(lockstep_exchange* exchange) {
+  return guarded([&] { pointee(exchange, "exchange").gradients.cancel(); });
+}
+
+int lockstep_exchange_save(lockstep_exchange* exchange,
+                           int (*visit)(void* self, const lockstep_tensor* tensor), void* self) {
+  return guarded([&] {
+    if (visit == nullptr) throw Error(Fault::config, "visit is NULL");
+    const StateMap state = pointee(exchange, "exchange").gradients.save();
+    for (const auto& [name, entry] : state.entries) {
+      const lockstep_tensor tensor{name.c_str(), static_cast<std::int32_t>(entry.dtype), entry.shape.rank(),
+                                   entry.shape.extents().data(), entry.bytes.data()};
+      trainer::run_callback("visit", [&] { return visit(self, &tensor); });
+    }
+  });
+}
+
+int lockstep_exchange_load(lockstep_exchange* exchange, const lockstep_tensor* tensors, int64_t count) {
+  return guarded([&] {
+    require_argument(tensors, "tensors");
+    StateMap state;
+    for (std::int64_t i = 0; i < count; ++i) {
+      require_argument(tensors[i].name, "name");
+      StateEntry& entry = state.entries[tensors[i].name];
+      entry.dtype = dtype_numbered(tensors[i].dtype);
+      entry.shape = shape_at(tensors[i].shape, tensors[i].ndim);
+      const std::size_t bytes = static_cast<std::size_t>(entry.shape.count()) * size_of(entry.dtype);
+      if (bytes > 0) require_argument(tensors[i].data, "data");
+      const auto* first = static_cast<const std::byte*>(tensors[i].data);
+      entry.bytes.assign(first, first + bytes);
+    }
+    pointee(exchange, "exchange").gradients.load(state);
+  });
+}

@@ -1,0 +1,50 @@
+// A BucketExchange with its own gradient array and connection. Ranks may start buckets at different points
+// of their programs, so starting one never blocks the caller or the GPU. lockstep/collectives.h has the
+// contracts.
+#pragma once
+
+#include <memory>
+#include <optional>
+#include <vector>
+
+#include "api/collectives/communicator.h"
+#include "comm/exchange.h"
+#include "include/lockstep/collectives.h"
+
+namespace lockstep::api {
+
+class GradientExchange {
+ public:
+  /// Collective. `number` counts the exchanges of `ranks`, which must outlive it.
+  GradientExchange(Communicator& ranks, int number, const SlotLayout& layout, Device device,
+                   const Config& config);
+
+  [[nodiscard]] const lockstep_exchange_info& info() const noexcept { return info_; }
+  [[nodiscard]] std::int64_t bytes_sent() const noexcept { return collectives_->traffic().bytes; }
+  void ready(std::int64_t count, float learning_rate);
+  void finish();
+  void cancel();
+  [[nodiscard]] StateMap save();
+  void load(const StateMap& state);
+
+ private:
+  enum class State { commit, revert };
+  void end_step(State state);
+
+  Communicator& ranks_;
+  int number_;
+  Device device_;
+  std::unique_ptr<comm::Collectives> collectives_;
+  /// On GPUs, a host barrier precedes each bucket: a kernel that waits for a peer would block cudaFree().
+  std::optional<comm::Control> gate_;
+  FlatArray gradients_, counters_;
+  std::vector<float*> addresses_;
+  lockstep_exchange_info info_{};
+  comm::StepNumbers numbers_;  ///< with the last learning rate that was not 0
+  bool fresh_ = true, in_step_ = false, zero_rate_ = false;
+  std::size_t started_ = 0;  ///< buckets of this step
+  comm::BucketExchange exchange_;
+  std::unique_ptr<Stream> launcher_;  ///< owns exchange_ during a step
+};
+
+}  // namespace lockstep::api

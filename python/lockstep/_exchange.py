@@ -1,0 +1,125 @@
+"""A lockstep_exchange: the fp32 gradient buckets of one optimizer, and their compressor state."""
+
+from __future__ import annotations
+
+import math
+import weakref
+from collections.abc import Mapping
+from ctypes import POINTER, Structure, byref, c_float, c_int32, c_int64, c_void_p
+from typing import Any
+
+import torch
+
+from . import _abi
+from ._collectives import DTYPE_CODES, Channel
+from ._job import allgather_object, job, setting_list
+from ._library import check, library
+from ._messages import with_status
+
+
+class Info(Structure):
+    _fields_ = [("gradients", POINTER(c_void_p)), ("nonfinite", c_void_p), ("overlap", c_int32)]
+
+
+def _real_shape(tensor: torch.Tensor) -> list[int]:
+    *leading, last = tensor.shape or (1,)
+    return [*leading, 2 * last if tensor.is_complex() else last]
+
+
+def _free_abandoned() -> None:
+    """Freeing is collective, so the garbage collector cannot do it."""
+    exchanges = list(job().exchanges)
+    for exchange, *abandoned in zip(exchanges, *allgather_object([each.owner() is None for each in exchanges])):
+        if all(abandoned):
+            exchange.free()
+
+
+class Exchange:
+    def __init__(self, owner: object, parameters: Mapping[str, torch.Tensor], settings: Mapping[str, object]) -> None:
+        _free_abandoned()
+        self.owner, self.names, self.handle = weakref.ref(owner), list(parameters), c_void_p()
+        self.channel = Channel(parameters[self.names[0]].device)
+        specs = [_abi.parameter(name, _real_shape(each)) for name, each in parameters.items()]
+        layout = (_abi.Parameter * len(specs))(*specs), c_int64(len(specs)), self.channel.gpu
+        with self.channel.ordered():
+            job().call("exchange_create", *layout, setting_list(settings), byref(self.handle))
+        job().exchanges.append(self)
+        library().lockstep_exchange_describe.restype = POINTER(Info)
+        library().lockstep_exchange_bytes_sent.restype = c_int64
+        info, device = library().lockstep_exchange_describe(self.handle).contents, self.channel.device
+        self.overlap, self.compresses = bool(info.overlap), bool(info.nonfinite)
+        self.nonfinite = _abi.tensor_at(info.nonfinite, (), device, torch.int64) if self.compresses else 0
+        self.views: dict[str, torch.Tensor] = {}
+        for index, (name, each) in enumerate(parameters.items()):
+            dtype = torch.complex64 if each.is_complex() else torch.float32
+            self.views[name] = _abi.tensor_at(info.gradients[index], each.shape, device, dtype)
+        # What error feedback released for parameters without a gradient, times the learning rate. It is sent again.
+        self.deferred: dict[str, torch.Tensor] = {}
+
+    def call(self, function: str, *arguments: object) -> None:
+        with self.channel.ordered():
+            check(getattr(library(), "lockstep_exchange_" + function)(self.handle, *arguments))
+
+    def wait_for_readers(self) -> None:
+        """PyTorch's kernels may still read the buckets."""
+        if self.channel.stream is not None:
+            torch.cuda.synchronize(self.channel.device)
+
+    def free(self) -> None:
+        self.wait_for_readers()
+        self.call("free")
+        job().exchanges.remove(self)
+
+    def bytes_sent(self) -> int:
+        return int(library().lockstep_exchange_bytes_sent(self.handle))
+
+    def write(self, name: str, gradient: torch.Tensor | None, rate: float) -> None:
+        if gradient is None:
+            self.views[name].zero_()
+        else:
+            self.views[name].copy_(gradient.detach().to_dense())
+        if name in self.deferred and rate > 0:
+            self.views[name].add_(self.deferred[name], alpha=1 / rate)
+
+    def ready(self, count: int, rate: float) -> None:
+        self.call("ready", c_int64(count), c_float(rate))
+
+    def finish(self, gradients: Mapping[str, torch.Tensor], divisor: int, rate: float) -> None:
+        """Writes the results into `gradients`. With compression, NaN or Inf on any rank makes them all NaN."""
+        self.ready(len(self.names), rate)
+        self.call("finish")
+        finite = self.nonfinite == 0
+        factor: Any = 1 / divisor
+        if self.compresses:
+            factor = torch.where(finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan)
+        for name, view in self.views.items():
+            if name in gradients and gradients[name].device == view.device:
+                torch.mul(view, factor, out=gradients[name].detach())
+            elif name in gradients:
+                gradients[name].copy_(view.mul_(factor))
+        if self.compresses and rate > 0:
+            for name in [name for name in self.names if name not in gradients or name in self.deferred]:
+                released = self.views[name] * (0 if name in gradients else rate / job().size)
+                self.deferred[name] = torch.where(finite, released, self.deferred.get(name, 0))
+
+    def state_dict(self) -> dict[str, Any]:
+        """Collective, between steps. The state of all ranks."""
+        mine = {}
+
+        def visit(_: object, tensor: Any) -> None:
+            mine[tensor.contents.name.decode()] = tensor.contents.view().clone()
+
+        self.call("save", _abi.OnTensor(with_status(visit)), None)
+        tensors = {name: tensor for each in allgather_object(mine) for name, tensor in each.items()}
+        deferred = {name: tensor.cpu() for name, tensor in self.deferred.items()}
+        return {"order": list(self.names), "tensors": tensors, "deferred": deferred}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        host = {name.encode(): tensor.cpu().contiguous() for name, tensor in state["tensors"].items()}
+        tensors = [
+            _abi.Tensor(name, DTYPE_CODES[each.dtype], each.ndim, (c_int64 * each.ndim)(*each.shape), each.data_ptr())
+            for name, each in host.items()
+        ]
+        self.call("load", (_abi.Tensor * len(tensors))(*tensors), c_int64(len(tensors)))
+        if self.compresses:
+            self.deferred = {name: each.to(self.channel.device) for name, each in state["deferred"].items()}

@@ -1,0 +1,197 @@
+"""The start and end of a job with its own training loop, and the collectives that need no PyTorch."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import importlib
+import json
+import os
+import pickle
+import sys
+from collections.abc import Mapping
+from ctypes import Array, Structure, addressof, byref, c_char, c_char_p, c_int32, c_int64, c_void_p, sizeof
+from typing import Any, NoReturn, TypeVar, cast
+
+from ._library import LockstepError, check, library
+
+T = TypeVar("T")
+U8, HOST = 7, -1  # include/lockstep/collectives.h
+
+
+class Buffer(Structure):
+    _fields_ = [("data", c_void_p), ("count", c_int64), ("dtype", c_int32), ("gpu", c_int32)]
+
+
+class Job:
+    def __init__(self, context: c_void_p, comm: c_void_p) -> None:
+        self.context, self.comm, self.process = context, comm, os.getpid()
+        self.rank: int = library().lockstep_rank(context)
+        self.size: int = library().lockstep_size(context)
+        self.local_rank: int = library().lockstep_local_rank(context)
+        self.local_size: int = library().lockstep_local_size(context)
+        self.optimizers = 0
+        self.exchanges: list[Any] = []
+
+    @property
+    def active(self) -> bool:
+        return self is _current and self.process == os.getpid()
+
+    def require_active(self) -> None:
+        if self is not _current:
+            raise LockstepError("lockstep.shutdown() has been called")
+        if not self.active:
+            raise LockstepError("a forked process cannot communicate", "call collectives outside DataLoader workers")
+
+    def call(self, function: str, *arguments: object) -> None:
+        self.require_active()
+        check(getattr(library(), "lockstep_" + function)(self.comm, *arguments))
+
+
+_current: Job | None = None
+
+
+def job() -> Job:
+    if _current is None:
+        raise LockstepError("Lockstep is not initialised", "call lockstep.init() first")
+    return _current
+
+
+def setting_list(settings: Mapping[str, object]) -> Array[c_char_p]:
+    texts = [f"{key}={value if isinstance(value, str) else json.dumps(value)}" for key, value in settings.items()]
+    return (c_char_p * (len(texts) + 1))(*(text.encode() for text in texts))
+
+
+def init(comm: Any = None, *, settings: Mapping[str, object] | None = None) -> None:
+    """Connects all ranks, or those of an mpi4py communicator. Further calls without arguments do nothing."""
+    global _current
+    if _current is not None:
+        if comm is not None or settings:
+            raise LockstepError("Lockstep is already initialised", "pass the arguments to the first init()")
+        return
+    if comm is not None and not hasattr(comm, "py2f"):
+        raise LockstepError("comm is not an mpi4py communicator", "for a subset of ranks, use MPI.COMM_WORLD.Split()")
+    with contextlib.suppress(ModuleNotFoundError):
+        importlib.import_module("torch")  # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
+    context, handle, texts = c_void_p(), c_void_p(), setting_list(settings or {})
+    if comm is None:
+        check(library().lockstep_init_world(byref(context)))
+    else:
+        check(library().lockstep_init_fortran(comm.py2f(), byref(context)))
+    try:
+        check(library().lockstep_comm_create(context, texts, byref(handle)))
+    except LockstepError:
+        library().lockstep_finalize(context)
+        raise
+    _current = Job(context, handle)
+    _install_exit_handlers(_current)
+
+
+def shutdown() -> None:
+    """Waits for all ranks and disconnects them. It runs automatically at exit."""
+    global _current
+    if _current is not None and _current.active:
+        for exchange in _current.exchanges:
+            exchange.wait_for_readers()
+        _current.call("comm_free")
+        library().lockstep_finalize(_current.context)
+        _current = None
+
+
+class _FailureExit(SystemExit):
+    """Gives atexit the status of sys.exit(): only if nothing catches it is `code` read outside any Python frame."""
+
+    status = 0
+
+    def __getattribute__(self, name: str) -> Any:
+        value = super().__getattribute__(name)
+        if name == "code" and sys._getframe().f_back is None:
+            _FailureExit.status = value if isinstance(value, int) else 1
+        return value
+
+
+def _exit(status: object = None, /) -> NoReturn:
+    raise (_FailureExit if status else SystemExit)(status)
+
+
+def _install_exit_handlers(owner: Job) -> None:
+    previous = sys.excepthook
+
+    def abort(reason: object, status: int) -> None:
+        try:
+            sys.stdout.flush()
+            sys.stderr.write(f"lockstep: rank {owner.rank} is aborting the job: {reason}\n")
+            sys.stderr.flush()
+        finally:
+            library().lockstep_comm_abort(status)
+
+    def on_exception(kind: type[BaseException], error: BaseException, frames: Any) -> None:
+        previous(kind, error, frames)
+        if owner.active:
+            abort(f"uncaught {kind.__name__}", 1)
+
+    def on_exit() -> None:
+        if owner.active and _FailureExit.status:
+            abort(f"exit status {_FailureExit.status}", _FailureExit.status)
+        try:
+            shutdown()
+        except LockstepError as error:
+            abort(error, 1)
+
+    if owner.size > 1:
+        sys.excepthook, sys.exit = on_exception, _exit
+    atexit.register(on_exit)
+
+
+def is_initialized() -> bool:
+    return _current is not None
+
+
+def rank() -> int:
+    return job().rank
+
+
+def size() -> int:
+    return job().size
+
+
+def local_rank() -> int:
+    """The index of this rank among those of its node."""
+    return job().local_rank
+
+
+def local_size() -> int:
+    return job().local_size
+
+
+def barrier() -> None:
+    job().call("barrier", None)
+
+
+def _bytes_of(data: Any) -> object:
+    return byref(Buffer(addressof(data), sizeof(data), U8, HOST))
+
+
+def gather_integers(value: int, tag: str) -> list[int]:
+    mine, everyone = c_int64(value), (c_int64 * size())()
+    job().call("allgather", _bytes_of(mine), everyone, tag.encode())
+    return list(everyone)
+
+
+def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None) -> T:
+    """Returns the root's object, which must be picklable."""
+    pickled = pickle.dumps(obj) if rank() == root_rank else b""
+    data = (c_char * max(gather_integers(len(pickled), "broadcast_object")))()
+    data.raw = pickled
+    job().call("broadcast", _bytes_of(data), root_rank, b"broadcast_object")
+    return obj if rank() == root_rank else cast(T, pickle.loads(memoryview(data)))
+
+
+def allgather_object(obj: T, name: str | None = None) -> list[T]:
+    """Returns the objects of all ranks, in rank order."""
+    pickled = pickle.dumps(obj)
+    block = c_char * max(gather_integers(len(pickled), "allgather_object"))
+    mine, everyone = block(), (block * size())()
+    mine.raw = pickled
+    job().call("allgather", _bytes_of(mine), everyone, b"allgather_object")
+    return [pickle.loads(each) for each in everyone]

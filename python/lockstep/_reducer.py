@@ -1,0 +1,192 @@
+"""All-reduces whatever `.grad` holds for the parameters of one optimizer.
+
+Dense gradients of up to 32 bits use the buckets of an Exchange. Sparse and double-precision ones follow, uncompressed.
+"""
+
+from __future__ import annotations
+
+import functools
+import threading
+import weakref
+import zlib
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+
+from ._abi import CPU
+from ._collectives import Channel, ReduceOp, allreduce, divisor, reduce_sparse
+from ._exchange import Exchange
+from ._job import broadcast_object, job, setting_list
+from ._library import LockstepError
+from ._overlap import Overlap
+
+
+def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
+    reducer = reference()
+    if reducer is not None and reducer.job.active and parameter.grad is not None:
+        with reducer.lock:  # autograd has one thread per device
+            reducer.on_gradient(name, parameter)
+
+
+def _remove_hooks(hooks: dict[str, Any]) -> None:
+    while hooks:
+        hooks.popitem()[1].remove()
+
+
+class Reducer:
+    def __init__(
+        self, optimizer: torch.optim.Optimizer, names: Mapping[int, str], op: ReduceOp, settings: Mapping[str, object]
+    ) -> None:
+        self.job, self.optimizer, self.names = job(), weakref.proxy(optimizer), names
+        self.op, self.divisor, self.settings = op, divisor(op), settings
+        self.job.call("comm_check", setting_list(settings))
+        self.job.optimizers += 1
+        self.number, self.overlap, self.lock = self.job.optimizers, Overlap(), threading.Lock()
+        self.exchange: Exchange | None = None
+        self.parameters: dict[str, torch.Tensor] = {}
+        self.hooks: dict[str, Any] = {}
+        self.sparse: set[str] = set()  # have had a sparse gradient
+        self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
+        self.layout = self.earlier_bytes = 0
+        self.device = CPU
+        weakref.finalize(self, _remove_hooks, self.hooks)
+        self.find_parameters()
+
+    def find_parameters(self) -> int:
+        """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and types."""
+        self.job.require_active()
+        listed = {id(each): each for group in self.optimizer.param_groups for each in group["params"]}
+        named = {self.names.get(key, f"#{index}"): each for index, (key, each) in enumerate(listed.items())}
+        found = {name: each for name, each in named.items() if not torch.nn.parameter.is_lazy(each)}
+        if any(found.get(name) is not each for name, each in self.parameters.items()):
+            _remove_hooks(self.hooks)
+        self.parameters = found
+        for name, each in found.items():
+            if each.requires_grad and each.is_leaf and name not in self.hooks:
+                hook = functools.partial(_hook, weakref.ref(self), name)
+                self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
+        return zlib.crc32(repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode())
+
+    def rate(self) -> float:
+        if self.exchange is None or not self.exchange.compresses:
+            return 1.0
+        rates = [group.get("lr") for group in self.optimizer.param_groups]
+        return max((abs(float(rate)) for rate in rates if rate is not None), default=1.0)
+
+    def on_gradient(self, name: str, parameter: torch.Tensor) -> None:
+        self.averaged, exchange = None, self.exchange
+        if not self.overlap.accumulated(name, parameter.grad) or exchange is None or not exchange.overlap:
+            return
+        if name in exchange.views and exchange.views[name].shape == parameter.shape and parameter.device == self.device:
+            if not self.overlap.sent:
+                self.overlap.rate = self.rate()
+            self.overlap.send(exchange, name, self.parameters)
+
+    def synchronize(self, caller: str) -> None:
+        """Collective. Sends nothing if no rank has new gradients."""
+        layout, rate = self.find_parameters(), self.rate()
+        tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
+        if self.exchange is not None and self.exchange.compresses:
+            tag += f" at learning rate {rate:.9g}"
+        new, stale, dense, sparse, trainable = self.survey(tag, self.overlap.is_stale(self.parameters, rate))
+        if not new:
+            return
+        self.sparse |= sparse
+        if stale:
+            self.cancel()
+        with torch.inference_mode(False), torch.no_grad():
+            self.update_buckets(layout, dense | (trainable - self.sparse))
+            self.reduce_dense(dense)
+            for name in sorted(sparse - dense):
+                parameter = self.parameters[name]
+                parameter.grad = reduce_sparse(parameter.grad, self.op).to(parameter.device)
+        self.overlap.next_step()
+        self.averaged = {name: weakref.ref(self.parameters[name].grad) for name in dense | sparse}
+
+    def survey(self, tag: str, stale: bool) -> tuple[bool, bool, set[str], set[str], set[str]]:
+        """Whether any rank has new or stale gradients, and which parameters are dense, sparse or trainable on any."""
+        flags = [self.averaged is None, stale]
+        for name, parameter in self.parameters.items():
+            gradient = parameter.grad
+            used = gradient is not None
+            if used and self.averaged is not None:
+                flags[0] |= name not in self.averaged or self.averaged[name]() is not gradient
+            flags += [used and not gradient.is_sparse, used and gradient.is_sparse, parameter.requires_grad]
+        counts = torch.tensor(flags, dtype=torch.int32, device=CPU)
+        Channel(CPU).call("allreduce", counts, tag=tag)
+        new, stale, *rest = counts.bool().tolist()
+        dense, sparse, trainable = ({name for name, on in zip(self.parameters, rest[i::3]) if on} for i in range(3))
+        return new, stale, dense, sparse, trainable
+
+    def cancel(self) -> None:
+        if self.exchange is not None:
+            self.exchange.call("cancel")
+        self.overlap.forget_sent()
+
+    def bucketable(self, names: list[str]) -> list[str]:
+        doubles = torch.float64, torch.complex128
+        names = [name for name in names if self.parameters[name].dtype not in doubles and self.parameters[name].numel()]
+        return [name for name in names if self.parameters[name].is_cuda] or names
+
+    def update_buckets(self, layout: int, wanted: set[str]) -> None:
+        """Buckets follow the order of rank 0's backward pass, and only change when the parameters do."""
+        present = self.exchange.views if self.exchange is not None else {}
+        names = self.bucketable([name for name in self.parameters if name in wanted or name in present])
+        if layout == self.layout and set(names) == set(present):
+            return
+        position = {name: index for index, name in enumerate(self.overlap.versions)}
+        order = broadcast_object(sorted(names, key=lambda name: position.get(name, len(position))))
+        resized = any(name in present and present[name].shape != self.parameters[name].shape for name in names)
+        self.rebuild(layout, order, {} if resized else self.state_dict())
+
+    def rebuild(self, layout: int, order: list[str], state: Mapping[str, Any]) -> None:
+        self.cancel()
+        if self.exchange is not None:
+            self.earlier_bytes += self.exchange.bytes_sent()
+            self.exchange.free()
+        self.exchange, self.layout = None, layout
+        if order:
+            self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings)
+            self.device = self.parameters[order[0]].device
+            if state:
+                self.exchange.load_state_dict(state)
+
+    def reduce_dense(self, used: set[str]) -> None:
+        gradients = {}
+        for name, parameter in self.parameters.items():
+            if name in used:
+                if parameter.grad is None or parameter.grad.is_sparse:
+                    parameter.grad = torch.zeros_like(parameter).add_(0 if parameter.grad is None else parameter.grad)
+                gradients[name] = parameter.grad
+        if self.exchange is not None:
+            rate = self.rate()
+            for index, name in enumerate(self.exchange.names):
+                if name not in self.overlap.sent:
+                    self.exchange.write(name, gradients.get(name), rate)
+                    self.exchange.ready(index + 1, rate)
+            self.exchange.finish(gradients, self.divisor, rate)
+        others: dict[object, list[torch.Tensor]] = {}
+        for name, gradient in gradients.items():
+            if self.exchange is None or name not in self.exchange.views:
+                others.setdefault((gradient.dtype, gradient.device), []).append(gradient)
+        for group in others.values():
+            total = allreduce(torch.cat([each.reshape(-1) for each in group]), op=self.op)
+            for gradient, result in zip(group, total.split([each.numel() for each in group])):
+                gradient.copy_(result.view(gradient.shape))
+
+    def state_dict(self) -> dict[str, Any]:
+        self.job.call("barrier", f"compression_state_dict() of optimizer {self.number}".encode())
+        self.cancel()
+        return {} if self.exchange is None else self.exchange.state_dict()
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        self.job.call("barrier", f"load_compression_state_dict() of optimizer {self.number}".encode())
+        if state and "order" not in state:
+            raise LockstepError("this is not the result of compression_state_dict()")
+        layout, order = self.find_parameters(), state.get("order", [])
+        for name in order:
+            if name not in self.parameters:
+                hint = "pass the same named_parameters as in the run that saved it"
+                raise LockstepError(f"the compression state has parameter '{name}', but the optimizer does not", hint)
+        self.rebuild(layout, self.bucketable(order), state)

@@ -1,0 +1,67 @@
+"""The API for your own training loop. Importing PyTorch is slow, so one launch runs all of own_loop_checks.py."""
+
+import re
+import sys
+from pathlib import Path
+
+import pytest
+from conftest import DEVICE, ROOT, launch
+
+CHECKS = Path(__file__).with_name("own_loop_checks.py")
+
+
+def without_torch(code, directory, ranks=2, status=0):
+    prelude = "import os, sys, time; sys.modules['torch'] = None; import lockstep as hvd\n"
+    return launch([sys.executable, "-c", prelude + code], directory, ranks, status, timeout=120)
+
+
+@pytest.mark.parametrize("ranks", [1, 2, 3])
+def test_own_loop_matches_single_process_pytorch(ranks, tmp_path):
+    output = launch([sys.executable, CHECKS, DEVICE, ROOT / "examples/own_loop/gan.py"], tmp_path, ranks)
+    assert re.findall(r"passed (\w+)", output) == re.findall(r"^def (check_\w+)", CHECKS.read_text(), re.M)
+
+
+def test_import_loads_neither_torch_nor_the_library(tmp_path):
+    code = "import sys, lockstep; print(*sys.modules, open('/proc/self/maps').read()); lockstep.rank()"
+    output = launch([sys.executable, "-c", code], tmp_path, status=1)
+    assert "torch" not in output.split() and "liblockstep" not in output and "lockstep.init() first" in output
+
+
+def test_exception_on_one_rank_ends_busy_ranks(tmp_path):
+    output = without_torch("hvd.init(); 1 / 0 if hvd.rank() else time.sleep(600)", tmp_path, status=1)
+    assert output.count("Traceback") == 1 and "rank 1 is aborting the job: uncaught ZeroDivisionError" in output
+
+
+def test_failure_exit_ends_busy_ranks_unless_it_is_caught(tmp_path):
+    without_torch("hvd.init(); sys.exit(3) if hvd.rank() else time.sleep(600)", tmp_path, status=3)
+    without_torch("hvd.init()\ntry: sys.exit(3)\nexcept SystemExit as error: assert error.code == 3", tmp_path)
+
+
+def test_exit_on_one_rank_fails_the_next_collective(tmp_path):
+    output = without_torch("hvd.init(); sys.exit() if hvd.rank() else hvd.barrier()", tmp_path, status=1)
+    assert "rank 0: barrier" in output and "rank 1: shutdown or exit" in output
+
+
+def test_deadline_applies_to_collectives_but_not_to_exit(tmp_path):
+    start = "hvd.init(settings={'run.deadline_s': 0.1}); "
+    output = without_torch(start + "time.sleep(600 * hvd.rank()); hvd.barrier()", tmp_path, status=1)
+    assert "not all ranks reached barrier" in output
+    without_torch(start + "time.sleep(0.5 * hvd.rank())", tmp_path)
+
+
+def test_exception_in_forked_child_leaves_the_job_running(tmp_path):
+    code = "hvd.init(); os.wait() if os.fork() else hvd.barrier(); print(hvd.allgather_object(hvd.rank()))"
+    output = without_torch(code, tmp_path)
+    assert "a forked process cannot communicate" in output and output.count("[0, 1]") == 2
+
+
+def test_mpi4py_communicator_selects_the_ranks(tmp_path):
+    pytest.importorskip("mpi4py")
+    code = """from mpi4py.MPI import COMM_WORLD as world
+hvd.init(world.Split(world.rank % 2))
+assert hvd.allgather_object(world.rank) == [[0, 2], [1]][world.rank % 2]
+hvd.shutdown()
+assert not hvd.is_initialized()
+hvd.init()
+assert hvd.size() == world.allreduce(1) == 3"""
+    without_torch(code, tmp_path, ranks=3)
