@@ -48,6 +48,8 @@ Config training_config(const lockstep_train_options& options) {
   Schema schema = trainer::config_schema();
   const bool external = options.model != nullptr, from_file = options.config_file != nullptr;
   if (external) std::ranges::find(schema.kinds, "model", &KindSchema::kind)->fallback = "external";
+  // A model that was written for the CPU must not receive device pointers.
+  if (external) std::ranges::find(schema.kinds, "device", &KindSchema::kind)->fallback = "cpu";
   const std::vector<std::string> overrides(options.overrides, options.overrides + options.override_count);
   const Config config = from_file ? Config::load(options.config_file, overrides, schema)
                                   : Config::parse(optional_text(options.config), "config", overrides, schema);

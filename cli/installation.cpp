@@ -10,12 +10,20 @@
 #include "core/system/path_text.h"
 #include "trainer/external/python.h"
 #include "trainer/run/signals.h"
+#include "trainer/setup/placement.h"
 
 namespace lockstep::programs {
 
 namespace {
 
-[[noreturn]] void exec_python(const Context& context, const std::string& python) {
+/// PyTorch has no caching allocator on the CPU. By default glibc returns its tensors to the kernel and faults
+/// them in again in every step, and small cached blocks keep the freed ones from merging.
+constexpr const char* kMallocTunables =
+    "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:"
+    "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=1073741824";
+
+[[noreturn]] void exec_python(const Context& context, const Config& config) {
+  const std::string python = expand_path(config.part("model").text("python"));
   const std::filesystem::path package = shared_directory("python");
   if (package.empty())
     throw Error(Fault::config, "the Python package of '" + program_path().string() + "' is missing",
@@ -25,6 +33,7 @@ namespace {
   std::vector<char*> arguments(words.size() + 1);
   for (std::size_t i = 0; i < words.size(); ++i) arguments[i] = words[i].data();
   ::setenv("PYTHONHASHSEED", "0", 0);  // a vocabulary built from a set must be the same on all ranks
+  if (!trainer::wants_gpu(config)) ::setenv("GLIBC_TUNABLES", kMallocTunables, 0);
   trainer::hand_over_signals();
   ::execvp(python.c_str(), arguments.data());
   throw Error(Fault::config, "cannot run '" + python + "': " + std::strerror(errno),
@@ -51,8 +60,7 @@ std::filesystem::path shared_directory(const std::string& name) {
 
 void load_python_model(const Context& context, const Config& config, const trainer::TorchUse& use) {
   if (!trainer::is_torch_model(config)) return;
-  if (trainer::python_frontend() == nullptr)
-    exec_python(context, expand_path(config.part("model").text("python")));
+  if (trainer::python_frontend() == nullptr) exec_python(context, config);
   trainer::open_torch_model(config, use);
 }
 

@@ -1,6 +1,7 @@
 #include "core/system/log.h"
 
 #include <memory>
+#include <mutex>
 #include <vector>
 
 #include <spdlog/sinks/basic_file_sink.h>
@@ -13,6 +14,16 @@ namespace lockstep::log {
 namespace {
 
 constexpr const char* kName = "lockstep";
+
+/// Returns the logger, after replacing it if one is given. It is not spdlog's default logger, which belongs
+/// to the program that links liblockstep.
+std::shared_ptr<spdlog::logger> active_logger(std::shared_ptr<spdlog::logger> replacement = nullptr) {
+  static std::mutex mutex;
+  static std::shared_ptr<spdlog::logger> logger;
+  const std::lock_guard lock(mutex);
+  if (replacement) logger = std::move(replacement);
+  return logger;
+}
 
 spdlog::level::level_enum level_named(const std::string& name) {
   const std::vector<std::string> names = {"trace", "debug", "info", "warn", "error", "off"};
@@ -38,7 +49,7 @@ bool use_default_logger() {
       std::make_shared<spdlog::logger>(kName, std::make_shared<spdlog::sinks::stderr_color_sink_mt>());
   logger->set_pattern("%H:%M:%S [%^%l%$] %v");
   logger->set_level(spdlog::level::warn);
-  spdlog::set_default_logger(std::move(logger));
+  active_logger(std::move(logger));
   return true;
 }
 
@@ -52,14 +63,14 @@ void configure(const LogOptions& options) {
   auto logger = std::make_shared<spdlog::logger>(kName, sinks.begin(), sinks.end());
   logger->set_pattern("%H:%M:%S [%^%l%$] r" + std::to_string(options.rank) + ": %v");
   logger->set_level(level);
-  logger->flush_on(spdlog::level::info);
-  spdlog::set_default_logger(std::move(logger));
+  logger->flush_on(level);
+  active_logger(std::move(logger));
 }
 
 void line(Level level, const std::string& text) {
   constexpr spdlog::level::level_enum kLevels[] = {spdlog::level::debug, spdlog::level::info,
                                                    spdlog::level::warn, spdlog::level::err};
-  spdlog::log(kLevels[static_cast<int>(level)], spdlog::string_view_t(text));
+  active_logger()->log(kLevels[static_cast<int>(level)], spdlog::string_view_t(text));
 }
 
 }  // namespace lockstep::log

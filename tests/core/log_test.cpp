@@ -52,9 +52,13 @@ TEST_F(Log, lines_below_the_level_are_dropped) {
   log::configure({.rank = 1, .file = file(), .level = "warn"});
   log::info("quiet");
   log::warn("loud");
-  spdlog::default_logger()->flush();
   EXPECT_EQ(contents().find("quiet"), std::string::npos);
   EXPECT_NE(contents().find("r1: loud"), std::string::npos);
+}
+
+TEST_F(Log, leaves_the_default_logger_of_the_host_program_alone) {
+  log::configure({.file = file(), .terminal = false});
+  EXPECT_NE(spdlog::default_logger()->name(), "lockstep");
 }
 
 TEST_F(Log, a_second_configure_appends_to_the_file) {

@@ -1,6 +1,5 @@
 // Errors, suggestions and log lines in words: names of faults, the nearest of several, lines of many threads.
 #include <gtest/gtest.h>
-#include <spdlog/spdlog.h>
 
 #include <filesystem>
 #include <fstream>
@@ -180,13 +179,11 @@ TEST_F(LogLines, each_level_lets_itself_and_worse_pass) {
   for (std::size_t least = 0; least < levels.size(); ++least) {
     std::filesystem::remove(file_);
     log::configure({.file = file_.string(), .terminal = false, .level = levels[least]});
-    spdlog::trace("a line");
     log::debug("a line");
     log::info("a line");
     log::warn("a line");
     log::error("a line");
-    spdlog::default_logger()->flush();
-    EXPECT_EQ(lines().size(), 5 - least) << levels[least];
+    EXPECT_EQ(lines().size(), 5 - std::max<std::size_t>(least, 1)) << levels[least];
   }
 }
 

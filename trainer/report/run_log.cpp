@@ -142,11 +142,15 @@ class TerminalLog final : public RunLog {
   [[nodiscard]] double speed_at(double step_ms) const {
     return step_ms > 0 ? 1e3 * static_cast<double>(facts_.global_batch) / step_ms : 0;
   }
+  [[nodiscard]] std::string throughput_text(double samples_per_s) const {
+    const double rate = samples_per_s * facts_.units_per_sample;
+    return fmt::format("{:.{}f} {}/s", rate, rate < 10 ? 2 : 0, facts_.unit);
+  }
   [[nodiscard]] std::string speed_text(double per_second) const {
     const std::string wait =
         facts_.ranks > 1 ? fmt::format(", communication wait {:.1f} ms per step", figures_.exposed_ms()) : "";
-    return fmt::format(": {:.1f} ms per step (p95 {:.1f}), {:.0f} {}/s{}", figures_.median_ms(),
-                       figures_.p95_ms(), per_second * facts_.units_per_sample, facts_.unit, wait);
+    return fmt::format(": {:.1f} ms per step (p95 {:.1f}), {}{}", figures_.median_ms(), figures_.p95_ms(),
+                       throughput_text(per_second), wait);
   }
   /// Null where no step was timed.
   [[nodiscard]] Json timed(double figure) const { return figures_.timed() ? Json(figure) : Json(); }
@@ -236,10 +240,7 @@ class TerminalLog final : public RunLog {
         {fmt::format("loss {:.4f}", result.loss), 1},
         {fmt::format("lr {:.2e}", result.rate), 6},
         {fmt::format("{:.1f} ms", 1e3 * record.seconds), 5},
-        {fmt::format("{:.0f} {}/s",
-                     static_cast<double>(facts_.global_batch) * facts_.units_per_sample / record.seconds,
-                     facts_.unit),
-         4},
+        {throughput_text(static_cast<double>(facts_.global_batch) / record.seconds), 4},
         {"ETA " + duration_text(left) +
              (std::isinf(record.job_left_s) ? "" : ", time limit in " + duration_text(record.job_left_s)),
          2}};
