@@ -89,6 +89,19 @@ struct AdamNumbers {
   return scalars.step + 1 - scalars.idle_steps;
 }
 
+/// A parameter's update count is stored as f32 so that replicas can average it; this rounds the mean. It
+/// saturates at 2^24, where bias correction has no effect.
+[[nodiscard]] constexpr std::int64_t rounded_count(float count) {
+  return (static_cast<std::int64_t>(2 * count) + 1) / 2;
+}
+
+/// Advances a parameter's update count if this step updates it. Returns how many updates it has missed.
+constexpr std::int64_t count_update(float& count, bool used, const StepScalars& scalars) {
+  const std::int64_t updates = rounded_count(count) + (used && scalars.skip == kSkipNone ? 1 : 0);
+  count = static_cast<float>(updates);
+  return update_number(scalars) - updates;
+}
+
 /// `power1` and `power2` are beta1 and beta2 to the power of the step's number, counted from 1.
 [[nodiscard]] constexpr AdamNumbers adam_numbers(const AdamRule& rule, const StepScalars& scalars,
                                                  double power1, double power2, bool decays) {

@@ -29,6 +29,9 @@ struct UpdateArrays {
   FlatSpan first;      ///< momentum
   FlatSpan second;     ///< second moment; no elements when the optimizer has none
   FlatSpan working;    ///< values in the compute dtype, written along; no elements: none
+  /// Both empty, or one f32 per slot. A slot whose `used` is 0 keeps its values and optimizer state.
+  /// `update_counts` counts the updates of each slot and replaces MissedSteps.
+  FlatSpan used, update_counts;
 };
 
 class Updater {

@@ -1,6 +1,5 @@
 #include "trainer/optim/flat_optimizer.h"
 
-#include <algorithm>
 #include <cstddef>
 #include <utility>
 
@@ -14,6 +13,8 @@ namespace {
 /// Scopes of the saved state, by slot: the updates that it missed; in version 1 also those that a frozen one
 /// saw.
 constexpr auto kFrozen = "frozen", kMissed = "missed";
+/// With track_usage(), instead: the number of updates of each slot.
+constexpr auto kUpdateCounts = "updates";
 
 }  // namespace
 
@@ -22,15 +23,21 @@ FlatOptimizer::FlatOptimizer(const SlotLayout& layout, Device device, std::vecto
 
 int FlatOptimizer::restore_step_counts(const StateReader& saved, std::int64_t updates) {
   const StateReader moments = saved.scope(names_.front()), frozen = saved.scope(kFrozen),
-                    late = saved.scope(kMissed);
+                    late = saved.scope(kMissed), counts = saved.scope(kUpdateCounts);
   const auto missed_by = [&](const std::string& name) -> std::int64_t {
     if (!moments.has(name)) return updates;
     if (frozen.has(name)) return updates - frozen.integer(name);
     return late.has(name) ? late.integer(name) : 0;
   };
   missed_.clear();
-  for (const Slot& slot : whole_.slots()) missed_.push_back(missed_by(slot.name));
-  return updates == 0 ? 0 : static_cast<int>(std::ranges::count(missed_, updates));
+  resumed_updates_ = updates;
+  int fresh = 0;
+  for (const Slot& slot : whole_.slots()) {
+    const bool counted = moments.has(slot.name) && counts.has(slot.name);
+    missed_.push_back(counted ? updates - counts.integer(slot.name) : missed_by(slot.name));
+    if (!counted && updates > 0 && missed_.back() == updates) ++fresh;
+  }
+  return fresh;
 }
 
 void FlatOptimizer::allocate_state(const StateRange& part) {
@@ -48,19 +55,38 @@ void FlatOptimizer::allocate_state(const StateRange& part) {
     memories_.push_back(make_array(device_, Dtype::f32, layout_.stored_count()));
 }
 
+void FlatOptimizer::track_usage() {
+  std::vector<float> counts(layout_.slots().size());
+  if (counts.empty()) return;
+  for (std::size_t i = 0; i < counts.size() && !missed_.empty(); ++i)
+    counts[i] = static_cast<float>(resumed_updates_ - missed_[part_.first_slot + i]);
+  update_counts_ = make_array(device_, Dtype::f32, std::ssize(counts));
+  copy_from_host(counts.data(), update_counts_.span);
+}
+
+std::vector<float> FlatOptimizer::read_update_counts() const {
+  std::vector<float> counts(static_cast<std::size_t>(update_counts_.span.count));
+  if (!counts.empty()) copy_to_host(update_counts_.span, counts.data());
+  return counts;
+}
+
 void FlatOptimizer::take_momentum(std::int64_t /*after*/, bool /*refreshed*/) {
   throw Error(Fault::config, "the optimizer does not support a compressor that applies momentum itself",
               "set optimizer.name to sgd or adamw, or choose another compressor");
 }
 
 void FlatOptimizer::step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
-                         FlatSpan working) {
+                         FlatSpan working, FlatSpan used) {
   if (part_.count == 0) return;
   UpdateArrays arrays{.values = values.part(part_.first, part_.count),
                       .gradients = gradients.part(part_.first, part_.count)};
   if (working.count > 0) arrays.working = working.part(part_.first, part_.count);
   if (!memories_.empty()) arrays.first = memories_[0].span;
   if (memories_.size() > 1) arrays.second = memories_[1].span;
+  if (update_counts_.span.count > 0) {
+    arrays.used = used.part(static_cast<std::int64_t>(part_.first_slot), update_counts_.span.count);
+    arrays.update_counts = update_counts_.span;
+  }
   update(*updater_, arrays, scalars, stream);
 }
 
@@ -81,6 +107,10 @@ void FlatOptimizer::save(StateWriter& writer) const {
     StateWriter scope = writer.scope(names_[i]);
     save_slots(scope, layout_, memories_[i].span);
   }
+  const std::vector<float> counts = read_update_counts();
+  for (std::size_t i = 0; i < counts.size(); ++i)
+    writer.scope(kUpdateCounts).integer(layout_.slots()[i].name, rounded_count(counts[i]));
+  if (!counts.empty()) return;
   for (std::size_t i = part_.first_slot; i < part_.last_slot; ++i) {
     const std::int64_t count = missed_.empty() ? 0 : missed_[i];
     if (count != 0) writer.scope(kMissed).integer(whole_.slots()[i].name, count);
@@ -91,6 +121,14 @@ void FlatOptimizer::load(const StateReader& reader) {
   for (std::size_t i = 0; i < names_.size(); ++i) {
     load_saved_slots(reader.scope(names_[i]), layout_, memories_[i].span);
   }
+  std::vector<float> counts = read_update_counts();
+  if (counts.empty()) return;
+  const StateReader moments = reader.scope(names_.front()), saved = reader.scope(kUpdateCounts);
+  for (std::size_t i = 0; i < counts.size(); ++i) {
+    const std::string& name = layout_.slots()[i].name;
+    if (moments.has(name) && saved.has(name)) counts[i] = static_cast<float>(saved.integer(name));
+  }
+  copy_from_host(counts.data(), update_counts_.span);
 }
 
 }  // namespace lockstep::trainer

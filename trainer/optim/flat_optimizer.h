@@ -24,9 +24,11 @@ class FlatOptimizer : public Optimizer {
   [[nodiscard]] const RateFactors& rate_factors() const noexcept final { return factors_; }
   int restore_step_counts(const StateReader& saved, std::int64_t updates) final;
   void allocate_state(const StateRange& part) final;
+  void track_usage() final;
+  [[nodiscard]] FlatSpan update_counts() const noexcept final { return update_counts_.span; }
   void take_momentum(std::int64_t after, bool refreshed) override;
-  void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
-            FlatSpan working) final;
+  void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream, FlatSpan working,
+            FlatSpan used) final;
   [[nodiscard]] int state_bytes_per_parameter() const noexcept final;
   [[nodiscard]] std::vector<FlatSpan> state_buffers() const final;
   void save(StateWriter& writer) const final;
@@ -38,10 +40,14 @@ class FlatOptimizer : public Optimizer {
                       Stream& stream) = 0;
 
  private:
+  [[nodiscard]] std::vector<float> read_update_counts() const;
+
   const SlotLayout& whole_;
   RateFactors factors_;  ///< of all slots
   DecayFactors decays_;  ///< likewise
   MissedSteps missed_;   ///< likewise
+  std::int64_t resumed_updates_ = 0;
+  FlatArray update_counts_;  ///< of the part
   StateRange part_;
   SlotLayout layout_;  ///< of the part
   Device device_;

@@ -29,12 +29,17 @@ class Optimizer {
   /// As scale_rates() was told; empty: 1 for all.
   [[nodiscard]] virtual const RateFactors& rate_factors() const noexcept = 0;
   /// Resumes after `updates` updates; `saved` is what save() wrote of all slots. Returns how many slots have
-  /// no
-  /// moments there: theirs start at zero, with a bias correction of their own. Call before allocate_state().
+  /// no moments there: theirs start at zero, with a bias correction of their own. Call before
+  /// allocate_state().
   virtual int restore_step_counts(const StateReader& saved, std::int64_t updates) = 0;
   /// Allocates state for these slots, as zeros: step() updates them alone. Once, before anything else but
   /// state_bytes_per_parameter(): a plan that is only printed needs no memory.
   virtual void allocate_state(const StateRange& part) = 0;
+  /// Call after allocate_state() if step() will receive usage flags. Each slot then has its own update count,
+  /// like state["step"] in torch.optim, which neither unused nor skipped steps advance.
+  virtual void track_usage() = 0;
+  /// Those counts, one f32 per owned slot; empty without track_usage().
+  [[nodiscard]] virtual FlatSpan update_counts() const noexcept = 0;
   /// Its momentum, which a compressor may make in its place: then take_momentum() is called.
   [[nodiscard]] virtual comm::Momentum momentum() const noexcept = 0;
   /// From update `after` (counted from 0) on, `gradients` hold the first moment: step() does not apply
@@ -44,9 +49,10 @@ class Optimizer {
   /// Enqueues one update of `values` from `gradients` (both f32, laid out by the layout, on a GPU also bf16
   /// gradients; gradients are left alone). Does nothing when scalars->skip is set. `scalars` is device
   /// memory. `working`, when it has elements, is the values' copy in the compute dtype and becomes theirs
-  /// again.
+  /// again. With track_usage(), `used` has one f32 per slot of the layout; slots with 0 are skipped, like
+  /// parameters with grad=None in torch.optim.
   virtual void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
-                    FlatSpan working = {}) = 0;
+                    FlatSpan working = {}, FlatSpan used = {}) = 0;
   /// Bytes of memory per parameter besides values and gradients.
   [[nodiscard]] virtual int state_bytes_per_parameter() const noexcept = 0;
   /// What it remembers of the part it owns, one f32 array a momentum, the first moment first. Empty before

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <limits>
 
 #include "core/device/recording.h"
 #include "core/error.h"
@@ -88,7 +89,7 @@ models::Pass Microbatches::pass_of(std::int64_t j, FlatSpan statistics) {
   models::Pass pass = site_.replica.pass(models::Mode::train, site_.replica.store().values());
   if (gradient_tree_) pass.gradients = gradient_tree_->target(static_cast<int>(j));
   pass.statistics = statistics.part(0, pass.state.count);
-  pass.used = statistics.part(pass.state.count, statistics.count - kTailElements - pass.state.count);
+  pass.used = agreement_.usage_in(statistics);
   pass.leading = j == 0 && site_.collectives.rank() == 0;
   pass.accumulate = !gradient_tree_ && j > 0;
   pass.trace = site_.trace;
@@ -126,7 +127,12 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
   model.backward(pass, ready, site_.compute);
   ready(all);
   // After all buckets, because ranks that use different parameters start them at different times.
-  if (pass.used.count > 0) statistics_ready();
+  if (pass.used.count > 0) {
+    if (model.failure())  // loss scaling would take a NaN in the gradients alone for an overflow
+      vector::fill(statistics.part(statistics.count - kTailElements, 1),
+                   std::numeric_limits<float>::quiet_NaN(), site_.compute);
+    statistics_ready();
+  }
   if (is_last(j)) synchroniser.update();
 }
 

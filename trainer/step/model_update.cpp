@@ -45,6 +45,7 @@ ModelUpdate::ModelUpdate(const StepContext& site, Optimizer& optimizer, const St
   if (options.shard && ranks.size() > 1) parts_ = cut_parts(layout, ranks.size());
   optimizer_.allocate_state(parts_.empty() ? whole_of(layout)
                                            : parts_[static_cast<std::size_t>(ranks.rank())]);
+  if (site.replica.spec().reports_usage) optimizer_.track_usage();
 }
 
 void ModelUpdate::begin() {
@@ -62,10 +63,10 @@ std::int64_t ModelUpdate::idle_steps(const StateReader& saved) {
   return saved.has(kIdleSteps) ? saved.integer(kIdleSteps) : 0;
 }
 
-void ModelUpdate::run(FlatSpan gradients, Stream& communication) {
+void ModelUpdate::run(FlatSpan gradients, FlatSpan used, Stream& communication) {
   const bool on_host = site_.replica.device() == Device{};
   if (on_host) site_.compute.host([this] { updating_.acquire(); });
-  update(gradients, communication);
+  update(gradients, used, communication);
   if (!on_host) return;
   site_.compute.host([this] {
     if (scalars_->skip != kSkipNonfinite) updates_done_ = scalars_->step + 1;
@@ -73,10 +74,10 @@ void ModelUpdate::run(FlatSpan gradients, Stream& communication) {
   });
 }
 
-void ModelUpdate::update(FlatSpan gradients, Stream& communication) {
+void ModelUpdate::update(FlatSpan gradients, FlatSpan used, Stream& communication) {
   ParameterStore& store = site_.replica.store();
   Stream& compute = site_.compute;
-  optimizer_.step(store.values(), gradients, scalars_, compute, site_.replica.working());
+  optimizer_.step(store.values(), gradients, scalars_, compute, site_.replica.working(), used);
   if (sharded()) gather_values(communication);
   if (store.state().count > 0)
     site_.kernels.update_state(store.state(), statistics_, shares_.span, scalars_, compute);

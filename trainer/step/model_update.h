@@ -27,8 +27,9 @@ class ModelUpdate {
   /// Enqueues the initialisation from the current parameters that the first step needs.
   void begin();
   /// Enqueues one update from `gradients`, unless the step is skipped. Collective with a sharded optimizer,
-  /// which all-gathers the new parameters on `communication`.
-  void run(FlatSpan gradients, Stream& communication);
+  /// which all-gathers the new parameters on `communication`. `used` has the usage flags of the microbatches
+  /// that produced `gradients` (StepReduction::usage()).
+  void run(FlatSpan gradients, FlatSpan used, Stream& communication);
   /// Call instead of run() if `step` has no gradient to apply. A step that is enqueued again counts once.
   void idle(std::int64_t step) noexcept;
   [[nodiscard]] std::int64_t idle_steps() const noexcept { return idle_steps_; }
@@ -47,6 +48,7 @@ class ModelUpdate {
   /// optimizer's state buffers, starting with the first moment.
   [[nodiscard]] const MovingAverage& ema() const noexcept { return ema_; }
   [[nodiscard]] std::vector<FlatSpan> state_buffers() const { return optimizer_.state_buffers(); }
+  [[nodiscard]] FlatSpan update_counts() const noexcept { return optimizer_.update_counts(); }
   [[nodiscard]] bool sharded() const noexcept { return !parts_.empty(); }
 
   /// Saves the replicated state, excluding frozen parameters. Like the next two, blocks and enqueues nothing.
@@ -56,7 +58,7 @@ class ModelUpdate {
   void load(const StateReader& reader);
 
  private:
-  void update(FlatSpan gradients, Stream& communication);
+  void update(FlatSpan gradients, FlatSpan used, Stream& communication);
   /// All-gathers the parameter shards.
   void gather_values(Stream& communication);
 

@@ -26,6 +26,11 @@ StepReduction::StepReduction(const StepContext& site, const StepRule& rule)
   copy_from_host(&start, scalars_.span);
 }
 
+FlatSpan StepReduction::usage_in(FlatSpan statistics) const {
+  const std::int64_t first = site_.replica.store().state().count;
+  return statistics.part(first, statistics.count - kTailElements - first);
+}
+
 void StepReduction::open(const StepOpening& opening, std::function<bool()> asks_late) {
   asks_late_ = std::move(asks_late);
   site_.kernels.open(scalars(), opening, site_.compute);

@@ -29,8 +29,12 @@ class StepReduction {
   [[nodiscard]] StepScalars* scalars() const noexcept {
     return static_cast<StepScalars*>(scalars_.span.data);
   }
-  /// Statistics followed by a StepTail: local before sum(), all-reduced after it.
+  /// Statistics, usage flags and a StepTail: local before sum(), all-reduced after it.
   [[nodiscard]] FlatSpan statistics() const noexcept { return statistics_.span; }
+  /// The usage flags (Pass::used) within an array that is laid out as statistics(). Empty without
+  /// ModuleSpec::reports_usage.
+  [[nodiscard]] FlatSpan usage_in(FlatSpan statistics) const;
+  [[nodiscard]] FlatSpan usage() const { return usage_in(statistics_.span); }
   [[nodiscard]] const StepRule& rule() const noexcept { return rule_; }
 
   /// Enqueues initialising the step's scalars. `asks_late` polls for a stop request when sum() runs on the

@@ -51,6 +51,8 @@ class Synchroniser {
   /// The last microbatch begins; earlier ones have added their gradients already.
   virtual void begin(const comm::StepNumbers& /*numbers*/) {}
   /// All losses of the step are enqueued, but backward is not: an all-reduce started here overlaps with it.
+  /// With ModuleSpec::reports_usage it follows the last gradients_ready() instead, as backward writes the
+  /// flags.
   virtual void losses_ready() {}
   /// This rank's gradients of parameter tensors [0, slots) are complete once `ready` is. Successive calls
   /// have increasing counts, up to the number of trainable tensors.

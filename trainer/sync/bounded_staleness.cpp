@@ -47,9 +47,10 @@ class BoundedStaleness final : public DelayedGradients {
  private:
   void send_losses() override;
   void receive_losses(bool applies) override;
+  void copy_usage(FlatSpan to) override;
   void drop() override;
 
-  /// Statistics of normalisation layers, with a StepTail behind them.
+  /// Statistics of normalisation layers, usage flags and a StepTail.
   [[nodiscard]] FlatSpan received() const { return site().agreement.statistics(); }
   [[nodiscard]] FlatArray make_losses() const {
     return make_array(site().step.replica.device(), Dtype::f32, received().count);
@@ -86,18 +87,27 @@ void BoundedStaleness::receive_losses(bool applies) {
   vector::fill(newest.part(newest.count - 1, 1), 0, compute);  // what ranks asked is heeded once
 }
 
+/// On the exchange stream, so that the compute stream does not wait for this step's all-reduce.
+void BoundedStaleness::copy_usage(FlatSpan to) {
+  Stream& communication = site().exchange.stream();
+  communication.wait(site().step.compute.record());  // the update reads the previous contents
+  vector::cast(site().agreement.usage_in(losses_.back().span), to, communication);
+}
+
 void BoundedStaleness::drop() {
   DelayedGradients::drop();
   newest_summed_.wait();
   losses_.clear();
 }
 
-/// All but what ranks asked of each other: to save was a part of that.
+/// All but what ranks asked of each other: to save was a part of that. The base class saves the usage flags.
 void BoundedStaleness::save(StateWriter& writer) const {
   DelayedGradients::save(writer);
   for (std::size_t i = 0; i < losses_.size(); ++i) {
     std::vector<float> values(static_cast<std::size_t>(received().count));
     copy_to_host(losses_[i].span, values.data());
+    const auto tail = values.end() - kTailElements;
+    values.erase(tail - site().agreement.usage().count, tail);
     values.pop_back();
     writer.floats("losses " + std::to_string(i), {static_cast<std::int64_t>(values.size())}, values);
   }
@@ -106,10 +116,12 @@ void BoundedStaleness::save(StateWriter& writer) const {
 void BoundedStaleness::load(const StateReader& reader) {
   DelayedGradients::load(reader);
   const Saved saved = saved_in(reader);
+  const std::int64_t flags = site().agreement.usage().count;
   for (std::int64_t i = saved.first; i < saved.end; ++i) {
-    std::vector<float> values = reader.floats("losses " + std::to_string(i), {received().count - 1});
+    std::vector<float> values = reader.floats("losses " + std::to_string(i), {received().count - flags - 1});
     std::ranges::transform(values, values.begin(), [&](float value) { return value * saved.share; });
     values.push_back(0);
+    values.insert(values.end() - kTailElements, static_cast<std::size_t>(flags), 0.0f);
     copy_from_host(values.data(), losses_.emplace_back(make_losses()).span);
   }
 }

@@ -36,7 +36,7 @@ class Bulk final : public Synchroniser {
     const Trace::Span span(site_.step.trace, "compute", "update", site_.step.compute);
     site_.agreement.decide(gradients().part(squared, gradients().count - squared));
     compression().accept_unless(&site_.agreement.scalars()->skip, site_.step.compute);
-    site_.model.run(gradients(), site_.exchange.stream());
+    site_.model.run(gradients(), site_.agreement.usage(), site_.exchange.stream());
   }
 
  private:

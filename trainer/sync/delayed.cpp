@@ -1,6 +1,7 @@
 // Delayed gradients: a step applies the sum that ranks began `steps` steps before, which travels while the
 // steps between compute: x(t+1) = x(t) - rate * g(t - steps). Li et al., "Pipe-SGD", NeurIPS 2018. Ranks
 // still wait for each other's losses in every step, so all know at once what one of them reports.
+#include "core/vector/vector.h"
 #include "trainer/sync/delayed_gradients.h"
 #include "trainer/sync/rows.h"
 
@@ -26,6 +27,7 @@ class Delayed final : public DelayedGradients {
     losses_summed_ = site().exchange.stream().record();
   }
   void receive_losses(bool /*applies*/) override { await(losses_summed_); }
+  void copy_usage(FlatSpan to) override { vector::cast(site().agreement.usage(), to, site().step.compute); }
 
   Event losses_summed_;
 };

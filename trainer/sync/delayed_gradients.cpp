@@ -15,8 +15,12 @@ DelayedGradients::DelayedGradients(const SyncContext& site, std::int64_t delay, 
 
 DelayedGradients::~DelayedGradients() { DelayedGradients::drop(); }
 
-FlatArray DelayedGradients::make_gradients() const {
-  return make_array(site_.step.replica.device(), gradients().dtype, gradients().count);
+DelayedGradients::Sum DelayedGradients::make_sum() const {
+  const Device device = site_.step.replica.device();
+  Sum sum{.gradients = make_array(device, gradients().dtype, gradients().count)};
+  if (const std::int64_t flags = site_.agreement.usage().count; flags > 0)
+    sum.used = make_array(device, Dtype::f32, flags);
+  return sum;
 }
 
 void DelayedGradients::drop() {
@@ -48,8 +52,7 @@ void DelayedGradients::gradients_ready(int slots, const Event& ready) {
 
 void DelayedGradients::update() {
   if (warms_up()) return undelayed_->update();
-  FlatArray free = std::ssize(sums_) < delay_ ? apply_nothing() : apply_oldest();
-  send(std::move(free));
+  send(std::ssize(sums_) < delay_ ? apply_nothing() : apply_oldest());
 }
 
 /// Steps without a delay may have left squares of their first gradients.
@@ -58,11 +61,11 @@ void DelayedGradients::decide(FlatSpan gradients) {
   site_.agreement.decide(gradients);
 }
 
-FlatArray DelayedGradients::apply_nothing() {
+DelayedGradients::Sum DelayedGradients::apply_nothing() {
   site_.model.idle(numbers_.step);
   receive_losses(false);
   decide(gradients().part(0, 0));
-  return make_gradients();
+  return make_sum();
 }
 
 /// Gradients that are older than the delay never come to this: it would take a step that was left out.
@@ -76,23 +79,35 @@ void DelayedGradients::check_oldest() {
               "");
 }
 
-FlatArray DelayedGradients::apply_oldest() {
+DelayedGradients::Sum DelayedGradients::apply_oldest() {
   check_oldest();
   await(sums_.front().summed);
   receive_losses(true);
   Sum oldest = std::move(sums_.front());
   sums_.pop_front();
   decide(oldest.gradients.span);
-  site_.model.run(oldest.gradients.span, site_.exchange.stream());
-  return std::move(oldest.gradients);
+  site_.model.run(oldest.gradients.span, oldest.used.span, site_.exchange.stream());
+  return oldest;
 }
 
 /// Begins the sum of this step's gradients.
-void DelayedGradients::send(FlatArray place) {
-  vector::cast(gradients(), place.span, site_.step.compute);
-  site_.exchange.begin(place.span, numbers_);
+void DelayedGradients::send(Sum sum) {
+  if (sum.used.span.count > 0) copy_usage(sum.used.span);
+  vector::cast(gradients(), sum.gradients.span, site_.step.compute);
+  site_.exchange.begin(sum.gradients.span, numbers_);
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, site_.step.compute.record());
-  sums_.push_back({numbers_.step, std::move(place), site_.exchange.stream().record()});
+  sum.step = numbers_.step;
+  sum.summed = site_.exchange.stream().record();
+  sums_.push_back(std::move(sum));
+}
+
+/// By name, because a resumed run may freeze other parameters.
+void DelayedGradients::save_usage(StateWriter unused, FlatSpan used) const {
+  if (used.count == 0) return;
+  std::vector<float> flags(static_cast<std::size_t>(used.count));
+  copy_to_host(used, flags.data());
+  for (std::size_t i = 0; i < flags.size(); ++i)
+    if (flags[i] == 0) unused.integer(site_.step.replica.store().layout().slots()[i].name, 1);
 }
 
 void DelayedGradients::save(StateWriter& writer) const {
@@ -102,6 +117,7 @@ void DelayedGradients::save(StateWriter& writer) const {
     sums_[i].summed.wait();
     StateWriter slots = writer.scope("sum " + std::to_string(i));
     save_slots(slots, site_.step.replica.store().layout(), sums_[i].gradients.span);
+    save_usage(writer.scope("unused " + std::to_string(i)), sums_[i].used.span);
   }
 }
 
@@ -119,13 +135,18 @@ void DelayedGradients::load(const StateReader& reader) {
   const Saved saved = saved_in(reader);
   for (std::int64_t i = saved.first; i < saved.end; ++i) {
     const StateReader slots = reader.scope("sum " + std::to_string(i));
-    sums_.push_back({i - saved.end, make_gradients(), {}});
+    const StateReader unused = reader.scope("unused " + std::to_string(i));
+    Sum& sum = sums_.emplace_back(make_sum());
+    sum.step = i - saved.end;
+    std::vector<float> used;
     for (const Slot& slot : site_.step.replica.store().layout().slots()) {
+      used.push_back(slots.has(slot.name) && !unused.has(slot.name) ? 1 : 0);
       if (!slots.has(slot.name)) continue;  // it was frozen
       std::vector<float> values = slots.floats(slot.name, slot.shape);
       std::ranges::transform(values, values.begin(), [&](float value) { return value * saved.share; });
-      write_slot(slot, sums_.back().gradients.span, values);
+      write_slot(slot, sum.gradients.span, values);
     }
+    if (sum.used.span.count > 0) copy_from_host(used.data(), sum.used.span);
   }
   loaded_ = true;
 }

@@ -46,6 +46,9 @@ class DelayedGradients : public Synchroniser {
   /// Enqueues receiving the inputs of this step's decision. If `applies`, the oldest gradients have arrived
   /// and are applied; otherwise the step updates nothing and the delay grows by one.
   virtual void receive_losses(bool applies) = 0;
+  /// Enqueues copying this step's all-reduced usage flags, on the compute or the exchange stream. Follows
+  /// receive_losses() and the update.
+  virtual void copy_usage(FlatSpan to) = 0;
 
   [[nodiscard]] const SyncContext& site() const noexcept { return site_; }
   /// Enqueues a wait for `event`, which counts in the step's reported wait time.
@@ -62,17 +65,19 @@ class DelayedGradients : public Synchroniser {
   struct Sum {
     std::int64_t step = 0;  ///< the step that started it; relative to the next step while `loaded_`
     FlatArray gradients;
+    FlatArray used;  ///< the usage flags of that step, if the module reports them
     Event summed;
   };
 
   [[nodiscard]] bool warms_up() const noexcept { return numbers_.step < warmup_; }
   [[nodiscard]] FlatSpan gradients() const { return site_.step.replica.store().gradients(); }
-  [[nodiscard]] FlatArray make_gradients() const;
+  [[nodiscard]] Sum make_sum() const;
   void decide(FlatSpan gradients);
-  [[nodiscard]] FlatArray apply_nothing();
+  [[nodiscard]] Sum apply_nothing();
   void check_oldest();
-  [[nodiscard]] FlatArray apply_oldest();
-  void send(FlatArray place);
+  [[nodiscard]] Sum apply_oldest();
+  void send(Sum sum);
+  void save_usage(StateWriter unused, FlatSpan used) const;
 
   SyncContext site_;
   std::unique_ptr<Synchroniser> undelayed_;

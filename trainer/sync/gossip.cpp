@@ -113,9 +113,9 @@ class Gossip final : public LocalSteps {
     site().step.kernels.mix(values(), mixed_.span, 0, site().agreement.scalars(), site().step.compute);
   }
 
-  /// An overflow leaves out the update, which would have renewed the working copy, and not the mixing.
+  /// The update renews the working copy after mixing, except in an overflow and for unused parameters.
   void updated(const comm::StepNumbers& /*numbers*/) override {
-    if (mixes_ && site().agreement.rule().scaling.dynamic)
+    if (mixes_ && (site().agreement.rule().scaling.dynamic || site().step.replica.spec().reports_usage))
       site().step.replica.refresh_working(values(), site().step.compute);
   }
 

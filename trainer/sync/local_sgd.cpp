@@ -29,7 +29,7 @@ class LocalSgd final : public LocalSteps {
     mean().average_model();
     const std::vector<FlatSpan> state_buffers = site().model.state_buffers();
     if (momentum_ == "average") {
-      for (const FlatSpan memory : state_buffers) mean().average(memory);
+      mean().average_optimizer();
     } else if (momentum_ == "reset" && !state_buffers.empty()) {
       reset(state_buffers.front());
     }

@@ -18,7 +18,7 @@ void LocalSteps::update() {
   StepReduction& agreement = site_.agreement;
   const bool agrees = agrees_in(numbers_.step);
   decide(agrees);
-  site_.model.run(site_.step.replica.store().gradients(), site_.exchange.stream());
+  site_.model.run(site_.step.replica.store().gradients(), agreement.usage(), site_.exchange.stream());
   apart_ = true;
   updated(numbers_);
   if (!agrees) return;
@@ -31,7 +31,7 @@ void LocalSteps::average_replicas() {
   mean_.average_model();
   mean_.average(site_.model.ema().values());
   mean_.average_state(site_.model.ema().state());
-  for (const FlatSpan memory : site_.model.state_buffers()) mean_.average(memory);
+  mean_.average_optimizer();
 }
 
 SyncTraits periodic_traits(const SyncRequest& request,
@@ -50,7 +50,8 @@ SyncTraits periodic_traits(const SyncRequest& request,
 
 SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state) {
   SyncTraits traits = periodic_traits(request, [=](const WireCosts& wire) {
-    return arrays * wire.parameter_mean() + (state ? wire.state_mean() : 0);
+    return arrays * wire.parameter_mean() + (state ? wire.state_mean() : 0) +
+           (arrays > 1 ? wire.update_count_mean() : 0);
   });
   if (traits.local())
     traits.rhythm = {.with_backward = false, .period = request.period, .arrays = static_cast<double>(arrays)};

@@ -54,6 +54,7 @@ class LocalSteps : public Synchroniser {
 [[nodiscard]] SyncTraits periodic_traits(const SyncRequest& request,
                                          const std::function<std::int64_t(const WireCosts&)>& exchange);
 /// The same for a rule that averages `arrays` model-sized arrays and, if `state`, the running statistics.
+/// Arrays after the first are optimizer state.
 [[nodiscard]] SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state);
 
 }  // namespace lockstep::trainer

@@ -54,6 +54,16 @@ void ReplicaMean::average_state(FlatSpan state, float keep) {
   mix(state, state_.span, keep);
 }
 
+void ReplicaMean::average_optimizer() {
+  const auto buffers = site_.model.state_buffers();
+  for (const FlatSpan buffer : buffers) average(buffer);
+  const FlatSpan counts = site_.model.update_counts();
+  if (site_.step.collectives.size() == 1 || buffers.empty() || counts.count == 0) return;
+  if (counts_.span.count == 0) counts_ = make_array(counts.device, Dtype::f32, counts.count);
+  weigh(counts, counts_.span);
+  mix(counts, counts_.span, 0);
+}
+
 void ReplicaMean::average_model(float keep) {
   ParameterStore& store = site_.step.replica.store();
   average(store.values(), keep);

@@ -21,6 +21,8 @@ class ReplicaMean {
   void average_state() { average_state(site_.step.replica.store().state()); }
   /// The same for an array that is laid out like them, or empty.
   void average_state(FlatSpan state, float keep = 0);
+  /// The same for the optimizer's state buffers and the update counts that belong to them.
+  void average_optimizer();
 
   /// This rank's weight in the mean; by default its fraction of a step's microbatches.
   [[nodiscard]] float share() const noexcept { return share_; }
@@ -40,8 +42,9 @@ class ReplicaMean {
 
   SyncContext site_;
   float share_;
-  FlatArray own_;    ///< used if the gradient array cannot be reused
-  FlatArray state_;  ///< for the mean of running statistics
+  FlatArray own_;     ///< used if the gradient array cannot be reused
+  FlatArray state_;   ///< for the mean of running statistics
+  FlatArray counts_;  ///< for the mean of update counts
 };
 
 }  // namespace lockstep::trainer

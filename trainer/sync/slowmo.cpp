@@ -54,7 +54,7 @@ class SlowMo final : public LocalSteps {
  private:
   bool meet(const comm::StepNumbers& numbers) override {
     mean().average_model();
-    for (const FlatSpan memory : site().model.state_buffers()) mean().average(memory);
+    mean().average_optimizer();
     follow(rate_ > 0 ? beta_ * numbers.rate / rate_ : 0);
     rate_ = numbers.rate;
     take({&site().agreement.scalars()->rate, 1, Dtype::f32, met_at_.span.device}, met_at_.span);

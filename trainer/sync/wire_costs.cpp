@@ -19,6 +19,7 @@ WireCosts::WireCosts(const models::ModuleSpec& model, Dtype gradients, const Ste
                      std::shared_ptr<const comm::Schedule> schedule)
     : trainable_(model.parameters.trainable()),
       state_elements_(model.buffers.stored_count()),
+      statistics_elements_(model.statistics_count()),
       gradients_(gradients),
       traits_(options.sync.traits),
       sharded_(options.shard),
@@ -50,10 +51,14 @@ std::int64_t WireCosts::parameter_mean() const { return by_bucket(ranks_, Dtype:
 
 std::int64_t WireCosts::state_mean() const { return all_reduce(state_elements_, ranks_); }
 
+std::int64_t WireCosts::update_count_mean() const {
+  return all_reduce(statistics_elements_ - state_elements_, ranks_);
+}
+
 std::int64_t WireCosts::loss(int ranks) const { return all_reduce(kTailElements, ranks); }
 
 std::int64_t WireCosts::group_step(int ranks) const {
-  return all_reduce(state_elements_ + kTailElements, ranks) + by_bucket(ranks, gradients_);
+  return all_reduce(statistics_elements_ + kTailElements, ranks) + by_bucket(ranks, gradients_);
 }
 
 std::int64_t WireCosts::payload(const comm::Bucket& bucket, std::int64_t step) const {
@@ -72,7 +77,7 @@ std::int64_t WireCosts::shard() const {
 }
 
 std::int64_t WireCosts::gradient_step(std::int64_t step) const {
-  std::int64_t bytes = all_reduce(state_elements_ + kTailElements, ranks_);
+  std::int64_t bytes = all_reduce(statistics_elements_ + kTailElements, ranks_);
   for (const comm::Bucket& bucket : buckets_) bytes += exchange(bucket, step);
   const bool idle = step >= traits_.warmup_steps && step - traits_.warmup_steps < traits_.delay;
   return idle ? bytes : bytes + shard();

@@ -32,6 +32,8 @@ class WireCosts {
   /// All-reduces over all ranks: of an array like the parameters, and of the running statistics.
   [[nodiscard]] std::int64_t parameter_mean() const;
   [[nodiscard]] std::int64_t state_mean() const;
+  /// Likewise of the optimizer's update counts; 0 unless the module reports usage.
+  [[nodiscard]] std::int64_t update_count_mean() const;
   /// The all-reduce of the loss among `ranks` ranks.
   [[nodiscard]] std::int64_t loss(int ranks) const;
   /// The all-reduces of uncompressed gradients, batch statistics and loss within a group.
@@ -50,6 +52,7 @@ class WireCosts {
 
   SlotLayout trainable_;
   std::int64_t state_elements_;
+  std::int64_t statistics_elements_;  ///< including usage flags
   Dtype gradients_;
   SyncTraits traits_;
   bool sharded_;

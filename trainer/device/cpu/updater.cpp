@@ -193,8 +193,12 @@ class CpuUpdater final : public Updater {
   void update(const UpdateArrays& arrays, const StepScalars* scalars, Stream& stream,
               UpdateSlot update_slot) {
     stream.host([this, arrays, scalars, update_slot]() mutable {
+      const auto* const used = static_cast<const float*>(arrays.used.data);
+      for (std::size_t i = 0; std::cmp_less(i, arrays.used.count); ++i)
+        missed_[i] = count_update(arrays.update_counts.as<float>()[i], used[i] != 0, *scalars);
       if (scalars->skip != kSkipNone) return;
       for (std::size_t i = 0; i < factors_.size(); ++i) {
+        if (arrays.used.count > 0 && used[i] == 0) continue;
         const Slot& slot = layout_.slots()[i];
         if (factors_[i] != 0) update_slot(slot, factors_[i], arrays_of(slot, arrays, missed_[i]));
       }

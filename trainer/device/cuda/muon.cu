@@ -13,16 +13,24 @@ namespace {
 
 using namespace lockstep::cuda;
 
-/// Momentum moves; the squares of what is to be made orthogonal are summed by tile.
+/// `used` is UpdateArrays::used, or null.
+__device__ __forceinline__ bool is_unused(const MuonMatrix& matrix, const float* used) {
+  return used != nullptr && used[matrix.slot] == 0;
+}
+
+/// Momentum moves; the squares of what is to be made orthogonal are summed by tile. An unused matrix
+/// gets the sum 0, so the iteration runs on zeros.
 template <class Gradient>
-__global__ void momentum_kernel(const Tile* tiles, float* momenta, const Gradient* gradients, double* squares,
-                                MuonRule rule, const StepScalars* scalars) {
+__global__ void momentum_kernel(const Tile* tiles, const MuonMatrix* matrices, const float* used,
+                                float* momenta, const Gradient* gradients, double* squares, MuonRule rule,
+                                const StepScalars* scalars) {
   if (scalars->skip != kSkipNone) return;
   __shared__ double room[32];
   const Tile tile = tiles[blockIdx.x];
   const MuonNumbers numbers = muon_numbers(rule, *scalars, false);
   double sum = 0;
-  for (int i = static_cast<int>(threadIdx.x); i < tile.count; i += static_cast<int>(blockDim.x)) {
+  const int count = is_unused(matrices[tile.slot], used) ? 0 : tile.count;
+  for (int i = static_cast<int>(threadIdx.x); i < count; i += static_cast<int>(blockDim.x)) {
     float momentum = momenta[tile.first + i];
     const double u = muon_direction(to_float(gradients[tile.first + i]), momentum, numbers);
     momenta[tile.first + i] = momentum;
@@ -67,11 +75,12 @@ __global__ void load_kernel(const Tile* tiles, const MuonMatrix* matrices, const
 
 /// `Working` is float where there is no working copy.
 template <class Element, class Working>
-__global__ void move_kernel(const Tile* tiles, const MuonMatrix* matrices, float* values, Working* working,
-                            const Element* x, MuonRule rule, const StepScalars* scalars) {
+__global__ void move_kernel(const Tile* tiles, const MuonMatrix* matrices, const float* used, float* values,
+                            Working* working, const Element* x, MuonRule rule, const StepScalars* scalars) {
   if (scalars->skip != kSkipNone) return;
   const Tile tile = tiles[blockIdx.x];
   const MuonMatrix matrix = matrices[tile.slot];
+  if (is_unused(matrix, used)) return;
   const MuonNumbers numbers = with_factors(muon_numbers(rule, *scalars, true), matrix.factor, matrix.decay);
   for (int k = static_cast<int>(threadIdx.x); k < tile.count; k += static_cast<int>(blockDim.x)) {
     const std::int64_t i = tile.first + k;
@@ -104,6 +113,7 @@ std::vector<MuonMatrix> matrices_of(const SlotLayout& layout, const RateFactors&
            .rows = static_cast<std::int32_t>(rows),
            .columns = static_cast<std::int32_t>(columns),
            .step = static_cast<std::int32_t>(padded_row(columns)),
+           .slot = static_cast<std::int32_t>(s),
            .factor = factor,
            .decay = slot.decays ? slot.decay_factor : 0.0f,
            .reach = left_out * muon_reach(rule, rows, columns, [](float x) { return std::sqrt(x); })});
@@ -165,8 +175,9 @@ void MuonMatrices::load(const UpdateArrays& arrays, const MuonRule& rule, const 
   const cudaStream_t on = native(stream);
   auto* const momenta = static_cast<float*>(arrays.first.data);
   const auto* const gradients = static_cast<const Gradient*>(arrays.gradients.data);
-  momentum_kernel<<<tile_count_, kBlockThreads, 0, on>>>(at<Tile>(tiles_), momenta, gradients,
-                                                         at<double>(squares_), rule, scalars);
+  momentum_kernel<<<tile_count_, kBlockThreads, 0, on>>>(at<Tile>(tiles_), at<MuonMatrix>(matrices_),
+                                                         static_cast<const float*>(arrays.used.data), momenta,
+                                                         gradients, at<double>(squares_), rule, scalars);
   scales_kernel<<<matrix_count_, 32, 0, on>>>(at<MuonMatrix>(matrices_), at<double>(squares_),
                                               at<float>(scales_));
   load_kernel<<<tile_count_, kBlockThreads, 0, on>>>(at<Tile>(tiles_), at<MuonMatrix>(matrices_), momenta,
@@ -186,8 +197,9 @@ void MuonMatrices::step(const UpdateArrays& arrays, const MuonRule& rule, const 
     iteration_->run(x_, next_, rule.iterations, stream);
     const auto move = [&]<class Working>(Working*) {
       move_kernel<<<tile_count_, kBlockThreads, 0, native(stream)>>>(
-          at<Tile>(tiles_), at<MuonMatrix>(matrices_), static_cast<float*>(arrays.values.data),
-          static_cast<Working*>(arrays.working.data), at<Element>(x_), rule, scalars);
+          at<Tile>(tiles_), at<MuonMatrix>(matrices_), static_cast<const float*>(arrays.used.data),
+          static_cast<float*>(arrays.values.data), static_cast<Working*>(arrays.working.data),
+          at<Element>(x_), rule, scalars);
     };
     if (arrays.working.count == 0) return move(static_cast<float*>(nullptr));
     if (arrays.working.dtype == Dtype::bf16) return move(static_cast<__nv_bfloat16*>(nullptr));

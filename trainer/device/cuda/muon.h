@@ -21,9 +21,10 @@ struct MuonMatrix {
   std::int64_t first = 0, place = 0;
   std::int32_t rows = 0, columns = 0, step = 0;
   std::int32_t first_tile = 0, tiles = 0;
-  float factor = 1;  ///< learning rate multiplier
-  float decay = 1;   ///< factor of the weight decay; 0 where none applies
-  float reach = 1;   ///< muon_reach() times the scale that the iteration omits
+  std::int32_t slot = 0;  ///< index of its parameter tensor
+  float factor = 1;       ///< learning rate multiplier
+  float decay = 1;        ///< factor of the weight decay; 0 where none applies
+  float reach = 1;        ///< muon_reach() times the scale that the iteration omits
 };
 
 class MuonMatrices {

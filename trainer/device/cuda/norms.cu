@@ -73,6 +73,14 @@ __global__ void lamb_ratios_kernel(const SlotTiles* slots, const Squares* partia
   if (threadIdx.x == 0) ratios[blockIdx.x] = lamb_ratio(sqrt(sum.first), sqrt(sum.second), slot.decays != 0);
 }
 
+__global__ void usage_kernel(SlotTiles* slots, std::int64_t count, const float* used, float* update_counts,
+                             const StepScalars* scalars) {
+  for (std::int64_t i = first_item(); i < count; i += stride()) {
+    slots[i].unused = used[i] == 0 ? 1 : 0;
+    slots[i].missed = count_update(update_counts[i], used[i] != 0, *scalars);
+  }
+}
+
 }  // namespace
 
 SlotTables::SlotTables(const SlotLayout& layout, Device device, const RateFactors& factors,
@@ -104,6 +112,15 @@ SlotTables::SlotTables(const SlotLayout& layout, Device device, const RateFactor
   ratios_ = allocate(device, slots.size() * sizeof(float));
   tile_count_ = static_cast<int>(tiles.size());
   slot_count_ = static_cast<int>(slots.size());
+}
+
+void SlotTables::apply_usage(const UpdateArrays& arrays, const StepScalars* scalars, cudaStream_t stream) {
+  if (arrays.used.count == 0) return;
+  scaled_ = true;
+  usage_kernel<<<1, kBlockThreads, 0, stream>>>(at<SlotTiles>(slots_), arrays.used.count,
+                                                static_cast<const float*>(arrays.used.data),
+                                                static_cast<float*>(arrays.update_counts.data), scalars);
+  check_launch("parameter usage");
 }
 
 void tile_norms(const SlotTables& tables, const float* values, FlatSpan gradients, const StepScalars* scalars,

@@ -26,7 +26,10 @@ struct SlotTiles {
   std::int32_t decays = 0;
   float factor = 1;         ///< of the rate
   float decay = 1;          ///< factor of the weight decay
+  std::int32_t unused = 0;  ///< nonzero if this step did not use the slot
   std::int64_t missed = 0;  ///< steps, see MissedSteps
+
+  [[nodiscard]] constexpr bool skipped() const { return factor == 0 || unused != 0; }
 };
 
 /// Two sums of squares: of a tile, or of a slot.
@@ -39,6 +42,9 @@ class SlotTables {
  public:
   SlotTables(const SlotLayout& layout, Device device, const RateFactors& factors,
              const MissedSteps& missed = {});
+
+  /// Enqueues advancing the update counts and storing this step's usage in slots(). Call once per step.
+  void apply_usage(const UpdateArrays& arrays, const StepScalars* scalars, cudaStream_t stream);
 
   /// Whether some slot has a factor or a number of steps of its own.
   [[nodiscard]] bool scaled() const noexcept { return scaled_; }

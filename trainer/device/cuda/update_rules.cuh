@@ -114,7 +114,8 @@ struct LambUpdate {
 };
 
 /// Adds per-parameter learning rate and weight decay multipliers and update counts to a rule. A learning rate
-/// multiplier of 0 leaves the parameter and its optimizer state unchanged.
+/// multiplier of 0 leaves the parameter and its optimizer state unchanged; so does a step that did not use
+/// it.
 template <class Rule>
 struct Scaled {
   Rule rule;
@@ -131,7 +132,7 @@ struct Scaled {
     if constexpr (requires { shared.correct(own, slot.missed); }) {
       if (slot.missed != 0) shared.correct(own, slot.missed);
     }
-    return {with_factors(own, slot.factor, slot.decay), slot.factor == 0};
+    return {with_factors(own, slot.factor, slot.decay), slot.skipped()};
   }
   __device__ __forceinline__ float element(float w, float g, float& first, float& second,
                                            const Numbers& n) const {

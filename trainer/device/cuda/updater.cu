@@ -89,7 +89,7 @@ template <class Gradient>
 __global__ void moments_kernel(Pointers arrays, const Tile* tiles, const SlotTiles* slots, Squares* partial,
                                AdamRule rule, const StepScalars* scalars) {
   const Tile tile = tiles[blockIdx.x];
-  if (scalars->skip != kSkipNone || slots[tile.slot].factor == 0) return;  // nobody reads a frozen one's sum
+  if (scalars->skip != kSkipNone || slots[tile.slot].skipped()) return;  // its sum is not used
   __shared__ double room[32];
   __shared__ AdamNumbers numbers;
   if (threadIdx.x == 0) numbers = adam_numbers_of(rule, *scalars, slots[tile.slot]);
@@ -170,11 +170,13 @@ class CudaUpdater final : public Updater {
 
   void sgd(const UpdateArrays& arrays, const SgdRule& rule, const StepScalars* scalars,
            Stream& stream) override {
+    tables_.apply_usage(arrays, scalars, native(stream));
     launch<false>(arrays, tables_, SgdUpdate{rule}, scalars, native(stream));
   }
 
   void adam(const UpdateArrays& arrays, const AdamRule& rule, const StepScalars* scalars,
             Stream& stream) override {
+    tables_.apply_usage(arrays, scalars, native(stream));
     launch<true>(arrays, tables_, AdamUpdate{rule}, scalars, native(stream));
   }
 
@@ -182,6 +184,7 @@ class CudaUpdater final : public Updater {
             Stream& stream) override {
     const cudaStream_t on = native(stream);
     const Pointers pointers = pointers_of(arrays);
+    tables_.apply_usage(arrays, scalars, on);
     tile_norms(tables_, pointers.values, arrays.gradients, scalars, on);
     lars_ratios(tables_, rule, scalars, on);
     launch<false>(arrays, tables_, LarsUpdate{rule, tables_.ratios()}, scalars, on);
@@ -191,6 +194,7 @@ class CudaUpdater final : public Updater {
             Stream& stream) override {
     if (tables_.tile_count() == 0) return;
     const cudaStream_t on = native(stream);
+    tables_.apply_usage(arrays, scalars, on);
     const auto move = [&]<class Gradient>(Gradient*) {
       moments_kernel<Gradient><<<tables_.tile_count(), kBlockThreads, 0, on>>>(
           pointers_of(arrays), tables_.tiles(), tables_.slots(), tables_.partial(), rule, scalars);
@@ -210,6 +214,7 @@ class CudaUpdater final : public Updater {
       matrices_.emplace(layout_, device_, factors_, rule, arrays.working.count == 0);
       others_.emplace(layout_, device_, factors_beside_matrices(), missed_);
     }
+    others_->apply_usage(arrays, scalars, native(stream));
     matrices_->step(arrays, rule, scalars, stream);
     if (const auto* adam = std::get_if<AdamRule>(&rule.others))
       launch<true>(arrays, *others_, AdamUpdate{*adam}, scalars, native(stream));
