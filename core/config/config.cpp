@@ -53,10 +53,13 @@ bool apply_entry(const YamlLeaf& leaf, const KnownKeys& known, GivenMap& given) 
   if (key.empty()) return false;
   YamlValue list{YamlForm::list, {}};
   if (key != leaf.path) {
-    const std::string name = leaf.path.substr(key.size() + 1) + "=";
+    const std::string name = leaf.path.substr(key.size() + 1);
     if (given.contains(key)) list.items = parse_yaml_value(given[key].value).items;
-    std::erase_if(list.items, [&](const YamlScalar& item) { return item.text.starts_with(name); });
-    list.items.push_back({name + to_text(leaf.value), true});
+    std::erase_if(list.items, [&](const YamlScalar& item) {
+      const std::string other = item.text.substr(0, item.text.find('='));
+      return other == name || other.starts_with(name + ".") || name.starts_with(other + ".");
+    });
+    list.items.push_back({name + "=" + to_text(leaf.value), true});
     std::ranges::sort(list.items, {}, &YamlScalar::text);
   }
   given[key] = {to_text(list), leaf.origin};
