@@ -1,6 +1,7 @@
 #include "trainer/run/training_loop.h"
 
 #include <algorithm>
+#include <vector>
 
 #include "core/system/host_clock.h"
 #include "core/system/log.h"
@@ -151,7 +152,13 @@ void TrainingLoop::refit_average() {
       at_.done >= run_.plan.steps || at_.due(run_.config.section("eval").integer("every_steps"));
   if (!evaluated && (stop_ || at_.done - refitted_ < kRarely)) return;
   saver_.finish_writing();
+  std::vector<float> before(static_cast<std::size_t>(ema.state().count));
+  copy_to_host(ema.state(), before.data());
   refit_statistics(ema, run_.replica, run_.loader, run_.plan, at_.done, run_.control, run_.compute);
+  if (run_.replica.spec().defers_failures && first_error(run_.replica.module().failure(), run_.control)) {
+    copy_from_host(before.data(), ema.state());  // the failed rank's statistics are incomplete
+    end_if_module_failed(at_.done - 1);
+  }
   refitted_ = at_.done;
 }
 
