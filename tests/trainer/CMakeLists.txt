@@ -9,6 +9,7 @@ lockstep_test(
 
 add_subdirectory(checkpoint)
 add_subdirectory(custom)
+add_subdirectory(external)
 add_subdirectory(metric)
 add_subdirectory(optim)
 add_subdirectory(report)

@@ -8,6 +8,7 @@
 #include "core/vector/vector.h"
 #include "tests/support/gpu.h"
 #include "tests/trainer/optim/optimizer_rig.h"
+#include "tests/trainer/optim/unused_parameters.h"
 
 namespace lockstep::trainer::optimizer_test {
 namespace {
@@ -105,6 +106,11 @@ TEST_P(GpuOptimizer, slots_that_missed_steps_move_as_on_the_host) {
     gpu.step(scalars_of(t), t);
     ASSERT_LT(difference(host, gpu), 1e-6) << "after step " << t;
   }
+}
+
+TEST_P(GpuOptimizer, unused_parameters_are_skipped) {
+  LOCKSTEP_NEEDS_VISIBLE_GPU();
+  expect_unused_steps_are_skipped(GetParam().optimizer, GetParam().settings, kGpu);
 }
 
 TEST_P(GpuOptimizer, skipped_step_changes_nothing) {

@@ -42,6 +42,12 @@ class OptimizerRig {
     return read_slot(*store_.layout().find(slot), store_.gradients());
   }
 
+  /// The usage flags of the following steps; needs Optimizer::track_usage().
+  void set_usage(const std::vector<float>& flags) {
+    used_ = make_array(store_.device(), Dtype::f32, std::ssize(flags));
+    copy_from_host(flags.data(), used_.span);
+  }
+
   /// One update with the gradients of number `draw`.
   void step(const StepScalars& scalars, int draw, FlatSpan working = {}) {
     for (const Slot& slot : store_.layout().slots())
@@ -52,7 +58,7 @@ class OptimizerRig {
   void step_as_is(const StepScalars& scalars, FlatSpan working = {}) {
     copy_from_host(&scalars, scalars_.span);
     optimizer_->step(store_.values(), store_.gradients(), static_cast<const StepScalars*>(scalars_.span.data),
-                     *stream_, working);
+                     *stream_, working, used_.span);
     stream_->synchronize();
   }
 
@@ -65,7 +71,7 @@ class OptimizerRig {
   }
 
   ParameterStore store_;
-  FlatArray scalars_;
+  FlatArray scalars_, used_;
   std::unique_ptr<Stream> stream_;
   std::unique_ptr<Optimizer> optimizer_;
 };

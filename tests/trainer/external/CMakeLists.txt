@@ -1,0 +1,4 @@
+lockstep_test(
+  trainer_external
+  THREADS data_test.cpp failure_test.cpp update_test.cpp
+  LINKS lockstep::trainer)
