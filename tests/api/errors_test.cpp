@@ -59,6 +59,8 @@ TEST_F(Library, invalid_options_are_rejected) {
   expect_error(LOCKSTEP_ERROR_BUSY, "already running");
   data_.struct_size = 0;
   expect_error(LOCKSTEP_ERROR_CONFIG, "struct_size");
+  data_.struct_size = sizeof data_ - 1;
+  expect_error(LOCKSTEP_ERROR_CONFIG, "struct_size");
   options_.resume = 1;
   expect_error(LOCKSTEP_ERROR_CONFIG, "needs a run directory");
   options_.config_file = "train.yaml";

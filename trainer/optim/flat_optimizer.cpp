@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "core/error.h"
+#include "core/vector/vector.h"
 #include "trainer/device/backends.h"
 
 namespace lockstep::trainer {
@@ -86,6 +87,7 @@ void FlatOptimizer::step(FlatSpan values, FlatSpan gradients, const StepScalars*
   if (update_counts_.span.count > 0) {
     arrays.used = used.part(static_cast<std::int64_t>(part_.first_slot), update_counts_.span.count);
     arrays.update_counts = update_counts_.span;
+    if (once_used_) vector::add(arrays.update_counts, arrays.used, stream);
   }
   update(*updater_, arrays, scalars, stream);
 }

@@ -25,6 +25,7 @@ class FlatOptimizer : public Optimizer {
   int restore_step_counts(const StateReader& saved, std::int64_t updates) final;
   void allocate_state(const StateRange& part) final;
   void track_usage() final;
+  void update_once_used() final { once_used_ = true; }
   [[nodiscard]] FlatSpan update_counts() const noexcept final { return update_counts_.span; }
   void take_momentum(std::int64_t after, bool refreshed) override;
   void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream, FlatSpan working,
@@ -46,6 +47,7 @@ class FlatOptimizer : public Optimizer {
   RateFactors factors_;  ///< of all slots
   DecayFactors decays_;  ///< likewise
   MissedSteps missed_;   ///< likewise
+  bool once_used_ = false;
   std::int64_t resumed_updates_ = 0;
   FlatArray update_counts_;  ///< of the part
   StateRange part_;

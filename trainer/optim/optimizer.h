@@ -38,6 +38,9 @@ class Optimizer {
   /// Call after allocate_state() if step() will receive usage flags. Each slot then has its own update count,
   /// like state["step"] in torch.optim, which neither unused nor skipped steps advance.
   virtual void track_usage() = 0;
+  /// After track_usage(): skips only slots that were never used. A compressor sends a residual in later steps
+  /// too, which skipping would discard.
+  virtual void update_once_used() = 0;
   /// Those counts, one f32 per owned slot; empty without track_usage().
   [[nodiscard]] virtual FlatSpan update_counts() const noexcept = 0;
   /// Its momentum, which a compressor may make in its place: then take_momentum() is called.

@@ -297,8 +297,7 @@ void TrainingLoop::end_if_module_failed(std::int64_t step) {
     at_.wire_bytes += run_.engine.drain();
     run_.engine.average_replicas();
   }
-  saver_.save(SaveReason::guard);
-  saver_.finish_writing();
+  saver_.save_and_wait(SaveReason::guard);
   throw SharedError(*error);
 }
 
@@ -315,8 +314,7 @@ void TrainingLoop::measure_noise(bool last) {
 }
 
 void TrainingLoop::evaluate_now() {
-  saver_.save(SaveReason::guard);
-  saver_.finish_writing();
+  saver_.save_and_wait(SaveReason::guard);
   EvaluationOptions options = evaluation_options(run_.config, run_.plan.microbatch);
   options.examples = [this](std::int64_t microbatches) {
     return run_.workload.observe_examples(microbatches);
