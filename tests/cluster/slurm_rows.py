@@ -37,9 +37,10 @@ checkpoint: {every_minutes: 0.05}
 """
 
 
-def user(command: str) -> str:
-    """What a command of the ordinary user prints."""
-    ran = subprocess.run(["user", command], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+def user(command: str, root: bool = False) -> str:
+    """What a command prints, in the ordinary user's home directory."""
+    shell = ["bash", "-c"] if root else ["user"]
+    ran = subprocess.run([*shell, command], cwd=HOME, capture_output=True, text=True, timeout=3 * PATIENCE_S, check=False)
     if ran.returncode != 0:
         raise AssertionError(f"`{command}` ended with {ran.returncode}: {ran.stdout}{ran.stderr}")
     return ran.stdout
@@ -135,6 +136,27 @@ def overrun(launcher: str) -> str:
     until("the limit", lambda: "DUE TO TIME LIMIT" in job.log(), 2 * PATIENCE_S)
     done = job.steps()
     return job.goes_on(done)
+
+
+def torch_overrun(launcher: str) -> str:
+    """As overrun, so TERM also reaches the data workers. Submitted by root, whose Python and build tree may be private."""
+    if not user("python3 -c 'import importlib.util as u; print(u.find_spec(\"torch\") or \"\")'", root=True).strip():
+        return "SKIPPED: python3 has no PyTorch"
+    options = f"--nodes 2 --launcher {launcher} --time 5 --signal=B:CONT@1 --submit --parsable"
+    job = Job(user(f"torch/lockstep slurm torch/q.yaml {options}", root=True).strip())
+    MINE.jobs.append(job)
+    until("the first steps", lambda: job.steps() > 2, 2 * PATIENCE_S)
+    user(f"scontrol update jobid={job.number} timelimit=1", root=True)
+    settings = "--set model.torch.args.pause_s=0 --set model.torch.workers=0 --set device.auto.threads=1"
+    user(f"srun --mpi=pmix --nodes 2 torch/lockstep train torch/q.yaml {settings} --run-dir unbroken", root=True)
+    until("the limit", lambda: "DUE TO TIME LIMIT" in job.log(), 2 * PATIENCE_S)
+    until("the end", lambda: "exited with code 0" in job.log(), 2 * PATIENCE_S)
+    resumed = re.search(r"restart 1: \S+ from step-(\d+)", job.log())
+    assert resumed and 2 < int(resumed[1]) < 150, "it did not resume within the first epoch"
+    ours, unbroken = (json.loads((run / "summary.json").read_text()) for run in (job.run, HOME / "unbroken"))
+    for key in ("steps", "parameter_hash", "state_hash"):
+        assert ours[key] == unbroken[key], f"{key} is {ours[key]}, but {unbroken[key]} in the unbroken run"
+    return f"resumed from step {resumed[1]}, ended with {ours['parameter_hash']} and {ours['state_hash']}"
 
 
 def killed_rank(launcher: str) -> str:
@@ -294,9 +316,11 @@ class Row:
     group: str
     expected: str
     check: Callable[[str], str]
+    launchers: tuple[str, ...] = LAUNCHERS
 
 
 ROWS = [
+    Row("calm", "PyTorch, time limit in mid-epoch: the hashes of the unbroken run", torch_overrun, ("srun",)),
     Row("calm", "time limit: saved before it, goes on by itself", time_limit),
     Row("calm", "time limit without a warning: saved, goes on", overrun),
     Row("calm", "killed rank: the others end, the job goes on", killed_rank),
@@ -337,6 +361,11 @@ def prepare(lockstep: str) -> None:
     (HOME / "text.txt").write_text("".join(choice.choice("to be or not that is the question\n") for _ in range(100_000)))
     (HOME / "q.yaml").write_text(RECIPE)
     user("./lockstep data import text --input text.txt --output text.h5")
+    user("mkdir runs")  # before root's job does
+    (HOME / "torch").mkdir()
+    (HOME / "torch/lockstep").symlink_to(Path(lockstep).resolve())
+    shutil.copy(Path(__file__).with_name("paced_net.yaml"), HOME / "torch/q.yaml")
+    shutil.copy(Path(__file__).with_name("paced_net.py"), HOME)
 
 
 def main() -> int:
@@ -344,7 +373,7 @@ def main() -> int:
     parser.add_argument("lockstep")
     parser.add_argument("--groups", default="calm,preemption,node,study", help="also: revived, cores")
     parser.add_argument("--only", default="", help="rows whose expectation holds these words")
-    parser.add_argument("--at-once", type=int, default=6, help="jobs that run at the same time")
+    parser.add_argument("--at-once", type=int, default=7, help="jobs that run at the same time")
     words = parser.parse_args()
     prepare(words.lockstep)
     print("| expected | launcher | outcome | time")
@@ -353,7 +382,7 @@ def main() -> int:
         TOGETHER.reset()
         until("the end of all jobs", lambda: not user("squeue --noheader"))
         with ThreadPoolExecutor(words.at_once) as pool:
-            pairs = [(row, launcher) for row in ROWS if row.group == group and words.only in row.expected for launcher in LAUNCHERS]
+            pairs = [(row, launcher) for row in ROWS if row.group == group and words.only in row.expected for launcher in row.launchers]
             right += pool.map(lambda pair: judge(*pair), pairs)
     print(f"{sum(right)} of {len(right)} are right")
     return 0 if right and all(right) else 1
