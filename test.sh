@@ -3,6 +3,7 @@
 #   ./test.sh                all tests except the long ones that emulate a cluster
 #   ./test.sh --all          those too; most of them need root, and two need Slurm
 #   ./test.sh -R allreduce   other arguments go to ctest, which then sees every test case by name
+# The PyTorch tests are skipped unless python3 has the packages in tests/torch/requirements.txt.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -19,3 +20,7 @@ fi
 echo "building the tests"
 cmake/build.sh release
 cmake/run_tests.sh release "$@"
+if grep -qE ' (torch|peers)\..*\*Skipped' build/release/tests.log; then
+  echo "The PyTorch tests were skipped. To enable them:"
+  echo "  python3 -m venv build/torch && source build/torch/bin/activate && pip install -r tests/torch/requirements.txt"
+fi

@@ -23,7 +23,8 @@ def added_lines(commit: str) -> dict[str, list[list[int]]]:
     """Ranges of added lines by file. A moved file keeps its old lines."""
     added: dict[str, list[list[int]]] = {}
     name = ""
-    for line in output_of("git", "diff", "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix", commit, "--", "*.cpp", "*.h").splitlines():
+    paths = "*.cpp", "*.h", "*.hpp", ":!include/*.h"  # those headers are C, which needs typedef, (void) and <stdint.h>
+    for line in output_of("git", "diff", "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix", commit, "--", *paths).splitlines():
         if line.startswith("+++ "):
             name = line[4:]
         elif found := re.match(r"@@ -\S+ \+(\d+)(?:,(\d+))? @@", line):

@@ -25,6 +25,20 @@ touch docs/page.md
 commit
 expect "" "committed records and a change to the docs"
 
+while read -r path stages; do
+  mkdir -p "$(dirname "$path")" && touch "$path"
+  expect "$stages" "untracked $path"
+  rm "$path"
+done <<END
+python/lockstep/a.py packages slurm torch-old
+include/lockstep/a.h asan:trainer tsan:trainer packages slurm torch-old
+cli/dispatch.cpp packages slurm chaos
+cli/scale/a.cpp slurm chaos
+tests/torch/a.py torch-old
+examples/cpp/a.cpp packages
+examples/lora/a.py
+END
+
 git mv data/a.cpp docs/
 pass_all
 expect "asan:data tsan:data" "a run with uncommitted changes"
