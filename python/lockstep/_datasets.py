@@ -12,7 +12,7 @@ from torch.utils.data import DataLoader, IterableDataset, Subset, default_collat
 
 from ._library import DATA, LockstepError
 from ._messages import as_error, listing, note
-from ._nested import same, tensors_in
+from ._nested import map_leaves, same, tensors_in
 from ._script import Script
 from ._seeds import derive, seed_host
 
@@ -30,6 +30,16 @@ class Request(NamedTuple):
 
 def whole(dataset: Any) -> Any:
     return whole(dataset.dataset) if isinstance(dataset, Subset) else dataset
+
+
+def arrays_in(samples: list[Any]) -> list[torch.Tensor]:
+    """Tensors and numeric NumPy arrays."""
+
+    def convert(leaf: Any) -> Any:
+        numeric = type(leaf).__module__ == "numpy" and getattr(getattr(leaf, "dtype", None), "kind", "O") in "fiu"
+        return torch.as_tensor(leaf.astype("float32", order="C")) if numeric else leaf
+
+    return tensors_in(map_leaves(convert, samples))
 
 
 class Datasets:
@@ -91,7 +101,7 @@ class Datasets:
         request = Request(True, 0, 0, tuple(range(min(4, len(self.splits[True])))))
         with self.script.setting_up():
             samples, again = self.samples(request), self.samples(request)
-        if not all(map(same, tensors_in(samples), tensors_in(again))):
+        if not all(map(same, arrays_in(samples), arrays_in(again))):
             note(
                 "resume will not be exact: the dataset has state or a random generator of its own; use the "
                 "global generators of torch, numpy.random or random"
@@ -115,8 +125,8 @@ class Datasets:
 
     def samples(self, request: Request) -> list[Any]:
         dataset, samples = self.splits[request.training], []
-        if hasattr(dataset, "set_epoch"):
-            dataset.set_epoch(request.epoch)
+        if hasattr(owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"):
+            owner.set_epoch(request.epoch)
         for position, index in enumerate(request.indices, request.position):
             seed_host(derive(self.script.task.seed, "sample", request.training, position))
             try:

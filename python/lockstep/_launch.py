@@ -9,9 +9,13 @@ import sys
 import time
 
 
-def reject(problem: str, hint: str) -> None:
+def is_rank_zero() -> bool:
     ranks = [os.environ.get(name) for name in ("OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID")]
-    if next(filter(None, ranks), "0") != "0":
+    return next(filter(None, ranks), "0") == "0"
+
+
+def reject(problem: str, hint: str) -> None:
+    if not is_rank_zero():
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
     sys.stderr.write("\nlockstep: config error: %s\n  hint: %s\n" % (problem, hint))
@@ -36,6 +40,8 @@ def require_torch(program: str) -> None:
 
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
+    if not (is_rank_zero() and os.isatty(2)):
+        os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     package = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]
     require_torch(sys.argv[1])  # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP

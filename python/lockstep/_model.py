@@ -51,7 +51,26 @@ def build(script: Script) -> nn.Module:
     for name, tensor in itertools.chain(model.named_parameters(), model.named_buffers()):
         if tensor.is_meta:
             raise LockstepError(f"'{name}' is on the meta device", "load the whole model, without offloading")
+    reject_aliases(model)
+    for buffer in filter(is_dense, model.buffers()):
+        if 0 in buffer.stride():  # the result of expand() cannot be written to
+            buffer.data = buffer.contiguous()
     return model
+
+
+def is_dense(tensor: torch.Tensor) -> bool:
+    return type(tensor) in (torch.Tensor, nn.Parameter) and tensor.layout == torch.strided and tensor.numel() > 0
+
+
+def reject_aliases(model: nn.Module) -> None:
+    """Training would separate two tensors that share memory, and loading would overwrite one with the other."""
+    owners: dict[int, tuple[str, torch.Tensor]] = {}
+    for name, tensor in itertools.chain(model.named_parameters(), model.named_buffers()):
+        if is_dense(tensor):
+            other_name, other = owners.setdefault(tensor.data_ptr(), (name, tensor))
+            if other is not tensor and (other.requires_grad or tensor.requires_grad):
+                hint = "to tie them, use one Parameter in both places; to separate them, clone() one"
+                raise LockstepError(f"'{other_name}' and '{name}' are different tensors that share memory", hint)
 
 
 def reject_unsupported(model: nn.Module) -> None:
@@ -90,11 +109,13 @@ def compile_blocks(model: nn.Module) -> None:
 
 
 def recompute_blocks(model: nn.Module) -> None:
-    if getattr(model, "supports_gradient_checkpointing", False):  # transformers must also turn off its cache
-        model.gradient_checkpointing_enable(gradient_checkpointing_kwargs={"use_reentrant": False})
-        return
-    blocks = dict.fromkeys(repeated_blocks(model))
-    if not blocks:
+    covered: set[nn.Module] = set()
+    for module in model.modules():  # models of transformers must also turn off their cache
+        if module not in covered and getattr(module, "supports_gradient_checkpointing", False):
+            module.gradient_checkpointing_enable(gradient_checkpointing_kwargs={"use_reentrant": False})
+            covered.update(module.modules())
+    blocks = [each for each in dict.fromkeys(repeated_blocks(model)) if covered.isdisjoint(each.modules())]
+    if not blocks and not covered:
         message = "model.recompute is 'blocks', but the model has no ModuleList or Sequential of blocks"
         raise LockstepError(message, "call torch.utils.checkpoint in the model instead")
     for block in blocks:

@@ -56,4 +56,6 @@ def same(first: torch.Tensor | None, second: torch.Tensor | None) -> bool:
     if first is None or second is None or first.shape != second.shape:
         return first is second
     first, second = first.to_dense(), second.to_dense().to(first.device)
+    if first.dtype == second.dtype and torch.equal(first, second):  # needs no temporary memory
+        return True
     return bool(((first == second) | (first.isnan() & second.isnan())).all())

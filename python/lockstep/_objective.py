@@ -103,6 +103,8 @@ class Objective:
         return Loss(value.reshape(()).float() / (labels or 1), labels)
 
     def _supervised(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> Loss:
+        if output.is_complex() or target.is_complex():
+            raise LockstepError("the default loss does not support complex outputs or targets", OWN_LOSS)
         output = output.float()
         if self.options["name"] == "softmax_cross_entropy" and target.is_floating_point() and self.soft_labels is None:
             distribution = target.ndim > 1 and target.shape[1] > 1 and bool((target >= 0).all())
@@ -121,9 +123,13 @@ class Objective:
 
     def _cross_entropy(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> tuple[Any, Any]:
         smoothing, ignored = self.options["label_smoothing"] if training else 0, self.options["ignore_index"]
-        if self.soft_labels:
+        if target.is_floating_point():
             rows = F.cross_entropy(output, target.float(), reduction="none", label_smoothing=smoothing)
             return rows, torch.ones_like(rows, dtype=torch.bool)
+        if output.ndim == 3 and output.shape[1] == output.shape[2] and not (self.hdf5 and self.hdf5["tokens"]):
+            note(
+                "the output has as many positions as classes: assuming classes on the last axis; if not, define loss()"
+            )
         if output.ndim == 3 and output.shape[:2] == target.shape or output.ndim == 2 and target.numel() == len(output):
             output, target = output.flatten(0, -2), target.flatten()
         if output.ndim < 2 or output.shape[1] < 2 or output.shape[:1] + output.shape[2:] != target.shape:

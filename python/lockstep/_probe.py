@@ -42,8 +42,7 @@ def is_batch_norm(variable: Variable) -> bool:
 
 
 class Probe:
-    """`forward(i)` computes the training loss of example i. `stored` are the parameters that the "
-    "trainer will own."""
+    """`forward(i)` computes the training loss of example i. `stored` are the parameters that the trainer will own."""
 
     def __init__(
         self, model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable[[int], Loss], settings: Settings
@@ -73,6 +72,7 @@ class Probe:
         # An EMA teacher is about as large as its student. A frozen base model may be too large to copy.
         affordable = sum(each.get().numel() for each in self.frozen) <= 2 * sum(each.numel() for each in self.stored)
         watched = [each for each in self.others if affordable or each not in self.frozen or self._rule_for(each)]
+        watched = [each for each in watched if getattr(each.get(), "layout", torch.strided) == torch.strided]
         start, flags = snapshot(watched + self.weights), self._flags()
         self.loss = self._backward()
         watched = [
@@ -83,16 +83,19 @@ class Probe:
         initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
         weights = snapshot(self.weights) if initialises else start
         first = snapshot(watched)
-        repeated_loss, repeated = self._trial(0, watched, weights, bool(self.frozen) and affordable)
+        if perturb := bool(self.frozen) and affordable:
+            self._trial(1, [], weights, False)  # only an unperturbed pass can show that forward modifies weights
+            restore(first, watched)
+        repeated_loss, repeated = self._trial(0, watched, weights, perturb)
         restore(first, watched)
-        _, varied = self._trial(1, watched, weights, bool(self.frozen) and affordable)
+        _, varied = self._trial(1, watched, weights, perturb)
         undone = []
         for variable in watched:
             history = start[variable], first[variable], repeated[variable], varied[variable]
             if self._classify(variable, *history) and not (initialises and same(history[1], history[2])):
                 undone.append(variable)
         restore(first, [*self.plan.averaged, *self.plan.exact])
-        again, _ = self._trial(0, [], weights, bool(self.frozen) and affordable)
+        again, _ = self._trial(0, [], weights, perturb)
         if not torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True):
             note(
                 "resume will not be exact: the loss depends on state outside the module's parameters and "
@@ -156,8 +159,7 @@ class Probe:
     def _classify(
         self, variable: Variable, start: torch.Tensor, first: torch.Tensor, repeated: torch.Tensor, varied: torch.Tensor
     ) -> bool:
-        """Adds it to the plan, given its values before and after one pass, and after a second one on "
-        "either example."""
+        """Adds it to the plan, given its values before and after one pass, and after a second one on either example."""
         if first is None or first.numel() == 0 or first.layout != torch.strided:
             return False
         if any(other is None or other.shape != first.shape for other in (repeated, varied)):
@@ -192,8 +194,7 @@ class Probe:
 
 
 def is_statistic(start: torch.Tensor, first: torch.Tensor, second: torch.Tensor, follows_data: bool) -> bool:
-    """False for counters, for queues, which change other elements in each pass, and for what f32 "
-    "cannot hold."""
+    """False for counters, for queues, which change other elements in each pass, and for what f32 cannot hold."""
     start = first + 1 if start is None or start.shape != first.shape else start
     if first.dtype not in (torch.float32, torch.bfloat16, torch.float16) or not (start + second).isfinite().all():
         return False
@@ -204,8 +205,7 @@ def is_statistic(start: torch.Tensor, first: torch.Tensor, second: torch.Tensor,
 
 
 def shifted(first: torch.Tensor, second: torch.Tensor, axis: int) -> bool:
-    """Whether a slice from either end has moved elsewhere, as in a queue that is built with cat() "
-    "or roll()."""
+    """Whether a slice from either end has moved elsewhere, as in a queue that is built with cat() or roll()."""
     before, after = (each.movedim(axis, 0).reshape(each.shape[axis], -1) for each in (first, second))
     return any(
         not same(before[end], after[end])

@@ -10,21 +10,28 @@ import torch
 from torch import nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
+from ._nested import map_leaves
+
 
 class FlopCounter(TorchDispatchMode):  # type: ignore[misc,unused-ignore]
     """Uses the formulas of FlopCounterMode without its module hooks, which break torch.autograd.grad."""
 
     def __init__(self) -> None:
-        from torch.utils.flop_counter import flop_registry
+        from torch.utils import flop_counter
 
         super().__init__()
-        self.formulas, self.flops = flop_registry, 0
+        self.takes_shapes = not hasattr(flop_counter, "flop_registry")  # PyTorch 2.1
+        self.formulas = flop_counter.flop_mapping if self.takes_shapes else flop_counter.flop_registry
+        self.flops = 0
 
     def __torch_dispatch__(self, operator: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         result = operator(*args, **(kwargs or {}))
         if formula := self.formulas.get(getattr(operator, "_overloadpacket", None)):
             output = "out_val" if torch.__version__ >= "2.4" else "out"
-            self.flops += formula(*args, **{**(kwargs or {}), output: result})
+            named = {**(kwargs or {}), "out_shape" if self.takes_shapes else output: result}
+            if self.takes_shapes:
+                args, named = map_leaves(lambda leaf: getattr(leaf, "shape", leaf), (args, named))
+            self.flops += formula(*args, **named)
         return result
 
 

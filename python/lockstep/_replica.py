@@ -19,6 +19,12 @@ from ._state import State
 from ._weights import other_constants
 
 
+def trim_heap() -> None:
+    """Returns freed memory to the system, because the trainer's large arrays cannot reuse it."""
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(0)
+
+
 class Replica(Runner):
     def describe(self, task: _abi.Task) -> _abi.Spec:
         model, settings = self.model, self.settings
@@ -49,6 +55,8 @@ class Replica(Runner):
             _model.compile_blocks(model)
         self.parameters = Parameters(model, stored, probe.fired, settings)
         self._declare(spec)
+        del initial
+        trim_heap()
         return spec
 
     def _select_parameters(self, task: _abi.Task) -> dict[nn.Parameter, str]:
@@ -83,6 +91,7 @@ class Replica(Runner):
             self.fingerprints = _abi.tensor_at(address, [len(self.constants), 3], self.device)
             self.fingerprints.copy_(_constants.fingerprints(self.constants))
         super().initialise(call)
+        trim_heap()
 
     def set_training(self, training: bool) -> None:
         self.training = training
@@ -119,7 +128,8 @@ class Replica(Runner):
             self.set_training(training)
         self.mean = None
         if call.mode == _abi.COUNT and not self.objective.own:
-            call.count[0] = self.objective.count(self.batch(call.batch.contents))
+            if (count := self.objective.count(self.batch(call.batch.contents))) is not None:
+                call.count[0] = count
             return
         self.parameters.load(call)
         self.state.load(call.buffers)

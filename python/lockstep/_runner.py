@@ -11,6 +11,7 @@ from typing import Any
 import torch
 
 from . import _abi, _model, _weights
+from ._datasets import Request
 from ._library import LockstepError
 from ._loader import Loader, request_of
 from ._messages import listing
@@ -35,7 +36,7 @@ class Runner:
         if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
             _weights.load(self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
         if settings.weights:
-            _weights.load(self.model, settings.weights)
+            _weights.load(self.model, settings.weights, prefix="" if settings.init_weights else settings.init_prefix)
         self.model.to(self.device).eval()
         self.objective = Objective(script, self.model, settings)
         self.predicts = task.example_count == 0 and not settings.training
@@ -67,12 +68,19 @@ class Runner:
     def _first_evaluation(self, task: _abi.Task) -> tuple[Loss, dict[str, tuple[float, float]]]:
         """A loss of a derivative, as in physics-informed networks, needs autograd in evaluation too."""
         try:
-            return self._evaluate(self.example(task, 0), self.microbatch, 0)
+            return self._evaluate(self._evaluation_example(task), self.microbatch, 0)
         except RuntimeError as error:
             if "does not require grad" not in str(error):
                 raise
         self.evaluates_gradients = True
-        return self._evaluate(self.example(task, 0), self.microbatch, 0)
+        return self._evaluate(self._evaluation_example(task), self.microbatch, 0)
+
+    def _evaluation_example(self, task: _abi.Task) -> Any:
+        """The evaluation split may have other fields or labels than the training split."""
+        if self.loader is None:
+            return self.example(task, 0)
+        samples = min(self.microbatch, len(self.loader.datasets.splits[False]))
+        return to_device(self.loader.take(Request(False, 0, 0, tuple(range(samples)))), self.device)
 
     def example(self, task: _abi.Task, i: int) -> Any:
         if task.example_count > 0:

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from torch import nn
+
 from ._library import LockstepError
 from ._messages import note
 from ._seeds import seed_host
@@ -61,12 +63,20 @@ class Script:
         self.record: dict[str, Any] = {}
         if run and Path(run, RECORD).exists():
             self.record = json.loads(Path(run, RECORD).read_text())
-            same_file = not self.path.exists() or os.path.realpath(self.path) == os.path.realpath(self.record["file"])
+            if not self.path.exists() and self.path.name != Path(self.record["file"]).name:
+                raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
+            versions = Path(self.record["file"]).resolve(), Path(run, Path(self.record["file"]).name).resolve()
+            same_file = not self.path.exists() or self.path.resolve() in versions
             if same_file and os.path.isdir(self.record["directory"]):
+                run_copy = run_copy or self.path.resolve() == versions[1]
                 self.path, self.directory = Path(self.record["file"]), self.record["directory"]
         source = self._choose_source(Path(run, Path(self.record["file"]).name) if self.record else None, run_copy)
         self.source = source.read_bytes()
         self.module = self._execute(os.path.abspath(source))
+        for name, parameters in ("model", "task"), ("loss", "model, batch"), ("metrics", "model, batch"):
+            if isinstance(getattr(self.module, name, None), nn.Module):
+                hint = f"rename the variable, and use it in `def {name}({parameters}):`"
+                raise LockstepError(f"'{name}' must be a function, but in '{file}' it is a module", hint)
         if not self.defines("model"):
             hint = "add `def model(task):`, which returns a torch.nn.Module (docs/pytorch.md)"
             raise LockstepError(f"'{file}' defines no function model(task)", hint)

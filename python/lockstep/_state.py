@@ -35,8 +35,12 @@ def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
 
 
 def copy_all(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
-    if targets:
-        torch._foreach_copy_(targets, sources)
+    """Groups the tensors by dtype, which the fused CUDA kernel expects to be uniform in each list."""
+    groups: dict[tuple[torch.dtype, torch.dtype], list[tuple[torch.Tensor, torch.Tensor]]] = {}
+    for target, source in zip(targets, sources):
+        groups.setdefault((target.dtype, source.dtype), []).append((target, source))
+    for pairs in groups.values():
+        torch._foreach_copy_(*zip(*pairs))
 
 
 class State:

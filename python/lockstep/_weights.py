@@ -19,7 +19,19 @@ from ._variables import BITS, variables_of
 SAME_MODEL = "use the file, model.torch.args, run.seed and init.weights that the weights were trained with"
 
 
-def read(path: str) -> dict[str, Any]:
+def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
+    """The tensors and extra state of nested dicts, with their keys joined by dots."""
+    entries = {}
+    for key, value in saved.items():
+        name = f"{path}{key}"
+        if isinstance(value, torch.Tensor) or name.endswith("_extra_state"):
+            entries[name] = value
+        elif isinstance(value, dict):
+            entries.update(flattened(value, name + "."))
+    return entries
+
+
+def read(path: str, prefix: str) -> dict[str, Any]:
     """Prefers PyTorch's own readers, which keep integers and extra state. The library reads all other formats."""
     if os.path.isfile(path) and path.endswith(".safetensors"):
         with contextlib.suppress(Exception):  # the library explains what is wrong with the file
@@ -29,10 +41,10 @@ def read(path: str) -> dict[str, Any]:
     elif os.path.isfile(path) and path.endswith((".pt", ".pth", ".bin", ".ckpt")):
         with contextlib.suppress(Exception):
             saved = torch.load(path, map_location="cpu", weights_only=True)
-            scope = next(
-                (key for key in ("state_dict", "model_state_dict", "model") if isinstance(saved.get(key), dict)), ""
-            )
-            return dict(saved[scope] if scope else saved)
+            everything = flattened(saved)
+            scopes = [key for key in ("state_dict", "model_state_dict", "model") if isinstance(saved.get(key), dict)]
+            selected = prefix and any(name.startswith(prefix) for name in everything)
+            return everything if selected or not scopes else flattened(saved[scopes[0]])
     tensors = {}
 
     def visit(_: int, tensor: Any) -> None:
@@ -44,10 +56,11 @@ def read(path: str) -> dict[str, Any]:
 
 def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = "") -> None:
     """`mismatch` and `prefix` are the settings init.mismatch and init.prefix."""
-    saved = {plain_name(name).replace("%2F", "/"): value for name, value in read(path).items()}
+    prefix = prefix and prefix.removesuffix(".") + "."
+    saved = {plain_name(name).replace("%2F", "/"): value for name, value in read(path, prefix).items()}
     supplied = load_checkpoint_extras(model, saved, path, strict=mismatch == "refuse")
     state = model.state_dict(keep_vars=True)
-    saved = without_prefix(saved, {plain_name(name) for name in state}, prefix)
+    saved = without_prefix(saved, {plain_name(name) for name in state}, plain_name(prefix))
     fitting, unfit = {}, []
     for name, target in state.items():
         if (value := saved.pop(plain_name(name), None)) is None:
@@ -92,7 +105,11 @@ def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict
         candidates = {""} | {
             name[: i + 1] for name in saved for i in range(len(name)) if name[i] == "." and name[i + 1 :] in wanted
         }
-        prefix = max(sorted(candidates), key=lambda each: sum(each + name in saved for name in wanted))
+        matches = {each: sum(each + name in saved for name in wanted) for each in sorted(candidates)}
+        prefix, *equals = [each for each in matches if matches[each] == max(matches.values())]
+        if rivals := [each for each in equals if not each.startswith(prefix)]:
+            message = f"the weights contain the model more than once, under the prefixes {listing([prefix, *rivals])}"
+            raise LockstepError(message, f"select one, for example with --set init.prefix={prefix}", CHECKPOINT)
     return {name[len(prefix) :]: value for name, value in saved.items() if name.startswith(prefix)}
 
 
