@@ -4,11 +4,14 @@ import os
 import subprocess
 from pathlib import Path
 
+import fork_server
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ.get("LOCKSTEP_PROGRAM", ROOT / "build/release/lockstep")).absolute()
 DEVICE = os.environ.get("LOCKSTEP_DEVICE", "cpu")
+
+pytest.register_assert_rewrite("harness")
 
 
 def launch(command, cwd, ranks=1, status=0, env=None, timeout=600):
@@ -33,3 +36,17 @@ def launch(command, cwd, ranks=1, status=0, env=None, timeout=600):
 def lockstep(tmp_path):
     """Runs the command in the test's directory: lockstep("train", "net.py", ranks=2)."""
     return lambda *arguments, **options: launch([PROGRAM, *arguments], tmp_path, **options)
+
+
+@pytest.fixture(scope="session")
+def warm_python():
+    """A value for model.torch.python that has already imported PyTorch."""
+    with fork_server.running("fork" if DEVICE == "cpu" else "spawn") as interpreter:  # CUDA does not survive a fork
+        yield interpreter
+
+
+@pytest.fixture
+def project(tmp_path, warm_python):
+    from harness import Project
+
+    return Project(tmp_path, warm_python)

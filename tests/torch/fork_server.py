@@ -1,0 +1,87 @@
+"""A stand-in for the Python interpreter that saves the import of PyTorch, which takes longer than most tests.
+
+The client passes its arguments, environment and standard streams to a fork of the server, and exits with its status.
+It does not forward signals, so tests of signals use the real interpreter.
+"""
+
+import contextlib
+import fcntl
+import marshal
+import multiprocessing
+import os
+import runpy
+import signal
+import socket
+import sys
+import tempfile
+import traceback
+from pathlib import Path
+
+CLIENT = """
+import marshal, os, signal, socket, sys
+blocked = list(map(int, signal.pthread_sigmask(signal.SIG_SETMASK, [])))
+server = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+server.connect(os.path.dirname(__file__) + "/socket")
+socket.send_fds(server, [marshal.dumps((sys.argv[1:], dict(os.environ), os.getcwd(), blocked))], [0, 1, 2])
+sys.exit(server.recv(1)[0])
+"""
+
+
+def run_script(client):
+    request, streams, _, _ = socket.recv_fds(client, 1 << 20, 3)
+    sys.argv, environment, directory, blocked = marshal.loads(request)
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
+    sys.stdout, sys.stderr = (open(number, "w", buffering=1, closefd=False) for number in (1, 2))
+    os.environ.clear()
+    os.environ.update(environment)
+    os.chdir(directory)
+    signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+    fcntl.fcntl(client, fcntl.F_SETOWN, os.getpid())
+    fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)  # if the client is killed, SIGIO ends this process
+    try:
+        runpy.run_path(sys.argv[0], run_name="__main__")
+    except SystemExit as ending:
+        os._exit(ending.code)
+    except Exception:
+        traceback.print_exc()
+
+
+def serve(listener):
+    import torch  # noqa: F401
+
+    clients = {}
+    listener.settimeout(0.02)
+    while multiprocessing.parent_process().is_alive():
+        with contextlib.suppress(socket.timeout):
+            client, _ = listener.accept()
+            if (process := os.fork()) == 0:
+                try:
+                    run_script(client)
+                finally:
+                    os._exit(1)
+            clients[process] = client
+        process, status = os.waitpid(-1, os.WNOHANG) if clients else (0, 0)
+        if process:
+            code = os.waitstatus_to_exitcode(status)
+            with clients.pop(process) as client, contextlib.suppress(ConnectionError):
+                client.send(bytes([code if code >= 0 else 128 - code]))
+
+
+@contextlib.contextmanager
+def running(start_method):
+    """Yields the client's path. With "fork", the server also has the modules that the test files have imported."""
+    with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+        listener.bind(f"{directory}/socket")
+        listener.listen()
+        client = Path(directory, "python")
+        client.write_text(f"#!{sys.executable} -IS{CLIENT}")
+        client.chmod(0o700)
+        server = multiprocessing.get_context(start_method).Process(target=serve, args=(listener,))
+        server.start()
+        try:
+            yield str(client)
+        finally:
+            server.kill()
+            server.join()
