@@ -20,14 +20,14 @@ if args.device == "cuda":
 torch.manual_seed(lockstep.rank())  # each rank draws its own samples
 
 
-def network(outputs, lr):
+def network(outputs: int, lr: float) -> tuple[nn.Module, torch.optim.Optimizer]:
     model = nn.Sequential(nn.Linear(2, 32), nn.ELU(), nn.Linear(32, 32), nn.ELU(), nn.Linear(32, outputs))
     lockstep.broadcast_parameters(model.to(args.device).state_dict())
     optimizer = torch.optim.Adam(model.parameters(), lr, betas=(0.5, 0.99))
     return model, lockstep.DistributedOptimizer(optimizer, model.named_parameters(), compression=args.compression)
 
 
-def noise(samples=64):
+def noise(samples: int = 64) -> torch.Tensor:
     return torch.randn(samples, 2).to(args.device)
 
 

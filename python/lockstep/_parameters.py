@@ -41,8 +41,6 @@ class Parameters:
         self.names, self.device = [stored[each] for each in self.all], self.all[0].device
         self.trainable = [each for each in self.all if each.requires_grad]
         self.matrices = hidden_matrices(model, [each for each in self.all if times[each]])
-        # A compressor sends its residual in later steps too, and skipping the update would lose that.
-        self.always_used = [settings.compressed and times[each] > 0 for each in self.trainable]
         if unused := [stored[each] for each in self.trainable if not times[each]]:
             note(f"unused parameters in the first microbatch: {listing(unused)}; steps that do not use them skip them")
         packed = {each for rnn in model.modules() if isinstance(rnn, nn.RNNBase) for each in rnn.parameters()}
@@ -120,7 +118,7 @@ class Parameters:
             self.call = None
         for i, seen in enumerate(self.seen):
             if not seen:
-                call.used[i] = self.always_used[i]
+                call.used[i] = 0
                 if not call.accumulate:
                     self.gradients[i].zero_()
 

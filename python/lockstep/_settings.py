@@ -21,7 +21,6 @@ class Settings:
     buffers: list[str]
     reproducible: bool
     overlap: bool
-    compressed: bool
     rule: str  # sync.name
     local_steps: bool  # replicas differ between synchronisations
     delayed: bool
