@@ -178,7 +178,9 @@ class Probe:
                 raise LockstepError(f"'{variable.name}' has type {first.dtype} and cannot be averaged", "use 'first'")
             self.plan.averaged[variable] = 1
         elif moves or rule or is_batch_norm(variable):
-            if not is_batch_norm(variable) and (self.settings.delayed or (self.settings.local_steps and follows_data)):
+            # Only a cumulative average reads the counter of a batch norm.
+            unread = is_batch_norm(variable) and not first.is_floating_point() and variable.module.momentum is not None
+            if not unread and (self.settings.delayed or (self.settings.local_steps and follows_data)):
                 raise unsupported_by_rule(variable, self.settings.rule)
             self.plan.exact.append(variable)
         elif variable.persistent and (

@@ -101,6 +101,11 @@ def test_bad_setting(project, setting, message):
     assert message in project.train(setting, status=2, ranks=2 if setting.startswith("sync") else 1)
 
 
+def test_a_cumulative_batch_norm_is_rejected_with_delayed_updates(project):
+    project.write("def model(task): return network(nn.BatchNorm1d(16, momentum=None))")
+    assert "does not support '2.num_batches_tracked'" in project.train("sync.name=delayed", status=2)
+
+
 def test_commands_that_do_not_apply(project):
     assert "torch" in project("bench", "step", "net.yaml", status=2).lower()
     project.train()
