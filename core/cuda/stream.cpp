@@ -89,12 +89,16 @@ class CudaStream final : public Stream {
   }
   ~CudaStream() override {
     static_cast<void>(cudaStreamSynchronize(stream_));
-    static_cast<void>(cudaStreamDestroy(stream_));
+    if (!exported_) static_cast<void>(cudaStreamDestroy(stream_));
     failures_->forget();
   }
 
   [[nodiscard]] Device device() const noexcept override { return device_; }
-  [[nodiscard]] void* native_handle() override { return cuda::native(*this); }
+  [[nodiscard]] void* native_handle() override {
+    use(device_);
+    exported_ = true;
+    return stream_;
+  }
   [[nodiscard]] cudaStream_t get() const noexcept { return stream_; }
   [[nodiscard]] void* scratch() const noexcept { return scratch_.data(); }
 
@@ -168,6 +172,7 @@ class CudaStream final : public Stream {
 
   Device device_;
   cudaStream_t stream_ = nullptr;
+  bool exported_ = false;  ///< PyTorch's allocators may use the handle until the process exits
   Memory scratch_;
   std::shared_ptr<FailureCell> failures_;
 };

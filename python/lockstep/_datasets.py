@@ -60,7 +60,7 @@ class Datasets:
                 raise LockstepError(f"dataset('{eval_split or 'test'}') returned None", "check eval.split", DATA)
             note("dataset() has no evaluation split: evaluating on the training data")
         if needs_training:
-            self._fill_task()
+            script.task.class_names = class_names(whole(self.splits[True]))
         self._check_classes()
 
     def _open_first(self, training: bool, names: Sequence[str]) -> bool:
@@ -96,7 +96,8 @@ class Datasets:
             raise LockstepError(f"dataset('{name}') has no samples", "check its path", DATA)
         return dataset
 
-    def _fill_task(self) -> None:
+    def fill_task(self) -> None:
+        """Reads samples. Fork the workers first, or they would share the handles that the dataset opens lazily."""
         task, dataset = self.script.task, whole(self.splits[True])
         request = Request(True, 0, 0, tuple(range(min(4, len(self.splits[True])))))
         with self.script.setting_up():
@@ -108,7 +109,6 @@ class Datasets:
             )
         parts = samples[0] if isinstance(samples[0], (tuple, list)) else samples[:1]
         task.input, task.target, *_ = [tuple(getattr(part, "shape", ())) for part in (*parts, None, None)]
-        task.class_names = class_names(dataset)
         task.classes = len(task.class_names) or count_classes(dataset)
 
     def _check_classes(self) -> None:

@@ -82,6 +82,8 @@ class Frontend:
             return
         # Only a worker can stay in the run's working directory.
         self.loader = Loader(datasets, 0 if purpose == "infer" else max(workers, self.script.moved))
+        if not known:
+            datasets.fill_task()
 
     def has_dataset(self) -> bool:
         return self.script.defines("dataset")

@@ -38,6 +38,9 @@ def select_device(gpu: int, threads: int, precision: str, reproducible: bool) ->
     if reproducible:
         os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
         torch.use_deterministic_algorithms(True)
+    if torch.cuda.is_initialized() and torch.cuda.current_device() != gpu and torch.cuda.memory_allocated() > 0:
+        message = f"the file put tensors on GPU {torch.cuda.current_device()}, but this rank uses GPU {gpu}"
+        raise LockstepError(message, "keep globals and datasets on the CPU, or make them buffers of the model")
     torch.cuda.set_device(gpu)
     torch.cuda.init()
     return torch.device("cuda", gpu)
@@ -112,7 +115,8 @@ def recompute_blocks(model: nn.Module) -> None:
     covered: set[nn.Module] = set()
     for module in model.modules():  # models of transformers must also turn off their cache
         if module not in covered and getattr(module, "supports_gradient_checkpointing", False):
-            module.gradient_checkpointing_enable(gradient_checkpointing_kwargs={"use_reentrant": False})
+            enable = getattr(module, "activation_checkpointing_enable", None) or module.gradient_checkpointing_enable
+            enable({"use_reentrant": False})
             covered.update(module.modules())
     blocks = [each for each in dict.fromkeys(repeated_blocks(model)) if covered.isdisjoint(each.modules())]
     if not blocks and not covered:

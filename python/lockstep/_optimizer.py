@@ -131,6 +131,10 @@ class DistributedOptimizer(torch.optim.Optimizer):  # type: ignore[misc, unused-
         """GradScaler.step() reads this before it checks for Inf. All ranks must find the same, so average first."""
         if sys._getframe(1).f_code.co_name == "step" and not self._skips_synchronize:
             self._reducer.synchronize("GradScaler.step()")
+            # An earlier unscale_() may have checked only this rank's gradients.
+            state = getattr(sys._getframe(1).f_locals.get("self"), "_per_optimizer_states", {}).get(id(self), {})
+            for found in state.get("found_inf_per_device", {}).values():
+                found.copy_(allreduce(found) > 0)
         name = "_step_supports_amp_scaling"
         return bool(vars(self).get(name, getattr(super(), name, False)))
 

@@ -107,6 +107,7 @@ class Parameters:
         self.addresses = addresses
 
     def backward(self, loss: torch.Tensor, scale: torch.Tensor, call: _abi.Pass) -> None:
+        self.stream = torch.cuda.current_stream(self.device) if call.stream else None
         self.gradients = self._views(call.gradients, self.trainable)
         self.seen, self.reported, self.call = [False] * len(self.trainable), 0, call
         try:
@@ -137,6 +138,9 @@ class Parameters:
             self.gradients[i].zero_().add_(gradient)
         else:
             self.gradients[i].copy_(gradient)
+        # A graph that the model keeps alive, or a side stream, makes autograd run the hook on another stream.
+        if self.stream is not None and (current := torch.cuda.current_stream(self.device)) != self.stream:
+            self.stream.wait_stream(current)
         parameter.grad, self.seen[i] = None, True
         if i == self.reported < self.early:
             while self.reported < self.early and self.seen[self.reported]:

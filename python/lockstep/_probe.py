@@ -94,6 +94,10 @@ class Probe:
             history = start[variable], first[variable], repeated[variable], varied[variable]
             if self._classify(variable, *history) and not (initialises and same(history[1], history[2])):
                 undone.append(variable)
+        transient = [each for each in watched if not each.persistent and first[each] is not None]
+        self._track_schedules(
+            [each for each in transient if same(start[each], first[each]) and same(first[each], varied[each])]
+        )
         restore(first, [*self.plan.averaged, *self.plan.exact])
         again, _ = self._trial(0, [], weights, perturb)
         if not torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True):
@@ -103,6 +107,14 @@ class Probe:
             )
         restore(first, [*self.plan.averaged, *self.plan.exact])
         restore(start, undone)
+
+    def _track_schedules(self, unchanged: list[Variable]) -> None:
+        """A module with a step counter may change its other numbers and non-persistent buffers only later."""
+        clocked = {each.module for each in self.plan.exact if each not in self.plan.idle and not is_batch_norm(each)}
+        untracked = [each for each in unchanged if each not in self.plan.exact and each not in self.plan.averaged]
+        small = [each for each in untracked if 0 < each.get().numel() <= SMALL]
+        self.plan.exact += [each for each in small if each.module in clocked]
+        self.unsaved = snapshot([each for each in small if each.module not in clocked])
 
     def _flags(self) -> list[bool]:
         return [value for each in self.model.modules() for value in vars(each).values() if isinstance(value, bool)]

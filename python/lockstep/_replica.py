@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import itertools
+import warnings
 from typing import Any
 
 from torch import nn
@@ -11,6 +12,7 @@ from torch import nn
 from . import _abi, _constants, _model, _profile
 from ._library import LockstepError
 from ._messages import listing, note
+from ._nested import same
 from ._objective import Loss
 from ._parameters import Parameters
 from ._probe import Probe, restore, snapshot
@@ -43,7 +45,7 @@ class Replica(Runner):
         self.objective.warn_of_padding(self.example(task, 0), probe.loss)
         relaxed = settings.local_steps or settings.delayed
         self.state = State(probe.plan, self.device, settings.rule if relaxed else "")
-        self.constants, self.passes = probe.constants, 0
+        self.constants, self.unsaved, self.passes = probe.constants, probe.unsaved, 0
         initial = snapshot(self.state.variables)
         if settings.plan_only:
             self.profile = _profile.measure(model, stored, lambda: trial(0).mean)
@@ -102,7 +104,15 @@ class Replica(Runner):
             loss = self.objective.loss(batch, True)
             return Loss(loss.mean.float(), loss.labels)
 
+    def _warn_of_unsaved(self) -> None:
+        if changed := [each for each, value in self.unsaved.items() if not same(value, each.get())]:
+            self.unsaved = {each: value for each, value in self.unsaved.items() if each not in changed}
+            problem = f"{listing(each.name for each in changed)} changed in training, but checkpoints leave it out"
+            hint = f'unless it is a cache, train with model.torch.buffers: ["{changed[0].name}=first"]'
+            warnings.warn(f"{problem}; {hint}", stacklevel=1)
+
     def _check_constants(self) -> None:
+        self._warn_of_unsaved()
         trained = set(self.parameters.trainable)
         if added := [
             name

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import math
+import numbers
 import pickle
 from collections.abc import Iterator
 from typing import Any
@@ -49,11 +51,17 @@ class Counter(Variable):
 
     def get(self) -> torch.Tensor:
         value = getattr(self.module, self.key)
-        return torch.tensor([float(value), isinstance(value, int)], dtype=torch.float64)
+        number = (
+            float(value)
+            if isinstance(value, (numbers.Real, torch.Tensor)) and getattr(value, "ndim", 0) == 0
+            else math.nan
+        )
+        return torch.tensor([number, isinstance(value, int)], dtype=torch.float64)
 
     def set(self, value: torch.Tensor) -> None:
         number, is_integer = value.tolist()
-        setattr(self.module, self.key, int(number) if is_integer else number)
+        if not math.isnan(number):  # the attribute has stopped being a number
+            setattr(self.module, self.key, int(number) if is_integer else number)
 
 
 class ExtraState(Variable):
@@ -74,7 +82,9 @@ class ExtraState(Variable):
     def set(self, value: torch.Tensor) -> None:
         data = bytes(value.tolist())
         try:
-            state = torch.load(io.BytesIO(data[8 : 8 + int.from_bytes(data[:8], "little")]), weights_only=True)
+            state = torch.load(
+                io.BytesIO(data[8 : 8 + int.from_bytes(data[:8], "little")]), on_own_device, weights_only=True
+            )
         except pickle.UnpicklingError:
             hint = "return only tensors, numbers, strings, lists and dicts from get_extra_state()"
             raise LockstepError(f"'{self.name}' holds objects that cannot be loaded safely", hint) from None
@@ -82,6 +92,11 @@ class ExtraState(Variable):
 
     def set_words(self, words: torch.Tensor) -> None:
         self.set(words.round().to(torch.int16).view(torch.uint8))
+
+
+def on_own_device(storage: Any, location: str) -> Any:
+    """What rank 0 had on its GPU belongs on this rank's."""
+    return storage.cuda() if location.startswith("cuda") and torch.cuda.is_initialized() else storage
 
 
 def typed_view(words: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
@@ -102,5 +117,5 @@ def variables_of(model: nn.Module) -> Iterator[Variable]:
         if type(module).get_extra_state is not nn.Module.get_extra_state:
             yield ExtraState(stored_name(prefix + "_extra_state"), module, "")
         for key, value in vars(module).items():
-            if type(value) in (int, float):
+            if type(value) is float or (type(value) is int and abs(value) < 2**53):
                 yield Counter(stored_name(prefix + key), module, key)

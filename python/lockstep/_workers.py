@@ -8,7 +8,9 @@ waits for the rank, and nothing is left in /dev/shm.
 from __future__ import annotations
 
 import collections
+import contextlib
 import ctypes
+import fcntl
 import io
 import mmap
 import os
@@ -88,13 +90,13 @@ class Worker:
         self.channel, theirs = socket.socketpair()
         self.pending: collections.deque[Result] = collections.deque()
         self.ending = ""
-        rank = os.getpid()
+        rank, offsets = os.getpid(), file_offsets()
         sys.stdout.flush()
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
             self.process = os.fork()
         if self.process == 0:
-            serve(datasets, theirs, rank)
+            serve(datasets, theirs, rank, offsets)
         theirs.close()
 
     def submit(self, request: Request) -> Result:
@@ -132,13 +134,32 @@ class Worker:
             os.waitpid(self.process, 0)
 
 
-def serve(datasets: Datasets, channel: socket.socket, rank: int) -> NoReturn:
+def file_offsets() -> dict[int, int]:
+    """Of the regular files that are open for reading, by descriptor."""
+    return {
+        descriptor: os.lseek(descriptor, 0, os.SEEK_CUR)
+        for descriptor in map(int, os.listdir("/proc/self/fd"))
+        if os.path.isfile(f"/proc/self/fd/{descriptor}")
+        and fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
+    }
+
+
+def reopen_files(offsets: dict[int, int]) -> None:
+    """Forked processes share file offsets, so a dataset that seeks in an open file would read wrong samples."""
+    for descriptor, offset in offsets.items():
+        with contextlib.suppress(OSError), open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file:
+            file.seek(offset)
+            os.dup2(file.fileno(), descriptor)
+
+
+def serve(datasets: Datasets, channel: socket.socket, rank: int, offsets: dict[int, int]) -> NoReturn:
     try:
         for number in STOP_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
         libc = ctypes.CDLL(None)
         libc.prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL))
         torch.set_num_threads(1)
+        reopen_files(offsets)
         os.chdir(datasets.script.directory)
         requests = channel.makefile("rb")
         while os.getppid() == rank:

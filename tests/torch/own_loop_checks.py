@@ -256,7 +256,7 @@ def check_gan():
 
 
 def check_grad_scaler():
-    def loop(wrap, ranks, horovod=False):
+    def loop(wrap, ranks, horovod=False, unscale=False):
         model, scaler = mlp(), torch.amp.GradScaler(DEVICE, 64)
         optimizer = wrap(optim.SGD(model.parameters(), 0.1))
         for step in range(4):
@@ -269,6 +269,8 @@ def check_grad_scaler():
                 with optimizer.skip_synchronize():
                     scaler.step(optimizer)
             else:
+                if unscale:
+                    scaler.unscale_(optimizer)
                 scaler.step(optimizer)
             scaler.update()
         assert scaler.get_scale() == 32
@@ -276,6 +278,9 @@ def check_grad_scaler():
 
     if hasattr(torch.amp, "GradScaler"):
         compare(loop)
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            compare(partial(loop, unscale=True))
         compare(partial(loop, horovod=True), 1e-3, compression="int8:feedback=true")
 
 

@@ -1,11 +1,12 @@
 """Every command with a PyTorch model, on its own data and on HDF5 data."""
 
 import re
+import sys
 
 import numpy
 import pytest
 import torch
-from conftest import DEVICE
+from conftest import DEVICE, PROGRAM, launch
 from harness import Plain, assert_weights, hashes
 
 FROZEN = "def model(task): return network(nn.Linear(16, 16).requires_grad_(False))"
@@ -239,3 +240,17 @@ def test_forecast_doctor_and_slurm(project):
 def test_scale(project):
     project("scale", "net.yaml", "--ranks", "1,2", "--repeat", "1", "--steps", "30", "--output", "study")
     assert "efficiency" in project.log and (project.path / "study/report.html").exists()
+
+
+def test_a_piped_config_survives_the_restart_under_python(project):
+    launch(
+        [
+            "bash",
+            "-c",
+            '"$0" train <(cat net.yaml) --steps 2 --run-dir run -s "model.torch.python=$1"',
+            PROGRAM,
+            sys.executable,
+        ],
+        project.path,
+    )
+    assert project.read("run/summary.json")["steps"] == 2

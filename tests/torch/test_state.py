@@ -265,3 +265,45 @@ def test_a_signal_while_python_starts_stops_the_run_cleanly(project):
     (project.path / "sitecustomize.py").write_text("import os, signal\nos.kill(os.getpid(), signal.SIGUSR1)\n")
     project.train(f"model.torch.python={sys.executable}", status=75, env={"PYTHONPATH": str(project.path)})
     assert project.read("run/outcome.json")["reason"] == "SIGUSR1"
+
+
+def test_a_schedule_that_starts_late_is_saved_or_reported(project):
+    project.write("""
+        class Annealed(nn.Module):
+            def __init__(self):
+                super().__init__()
+                self.calls, self.temperature, self.child = 0, 1.0, nn.Identity()
+                self.child.phase = 0
+
+            def forward(self, x):
+                self.calls += self.training
+                if self.training and self.calls % 7 == 0:
+                    self.temperature *= 0.5
+                    self.child.phase += 1
+                return x * self.temperature
+
+        def model(task): return network(Annealed())
+    """)
+    project.train("train.steps=10", "batch.microbatch=3")
+    assert "child.phase' changed in training" in project.log and "temperature" not in project.log
+    project.resume("train.steps=20")
+    assert_weights(project.weights(), Plain(project).train())
+
+
+def test_workers_do_not_share_open_files(project):
+    project.write("""
+        import os, time
+
+        class Seeking(torch.utils.data.TensorDataset):
+            file, opened_by = open(__file__, "rb", buffering=0), None
+
+            def __getitem__(self, i):
+                self.opened_by = self.opened_by or os.getpid()
+                self.file.seek(i)
+                time.sleep(0.001)
+                assert (self.file.tell(), self.opened_by) == (i, os.getpid())
+                return super().__getitem__(i)
+
+        def dataset(split): return Seeking(*pairs(split))
+    """)
+    assert project.train("model.torch.workers=2")["steps"] == 20

@@ -92,7 +92,9 @@ void Checkpointer::begin(bool guard, bool waits) {
   const bool held =
       !waits && run_.control.rank() == 0 && run_.engine.saves_alone() && run_.engine.hold_updates();
   Checkpoint checkpoint;
-  if (!held) checkpoint = gather(run_.at, guard, false, {.spare = std::move(spare_), .borrows = waits});
+  if (!held)
+    checkpoint = gather(run_.at, guard, false,
+                        waits ? StateMap{.borrows = true} : StateMap{.spare = std::move(spare_)});
   auto work = [this, at = run_.at, guard, held, checkpoint = std::move(checkpoint)]() mutable {
     if (held) {
       const Held until_copied(run_.engine);
@@ -100,8 +102,7 @@ void Checkpointer::begin(bool guard, bool waits) {
     }
     ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kPoliteness);  // of this thread alone
     const double seconds = write(at, checkpoint);
-    spare_ = std::move(checkpoint.shared.entries);
-    std::erase_if(spare_, [](const auto& entry) { return !entry.second.borrowed.empty(); });
+    if (!checkpoint.shared.borrows) spare_ = std::move(checkpoint.shared.entries);
     return seconds;
   };
   const std::lock_guard guard_writing(lock_);
