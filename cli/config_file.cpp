@@ -10,6 +10,8 @@
 #include "core/system/launcher.h"
 #include "core/system/path_text.h"
 #include "core/system/usable_cores.h"
+#include "trainer/external/torch_model.h"
+#include "trainer/setup/placement.h"
 
 namespace lockstep::programs {
 
@@ -97,7 +99,13 @@ ConfigSource config_source(const cxxopts::ParseResult& words) {
 }
 
 Config load_config(const ConfigSource& source, std::vector<std::string> overrides) {
-  const Config config = source.resolve(overrides);
+  Config config = source.resolve(overrides);
+  // The last bucket cannot overlap backward, and on the CPU an all-reduce is cheap to start.
+  if (trainer::is_torch_model(config) && !config.section("exchange").given("bucket_mib") &&
+      !trainer::wants_gpu(config)) {
+    overrides.push_back(std::string("exchange.bucket_mib=4 # ") + kAutomaticOrigin);
+    config = source.resolve(overrides);
+  }
   if (!threads_unset(config)) return config;
   const int threads =
       config.section("train").boolean("reproducible") ? 1 : std::min(reserved_cores(), usable_cores());

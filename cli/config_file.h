@@ -26,7 +26,8 @@ namespace lockstep::programs {
 /// Reads the file of config_word().
 [[nodiscard]] ConfigSource config_source(const cxxopts::ParseResult& words);
 
-/// The config for this process: unless set, its thread count follows the cores that Slurm reserved.
+/// The config for this process: unless set, its thread count follows the cores that Slurm reserved, and a
+/// PyTorch model on the CPU gets smaller buckets.
 [[nodiscard]] Config load_config(const ConfigSource& source, std::vector<std::string> overrides);
 
 /// The config that config_word() tells, a path or the name of a ready recipe, with the overrides of

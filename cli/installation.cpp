@@ -17,10 +17,11 @@ namespace lockstep::programs {
 namespace {
 
 /// PyTorch has no caching allocator on the CPU. By default glibc returns its tensors to the kernel and faults
-/// them in again in every step, and small cached blocks keep the freed ones from merging.
+/// them in again in every step, and small cached blocks keep the freed ones from merging. Tensors of 8 MiB or
+/// more would leave large holes in the heap, so they get transparent huge pages instead.
 constexpr const char* kMallocTunables =
     "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:"
-    "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=1073741824";
+    "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=8388608:glibc.malloc.trim_threshold=1073741824";
 
 [[noreturn]] void exec_python(const Context& context, const Config& config) {
   const std::string python = expand_path(config.part("model").text("python"));

@@ -6,7 +6,8 @@ namespace {
 constexpr double kBytesPerMib = 1024.0 * 1024.0;
 
 constexpr Setting kExchange[] = {
-    {"bucket_mib", SettingType::real, "25", "maximum gradient bucket size in MiB of fp32 gradients",
+    {"bucket_mib", SettingType::real, "25",
+     "maximum gradient bucket size in MiB of fp32 gradients; for a PyTorch model on the CPU the default is 4",
      "(0,inf)"},
     {"first_bucket_mib", SettingType::real, "1",
      "maximum size of the first gradient bucket in MiB; a small one lets communication start early",

@@ -104,8 +104,9 @@ std::unique_ptr<comm::Collectives> Communicator::connect(const Config& config, D
     const auto gpus = control_.gather(world_.host() + " " + backend_of(device).identity(device));
     needs_mpi = std::set<std::string>(gpus.begin(), gpus.end()).size() < gpus.size();
   }
-  return trainer::connect(needs_mpi ? config.with({"transport.name=mpi"}) : config, world_, device,
-                          trainer::make_schedule(config, device, trainer::on_one_node(world_)));
+  return trainer::connect(
+      needs_mpi ? config.with({"transport.name=mpi"}) : config, world_, device,
+      trainer::make_schedule(config, device, trainer::on_one_node(world_), world_.size()));
 }
 
 Stream& Communicator::stream(Device device) {

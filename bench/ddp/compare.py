@@ -2,7 +2,7 @@
 """Compares Lockstep with DistributedDataParallel (DDP) on the same PyTorch module, on two ranks with one core each.
 
   compare.py LOCKSTEP                         step time and peak memory
-  compare.py LOCKSTEP --cifar TRAIN TEST      training time to a validation loss, from CIFAR-10's binary files
+  compare.py LOCKSTEP --text FILE             the Llama's training time to a validation loss on a text
 
 Run it under tests/cluster/slow_link.sh to put the ranks on two hosts. For step times, all variants are alive at once
 and take turns, so that drift in the machine's speed affects them alike.
@@ -27,7 +27,7 @@ HERE = Path(__file__).resolve().parent
 ON_LINK = "LOCKSTEP_SLOW_LINK" in os.environ
 TURN = 5  # as in net.py
 WARM_UP = 1  # turns after the first, which covers Lockstep's trial passes and DDP's rebuilding of buckets
-MODELS = {"resnet18": (16, "sgd", 1e-5), "llama": (4, "adamw", 1e-5), "cifar": (32, "sgd", 0.01)}
+MODELS = {"resnet18": (16, "sgd", 1e-5), "llama": (4, "adamw", 5e-4)}
 
 # A dict configures ddp.py; a list has settings of Lockstep.
 VARIANTS: dict[str, Any] = {
@@ -38,11 +38,11 @@ VARIANTS: dict[str, Any] = {
 }
 if ON_LINK:
     VARIANTS |= {
-        "Lockstep, 4 MiB buckets": ["exchange.bucket_mib=4"],
         "DDP, fp16 hook": {"bucket": 4, "hook": "fp16"},
         "DDP, PowerSGD hook": {"bucket": 100, "hook": "powersgd"},  # one bucket keeps its all-reduces in order
-        "Lockstep, int8": ["exchange.bucket_mib=4", "compress=int8"],
+        "Lockstep, int8": ["compress=int8"],
         "Lockstep, PowerSGD": ["compress=powersgd", "compress.powersgd.rank=4", "compress.exact_steps=2"],
+        "Lockstep, local SGD": ["sync=local_sgd", "sync.period=20", "sync.local_sgd.momentum=keep"],
     }
 else:
     VARIANTS["Lockstep, no exchange"] = ["sync=local_sgd", "sync.period=100000"]
@@ -50,15 +50,17 @@ else:
 
 def command_of(program: str, variant: Any, job: dict[str, Any]) -> list[str]:
     batch, optimizer, rate = MODELS[job["args"]["model"]]
+    batch = job.get("batch", batch)
     first_core = min(os.sched_getaffinity(0))
     pin = ["sh", "-c", f'exec taskset -c $(({first_core} + OMPI_COMM_WORLD_RANK)) "$@"', "sh"]
-    launcher = ["mpirun", "-n", "2", "--bind-to", "none", *pin]
+    launcher = ["mpirun", "-n", "2", "--bind-to", "none", "--mca", "mpi_yield_when_idle", "0", *pin]
     if isinstance(variant, dict):
         job = {**job, "variant": variant, "batch": batch, "optimizer": optimizer, "rate": rate}
         return [*launcher, sys.executable, str(HERE / "ddp.py"), json.dumps(job)]
     settings = [
         *(f"model.torch.python={sys.executable}", f"model.torch.args={json.dumps(job['args'])}", "device=cpu"),
         *(f"batch.per_rank={batch}", f"optimizer={optimizer}", f"rate.peak={rate}", "data.shuffle=false"),
+        'optimizer.decays=["*=1"]',
         *(f"run.seed={job['seed']}", f"train.steps={job['steps']}", f"eval.every_steps={job['every']}"),
         *(f"train.until.loss={job['target']}", *variant),
     ]
@@ -117,13 +119,14 @@ def compare_steps(program: str, variants: dict[str, Any], model: str, rounds: in
 
 def compare_training(options: argparse.Namespace, variants: dict[str, Any], seed: int) -> None:
     print(f"seed {seed}: time to a validation loss of {options.target}, without start-up, evaluation and saving")
-    files = {"model": "cifar", "train": str(options.cifar[0].resolve()), "test": str(options.cifar[1].resolve())}
+    files = {"model": "llama", "text": options.text}
     for name, variant in variants.items():
         with tempfile.TemporaryDirectory() as directory:
             job = {
                 "directory": directory,
                 "args": files,
                 "seed": seed,
+                "batch": options.batch,
                 "steps": 400,
                 "every": 20,
                 "target": options.target,
@@ -145,18 +148,20 @@ def main() -> None:
     parser.add_argument("--models", nargs="+", choices=["resnet18", "llama"], default=["resnet18", "llama"])
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--only", default="", help="a regular expression that selects variants")
-    parser.add_argument("--cifar", nargs=2, type=Path, metavar=("TRAIN", "TEST"))
-    parser.add_argument("--target", type=float, default=1.7)
+    parser.add_argument("--text", type=os.path.abspath)
+    parser.add_argument("--batch", type=int, default=1, help="sequences per rank, with --text")
+    parser.add_argument("--target", type=float, default=5.1)
     parser.add_argument("--seeds", nargs="+", type=int, default=[1])
     options = parser.parse_args()
     os.environ.update(OMP_NUM_THREADS="1", GLOO_SOCKET_IFNAME="eth0" if ON_LINK else "lo", PYTHONWARNINGS="ignore")
     variants = {name: variant for name, variant in VARIANTS.items() if re.search(options.only, name)}
-    if options.cifar:
+    if options.text:
         for seed in options.seeds:
             compare_training(
                 options, {name: each for name, each in variants.items() if "no exchange" not in name}, seed
             )
     else:
+        variants.pop("Lockstep, local SGD", None)  # its period is longer than a turn
         for model in options.models:
             compare_steps(options.lockstep, variants, model, options.rounds)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import collections
 import json
 import os
 import re
@@ -15,7 +16,7 @@ import torch.nn.functional as F
 from torch.utils.data import TensorDataset
 
 TURN = 5  # steps
-EVALUATION_SAMPLES = 1024
+VOCABULARY, CONTEXT, VALIDATION_SAMPLES = 8192, 128, 32
 
 
 class Turns:
@@ -50,21 +51,22 @@ def model(task: Any) -> torch.nn.Module:
         from transformers import LlamaConfig, LlamaForCausalLM
 
         sizes = {"hidden_size": 256, "intermediate_size": 688, "num_hidden_layers": 4, "num_attention_heads": 4}
-        return LlamaForCausalLM(LlamaConfig(vocab_size=8192, use_cache=False, **sizes))
+        return LlamaForCausalLM(LlamaConfig(vocab_size=VOCABULARY, use_cache=False, **sizes))
     from torchvision.models import resnet18
 
-    return resnet18(num_classes=10 if task.args["model"] == "cifar" else 200)
+    return resnet18(num_classes=200)
 
 
 def dataset(split: str, task: Any) -> TensorDataset:
-    if task.args["model"] == "llama":
-        return TensorDataset(torch.randint(8192, (64 if split == "train" else 8, 128)))
     if task.args["model"] == "resnet18":
         return TensorDataset(torch.randn(64, 3, 64, 64), torch.randint(200, (64,)))
-    records = torch.frombuffer(bytearray(Path(task.args[split]).read_bytes()), dtype=torch.uint8).view(-1, 3073)
-    order = torch.randperm(len(records), generator=torch.Generator().manual_seed(task.seed * (split == "train")))
-    records = records[order if split == "train" else order[:EVALUATION_SAMPLES]]
-    return TensorDataset((records[:, 1:].view(-1, 3, 32, 32) - 120.0) / 64, records[:, 0].long())
+    if "text" not in task.args:
+        return TensorDataset(torch.randint(VOCABULARY, (64 if split == "train" else 8, CONTEXT)))
+    words = re.findall(r"\w+|[^\w ]", Path(task.args["text"]).read_text().lower())
+    ids = {word: i for i, (word, _) in enumerate(collections.Counter(words).most_common(VOCABULARY - 1), 1)}
+    rows = torch.tensor([ids.get(word, 0) for word in words]).unfold(0, CONTEXT, CONTEXT)
+    rows = rows[torch.randperm(len(rows), generator=torch.Generator().manual_seed(0))]
+    return TensorDataset(rows[VALIDATION_SAMPLES:] if split == "train" else rows[:VALIDATION_SAMPLES])
 
 
 def loss(model: torch.nn.Module, batch: list[torch.Tensor]) -> torch.Tensor:

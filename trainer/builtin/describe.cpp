@@ -142,7 +142,7 @@ std::string exchange_lines(const Config& config, const ModelPlan& model, Device 
   fit_buckets(options, model.spec.parameters.trainable());
   const WireCosts wire(model.spec, dtype_named(config.section("train").text("gradients")), options, ranks,
                        run.all_reduce);
-  const std::string name = schedule_name(config, device, site.one_node);
+  const std::string name = schedule_name(config, device, site.one_node, ranks);
   std::string lines = format("all-reduce algorithm %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks,
                              wire.buckets().size());
   if (name == "auto")

@@ -27,7 +27,7 @@ RunFacts facts_of(const Config& config, const comm::World& world, const BatchPla
   facts.config = stored_config_text(config);
   facts.data = samples.name;
   facts.device = backend_on(device, config);
-  facts.schedule = schedule_name(config, device, on_one_node(world));
+  facts.schedule = schedule_name(config, device, on_one_node(world), world.size());
   facts.world = world.description() + messages_text(config, world, device);
   facts.ranks = world.size();
   facts.global_batch = plan.global;

@@ -168,17 +168,19 @@ std::unique_ptr<Stream> compute_stream(const Config& config, Device device) {
   return make_stream(device, {.name = "compute", .threads = threads_of(config, device)});
 }
 
-std::string schedule_name(const Config& config, Device device, bool one_node) {
+std::string schedule_name(const Config& config, Device device, bool one_node, int ranks) {
   std::string name = config.part_name("allreduce");
   if (name != kDefaultSchedule) return name;
+  // Between two ranks it sends the same bytes and gives the same bits as halving_doubling, in one round.
+  if (ranks == 2 && !one_node && device.kind == DeviceKind::cpu) return "recursive_doubling";
   return std::string(
       comm::default_schedule({.host = device.kind != DeviceKind::cuda,
                               .one_node = one_node,
                               .reproducible = config.section("train").boolean("reproducible")}));
 }
 
-std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device device, bool one_node) {
-  const std::string name = schedule_name(config, device, one_node);
+std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device device, bool one_node, int ranks) {
+  const std::string name = schedule_name(config, device, one_node, ranks);
   return comm::schedules().create(name, config.part("allreduce", name));
 }
 

@@ -42,10 +42,10 @@ namespace lockstep::trainer {
 [[nodiscard]] EvaluationOptions evaluation_options(const Config& config, std::int64_t microbatch);
 
 /// The schedule that the config names; for `by_place` the one that suits the device, the mode, and whether
-/// all ranks are on one node.
-[[nodiscard]] std::string schedule_name(const Config& config, Device device, bool one_node);
+/// all ranks are on one node. `ranks` is 0 if unknown.
+[[nodiscard]] std::string schedule_name(const Config& config, Device device, bool one_node, int ranks = 0);
 [[nodiscard]] std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device device,
-                                                            bool one_node);
+                                                            bool one_node, int ranks = 0);
 /// The same on every rank.
 [[nodiscard]] bool on_one_node(const comm::World& world);
 

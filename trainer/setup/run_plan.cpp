@@ -162,12 +162,13 @@ void RunPlanner::check_components() {
 }
 
 void RunPlanner::plan_all_reduce() {
-  plan_.all_reduce = make_schedule(config_, device_, site_.one_node);
+  plan_.all_reduce = make_schedule(config_, device_, site_.one_node, site_.ranks.value_or(0));
   try {
     if (site_.ranks) static_cast<void>(plan_.all_reduce->plan(0, ranks_, 1));
   } catch (const Error& error) {
     if (!site_.resumed) throw;
-    plan_.all_reduce = comm::schedule_called(schedule_name(config_, device_, site_.one_node));
+    plan_.all_reduce =
+        comm::schedule_called(schedule_name(config_, device_, site_.one_node, site_.ranks.value_or(0)));
     plan_.notes.push_back(fmt::format("{}; resuming with the algorithm's default settings", error.what()));
   }
 }

@@ -241,7 +241,8 @@ KindSchema allreduce_kind() {
   kind.rows.insert(kind.rows.begin(),
                    {kDefaultSchedule,
                     "select the all-reduce algorithm automatically: `library` on GPUs, `shared` for CPU "
-                    "ranks on a single node, and `halving_doubling` otherwise or with train.reproducible",
+                    "ranks on a single node, `recursive_doubling` for two CPU ranks on two nodes, and "
+                    "`halving_doubling` otherwise or with train.reproducible",
                     {}});
   return kind;
 }
