@@ -150,7 +150,7 @@ def main() -> None:
     parser.add_argument("--only", default="", help="a regular expression that selects variants")
     parser.add_argument("--text", type=os.path.abspath)
     parser.add_argument("--batch", type=int, default=1, help="sequences per rank, with --text")
-    parser.add_argument("--target", type=float, default=5.1)
+    parser.add_argument("--target", type=float, default=5.4)
     parser.add_argument("--seeds", nargs="+", type=int, default=[1])
     options = parser.parse_args()
     os.environ.update(OMP_NUM_THREADS="1", GLOO_SOCKET_IFNAME="eth0" if ON_LINK else "lo", PYTHONWARNINGS="ignore")
