@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import torch
-from torch.utils.data import DataLoader, IterableDataset, Subset, default_collate
+from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
 
 from ._library import DATA, LockstepError
 from ._messages import as_error, listing, note
@@ -107,9 +107,10 @@ class Datasets:
                 "resume will not be exact: the dataset has state or a random generator of its own; use the "
                 "global generators of torch, numpy.random or random"
             )
+        self.script.bare_samples = hasattr(samples[0], "shape")
         parts = samples[0] if isinstance(samples[0], (tuple, list)) else samples[:1]
         task.input, task.target, *_ = [tuple(getattr(part, "shape", ())) for part in (*parts, None, None)]
-        task.classes = len(task.class_names) or count_classes(dataset)
+        task.classes = count_classes(dataset)
 
     def _check_classes(self) -> None:
         """ImageFolder numbers the directories that it finds, so a missing one shifts all later labels."""
@@ -154,7 +155,14 @@ def class_names(dataset: Any) -> list[str]:
 
 
 def count_classes(dataset: Any) -> int:
-    """From the labels of a TensorDataset or a list of pairs, which cost nothing to read."""
+    """From `classes`, or the labels of a TensorDataset or a list of pairs, which cost nothing to read."""
+    if names := class_names(dataset):
+        return len(names)
+    if getattr(getattr(dataset, "classes", None), "ndim", 0) == 1:
+        return len(set(dataset.classes.tolist()))
+    if isinstance(dataset, ConcatDataset):
+        counts = [count_classes(whole(each)) for each in dataset.datasets]
+        return max(counts) if all(counts) else 0
     if isinstance(dataset, torch.utils.data.TensorDataset) and len(dataset.tensors) == 2:
         labels = dataset.tensors[1]
         return int(labels.max()) + 1 if labels.dtype in (torch.int64, torch.int32, torch.uint8) else 0

@@ -28,6 +28,12 @@ def is_pair(batch: Any) -> bool:
     return isinstance(batch, (tuple, list)) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)
 
 
+def is_detector(module: torch.nn.Module) -> bool:
+    """Detectors of torchvision and their stages return losses in training mode, and otherwise boxes."""
+    names = ("GeneralizedRCNN", "RegionProposalNetwork", "RoIHeads", "RetinaNet", "FCOS", "SSD")
+    return any(each.__module__.startswith("torchvision.") and each.__name__ in names for each in type(module).__mro__)
+
+
 def main_output(output: Any) -> Any:
     """Unwraps the results of transformers and torchvision."""
     if isinstance(output, Mapping):
@@ -60,6 +66,7 @@ class Objective:
         self.rows: Any = None
         self.builtin_metrics = bool(self.hdf5) and not self.own
         self.soft_labels: bool | None = None
+        self.detectors: list[torch.nn.Module] = []  # in training mode for the loss, unlike their layers
         self.shifts_labels = any(
             type(each).__name__.endswith(("ForCausalLM", "LMHeadModel"))
             or getattr(each, "loss_type", "") == "ForCausalLM"
@@ -156,6 +163,9 @@ class Objective:
 
     def evaluate(self, batch: Any, samples: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
         """Returns the loss, and a sum and a count per metric."""
+        self.model.eval()  # the file's functions may have called train()
+        for detector in self.detectors:
+            detector.training = True
         outputs = []
         if self.script.defines("metrics"):
             untouched = map_leaves(lambda leaf: leaf.clone() if isinstance(leaf, torch.Tensor) else leaf, batch)
@@ -168,6 +178,7 @@ class Objective:
         return loss, self._accuracy(outputs[0], target) if len(outputs) == 1 else {}
 
     def _own_metrics(self, batch: Any, samples: int) -> dict[str, tuple[float, float]]:
+        self.model.eval()
         metrics, sums = self.script.module.metrics(self.model, batch), {}
         if not isinstance(metrics, Mapping) or "loss" in metrics or "samples" in metrics:
             message = "metrics() must return a dict, without the keys 'loss' and 'samples'"

@@ -18,7 +18,7 @@ from ._datasets import Datasets, collate, whole
 from ._library import DATA, LockstepError
 from ._messages import as_error
 from ._nested import to_device
-from ._objective import apply
+from ._objective import apply, is_detector
 from ._runner import Runner
 from ._script import replacing
 from ._seeds import derive, seed_host
@@ -103,10 +103,13 @@ class Predictor:
         while origins := list(itertools.islice(pending, runner.microbatch)):
             samples = [self._read(*origin) for origin in origins]
             raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines("inputs")
-            batch = to_device((torch.stack(samples),) if raw else collate(self.script, samples), runner.device)
+            wrapped = raw and not self.script.bare_samples
+            batch = to_device((torch.stack(samples),) if wrapped else collate(self.script, samples), runner.device)
             with runner.computing(False, position, False):
                 if self.script.defines("predict"):
                     results = self.script.module.predict(runner.model, batch)
+                elif is_detector(runner.model):
+                    results = runner.model(batch[0] if isinstance(samples[0], (tuple, list)) or wrapped else batch)
                 else:
                     results = apply(runner.model, batch[0] if isinstance(batch, (tuple, list)) else batch)
             if isinstance(results, (Mapping, str)) or not hasattr(results, "__len__") or len(results) != len(samples):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import itertools
-import warnings
+import sys
 from typing import Any
 
 from torch import nn
@@ -109,7 +109,7 @@ class Replica(Runner):
             self.unsaved = {each: value for each, value in self.unsaved.items() if each not in changed}
             problem = f"{listing(each.name for each in changed)} changed in training, but checkpoints leave it out"
             hint = f'unless it is a cache, train with model.torch.buffers: ["{changed[0].name}=first"]'
-            warnings.warn(f"{problem}; {hint}", stacklevel=1)
+            print(f"warning: {problem}; {hint}", file=sys.stderr)
 
     def _check_constants(self) -> None:
         self._warn_of_unsaved()

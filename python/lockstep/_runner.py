@@ -16,7 +16,7 @@ from ._library import LockstepError
 from ._loader import Loader, request_of
 from ._messages import listing
 from ._nested import to_device
-from ._objective import Loss, Objective, apply
+from ._objective import Loss, Objective, apply, is_detector
 from ._script import Script
 from ._seeds import derive, seed_all
 from ._settings import Settings
@@ -66,13 +66,15 @@ class Runner:
         return spec
 
     def _first_evaluation(self, task: _abi.Task) -> tuple[Loss, dict[str, tuple[float, float]]]:
-        """A loss of a derivative, as in physics-informed networks, needs autograd in evaluation too."""
+        """Even here, the loss of a physics-informed network needs autograd, and that of a detector training mode."""
         try:
             return self._evaluate(self._evaluation_example(task), self.microbatch, 0)
-        except RuntimeError as error:
-            if "does not require grad" not in str(error):
-                raise
-        self.evaluates_gradients = True
+        except Exception as error:
+            self.evaluates_gradients = "does not require grad" in str(error)
+            if not self.evaluates_gradients:
+                self.objective.detectors = list(filter(is_detector, self.model.modules()))
+                if not self.objective.detectors:
+                    raise
         return self._evaluate(self._evaluation_example(task), self.microbatch, 0)
 
     def _evaluation_example(self, task: _abi.Task) -> Any:

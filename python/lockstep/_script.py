@@ -70,6 +70,7 @@ class Script:
             if same_file and os.path.isdir(self.record["directory"]):
                 run_copy = run_copy or self.path.resolve() == versions[1]
                 self.path, self.directory = Path(self.record["file"]), self.record["directory"]
+        self.bare_samples: bool = self.record.get("bare_samples", False)  # arrays that are not in a tuple
         source = self._choose_source(Path(run, Path(self.record["file"]).name) if self.record else None, run_copy)
         self.source = source.read_bytes()
         self.module = self._execute(os.path.abspath(source))
@@ -155,6 +156,7 @@ class Script:
         if copy.exists() and copy.read_bytes() != self.source:
             copy.rename(next(old for n in itertools.count(1) if not (old := Path(f"{copy}.{n}")).exists()))
         record = {name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")}
+        record["bare_samples"] = self.bare_samples
         text = json.dumps({"file": str(self.path), "directory": self.directory, **record}, indent=2) + "\n"
         for path, content in (copy, self.source), (Path(run, RECORD), text.encode()):
             with replacing(path) as partial:

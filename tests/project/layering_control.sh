@@ -4,7 +4,7 @@ set -euo pipefail
 check=$(realpath "$1")
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
-cp -r "$(dirname "$check")"/../../{core,comm,data,models,slurm,trainer,tools,cli,tests,docs} "$tree"
+cp -r "$(dirname "$check")"/../../{core,comm,data,models,slurm,trainer,tools,cli,api,include,tests,docs} "$tree"
 cd "$tree"
 "$check" .
 
