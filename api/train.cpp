@@ -102,7 +102,8 @@ class TrainingCall {
         return Error(static_cast<Fault>(status), what, lockstep_error_hint());
       });
     } catch (const Error&) {
-      if (job_ && ranks.rank() == 0) job_->record_failure();  // only rank 0 knows if it still has the lock
+      // Only rank 0 knows if it still has the lock.
+      if (job_ && ranks.rank() == 0) job_->record_failure(ranks);
       throw;
     }
     if (outcome != nullptr) report(*outcome);

@@ -1,7 +1,9 @@
 // lockstep train CONFIG.yaml [--set key=value]... [--run-dir DIR] [--resume] [--dry-run]
+#include <chrono>
 #include <cstdio>
 #include <cxxopts.hpp>
 #include <filesystem>
+#include <thread>
 
 #include "cli/command.h"
 #include "cli/config_file.h"
@@ -116,7 +118,9 @@ int run_train(Context& context) {
   try {
     return training.run(config, world, trainer::builtin_workload(config)).exit_code;
   } catch (...) {
-    training.record_failure();
+    // The rank that had the first error prints it and chooses the exit code.
+    constexpr std::chrono::seconds kFirstErrorWithin{2};
+    if (!training.record_failure(world) && world.speaks()) std::this_thread::sleep_for(kFirstErrorWithin);
     throw;
   }
 }

@@ -28,6 +28,7 @@ lockstep_library(
           forecast/wire_shares.cpp
           transport/mpi_alarm.cpp
           transport/mpi_baselines.cpp
+          transport/mpi_heartbeat.cpp
           transport/mpi_isolated.cpp
           transport/mpi_watch.cpp
           transport/mpi_watchpost.cpp

@@ -28,6 +28,7 @@ lockstep_library(
           files/file_broadcast.cpp
           files/line_file.cpp
           files/png.cpp
+          files/rescue_token.cpp
           files/run_lock.cpp
           files/scratch_files.cpp
           inference/evaluation_run.cpp
@@ -56,6 +57,7 @@ lockstep_library(
           optim/state_range.cpp
           report/evaluation_file.cpp
           report/exchange_cost.cpp
+          report/goodput.cpp
           report/log_lines.cpp
           report/mlperf.cpp
           report/noise_scale.cpp
@@ -86,6 +88,7 @@ lockstep_library(
           run/training.cpp
           run/training_job.cpp
           run/training_loop.cpp
+          run/training_rescue.cpp
           run/workload.cpp
           setup/batch_plan.cpp
           setup/compression.cpp

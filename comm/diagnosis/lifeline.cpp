@@ -13,9 +13,10 @@
 #include <algorithm>
 #include <cerrno>
 #include <chrono>
+#include <limits>
 #include <utility>
 
-#include "core/system/host_name.h"
+#include "core/system/host_clock.h"
 #include "core/system/threads.h"
 
 namespace lockstep::comm {
@@ -26,19 +27,18 @@ namespace {
 constexpr std::chrono::seconds kMeetWithin{30};
 /// Strangers who keep a connection open take no more than these.
 constexpr std::size_t kLinks = 32;
+constexpr int kMeasureEvery_ms = 200;
 
 void set(int socket, int level, int option, int value) {
   setsockopt(socket, level, option, &value, sizeof value);
 }
 
 /// The kernel asks the other side's kernel whether it is there, which costs no process anything.
-void keep_alive(int socket) {
-  constexpr int kEvery_s = 3;
+void keep_alive(int socket, int every_s) {
   set(socket, SOL_SOCKET, SO_KEEPALIVE, 1);
-  set(socket, IPPROTO_TCP, TCP_KEEPIDLE, kEvery_s);
-  set(socket, IPPROTO_TCP, TCP_KEEPINTVL, kEvery_s);
-  set(socket, IPPROTO_TCP, TCP_KEEPCNT, Lifeline::kHostTimeout_s / kEvery_s - 1);
-  set(socket, IPPROTO_TCP, TCP_USER_TIMEOUT, Lifeline::kHostTimeout_s * 1000);
+  set(socket, IPPROTO_TCP, TCP_KEEPIDLE, every_s);
+  set(socket, IPPROTO_TCP, TCP_KEEPINTVL, every_s);
+  set(socket, IPPROTO_TCP, TCP_USER_TIMEOUT, std::numeric_limits<int>::max());  // never stop probing
 }
 
 /// IPv4 addresses of this machine's devices that are up, the loopback device left out.
@@ -58,8 +58,8 @@ std::array<std::uint32_t, 8> own_addresses() {
 
 /// Where `other` may be reached from `own`'s machine. An address that both have (of a bridge for containers)
 /// leads nowhere.
-std::vector<std::uint32_t> ways(const Contact& own, const Contact& other) {
-  if (own.node == other.node) return {htonl(INADDR_LOOPBACK)};
+std::vector<std::uint32_t> ways(const Contact& own, const Contact& other, bool remote) {
+  if (!remote) return {htonl(INADDR_LOOPBACK)};
   std::vector<std::uint32_t> addresses;
   for (const std::uint32_t each : other.addresses) {
     if (each != 0 && std::ranges::find(own.addresses, each) == own.addresses.end()) addresses.push_back(each);
@@ -79,11 +79,9 @@ int open_socket() { return socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NON
 
 }  // namespace
 
-Lifeline::Lifeline(bool alone) : listener_(open_socket()), wake_(eventfd(0, EFD_CLOEXEC)) {
-  this_host().copy(contact_.host.data(), contact_.host.size() - 1);
-  contact_.process = getpid();
-  if (!alone) contact_.addresses = own_addresses();
-  sockaddr_in place = lifeline_place(htonl(alone ? INADDR_LOOPBACK : INADDR_ANY), 0);
+Lifeline::Lifeline(bool loopback) : listener_(open_socket()), wake_(eventfd(0, EFD_CLOEXEC)) {
+  contact_.addresses = own_addresses();
+  sockaddr_in place = lifeline_place(htonl(loopback ? INADDR_LOOPBACK : INADDR_ANY), 0);
   socklen_t length = sizeof place;
   if (bind(listener_, reinterpret_cast<const sockaddr*>(&place), length) == 0 && listen(listener_, 8) == 0 &&
       getsockname(listener_, reinterpret_cast<sockaddr*>(&place), &length) == 0) {
@@ -98,20 +96,16 @@ void Lifeline::leave(bool failed) {
   for (Link& link : links_) {
     // The next rank may have taken the call a moment ago; strangers are told nothing.
     if (link.stage == Stage::met || link.to_next)
-      tell(link, failed ? Word::loss : Word::goodbye, rank_, RankFailure::Kind::failed);
+      tell(link, failed ? Word::loss : Word::goodbye, place_.rank, RankFailure::Kind::failed);
     close(link);
   }
   stop_listening();
   ::close(std::exchange(wake_, -1));
 }
 
-void Lifeline::join(int rank, std::vector<Contact> contacts, std::uint64_t secret,
-                    std::function<void(const RankFailure&)> lost) {
-  rank_ = rank;
-  contacts_ = std::move(contacts);
-  secret_ = secret;
+void Lifeline::join(const RingPlace& place, std::function<void(const RankFailure&)> lost) {
+  place_ = place;
   lost_ = std::move(lost);
-  if (ranks() == 1) return;
   thread_ = std::thread([this] {
     name_this_thread("lifeline");
     serve();
@@ -127,9 +121,7 @@ void Lifeline::serve() {
     for (const Link& each : links_)
       sources.push_back(
           {each.socket, static_cast<short>(each.stage == Stage::calling ? POLLOUT : POLLIN), 0});
-    const auto left = std::chrono::ceil<std::chrono::milliseconds>(end - steady_clock::now());
-    poll(sources.data(), sources.size(),
-         listener_ < 0 ? -1 : static_cast<int>(std::max<std::int64_t>(left.count(), 0)));
+    poll(sources.data(), sources.size(), listener_ >= 0 || answered_s_ ? kMeasureEvery_ms : -1);
     if (sources[0].revents != 0) return;
     for (std::size_t i = 0; i < links_.size(); ++i) {
       if (sources[i + 2].revents != 0 && links_[i].socket >= 0) attend(links_[i]);
@@ -137,14 +129,27 @@ void Lifeline::serve() {
     if (sources[1].revents != 0 && listener_ >= 0) accept_connection();
     if (steady_clock::now() >= end) stop_listening();
     std::erase_if(links_, [](const Link& each) { return each.socket < 0; });
+    measure_silence();
   }
+}
+
+void Lifeline::measure_silence() {
+  for (const Link& link : links_) {
+    if (link.to_next || link.stage != Stage::met || !place_.previous_is_remote) continue;
+    tcp_info info{};
+    socklen_t length = sizeof info;
+    getsockopt(link.socket, IPPROTO_TCP, TCP_INFO, &info, &length);
+    answered_s_ = now_s() - 1e-3 * std::min(info.tcpi_last_ack_recv, info.tcpi_last_data_recv);
+  }
+  silent_s_ = answered_s_ ? now_s() - *answered_s_ : 0;
+  if (gave_up_) handle_failure(neighbour({.to_next = false}), RankFailure::Kind::silent, nullptr);
 }
 
 /// By all ways at once: the first that leads to it stays.
 void Lifeline::call_next() {
-  const Contact& other = contacts_[static_cast<std::size_t>((rank_ + 1) % ranks())];
+  const Contact& other = place_.next;
   if (other.port == 0) return;
-  for (const std::uint32_t address : ways(contacts_[static_cast<std::size_t>(rank_)], other)) {
+  for (const std::uint32_t address : ways(contact_, other, place_.next_is_remote)) {
     const sockaddr_in place = lifeline_place(address, other.port);
     Link link{open_socket(), true, Stage::calling};
     if (connect(link.socket, reinterpret_cast<const sockaddr*>(&place), sizeof place) == 0 ||
@@ -168,10 +173,10 @@ void Lifeline::attend(Link& link) {
   if (link.stage == Stage::met) return hear(link);
   if (link.stage == Stage::calling) {
     link.stage = Stage::greeting;
-    return tell(link, Word::hello, rank_);  // where nobody took the call, the next look tells
+    return tell(link, Word::hello, place_.rank);  // where nobody took the call, the next look tells
   }
   const std::optional<Message> greeting = receive(link);
-  const bool friendly = greeting && greeting->secret == secret_ && greeting->word == Word::hello &&
+  const bool friendly = greeting && greeting->secret == place_.secret && greeting->word == Word::hello &&
                         greeting->rank == neighbour(link);
   friendly ? meet(link) : close(link);
 }
@@ -179,10 +184,10 @@ void Lifeline::attend(Link& link) {
 /// Both sides know now that they watch each other. Other ways to the same rank are not needed.
 void Lifeline::meet(Link& link) {
   link.stage = Stage::met;
-  keep_alive(link.socket);
+  keep_alive(link.socket, place_.probe_every_s);
   ++neighbours_;
   if (!link.to_next) {
-    tell(link, Word::hello, rank_);
+    tell(link, Word::hello, place_.rank);
     return stop_listening();
   }
   for (Link& other : links_) {
@@ -202,23 +207,24 @@ void Lifeline::stop_listening() {
 void Lifeline::hear(Link& link) {
   const std::optional<Message> message = receive(link);
   if (errno == EAGAIN || errno == EINTR) return;
-  const bool silent = errno == ETIMEDOUT || errno == EHOSTUNREACH || errno == ENETUNREACH;
-  if (message && message->word == Word::loss) return handle_failure(message->rank, message->kind, link);
+  // A process that exits closes its connection in order. A reset may come from a firewall, so it counts as
+  // silence.
+  const bool broken = errno != 0 && (link.to_next ? place_.next_is_remote : place_.previous_is_remote);
+  if (message && message->word == Word::loss) return handle_failure(message->rank, message->kind, &link);
   if (message && message->word == Word::hello) return;
   close(link);
-  if (!message)
-    handle_failure(neighbour(link), silent ? RankFailure::Kind::silent : RankFailure::Kind::ended, link);
+  if (broken) return;
+  if (!link.to_next) answered_s_.reset();
+  if (!message) handle_failure(neighbour(link), RankFailure::Kind::ended, &link);
 }
 
-/// `from`: who said so; it need not hear it again. The next rank tells of a loss, whoever it heard of it
-/// from.
-void Lifeline::handle_failure(int rank, RankFailure::Kind kind, const Link& from) {
+/// The notice is not sent back to `from`.
+void Lifeline::handle_failure(int rank, RankFailure::Kind kind, const Link* from) {
   if (!lost_) return;
   for (const Link& link : links_) {
-    if (&link != &from && link.stage == Stage::met) tell(link, Word::loss, rank, kind);
+    if (&link != from && link.stage == Stage::met) tell(link, Word::loss, rank, kind);
   }
-  const bool mine = kind != RankFailure::Kind::failed && rank_ == (rank + 1) % ranks();
-  std::exchange(lost_, nullptr)({rank, kind, mine});
+  std::exchange(lost_, nullptr)({rank, kind});
 }
 
 /// Empty: the connection has ended, and errno says why, or somebody says something else.
@@ -231,7 +237,7 @@ std::optional<Lifeline::Message> Lifeline::receive(const Link& link) const {
 
 /// A neighbour that is gone is noticed by hearing from it.
 void Lifeline::tell(const Link& link, Word word, int rank, RankFailure::Kind kind) const {
-  const Message message{secret_, word, rank, kind};
+  const Message message{place_.secret, word, rank, kind};
   static_cast<void>(!send(link.socket, &message, sizeof message, MSG_NOSIGNAL));
 }
 

@@ -1,7 +1,7 @@
-// Detects a failed rank within seconds. The ranks form a ring in which each holds an idle connection to the
-// next. The operating system closes it when a process exits for any reason, and times it out when a host
-// stops responding. A stopped or busy process keeps its connection, so it is never mistaken for a failure.
-// Failure notices are forwarded around the ring.
+// The sockets of the heartbeat. The ranks form a ring in which each holds an idle TCP connection to the next.
+// The operating system closes it when a process exits for any reason, and answers keepalive probes as long as
+// the host is up, so a stopped or busy process is never mistaken for a failure. Connections outlast network
+// outages. Failure notices are forwarded around the ring.
 #pragma once
 
 #include <array>
@@ -14,13 +14,10 @@
 
 namespace lockstep::comm {
 
-/// A rank's listening address. Trivially copyable, so that it can be all-gathered.
+/// A rank's listening address. Trivially copyable, so that it can be sent as bytes.
 struct Contact {
-  std::array<char, 64> host{};               ///< name of the machine, zero-terminated
   std::array<std::uint32_t, 8> addresses{};  ///< IPv4, in network order; 0: none
-  std::int32_t node = 0;                     ///< ranks with equal numbers share a machine
-  std::int32_t process = 0;
-  std::uint16_t port = 0;  ///< in network order; 0: it does not listen
+  std::uint16_t port = 0;                    ///< in network order; 0: it does not listen
 };
 
 /// A failed rank.
@@ -32,16 +29,22 @@ struct RankFailure {
   };
   int rank = 0;
   Kind kind = Kind::ended;
-  bool mine = false;  ///< this rank should report the failure; true on at most one rank
+};
+
+/// A rank's position in the ring.
+struct RingPlace {
+  int rank = 0;
+  int ranks = 1;
+  Contact next;
+  bool next_is_remote = false, previous_is_remote = false;  ///< on another host
+  std::uint64_t secret = 0;  ///< shared by all ranks of the job; connections without it are rejected
+  int probe_every_s = 1;
 };
 
 class Lifeline {
  public:
-  /// Seconds without a response before a host counts as failed; transient network faults are shorter.
-  static constexpr int kHostTimeout_s = 15;
-
-  /// Starts listening. `alone`: all ranks are on this machine, so only the loopback interface is used.
-  explicit Lifeline(bool alone);
+  /// Starts listening. `loopback`: only on that interface, for a previous rank on the same host.
+  explicit Lifeline(bool loopback);
   Lifeline(const Lifeline&) = delete;
   Lifeline& operator=(const Lifeline&) = delete;
   ~Lifeline() { leave(false); }
@@ -49,10 +52,13 @@ class Lifeline {
   /// This rank's listening address.
   [[nodiscard]] const Contact& contact() const noexcept { return contact_; }
   /// Call once. Connects to the next rank in the background; if that fails, neither monitors the other.
-  /// `secret` is shared by all ranks of the job, and connections without it are rejected. `lost` is called at
-  /// most once, from the monitoring thread.
-  void join(int rank, std::vector<Contact> contacts, std::uint64_t secret,
-            std::function<void(const RankFailure&)> lost);
+  /// `lost` is called at most once, from the monitoring thread.
+  void join(const RingPlace& place, std::function<void(const RankFailure&)> lost);
+  /// Seconds since the host of the previous rank last answered a probe; 0 if it is not monitored.
+  /// Thread-safe.
+  [[nodiscard]] double previous_silent_s() const noexcept { return silent_s_; }
+  /// Reports the previous rank as silent to all ranks. Thread-safe.
+  void give_up_on_previous() noexcept { gave_up_ = true; }
   /// Announces a clean exit or, with `failed`, an exit with an error. Later failures are not reported. Does
   /// not block.
   void leave(bool failed);
@@ -82,22 +88,23 @@ class Lifeline {
   void attend(Link& link);
   void meet(Link& link);
   void hear(Link& link);
-  void handle_failure(int rank, RankFailure::Kind kind, const Link& from);
+  void measure_silence();
+  void handle_failure(int rank, RankFailure::Kind kind, const Link* from);
   void stop_listening();
   void close(Link& link);
   void tell(const Link& link, Word word, int rank, RankFailure::Kind kind = RankFailure::Kind::ended) const;
   [[nodiscard]] std::optional<Message> receive(const Link& link) const;
-  [[nodiscard]] int ranks() const noexcept { return static_cast<int>(contacts_.size()); }
   [[nodiscard]] int neighbour(const Link& link) const noexcept {
-    return (rank_ + (link.to_next ? 1 : ranks() - 1)) % ranks();
+    return (place_.rank + (link.to_next ? 1 : place_.ranks - 1)) % place_.ranks;
   }
 
   Contact contact_;
   int listener_ = -1;
   int wake_ = -1;  ///< an eventfd that stops the thread
-  int rank_ = 0;
-  std::vector<Contact> contacts_;
-  std::uint64_t secret_ = 0;
+  RingPlace place_;
+  std::optional<double> answered_s_;  ///< now_s() of the previous host's last answer
+  std::atomic<double> silent_s_{0};
+  std::atomic<bool> gave_up_{false};
   std::function<void(const RankFailure&)> lost_;
   std::vector<Link> links_;
   std::atomic<int> neighbours_{0};

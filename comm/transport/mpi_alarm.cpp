@@ -2,10 +2,10 @@
 // writes down then.
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
 #include <chrono>
 #include <filesystem>
 #include <fstream>
-#include <random>
 
 #include "comm/flight_records.h"
 #include "comm/transport/mpi_job.h"
@@ -24,28 +24,15 @@ double seconds_since(std::int64_t steady_ns) {
   return std::chrono::duration<double>(now - std::chrono::nanoseconds(steady_ns)).count();
 }
 
-std::string contact_text(const Contact& contact) {
-  return fmt::format("{}, process {}", contact.host.data(), contact.process);
-}
-
 }  // namespace
 
 void MpiWatch::guard(const Topology& topology, bool stack_traces) {
   stack_traces_ = stack_traces;
   if (size_ == 1) return;
-  lifeline_.emplace(topology.nodes() == 1);
-  Contact own = lifeline_->contact();
-  own.node = topology.node_of(rank_);
-  contacts_.resize(static_cast<std::size_t>(size_));
-  check_mpi(MPI_Allgather(&own, sizeof own, MPI_BYTE, contacts_.data(), sizeof own, MPI_BYTE, comm_),
-            "MPI_Allgather");
-  std::random_device random;
-  std::uint64_t secret = (static_cast<std::uint64_t>(random()) << 32) + random();
-  check_mpi(MPI_Bcast(&secret, 1, MPI_UINT64_T, 0, comm_), "MPI_Bcast");
-  lifeline_->join(rank_, contacts_, secret, [this](const RankFailure& loss) {
+  heartbeat_.emplace(comm_, topology, [this](const RankFailure& loss) {
     const std::lock_guard lock(mutex_);
     loss_ = loss;
-    lost_ = loss.kind != RankFailure::Kind::silent;
+    lost_ = true;
   });
   thread_ = std::thread([this] {
     name_this_thread("watch");
@@ -55,54 +42,33 @@ void MpiWatch::guard(const Topology& topology, bool stack_traces) {
 
 std::vector<std::string> MpiWatch::places() const {
   std::vector<std::string> texts;
-  for (const Contact& each : contacts_) texts.push_back(contact_text(each));
+  for (int rank = 0; heartbeat_ && rank < size_; ++rank) texts.push_back(heartbeat_->place_of(rank));
   return texts;
 }
 
 std::optional<RankFailure> MpiWatch::loss() {
   const std::lock_guard lock(mutex_);
-  return lost_ ? loss_ : std::nullopt;
-}
-
-Error MpiWatch::loss_error(const RankFailure& loss, const Operation& operation) const {
-  const Contact& lost = contacts_[static_cast<std::size_t>(loss.rank)];
-  const std::string then =
-      fmt::format("; rank {} was in {} (sequence {})", rank_, operation.name, operation.sequence);
-  if (loss.kind == RankFailure::Kind::failed)
-    return {Fault::communication, fmt::format("rank {} exited with an error{}", loss.rank, then),
-            "see that rank's error message"};
-  if (loss.kind == RankFailure::Kind::ended) {
-    return {Fault::communication,
-            fmt::format("rank {} was lost: its process {} on {} terminated unexpectedly{}", loss.rank,
-                        lost.process, lost.host.data(), then),
-            "check for an out-of-memory kill (dmesg on that host), a time limit, a crash or a manual kill"};
-  }
-  std::vector<int> ranks;
-  for (int rank = 0; rank < size_; ++rank) {
-    if (contacts_[static_cast<std::size_t>(rank)].node == lost.node) ranks.push_back(rank);
-  }
-  return {Fault::communication,
-          fmt::format("host {} with {} has not responded for {} s{}", lost.host.data(), rank_list(ranks),
-                      Lifeline::kHostTimeout_s, then),
-          "the host or its network is down: restart the job without that host"};
+  return loss_;
 }
 
 /// Whoever waits for a rank that calls something else would wait for ever: neighbours tell each other. All
-/// ranks form a ring, so where two call different things, two neighbours do. And a host that is silent may
-/// still be reached by other ways: it is lost when calls hang as well.
+/// ranks form a ring, so where two call different things, two neighbours do.
 void MpiWatch::look_at_calls() {
   const auto now = std::chrono::steady_clock::now();
-  const bool compare = now - compared_ > std::chrono::duration<double>(kCompareAfter_s);
+  // Sending to a lost rank can make MPI abort this one.
+  const bool compare = !lost_ && now - compared_ > std::chrono::duration<double>(kCompareAfter_s);
   if (compare) compared_ = now;
+  double longest_s = 0;
   recorder_.each_latest([&](const Call& call) {
     if (call.position.inside == 0) return;
     const double waited_s = seconds_since(call.began_ns);
-    if (loss_ && waited_s > Lifeline::kHostTimeout_s) lost_ = true;
+    longest_s = std::max(longest_s, waited_s);
     if (!compare || waited_s < kCompareAfter_s || call.position.sequence == 0) return;
     const Message message{call.transport, 0, call.position};
     for (const int neighbour : {(rank_ + 1) % size_, (rank_ + size_ - 1) % size_})
       send(&message, sizeof message, neighbour, kCompare);
   });
+  heartbeat_->poll(longest_s);
 }
 
 void MpiWatch::hear_comparisons() {

@@ -22,9 +22,9 @@
 #include <utility>
 #include <vector>
 
-#include "comm/diagnosis/lifeline.h"
 #include "comm/diagnosis/recorder.h"
 #include "comm/transport/host_transport.h"
+#include "comm/transport/mpi_heartbeat.h"
 #include "comm/transport/report.h"
 
 namespace lockstep::comm {
@@ -65,8 +65,8 @@ class MpiWatch {
   [[nodiscard]] std::vector<std::string> places() const;
   /// The rank that is gone, if waiting is no use because of it.
   [[nodiscard]] std::optional<RankFailure> loss();
-  /// What to say of it.
-  [[nodiscard]] Error loss_error(const RankFailure& loss, const Operation& operation) const;
+  /// Only in a job of several ranks.
+  [[nodiscard]] const Heartbeat& heartbeat() const { return *heartbeat_; }
   /// Writes this rank's record where one is asked for, once. Returns what its threads are in. Any thread.
   const std::string& record();
 
@@ -111,7 +111,6 @@ class MpiWatch {
   int rank_ = 0;
   int size_ = 1;
   bool stack_traces_ = true;
-  std::vector<Contact> contacts_;
   std::atomic<bool> lost_{false};
   std::atomic<int> differing_{-1};  ///< a transport on which ranks call different things; -1: none
   std::mutex recording_;            // guards `doing_`, and is taken before mutex_
@@ -126,7 +125,7 @@ class MpiWatch {
   bool reporting_ = false;         // a wait has expired here
   bool asked_ = false;             // somebody else reports, and was first
   std::list<Outgoing> outgoing_;   // small messages whose buffers MPI may still read
-  std::optional<Lifeline> lifeline_;
+  std::optional<Heartbeat> heartbeat_;
   std::thread thread_;
 };
 

@@ -97,7 +97,7 @@ class Requests {
     MPI_Error_class(error, &error_class);
     int arrived = 0;
     if (error == MPI_SUCCESS && piece.expected >= 0) MPI_Get_count(&status, MPI_BYTE, &arrived);
-    const bool matches = piece.expected < 0 || arrived == piece.expected;
+    const bool matches = error != MPI_SUCCESS || piece.expected < 0 || arrived == piece.expected;
     if (error_class != MPI_ERR_TRUNCATE && matches) return check_mpi(error, operation.name);
     throw Error(
         Fault::internal,

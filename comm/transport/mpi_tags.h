@@ -3,6 +3,8 @@
 
 namespace lockstep::comm {
 
+inline constexpr int kHeartbeatContact = 32765, kHeartbeatPing = 32766, kHeartbeatPong = 32767;
+
 // MPI guarantees tags up to 32767. Replies have one tag per transport, so that simultaneous timeouts do not
 // interfere.
 inline constexpr int kAnswerTags = 8192;

@@ -57,7 +57,7 @@ void MpiWatch::stop(bool failed) {
   }
   stopping_.notify_all();
   if (thread_.joinable()) thread_.join();
-  if (lifeline_) lifeline_->leave(failed);
+  if (heartbeat_) heartbeat_->leave(failed);
 }
 
 void MpiWatch::publish(int transport, const Position& position) {

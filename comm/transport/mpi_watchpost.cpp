@@ -55,7 +55,11 @@ class MpiWatchpost final : public Watchpost {
 Error report_expired(MpiJob& job, int transport, Expired expired) {
   job.failed = true;
   const std::optional<RankFailure> loss = job.watch.loss();
-  if (loss) return leave_or_tell(job, !loss->mine, job.watch.loss_error(*loss, expired.operation));
+  if (loss) {
+    const Heartbeat& heartbeat = job.watch.heartbeat();
+    const bool mine = loss->kind != RankFailure::Kind::failed && heartbeat.reports(*loss);
+    return leave_or_tell(job, !mine, heartbeat.error(*loss, expired.operation));
+  }
   MpiWatch::Answers answers = job.watch.ask(transport, expired.operation.sequence);
   expired.positions = std::move(answers.positions);
   expired.doing = std::move(answers.doing);

@@ -6,6 +6,7 @@
 #include <atomic>
 #include <chrono>
 #include <cstdio>
+#include <cstdlib>
 #include <exception>
 #include <optional>
 #include <string>
@@ -17,6 +18,7 @@
 #include "comm/transport/mpi_job.h"
 #include "comm/transport/mpi_options.h"
 #include "comm/transport/processors.h"
+#include "comm/transport/rank_loss.h"
 #include "comm/transport/start_guard.h"
 #include "comm/worlds.h"
 #include "core/system/host_name.h"
@@ -104,6 +106,7 @@ class MpiWorld final : public World {
     if (error) throw Error(*error);
   }
 
+  [[nodiscard]] MpiWatch& watch() const { return job_->watch; }
   [[nodiscard]] int rank() const noexcept override { return rank_; }
   [[nodiscard]] int size() const noexcept override { return size_; }
   [[nodiscard]] int local_rank() const noexcept override { return local_rank_; }
@@ -169,6 +172,7 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
   const Launch launch = read_launch();  // MPI_Init sets variables of its own
   std::optional<StartGuard> guard;
   if (options.start_s > 0) guard.emplace(launch.rank, options.start_s);
+  ::setenv("MPICH_MAX_THREAD_SAFETY", "multiple", 0);  // Cray MPICH caps the thread level otherwise
   int provided = MPI_THREAD_SINGLE;
   check_mpi(MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, &provided), "MPI_Init_thread");
   MPI_Comm_set_errhandler(MPI_COMM_WORLD, MPI_ERRORS_RETURN);
@@ -178,7 +182,8 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
     check_launch(launch, ranks);
     if (provided < MPI_THREAD_MULTIPLE) {
       throw Error(Fault::communication, mpi_library() + " does not support MPI_THREAD_MULTIPLE",
-                  "use an MPI library built with MPI_THREAD_MULTIPLE support");
+                  "with Cray MPICH, set MPICH_MAX_THREAD_SAFETY=multiple; otherwise use an MPI library built "
+                  "with MPI_THREAD_MULTIPLE support");
     }
   } catch (...) {
     MPI_Finalize();  // all ranks come here together
@@ -194,6 +199,17 @@ std::unique_ptr<World> make_mpi_world(int communicator) {
 
 void run_isolated(World& parent, const IsolatedWork& work) {
   dynamic_cast<MpiWorld&>(parent).run_isolated(work);
+}
+
+std::string lost_host(World& world) {
+  const auto* mpi = dynamic_cast<MpiWorld*>(&world);
+  if (mpi == nullptr) return "";
+  const auto loss = mpi->watch().loss();
+  return loss ? mpi->watch().heartbeat().host_of(loss->rank) : "";
+}
+
+void announce_failure(World& world) {
+  if (const auto* mpi = dynamic_cast<MpiWorld*>(&world)) mpi->watch().stop(true);
 }
 
 std::string mpi_library() {

@@ -79,7 +79,11 @@ class Ring {
     sigemptyset(&asked);
     for (const int each : {SIGUSR1, SIGUSR2}) sigaddset(&asked, each);
     sigprocmask(SIG_BLOCK, &asked, nullptr);
-    mine->join(rank, contacts, 42, [&](const RankFailure& loss) { tell({rank, false, loss}); });
+    const Contact& next = contacts[(static_cast<std::size_t>(rank) + 1) % contacts.size()];
+    mine->join({.rank = rank, .ranks = static_cast<int>(contacts.size()), .next = next, .secret = 42},
+               [&](const RankFailure& loss) {
+                 tell({rank, false, loss});
+               });
     while (mine->neighbours() < 2) std::this_thread::sleep_for(std::chrono::milliseconds(1));
     tell({rank, true, {}});
     int which = 0;
@@ -95,20 +99,17 @@ class Ring {
 
 constexpr int kSoon_ms = 5000;  // it takes one, and busy machines longer
 
-TEST(Lifeline, killed_rank_is_missed_by_all_and_told_by_one) {
+TEST(Lifeline, killed_rank_is_missed_by_all) {
   for (const int ranks : {2, 3, 5}) {
     Ring ring(ranks);
     ASSERT_EQ(ring.hear(static_cast<std::size_t>(ranks), kSoon_ms).size(), static_cast<std::size_t>(ranks));
     ring.send(1, SIGKILL);
     const std::vector<News> heard = ring.hear(static_cast<std::size_t>(ranks - 1), kSoon_ms);
     ASSERT_EQ(heard.size(), static_cast<std::size_t>(ranks - 1));
-    int tellers = 0;
     for (const News& each : heard) {
       EXPECT_EQ(each.loss.rank, 1);
       EXPECT_EQ(each.loss.kind, RankFailure::Kind::ended);
-      if (each.loss.mine) ++tellers;
     }
-    EXPECT_EQ(tellers, 1) << ranks;
   }
 }
 
@@ -138,7 +139,6 @@ TEST(Lifeline, rank_that_failed_is_left_to_tell_it) {
   for (const News& each : heard) {
     EXPECT_EQ(each.loss.rank, 3);
     EXPECT_EQ(each.loss.kind, RankFailure::Kind::failed);
-    EXPECT_FALSE(each.loss.mine);
   }
   ring.send(1, SIGKILL);
   EXPECT_TRUE(ring.hear(1, 500).empty());
@@ -196,9 +196,8 @@ TEST(Lifeline, strangers_are_sent_away_and_the_neighbour_still_comes) {
       const Socket gone;
       ASSERT_TRUE(gone.call(first.contact().port));
     }
-    const std::vector<Contact> contacts{first.contact(), second.contact()};
-    first.join(0, contacts, 7, lost);
-    second.join(1, contacts, 7, lost);
+    first.join({.rank = 0, .ranks = 2, .next = second.contact(), .secret = 7}, lost);
+    second.join({.rank = 1, .ranks = 2, .next = first.contact(), .secret = 7}, lost);
     wait_until([&] { return first.neighbours() + second.neighbours() == 4; });
     EXPECT_EQ(first.neighbours(), 2);
     EXPECT_EQ(second.neighbours(), 2);
@@ -223,7 +222,7 @@ TEST(Lifeline, neighbour_out_of_reach_is_not_taken_for_lost) {
     Lifeline line(true);
     Contact other = line.contact();
     other.port = port;
-    line.join(0, {line.contact(), other}, 7, [&](const RankFailure&) { ++losses; });
+    line.join({.ranks = 2, .next = other, .secret = 7}, [&](const RankFailure&) { ++losses; });
     if (port == taken) {
       const Socket caller(accept(foreign.number, nullptr, nullptr));
       caller.say("220 mail.example ready\r\n");

@@ -8,10 +8,12 @@
 #include <cerrno>
 #include <chrono>
 #include <cstdio>
+#include <cstdlib>
 #include <cstring>
 #include <filesystem>
 #include <fstream>
 #include <optional>
+#include <tuple>
 
 #include "core/error.h"
 #include "core/json_text.h"
@@ -31,6 +33,7 @@ struct Holder {
   std::string host, boot, job, cluster;
   int restarts = 0;
   std::int64_t beat = 0;
+  int relaunches = 0;
   friend bool operator==(const Holder&, const Holder&) = default;
 
   [[nodiscard]] std::string text() const {
@@ -48,6 +51,7 @@ const Holder& myself() {
       me.job = job->id;
       me.cluster = job->cluster;
       me.restarts = job->restarts;
+      me.relaunches = relaunch_count();
     }
     return me;
   }();
@@ -60,20 +64,30 @@ std::optional<Holder> read_holder(const std::string& file) {
   const auto json = parse_json<Json>(line);
   if (!json.is_object()) return std::nullopt;
   try {
-    return Holder{json.at("host"),    json.at("boot"),     json.at("job"),
-                  json.at("cluster"), json.at("restarts"), json.at("beat")};
+    return Holder{json.at("host"),
+                  json.at("boot"),
+                  json.at("job"),
+                  json.at("cluster"),
+                  json.at("restarts"),
+                  json.at("beat"),
+                  json.value("relaunches", 0)};
   } catch (const Json::exception&) {
     return std::nullopt;
   }
+}
+
+/// Such a holder has ended, or is cut off from its job.
+bool is_earlier_launch(const Holder& holder) {
+  const Holder& me = myself();
+  return !me.job.empty() && holder.job == me.job && holder.cluster == me.cluster &&
+         std::tie(holder.restarts, holder.relaunches) < std::tie(me.restarts, me.relaunches);
 }
 
 /// What can be known without waiting.
 std::optional<bool> known_to_live(const Holder& holder) {
   const Holder& me = myself();
   if (holder.job.empty() || holder.cluster != me.cluster || me.job.empty()) return std::nullopt;
-  if (holder.job == me.job) {  // requeued: what ran before has ended
-    return holder.restarts < me.restarts ? std::optional(false) : std::nullopt;
-  }
+  if (holder.job == me.job) return is_earlier_launch(holder) ? std::optional(false) : std::nullopt;
   const auto record = query_slurm_job(holder.job);
   if (!record || record->state.empty()) return std::nullopt;
   if (record->state == "SUSPENDED") return true;  // it does not beat, and will go on
@@ -109,6 +123,11 @@ Error in_use(const std::string& file, const std::optional<Holder>& holder) {
 
 }  // namespace
 
+int relaunch_count() {
+  const char* count = environment_variable("LOCKSTEP_RELAUNCH");
+  return count != nullptr ? static_cast<int>(std::strtol(count, nullptr, 10)) : 0;
+}
+
 RunLock::RunLock(RunLockOptions options) : options_(std::move(options)) {}
 
 /// True when no live process has the lock, as far as this machine knows.
@@ -135,8 +154,13 @@ bool RunLock::stands() const {
 
 void RunLock::write(std::int64_t beat) const {
   const Holder& me = myself();
-  const Json json{{"host", me.host},       {"boot", me.boot},         {"job", me.job},
-                  {"cluster", me.cluster}, {"restarts", me.restarts}, {"beat", beat}};
+  const Json json{{"host", me.host},
+                  {"boot", me.boot},
+                  {"job", me.job},
+                  {"cluster", me.cluster},
+                  {"restarts", me.restarts},
+                  {"beat", beat},
+                  {"relaunches", me.relaunches}};
   const std::string line = json.dump() + "\n";
   if (::pwrite(descriptor_, line.data(), line.size(), 0) != static_cast<ssize_t>(line.size())) return;
   static_cast<void>(::ftruncate(descriptor_, static_cast<off_t>(line.size())));
@@ -172,7 +196,8 @@ void RunLock::take(const std::string& directory) {
     if (held) throw in_use(file_, std::nullopt);
   }
   const std::optional<Holder> holder = read_holder(file_);
-  const bool near = !holder || ((free || blocked) && holder->boot == myself().boot);
+  const bool near =
+      !holder || ((free || (blocked && !is_earlier_launch(*holder))) && holder->boot == myself().boot);
   if (blocked && near) throw in_use(file_, holder);
   if (near) {
     if (!stands()) throw in_use(file_, read_holder(file_));  // replaced between opening and locking

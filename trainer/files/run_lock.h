@@ -16,6 +16,9 @@
 
 namespace lockstep::trainer {
 
+/// How often the batch script has relaunched the ranks within this allocation (LOCKSTEP_RELAUNCH).
+[[nodiscard]] int relaunch_count();
+
 struct RunLockOptions {
   double beat_s = 5;
   double patience_s = 60;  ///< the lock is stale after this long without a heartbeat

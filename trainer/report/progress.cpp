@@ -50,6 +50,7 @@ void Progress::save(StateWriter& writer) const {
 
 void Progress::load(const StateReader& reader, std::int64_t step) {
   skips = reader.integer("skips");
+  rescued = reader.has("rescued");
   const StateReader seconds = reader.scope("spent");
   for (const auto& [name, part] : kSpent)
     if (seconds.has(name)) spent.*part = seconds.real(name);

@@ -38,6 +38,8 @@ struct Progress {
   std::int64_t more_samples = 0;
   /// That rank 0 sent in all steps, also in those left out and before the run was resumed.
   std::int64_t wire_bytes = 0;
+  /// Loaded from a checkpoint that one rank saved alone, before the statistics of the EMA could be refitted.
+  bool rescued = false;
 
   /// Takes note of an evaluation after step `done`; true when it is the best so far.
   bool note_evaluation(double value, bool larger_is_better);

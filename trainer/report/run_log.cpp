@@ -14,6 +14,7 @@
 #include "core/system/output.h"
 #include "trainer/files/line_file.h"
 #include "trainer/report/evaluation_file.h"
+#include "trainer/report/goodput.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/progress.h"
 #include "trainer/report/progress_line.h"
@@ -47,6 +48,7 @@ class TerminalLog final : public RunLog {
     facts_ = facts;
     started_ = Clock::now();
     keep_lines_before(facts.first_step);
+    launches_.emplace(directory_, facts.first_step, facts.startup_s);
     metrics_.open(directory_ + "/metrics.jsonl");
     if (!facts.config.empty() && replace_file(directory_ + "/config.yaml", facts.config))
       log::warn("cannot update {}/config.yaml", directory_);
@@ -66,6 +68,7 @@ class TerminalLog final : public RunLog {
     const StepResult& result = record.result;
     figures_.note(result, record.seconds, result.step == facts_.first_step);
     loss_ = json_number(result.loss);
+    if (launches_) launches_->add(result.step + 1, record.seconds);
     const bool logged = has_line(result.step, log_every_, facts_);
     if (logged) {
       put_with_time(step_line(record, facts_));
@@ -78,6 +81,7 @@ class TerminalLog final : public RunLog {
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
     const Json line = evaluation_line(step, evaluation, best);
     evaluation_ = line.at("eval");
+    if (launches_) launches_->add(step, evaluation.seconds);
     put_with_time(line);
     if (best) best_ = best_of(line);
     const std::string refusal = write_evaluation(directory_, "step-" + std::to_string(step), evaluation);
@@ -103,9 +107,13 @@ class TerminalLog final : public RunLog {
   void finish(const RunEnd& end) override {
     const double per_second = speed_at(figures_.usual_ms());
     const double here_s = elapsed_s(), seconds = before_s_ + here_s;
-    write_summary(end, per_second, seconds);
+    const Goodput goodput = launches_ ? launches_->goodput() : Goodput{};
+    write_summary(end, per_second, seconds, goodput);
     print(fmt::format("{} after {} steps in {}", end.status, end.steps, duration_text(seconds)) +
           (figures_.timed() ? speed_text(per_second) : ""));
+    if (goodput.restarts > 0)
+      print(fmt::format("goodput  {:.1f} % with {} restart(s) and {} lost step(s)", 100 * goodput.fraction,
+                        goodput.restarts, goodput.lost_steps));
     if (end.target) print("target   " + target_text(*end.target));
     if (end.energy_j >= 0) print(energy_text(end.energy_j, here_s));
     for (const StragglerCost& late : end.late.worst(1))
@@ -154,7 +162,7 @@ class TerminalLog final : public RunLog {
   }
   /// Null where no step was timed.
   [[nodiscard]] Json timed(double figure) const { return figures_.timed() ? Json(figure) : Json(); }
-  void write_summary(const RunEnd& end, double per_second, double seconds) {
+  void write_summary(const RunEnd& end, double per_second, double seconds, const Goodput& goodput) {
     Json summary{{"status", end.status},
                  {"steps", end.steps},
                  {"samples", facts_.samples_after(end.steps)},
@@ -172,6 +180,9 @@ class TerminalLog final : public RunLog {
                  {"wire_bytes_per_step", counted(static_cast<std::int64_t>(figures_.wire_bytes()))},
                  {"wire_bytes_total", counted(end.wire_bytes)},
                  {"seconds", seconds},
+                 {"restarts", goodput.restarts},
+                 {"lost_steps", goodput.lost_steps},
+                 {"goodput", goodput.fraction},
                  {"parameter_hash", hash_text(end.parameter_hash)},
                  {"state_hash", hash_text(end.state_hash)},
                  {"checkpoint", end.checkpoint}};
@@ -260,6 +271,7 @@ class TerminalLog final : public RunLog {
   RunFacts facts_;
   Clock::time_point started_;
   LineFile metrics_;
+  std::optional<LaunchLog> launches_;
   std::vector<float> losses_;  ///< of logged steps
   double before_s_ = 0;        ///< that the run took before it was resumed
   double shown_s_ = -1;        ///< when the terminal was told last

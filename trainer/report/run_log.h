@@ -41,6 +41,7 @@ struct RunFacts {
   std::int64_t buckets = 0;
   std::string unit = "samples";
   double units_per_sample = 1;  ///< tokens per sample for language models
+  double startup_s = 0;         ///< since this process began
   /// Seen in so many steps.
   [[nodiscard]] std::int64_t samples_after(std::int64_t done) const noexcept {
     return done * global_batch + more_samples;

@@ -8,13 +8,11 @@
 
 #include "core/hash.h"
 #include "core/system/log.h"
+#include "trainer/checkpoint/checkpoint_folder.h"
 
 namespace lockstep::trainer {
 
 namespace {
-
-/// A guard waits so many times as long as saving takes.
-constexpr double kShare = 20;
 
 /// How much the thread that writes is nicer than those that train: on a full machine it gets a tenth of what
 /// they get.
@@ -47,14 +45,29 @@ std::string age_text(const std::string& place) {
 
 }  // namespace
 
+double checkpoint_interval_s(double every_s, double save_s, bool adaptive) {
+  constexpr double kMostShare = 0.05, kAdaptiveShare = 0.01;
+  constexpr double kShortest_s = 30;  // about the cost of a restart
+  if (adaptive) every_s = std::min(every_s, std::max(kShortest_s, save_s / kAdaptiveShare));
+  return std::max(every_s, save_s / kMostShare);
+}
+
 Checkpointer::Checkpointer(const Subject& run)
     : run_(run),
       every_s_(60 * run.config.section("checkpoint").real("every_minutes")),
+      adaptive_(run.control.size() > 1 && !run.engine.saves_alone() &&
+                !run.config.section("checkpoint").given("every_minutes")),
       background_(run.config.section("checkpoint").boolean("background")) {}
 
 bool Checkpointer::due() const {
   return run_.control.rank() == 0 && every_s_ > 0 && !writing_ &&
-         seconds_since(last_) >= std::max(every_s_, kShare * save_s_);
+         seconds_since(last_) >= checkpoint_interval_s(every_s_, save_s_, adaptive_);
+}
+
+/// An optimizer keeps up to two moments per parameter, and shared disks write 100 MB/s.
+double Checkpointer::expected_save_s() const noexcept {
+  constexpr double kBytes = 12, kBytesPerSecond = 100e6;
+  return save_s_ > 0 ? save_s_ : static_cast<double>(run_.parameters) * kBytes / kBytesPerSecond;
 }
 
 KeepRule Checkpointer::rule(const Progress& at) const {
@@ -78,6 +91,7 @@ Checkpoint Checkpointer::gather(const Progress& at, bool guard, bool alone, Stat
   shared.all_of(run_.constants);
   StateWriter progress = shared.scope("progress");
   at.save(progress);
+  if (alone) progress.integer("rescued", 1);
   return checkpoint;
 }
 
@@ -143,15 +157,9 @@ void Checkpointer::look() {
     finish_writing();
 }
 
-void Checkpointer::save(SaveReason occasion) {
+void Checkpointer::save_timed(SaveReason occasion, bool waits) {
   const auto start = Clock::now();
-  save_now(occasion, !background_);
-  blocked_s_ += seconds_since(start);
-}
-
-void Checkpointer::save_and_wait(SaveReason occasion) {
-  const auto start = Clock::now();
-  save_now(occasion, true);
+  save_now(occasion, waits);
   blocked_s_ += seconds_since(start);
 }
 
@@ -194,6 +202,15 @@ void Checkpointer::save_alone() noexcept {
     run_.at.saved = run_.at.done;
   } catch (const std::exception& error) {
     log::warn("cannot save the checkpoint of step {}: {}", run_.at.done, error.what());
+  }
+}
+
+void Checkpointer::find_rescued() noexcept {
+  try {
+    run_.at.saved = newest_step(checkpoints_of(run_.directory)).value_or(run_.at.saved);
+    run_.at.done = std::max(run_.at.done, run_.at.saved);
+  } catch (const std::exception& error) {
+    log::warn("cannot find the latest checkpoint: {}", error.what());
   }
 }
 

@@ -27,6 +27,10 @@ enum class SaveReason : std::uint8_t {
   last,   ///< final: a write error fails the run
 };
 
+/// Seconds between periodic checkpoints: `every_s`, extended so that saving takes at most 5 % of the time.
+/// `adaptive` shortens it until saving takes 1 %, for runs in which no survivor can save.
+[[nodiscard]] double checkpoint_interval_s(double every_s, double save_s, bool adaptive);
+
 class Checkpointer {
  public:
   /// Non-owning references to the run's components.
@@ -39,18 +43,18 @@ class Checkpointer {
     StepEngine& engine;
     Progress& at;
     const StateMap& constants;  ///< stored in every checkpoint of this run
+    std::int64_t parameters;
   };
   explicit Checkpointer(const Subject& run);
 
-  /// True on rank 0 once `checkpoint.every_minutes` have passed since the newest checkpoint. The interval is
-  /// extended if necessary so that saving takes at most 5 % of the time.
+  /// True on rank 0 once checkpoint_interval_s() has passed since the newest checkpoint.
   [[nodiscard]] bool due() const;
   /// Collective; no step may be in flight. Waits for the previous write, then starts saving the last
   /// completed step unless it is already saved. The final save blocks and throws on failure; other failures
   /// are logged by finish_writing(), and training continues.
-  void save(SaveReason occasion);
+  void save(SaveReason occasion) { save_timed(occasion, !background_); }
   /// save() and finish_writing(), which together need no copy of the model.
-  void save_and_wait(SaveReason occasion);
+  void save_and_wait(SaveReason occasion) { save_timed(occasion, true); }
   /// Blocks until the write started by save() has completed or failed.
   void finish_writing();
   /// Non-blocking finish_writing(): does nothing while the write is in progress.
@@ -60,6 +64,8 @@ class Checkpointer {
   /// Saves from this rank alone after an error that left the weights intact. Does nothing if there is
   /// per-rank state (compression, a sharded optimizer) or if the write fails.
   void save_alone() noexcept;
+  /// Looks for the checkpoint of another rank's save_alone(), which may be one step ahead.
+  void find_rescued() noexcept;
   /// Called on rank 0 from another thread while steps run. Saves the model as of the last update and returns
   /// the resulting kept_text(). `at`: the run's progress when those steps started.
   [[nodiscard]] std::string save_concurrently(Progress at) noexcept;
@@ -67,6 +73,8 @@ class Checkpointer {
   [[nodiscard]] std::string kept_text() const { return kept_text(run_.at); }
   /// Duration of the longest save in seconds; 0 before the first.
   [[nodiscard]] double save_s() const noexcept { return save_s_; }
+  /// save_s(), or before the first save an estimate from the size of the model.
+  [[nodiscard]] double expected_save_s() const noexcept;
   /// Total seconds for which save() and finish_writing() blocked the caller.
   [[nodiscard]] double blocked_s() const noexcept { return blocked_s_; }
 
@@ -84,6 +92,7 @@ class Checkpointer {
   void write_alone(const Progress& at, const Checkpoint& checkpoint) const;
   [[nodiscard]] std::int64_t newest() const;
   void begin(bool guard, bool waits);
+  void save_timed(SaveReason occasion, bool waits);
   void save_now(SaveReason occasion, bool waits);
   void await_writing();
   void close(std::int64_t step, double seconds);
@@ -91,6 +100,7 @@ class Checkpointer {
 
   Subject run_;
   double every_s_;
+  bool adaptive_;
   bool background_;
   double save_s_ = 0;
   double blocked_s_ = 0;

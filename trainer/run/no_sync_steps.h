@@ -24,6 +24,7 @@ class NoSyncSteps {
   void before(std::int64_t step, StepEngine& engine, Stream& compute);
   /// Collective; no step may be in flight. Restores the saved weights if any step skipped its all-reduce.
   void end(StepEngine& engine);
+  [[nodiscard]] bool replicas_differ() const noexcept { return !model_.entries.empty(); }
 
  private:
   std::int64_t from_;

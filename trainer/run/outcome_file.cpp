@@ -25,7 +25,7 @@ std::string place_of(const std::string& directory) { return directory + "/outcom
 /// A full disk costs the file, not the run.
 void write(const std::string& directory, Json outcome) {
   const auto job = read_slurm_job();
-  outcome["host"] = this_host();
+  outcome.emplace("host", this_host());
   outcome["job"] = job ? job->id : "";
   const std::error_code failure = replace_file(place_of(directory), outcome.dump(2) + "\n");
   if (failure) log::warn("cannot write {}: {}", place_of(directory), failure.message());
@@ -63,25 +63,38 @@ std::pair<int, std::string> current_failure() {
 
 }  // namespace
 
-void open_outcome(const std::string& directory) {
-  write(directory, outcome_json(directory, "running", nullptr, "", {}));
+void open_outcome(const std::string& directory, const std::string& launch) {
+  Json outcome = outcome_json(directory, "running", nullptr, "", {});
+  outcome["launch"] = launch;
+  write(directory, outcome);
 }
 
 void write_outcome(const std::string& directory, const Outcome& outcome, const Standing& at) {
   write(directory, outcome_json(directory, outcome.end.status, outcome.exit_code, outcome.reason, at));
 }
 
-void write_failure(const std::string& directory, const Standing& at) noexcept {
-  if (directory.empty()) return;
+bool write_failure(const std::string& directory, const Standing& at, const std::string& launch,
+                   const std::string& lost_host) noexcept {
+  if (directory.empty()) return true;
   try {
     const auto [code, reason] = current_failure();
     std::ifstream file(place_of(directory));
-    const auto now = parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
-    if (!now.is_object() || now.value("status", "") != "running") return;
-    write(directory, outcome_json(directory, "failed", code, reason, at));
+    Json now = parse_json<Json>(std::string(std::istreambuf_iterator<char>(file), {}));
+    if (!now.is_object() || now.value("launch", Json()) != launch) return true;
+    if (now.at("status") == "failed") {
+      if (at.checkpoint != checkpoint_name(at.step) || now.at("checkpoint") == at.checkpoint) return false;
+      now.update({{"step", at.step}, {"checkpoint", at.checkpoint}});
+      write(directory, now);
+      return false;
+    }
+    Json outcome = outcome_json(directory, "failed", code, reason, at);
+    outcome["launch"] = launch;
+    outcome["failed_host"] = code == 77 ? this_host() : lost_host;
+    write(directory, outcome);
   } catch (const std::exception& error) {
     log::warn("cannot record the outcome of the run: {}", error.what());
   }
+  return true;
 }
 
 }  // namespace lockstep::trainer

@@ -236,6 +236,7 @@ void Training::introduce(const Progress& from) {
   facts.more_samples = from.more_samples;
   facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());
   facts.compressor = compression_text(config_, choice_.compressor);
+  facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options_.began).count();
   log_->start(facts);
   tell(rate_.note());
   tell(engine_->ema().warning(plan_.steps));

@@ -38,6 +38,9 @@ struct TrainingOptions {
   std::chrono::steady_clock::time_point began = std::chrono::steady_clock::now();
   /// Where to put how the run stands when its steps end, also by an error. Null: nowhere.
   Standing* standing = nullptr;
+  /// Called from a catch clause on a rank whose device has failed. Must make the collectives of the other
+  /// ranks fail, so that one of them saves. Null: none does.
+  std::function<void()> hand_over = {};
 };
 
 /// How a run ended, the same on every rank.

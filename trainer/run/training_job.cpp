@@ -2,10 +2,13 @@
 
 #include <cstdio>
 #include <filesystem>
+#include <random>
 #include <utility>
 
 #include "comm/flight_records.h"
+#include "comm/transport/rank_loss.h"
 #include "core/system/log.h"
+#include "trainer/files/rescue_token.h"
 #include "trainer/metric/target.h"
 #include "trainer/report/sinks.h"
 #include "trainer/run/diagnose.h"
@@ -65,13 +68,18 @@ TrainingJob::TrainingJob(JobOptions options)
   };
 }
 
+void TrainingJob::mark_running(const std::string& locked) const {
+  remove_rescue_tokens(locked);
+  open_outcome(locked, launch_);
+}
+
 /// A resumed run locks its directory before setup, which can take minutes. Empty if it does not exist yet.
 std::string TrainingJob::lock_existing(comm::Control& control) {
   std::error_code unknown;
   const bool found = control.rank() == 0 && std::filesystem::is_directory(options_.directory, unknown);
   if (found) {
     lock_.take(options_.directory);
-    open_outcome(options_.directory);
+    mark_running(options_.directory);
   }
   return control.broadcast(found ? options_.directory : "");
 }
@@ -81,7 +89,7 @@ std::string TrainingJob::create_directory(const Config& config, comm::Control& c
   if (control.rank() == 0) {
     created = make_run_directory(options_.directory, options_.name, options_.training.resume,
                                  stored_config_text(config), &lock_);
-    open_outcome(created);
+    mark_running(created);
   }
   return control.broadcast(created);
 }
@@ -119,6 +127,12 @@ std::unique_ptr<RunLog> TrainingJob::open_log(const Config& config, int rank,
 Outcome TrainingJob::run(const Config& config, comm::World& world, std::unique_ptr<Workload> workload) {
   comm::Control control(host_collectives(config, world));
   require_same_settings(config, control);
+  launch_ = control.broadcast(std::to_string(std::random_device()()));
+  if (world.size() > 1)
+    options_.training.hand_over = [this, &world] {
+      record_failure(world);
+      comm::announce_failure(world);
+    };
   if (options_.training.resume) options_.training.run_directory = lock_existing(control);
   const auto data_opened = std::chrono::system_clock::now();
   const auto prepared = prepare_run(config, world, std::move(workload), directory());
@@ -137,8 +151,10 @@ Outcome TrainingJob::run(const Config& config, comm::World& world, std::unique_p
   return outcome;
 }
 
-void TrainingJob::record_failure() const noexcept {
-  if (!lock_lost_) write_failure(directory(), standing_);
+bool TrainingJob::record_failure(comm::World& world) noexcept {
+  if (lock_lost_ || write_failure(directory(), standing_, launch_, comm::lost_host(world)))
+    failed_first_ = true;
+  return failed_first_;
 }
 
 }  // namespace lockstep::trainer

@@ -35,11 +35,13 @@ class TrainingJob {
   /// Collective; call once. A run that is rejected leaves no directory, and a finished one is not changed.
   [[nodiscard]] Outcome run(const Config& config, comm::World& world, std::unique_ptr<Workload> workload);
   /// Call from a catch clause. Records the error in outcome.json, if the directory is this job's.
-  void record_failure() const noexcept;
+  /// Returns false if another rank has recorded an earlier one.
+  bool record_failure(comm::World& world) noexcept;
   /// Empty until the job has locked it.
   [[nodiscard]] const std::string& directory() const noexcept { return options_.training.run_directory; }
 
  private:
+  void mark_running(const std::string& locked) const;
   [[nodiscard]] std::string lock_existing(comm::Control& control);
   [[nodiscard]] std::string create_directory(const Config& config, comm::Control& control);
   [[nodiscard]] std::int64_t finished_after(const Config& config, const BatchPlan& plan) const;
@@ -48,6 +50,8 @@ class TrainingJob {
 
   JobOptions options_;
   Standing standing_;
+  std::string launch_;  ///< random, and the same on all ranks
+  bool failed_first_ = false;
   std::atomic<bool> lock_lost_{false};
   RunLock lock_;
 };

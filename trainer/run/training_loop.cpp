@@ -4,7 +4,6 @@
 #include <vector>
 
 #include "core/system/host_clock.h"
-#include "core/system/log.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/refit_statistics.h"
@@ -22,20 +21,14 @@ constexpr int kInFlight = 2;
 /// What a slow step still counts for after the next one.
 constexpr double kFading = 0.9;
 
-/// What fails between ranks or on a device may have left anything in the weights, and a disk that took no
-/// checkpoint takes none.
-bool leaves_weights_whole(Fault fault, Device device) {
-  if (fault == Fault::internal) return device == Device{};
-  return fault == Fault::data || fault == Fault::config || fault == Fault::diverged;
-}
-
 }  // namespace
 
 TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
     : run_(run),
       at_(from),
       saver_({run.config, run.options.run_directory, run.log, run.saving, run.compute, run.engine, at_,
-              run.constants}),
+              run.constants, run.replica.store().all_parameters().canonical_count()}),
+      token_(run.engine.saves_alone() ? RescueToken(run.options.run_directory, run.control) : RescueToken()),
       trace_(run.config.section("run"), run.plan.steps),
       exchanges_(run.engine.exchange_interval()),
       straggler_(run.config.section("debug"), run.control.rank(), run.control.size()),
@@ -44,32 +37,11 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
       energy_(run.replica.device(), run.control),
       limit_(std::make_shared<TimeLimit>(run.options.job_end)) {
   if (run.config.section("run").boolean("noise_scale")) noise_.emplace(run.plan.microbatch, run.plan.global);
-  refitted_ = from.done;  // what is evaluated at this step must be what its checkpoint holds
+  // What is evaluated at this step must be what its checkpoint holds.
+  refitted_ = from.done - (from.rescued ? 1 : 0);
   plan_end();
   if (run.options.save_urgently && run.options.asked_to_stop && run.control.rank() == 0)
     urgent_saver_.emplace(saver_, run.options.asked_to_stop);
-}
-
-Outcome TrainingLoop::run() {
-  const auto with_checkpoint = [this](const Error& error) {
-    return Error(error.fault(), error.what(),
-                 error.hint() + (error.hint().empty() ? "" : "; ") + saver_.kept_text());
-  };
-  try {
-    const Outcome outcome = work();
-    report_progress();
-    return outcome;
-  } catch (const SharedError& error) {
-    report_progress();
-    throw SharedError(with_checkpoint(error), error.origin());
-  } catch (const Error& error) {
-    rescue(error.fault());
-    throw with_checkpoint(error);
-  } catch (const std::exception&) {
-    rescue(Fault::internal);
-    log::warn("{}", saver_.kept_text());
-    throw;
-  }
 }
 
 std::string TrainingLoop::stop_reason() const {
@@ -85,14 +57,9 @@ void TrainingLoop::stop() {
                 ": finishing the step and saving a checkpoint");
 }
 
-/// What a save takes that was not measured yet: an optimizer keeps up to two moments a parameter, and shared
-/// disks take 100 MB/s.
 void TrainingLoop::plan_end() {
-  constexpr double kBytes = 12, kBytesPerSecond = 100e6;
-  const auto parameters = static_cast<double>(run_.replica.store().all_parameters().canonical_count());
-  const double save_s = saver_.save_s() > 0 ? saver_.save_s() : parameters * kBytes / kBytesPerSecond;
   const auto until_heeded = static_cast<double>(run_.engine.agrees_every() + run_.engine.delay());
-  limit_->plan_for({.step_s = until_heeded * step_s_, .save_s = save_s});
+  limit_->plan_for({.step_s = until_heeded * step_s_, .save_s = saver_.expected_save_s()});
 }
 
 void TrainingLoop::tell(const std::string& note) {
@@ -160,6 +127,7 @@ void TrainingLoop::refit_average() {
     end_if_module_failed(at_.done - 1);
   }
   refitted_ = at_.done;
+  if (at_.rescued && at_.saved == at_.done) at_.saved = -1;  // save again, with these statistics
 }
 
 void TrainingLoop::save_periodic_checkpoint() {
@@ -216,11 +184,12 @@ void TrainingLoop::finish_step() {
   const StepResult result = run_.engine.collect();
   at_.wire_bytes += result.wire_bytes;
   guard_due_ = guard_due_ || (result.save && result.reported >= guarded_);
+  // Before anything can throw: rescue() saves the weights under this number.
+  if (!result.skipped || !result.agreed) at_.done = result.step + 1;
   if (result.stop && !stop_) stop();
   if (result.skipped && !bad_step_) bad_step_ = result.reported;
   if (result.skipped && result.agreed) return handle_nonfinite(result.step);
   if (result.overflowed) run_.log.note(overflow_text(result));
-  at_.done = result.step + 1;
   if (urgent_saver_) urgent_saver_->finished(at_);
   saver_.look();
   energy_.look();
@@ -241,23 +210,6 @@ void TrainingLoop::finish_step() {
   step_s_ = std::max(seconds, kFading * step_s_);
   plan_end();
   if (!stop_) tell(limit_->shortfall(at_, run_.plan.steps));
-}
-
-/// After an error of this rank alone: steps that the others run too come to their end, and the model after
-/// the last good one is saved.
-void TrainingLoop::rescue(Fault fault) noexcept {
-  try {
-    if (urgent_saver_) urgent_saver_->end();
-    saver_.finish_writing();
-    while (leaves_weights_whole(fault, run_.replica.device()) && run_.engine.in_flight() > 0) {
-      const StepResult result = run_.engine.collect();
-      at_.wire_bytes += result.wire_bytes;
-      if (!result.skipped) at_.done = result.step + 1;
-    }
-  } catch (const std::exception&) {  // the step that failed and those behind it changed nothing
-  }
-  if (leaves_weights_whole(fault, run_.replica.device())) saver_.save_alone();
-  report_progress();
 }
 
 void TrainingLoop::report_progress() const {

@@ -9,6 +9,7 @@
 #include "comm/collectives.h"
 #include "core/config/options.h"
 #include "data/source.h"
+#include "trainer/files/rescue_token.h"
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/report/exchange_cost.h"
 #include "trainer/report/noise_scale.h"
@@ -72,6 +73,7 @@ class TrainingLoop {
   void save_periodic_checkpoint();
   void evaluate_now();
   void rescue(Fault fault) noexcept;
+  void collect_applied_steps() noexcept;
   void tell(const std::string& note);
   void report_progress() const;
   void measure_noise(bool last);
@@ -80,6 +82,7 @@ class TrainingLoop {
   Parts run_;
   Progress at_;
   Checkpointer saver_;
+  RescueToken token_;
   std::optional<EmergencyCheckpointer> urgent_saver_;
   TraceWindow trace_;
   StepClock clock_;

@@ -118,7 +118,8 @@ constexpr Setting kCheckpoint[] = {
      "[0,inf)"},
     {"every_minutes", SettingType::real, "10",
      "periodic checkpoint interval in minutes since the last checkpoint; a periodic checkpoint is replaced "
-     "by the next checkpoint; the interval grows if saving would take more than 5 % of it; 0: off",
+     "by the next checkpoint; the interval grows if saving would take more than 5 % of it; if unset in a run "
+     "with per-rank state, it shrinks to 100 x the save time, but not below 30 s; 0: off",
      "[0,inf)"},
     {"background", SettingType::boolean, "true",
      "asynchronous checkpointing: write checkpoints while training continues; false: training waits for the "

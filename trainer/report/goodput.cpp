@@ -1,0 +1,106 @@
+#include "trainer/report/goodput.h"
+
+#include <algorithm>
+#include <chrono>
+#include <limits>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/json_text.h"
+#include "core/system/host_clock.h"
+#include "core/system/launcher.h"
+#include "core/system/output.h"
+#include "trainer/files/run_lock.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+constexpr double kLaunchUpdateEvery_s = 0.1;
+
+/// No number ever gets shorter, so a line can be overwritten.
+std::string launch_line(const LaunchRecord& launch) {
+  return fmt::format(
+             R"({{"began_s":{:.3f},"seconds":{:.3f},"useful_s":{:.3f},"first_step":{},"last_step":{},)"
+             R"("allocation":"{}","relaunch":{}}})",
+             launch.began_s, launch.seconds, launch.useful_s, launch.first_step, launch.last_step,
+             launch.allocation, launch.relaunch) +
+         "\n";
+}
+
+std::vector<LaunchRecord> read_launches(const std::string& path) {
+  std::vector<LaunchRecord> launches;
+  std::ifstream file(path);
+  for (std::string line; std::getline(file, line);) {
+    try {
+      const nlohmann::json json = parse_json(line);
+      const LaunchRecord launch{json.at("began_s"),    json.at("seconds"),   json.at("useful_s"),
+                                json.at("first_step"), json.at("last_step"), json.at("allocation"),
+                                json.at("relaunch")};
+      if (launch.first_step >= 0 && launch.last_step >= launch.first_step) launches.push_back(launch);
+    } catch (const nlohmann::json::exception&) {  // torn by a full disk or a lost node
+    }
+  }
+  return launches;
+}
+
+}  // namespace
+
+Goodput goodput_of(const std::vector<LaunchRecord>& launches) {
+  Goodput result;
+  double useful_s = 0, total_s = 0;
+  std::int64_t resumed_at = std::numeric_limits<std::int64_t>::max();
+  for (std::size_t i = launches.size(); i-- > 0;) {
+    const LaunchRecord& launch = launches[i];
+    const std::int64_t steps = launch.last_step - launch.first_step;
+    const std::int64_t kept = std::clamp<std::int64_t>(resumed_at - launch.first_step, 0, steps);
+    resumed_at = std::min(resumed_at, launch.first_step);
+    result.lost_steps += steps - kept;
+    useful_s += launch.useful_s * (steps == 0 ? 1 : static_cast<double>(kept) / static_cast<double>(steps));
+    total_s += launch.seconds;
+    if (i > 0 || launch.first_step > 0) ++result.restarts;
+    if (i > 0 && launch.relaunch && launch.allocation == launches[i - 1].allocation)
+      total_s += launch.began_s - launches[i - 1].began_s - launches[i - 1].seconds;
+  }
+  result.fraction = total_s > 0 ? std::min(1.0, useful_s / total_s) : 0;
+  return result;
+}
+
+LaunchLog::LaunchLog(const std::string& directory, std::int64_t first_step, double startup_s)
+    : began_s_(now_s() - startup_s) {
+  const std::string path = directory + "/launches.jsonl";
+  launches_ = read_launches(path);
+  std::string earlier;
+  for (const LaunchRecord& launch : launches_) earlier += launch_line(launch);
+  offset_ = std::ssize(earlier);
+  // A new file, which rank 0 of an earlier launch cannot have open.
+  if (!replace_file(path, earlier)) file_.open(path);
+  const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
+  const auto job = read_slurm_job();
+  launches_.push_back({.began_s = now.count() - startup_s,
+                       .first_step = first_step,
+                       .last_step = first_step,
+                       .allocation = job ? fmt::format("{}.{}", job->id, job->restarts) : "",
+                       .relaunch = relaunch_count() > 0});
+  write();
+}
+
+void LaunchLog::add(std::int64_t done, double seconds) {
+  LaunchRecord& launch = launches_.back();
+  launch.last_step = std::max(launch.last_step, done);
+  launch.useful_s += seconds;
+  if (now_s() - began_s_ >= launch.seconds + kLaunchUpdateEvery_s) write();
+}
+
+Goodput LaunchLog::goodput() {
+  write();
+  return goodput_of(launches_);
+}
+
+void LaunchLog::write() noexcept {
+  launches_.back().seconds = now_s() - began_s_;
+  file_.clear();
+  file_.seekp(offset_) << launch_line(launches_.back()) << std::flush;
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,89 @@
+// How the training loop ends after an error. A failed all-reduce never reaches the update, so each replica
+// holds the model as of its last complete step, and one rank can save it without the others.
+#include <algorithm>
+
+#include "core/system/log.h"
+#include "trainer/run/training_loop.h"
+#include "trainer/step/shared_error.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Covers the time for which ranks leave the report of an error to the rank that had it.
+constexpr double kRescueSlack_s = 10;
+
+enum class Rescuer { this_rank, other_rank, nobody };
+
+Rescuer rescuer_after(Fault fault, Device device) {
+  if (fault == Fault::checkpoint || fault == Fault::busy) return Rescuer::nobody;
+  const bool intact = fault == Fault::data || fault == Fault::config || fault == Fault::diverged ||
+                      fault == Fault::communication || (fault == Fault::internal && device == Device{});
+  return intact ? Rescuer::this_rank : Rescuer::other_rank;
+}
+
+}  // namespace
+
+Outcome TrainingLoop::run() {
+  const auto with_checkpoint = [this](const Error& error) {
+    return Error(error.fault(), error.what(),
+                 error.hint() + (error.hint().empty() ? "" : "; ") + saver_.kept_text());
+  };
+  try {
+    const Outcome outcome = work();
+    if (run_.control.rank() == 0) token_.withdraw();
+    report_progress();
+    return outcome;
+  } catch (const SharedError& error) {
+    if (run_.control.rank() == 0) token_.withdraw();
+    report_progress();
+    throw SharedError(with_checkpoint(error), error.origin());
+  } catch (const Error& error) {
+    rescue(error.fault());
+    throw with_checkpoint(error);
+  } catch (const std::exception&) {
+    rescue(Fault::internal);
+    log::warn("{}", saver_.kept_text());
+    throw;
+  }
+}
+
+void TrainingLoop::collect_applied_steps() noexcept {
+  try {
+    while (run_.engine.in_flight() > 0) {
+      const StepResult result = run_.engine.collect();
+      at_.wire_bytes += result.wire_bytes;
+      if (!result.skipped) at_.done = result.step + 1;
+    }
+  } catch (const std::exception&) {  // the failed step and those after it changed nothing
+  }
+}
+
+void TrainingLoop::rescue(Fault fault) noexcept {
+  const Rescuer rescuer =
+      unsent_.replicas_differ() ? Rescuer::nobody : rescuer_after(fault, run_.replica.device());
+  try {
+    if (urgent_saver_) urgent_saver_->end();
+    saver_.finish_writing();
+  } catch (const std::exception&) {  // a collective save fails with the rank that was lost
+  }
+  if (rescuer == Rescuer::this_rank) collect_applied_steps();
+  report_progress();
+  const bool hands_over = rescuer == Rescuer::other_rank && run_.options.hand_over &&
+                          run_.engine.saves_alone() && at_.done > std::max(at_.saved, at_.first);
+  if (hands_over)
+    run_.options.hand_over();
+  else if (rescuer != Rescuer::this_rank)
+    return token_.withdraw();
+
+  if (!hands_over && token_.claim()) {
+    saver_.save_alone();
+    token_.release();
+  } else {
+    token_.await(kRescueSlack_s + 2 * step_s_, kRescueSlack_s + 4 * saver_.expected_save_s());
+    saver_.find_rescued();
+  }
+  report_progress();
+}
+
+}  // namespace lockstep::trainer
