@@ -128,7 +128,7 @@ def damage(run: Path, chance: random.Random, short: bool) -> str:
     whole = whole_checkpoints(run)
     if len(whole) < 2:
         return "spared"
-    file = whole[0] / chance.choice(["shared.h5", "rank-0.h5", "manifest.json"])
+    file = chance.choice([whole[0] / "shared.h5", whole[0] / "manifest.json", *sorted(whole[0].glob("rank-*.h5"))])
     content = bytearray(file.read_bytes())
     place = chance.randrange(len(content))
     if short:

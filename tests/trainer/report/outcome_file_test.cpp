@@ -74,5 +74,19 @@ TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
   EXPECT_EQ(now().at("exit_code"), 70);
 }
 
+TEST_F(OutcomeFile, ignores_an_earlier_launch_and_adds_the_checkpoint_of_a_survivor) {
+  open_outcome(directory(), "second");
+  try {
+    throw Error(Fault::communication, "rank 1 was lost");
+  } catch (...) {
+    write_failure(directory(), {}, "first", "n1");
+    EXPECT_EQ(now().at("status"), "running");
+    EXPECT_TRUE(write_failure(directory(), {7, "checkpoints/step-3", 0}, "second", "n2"));
+    EXPECT_FALSE(write_failure(directory(), {7, "checkpoints/step-7", 0}, "second", "n3"));
+  }
+  EXPECT_EQ(now().at("failed_host"), "n2");
+  EXPECT_EQ(now().at("checkpoint"), "checkpoints/step-7");
+}
+
 }  // namespace
 }  // namespace lockstep::trainer::outcome_file_test

@@ -1,0 +1,177 @@
+// A failed transfer never reaches the update: whichever transfer of a run fails, the checkpoint that one rank
+// then saves resumes to the result of the undisturbed run.
+#include <gtest/gtest.h>
+
+#include <algorithm>
+#include <atomic>
+#include <filesystem>
+#include <thread>
+
+#include "core/error.h"
+#include "tests/trainer/recorded_run.h"
+#include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/files/rescue_token.h"
+#include "trainer/run/checkpointer.h"
+#include "trainer/setup/parts.h"
+
+namespace lockstep::trainer::rescue_test {
+namespace {
+
+/// Counts the transfers of one rank after its first step. The chosen one delivers garbage and then fails.
+struct Outage {
+  int rank = 0, transfer = -1;
+  std::atomic<bool> counting{false};
+  std::atomic<int> transfers{0};
+};
+
+class FailingTransport final : public comm::Transport {
+ public:
+  FailingTransport(std::unique_ptr<Transport> inner, Outage& outage)
+      : inner_(std::move(inner)), outage_(outage) {}
+  [[nodiscard]] int rank() const noexcept override { return inner_->rank(); }
+  [[nodiscard]] int size() const noexcept override { return inner_->size(); }
+  [[nodiscard]] comm::Traffic traffic() const noexcept override { return inner_->traffic(); }
+  std::unique_ptr<Transport> duplicate() override {
+    return std::make_unique<FailingTransport>(inner_->duplicate(), outage_);
+  }
+  void transfer(std::span<const comm::Send> sends, std::span<const comm::Recv> receives,
+                const comm::Operation& operation, Stream& stream) override {
+    inner_->transfer(sends, receives, operation, stream);
+    if (rank() != outage_.rank || !outage_.counting || outage_.transfers++ != outage_.transfer) return;
+    stream.host([buffers = std::vector(receives.begin(), receives.end())] {
+      for (const comm::Recv& each : buffers)
+        std::fill_n(static_cast<char*>(each.data.data), each.data.bytes(), 0x3c);  // finite as a float
+      throw Error(Fault::communication, "the link is down");
+    });
+  }
+
+ private:
+  std::unique_ptr<Transport> inner_;
+  Outage& outage_;
+};
+
+class FailingWorld final : public comm::World {
+ public:
+  FailingWorld(World& inner, Outage& outage) : inner_(inner), outage_(outage) {}
+  [[nodiscard]] int rank() const noexcept override { return inner_.rank(); }
+  [[nodiscard]] int size() const noexcept override { return inner_.size(); }
+  [[nodiscard]] int local_rank() const noexcept override { return inner_.local_rank(); }
+  [[nodiscard]] int local_size() const noexcept override { return inner_.local_size(); }
+  [[nodiscard]] int processors() const noexcept override { return inner_.processors(); }
+  [[nodiscard]] std::string host() const override { return inner_.host(); }
+  [[nodiscard]] std::string description() const override { return "failing"; }
+  std::unique_ptr<comm::Transport> transport(double deadline_s) override {
+    return std::make_unique<FailingTransport>(inner_.transport(deadline_s), outage_);
+  }
+
+ private:
+  World& inner_;
+  Outage& outage_;
+};
+
+constexpr int kRanks = 3;
+
+class Rescue : public testing::Test {
+ protected:
+  Rescue() { write_tiny_images(data_.path() + "/images.h5"); }
+
+  [[nodiscard]] Config config(Overrides more = {}) const {
+    more.insert(more.end(), {"train.steps=5", "batch.global=12", "allreduce.name=ring",
+                             "optimizer.name=adamw", "train.ema=0.5", "eval.microbatches=1"});
+    return tiny_config(data_.path(), "images", more);
+  }
+  /// Returns the last step that any rank completed.
+  static std::int64_t train_with(Outage& outage, const Config& config, const std::string& directory,
+                                 bool asked_to_stop = false) {
+    std::vector<std::int64_t> done(kRanks);
+    Recorded record;
+    record.on_step = [&](int rank, std::int64_t step) {
+      done[static_cast<std::size_t>(rank)] = step;
+      if (rank == outage.rank) outage.counting = true;
+    };
+    const auto stop = [&] { return std::string(asked_to_stop && outage.counting ? "SIGUSR1" : ""); };
+    try {
+      comm::run_ranks_as_threads(kRanks, [&](comm::World& threads) {
+        FailingWorld world(threads, outage);
+        RecordingLog log(record, world.rank());
+        static_cast<void>(train(config, world, log, {.run_directory = directory, .asked_to_stop = stop}));
+      });
+      EXPECT_FALSE(outage.transfer >= 0 && outage.transfer < outage.transfers)
+          << "the failure went unnoticed";
+    } catch (const Error& error) {
+      EXPECT_EQ(error.fault(), Fault::communication) << error.what();
+    }
+    return std::ranges::max(done);
+  }
+
+  void fail_each_transfer(bool asked_to_stop) const {
+    const ScratchDirectory calm;
+    const Outcome expected = run_tiny(config(), kRanks, {.run_directory = calm.path()});
+    ASSERT_NE(expected.end.state_hash, 0U) << "the model must have batch norm";
+    for (int transfer = 0;; ++transfer) {
+      SCOPED_TRACE(transfer);
+      const ScratchDirectory run;
+      Outage outage{.rank = transfer % kRanks, .transfer = transfer};
+      const std::int64_t done = train_with(outage, config(), run.path(), asked_to_stop);
+      ASSERT_GE(newest_step(checkpoints_of(run.path())).value_or(0), std::max<std::int64_t>(1, done - 1));
+      const Outcome resumed = run_tiny(config(), kRanks, {.run_directory = run.path(), .resume = true});
+      ASSERT_EQ(resumed.end.parameter_hash, expected.end.parameter_hash);
+      ASSERT_EQ(resumed.end.state_hash, expected.end.state_hash);
+      ASSERT_EQ(resumed.evaluation.values, expected.evaluation.values);
+      if (outage.transfers > transfer) continue;
+      ASSERT_GT(transfer, 10);
+      break;
+    }
+  }
+
+ private:
+  ScratchDirectory data_;
+};
+
+TEST_F(Rescue, any_failed_transfer_costs_at_most_one_step_and_no_bits) { fail_each_transfer(false); }
+
+TEST_F(Rescue, the_same_holds_while_the_run_is_stopping) { fail_each_transfer(true); }
+
+TEST_F(Rescue, nothing_is_saved_if_ranks_have_their_own_state) {
+  for (const char* setting : {"optimizer.shard=true", "compress.name=topk", "sync.name=delayed"}) {
+    const ScratchDirectory run;
+    Outage outage{.rank = 1, .transfer = 2};
+    EXPECT_GE(train_with(outage, config({setting}), run.path()), 1) << setting;
+    EXPECT_FALSE(newest_step(checkpoints_of(run.path()))) << setting;
+  }
+}
+
+TEST_F(Rescue, token_elects_one_rank_and_none_of_an_earlier_launch) {
+  const ScratchDirectory run;
+  std::atomic<int> claims = 0, saved = 0;
+  comm::run_ranks_as_threads(5, [&](comm::World& world) {
+    comm::Control control(host_collectives(config(), world));
+    const RescueToken earlier(run.path(), control);
+    if (world.rank() == 0) remove_rescue_tokens(run.path());
+    const RescueToken token(run.path(), control);
+    EXPECT_FALSE(earlier.claim());
+    if (token.claim()) {
+      ++claims;
+      std::this_thread::sleep_for(std::chrono::milliseconds(50));
+      ++saved;
+      token.release();
+    }
+    token.await(60, 60);
+    EXPECT_EQ(saved, 1);
+    const RescueToken abandoned(run.path(), control);
+    if (!abandoned.claim()) abandoned.await(60, 0.01);
+  });
+  EXPECT_EQ(claims, 1);
+  EXPECT_TRUE(std::filesystem::is_empty(run.path()));
+}
+
+TEST(CheckpointInterval, follows_the_save_time_where_no_survivor_can_save) {
+  EXPECT_DOUBLE_EQ(checkpoint_interval_s(600, 0.01, true), 30);
+  EXPECT_DOUBLE_EQ(checkpoint_interval_s(600, 2, true), 200);
+  EXPECT_DOUBLE_EQ(checkpoint_interval_s(600, 20, true), 600);
+  EXPECT_DOUBLE_EQ(checkpoint_interval_s(600, 60, true), 1200);
+  EXPECT_DOUBLE_EQ(checkpoint_interval_s(600, 2, false), 600);
+}
+
+}  // namespace
+}  // namespace lockstep::trainer::rescue_test
