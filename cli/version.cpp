@@ -4,6 +4,7 @@
 
 #include "comm/device_transport.h"
 #include "comm/worlds.h"
+#include "core/cpu_dispatch.h"
 #include "core/device/backends.h"
 #include "data/hdf5/hdf5_file.h"
 #include "models/ops/cpu/backend.h"
@@ -30,6 +31,7 @@ std::string version_text() {
       "  MPI       {}\n"
       "  HDF5      {}\n"
       "  oneDNN    {}\n"
+      "  CPU       {}{}\n"
       "  CUDA      {}\n"
       "{}"
       "  NCCL      {}\n"
@@ -38,7 +40,8 @@ std::string version_text() {
   for (const auto& [name, version] : models::cuda_libraries())
     libraries += fmt::format("  {:<9} {}\n", name, version);
   return fmt::format(kText, LOCKSTEP_VERSION, comm::mpi_library(), data::hdf5_version(),
-                     models::onednn_version(),
+                     models::onednn_version(), vector_set_name(),
+                     has_wide_vectors() ? "" : ", no Winograd convolution",
                      is_built(DeviceKind::cuda) ? backend_of({DeviceKind::cuda, 0}).versions() : "no",
                      libraries, comm::nccl_version(), compiler());
 }

@@ -32,6 +32,8 @@ if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_L
   # g++ 12 mistakes inlined std::string assignments for overlapping copies (GCC bug 105329).
   target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Wno-restrict>)
 endif()
+# Clang warns of every LOCKSTEP_IVDEP loop that it has unrolled or left scalar.
+target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANG_AND_ID:CXX,Clang,IntelLLVM>:-Wno-pass-failed>)
 if(LOCKSTEP_WERROR)
   target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Werror>)
 endif()
@@ -48,18 +50,19 @@ if(sanitize_flags)
   target_link_options(lockstep_compile INTERFACE ${sanitize_flags})
 endif()
 
-# core/cpu_dispatch.h: clones of hot loops per instruction set, chosen at load time. The resolvers run before a sanitizer's
-# run-time is ready, so sanitized builds have one version.
-include(CheckCXXSourceCompiles)
-check_cxx_source_compiles(
-  "__attribute__((target_clones(\"arch=x86-64-v4\", \"arch=x86-64-v3\", \"default\"))) int twice(int x) { return 2 * x; }
-   int main() { return twice(0); }"
-  LOCKSTEP_HAS_TARGET_CLONES)
-if(LOCKSTEP_HAS_TARGET_CLONES AND NOT LOCKSTEP_SANITIZE AND NOT LOCKSTEP_COVERAGE)
-  target_compile_definitions(lockstep_compile INTERFACE LOCKSTEP_TARGET_CLONES=1)
+# core/cpu_dispatch.h: clones of hot loops per instruction set. Instrumented builds omit them to compile faster.
+include(CheckCXXSymbolExists)
+check_cxx_symbol_exists(__x86_64__ "" LOCKSTEP_X86_64)
+set(target_clones 0)
+if(NOT LOCKSTEP_X86_64)
+  message(STATUS "CPU kernels: default vectors of ${CMAKE_SYSTEM_PROCESSOR}; oneDNN computes all convolutions")
+elseif(LOCKSTEP_SANITIZE OR LOCKSTEP_COVERAGE)
+  message(STATUS "CPU kernels: SSE2 only, because this build is instrumented")
 else()
-  target_compile_definitions(lockstep_compile INTERFACE LOCKSTEP_TARGET_CLONES=0)
+  message(STATUS "CPU kernels: AVX-512, AVX2 or SSE2, selected at run time")
+  set(target_clones 1)
 endif()
+target_compile_definitions(lockstep_compile INTERFACE LOCKSTEP_TARGET_CLONES=${target_clones})
 
 if(LOCKSTEP_COVERAGE)
   target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:--coverage -fprofile-update=atomic>)

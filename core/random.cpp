@@ -100,7 +100,7 @@ std::array<std::uint32_t, 4> RandomSource::block(std::uint64_t block) const noex
 void RandomSource::blocks(std::uint64_t first, std::span<std::array<std::uint32_t, 4>> out) const noexcept {
   std::size_t done = 0;
   for (; done + kSideBySide <= out.size(); done += kSideBySide)
-    philox_side_by_side(first + done, high_, key_, out.data() + done);
+    vectorised<philox_side_by_side>(first + done, high_, key_, out.data() + done);
   for (; done < out.size(); ++done) out[done] = block(first + done);
 }
 

@@ -31,17 +31,19 @@ LOCKSTEP_INLINE void multiply(const Left& a, const Strip<const float>& b, const 
   V sums[kRows][kVectors] = {};
   if constexpr (kAdd)
     for (std::int64_t r = 0; r < kRows; ++r)
-      for (std::int64_t j = 0; j < kVectors; ++j) sums[r][j] = at<kLanes>(c.data + r * c.row + j * kLanes);
+      for (std::int64_t j = 0; j < kVectors; ++j)
+        sums[r][j] = at<kLanes>(c.data + r * c.row + j * kLanes).value;
   for (std::int64_t i = 0; i < depth; ++i) {
     V right[kVectors];
-    for (std::int64_t j = 0; j < kVectors; ++j) right[j] = at<kLanes>(b.data + i * b.row + j * kLanes);
+    for (std::int64_t j = 0; j < kVectors; ++j) right[j] = at<kLanes>(b.data + i * b.row + j * kLanes).value;
     for (std::int64_t r = 0; r < kRows; ++r) {
       const float left = a.data[r * a.row + i * a.step];
       for (std::int64_t j = 0; j < kVectors; ++j) sums[r][j] += left * right[j];
     }
   }
   for (std::int64_t r = 0; r < kRows; ++r)
-    for (std::int64_t j = 0; j < kVectors; ++j) at<kLanes>(c.data + r * c.row + j * kLanes) = sums[r][j];
+    for (std::int64_t j = 0; j < kVectors; ++j)
+      at<kLanes>(c.data + r * c.row + j * kLanes).value = sums[r][j];
 }
 
 /// The same for any number of rows.

@@ -14,9 +14,12 @@ template <int kLanes>
 struct Wide {
   using Value [[gnu::vector_size(4 * kLanes)]] = float;
   using Whole [[gnu::vector_size(4 * kLanes)]] = std::int32_t;
-  using Stored [[gnu::vector_size(4 * kLanes), gnu::aligned(4), gnu::may_alias]] = float;
+  /// A struct, because Clang 14 ignores the alignment of a type alias in templates.
+  struct [[gnu::packed, gnu::aligned(4), gnu::may_alias]] Stored {
+    Value value;
+  };
 };
-/// Spell out the type of these references: `auto` would drop the attribute that allows unaligned access.
+/// Copy or assign the `value` of the result: a reference to it would be taken as aligned.
 template <int kLanes>
 LOCKSTEP_INLINE typename Wide<kLanes>::Stored& at(float* p) {  // NOLINT(readability-non-const-parameter)
   return *reinterpret_cast<typename Wide<kLanes>::Stored*>(p);

@@ -85,6 +85,7 @@ TEST(HelpPages, version_says_what_was_built_in) {
   const std::string cuda = after(version.output, "\n  CUDA      ");
   EXPECT_TRUE(cuda == "no" || cuda.starts_with("yes")) << version.output;
   EXPECT_PRED2(holds, after(version.output, "\n  compiler  "), "++ ");
+  EXPECT_PRED2(holds, version.output, "\n  CPU       ");
 }
 
 struct Slip {

@@ -12,7 +12,7 @@ constexpr std::int64_t kBlock = 4096;  // a 32-bit counter per lane is enough, a
 
 LOCKSTEP_HOT_LOOP std::int64_t scale_block(const float* from, float* to, float factor, std::int64_t count) {
   std::uint32_t bad = 0;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) {
     const float value = factor * from[i];
     bad += static_cast<std::uint32_t>(is_nonfinite(value));
@@ -25,7 +25,7 @@ LOCKSTEP_HOT_LOOP std::int64_t add_residual_block(const float* gradient, float* 
                                                   float factor, bool kept, std::int64_t count) {
   std::uint32_t bad = 0;
   const float* before = kept ? values : residual;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) {
     const float rest = before[i];
     const float value = factor * gradient[i] + rest;
@@ -64,8 +64,8 @@ void cpu_add_residual(FlatSpan gradient, FlatSpan residual, FlatSpan values, flo
     float* p = values.as<float>().data();
     std::int64_t found = 0;
     for (std::int64_t first = 0; first < gradient.count; first += kBlock) {
-      found += add_residual_block(g + first, e + first, p + first, factor, kept,
-                                  std::min(kBlock, gradient.count - first));
+      found += vectorised<add_residual_block>(g + first, e + first, p + first, factor, kept,
+                                              std::min(kBlock, gradient.count - first));
     }
     *static_cast<std::int64_t*>(bad.data) += found;
   });
@@ -75,8 +75,8 @@ void cpu_scaled(FlatSpan from, FlatSpan to, float factor, FlatSpan bad, Stream& 
   stream.host([=] {
     std::int64_t found = 0;
     for (std::int64_t first = 0; first < from.count; first += kBlock) {
-      found += scale_block(from.as<float>().data() + first, to.as<float>().data() + first, factor,
-                           std::min(kBlock, from.count - first));
+      found += vectorised<scale_block>(from.as<float>().data() + first, to.as<float>().data() + first, factor,
+                                       std::min(kBlock, from.count - first));
     }
     if (bad.count == 1) *static_cast<std::int64_t*>(bad.data) += found;
   });

@@ -47,12 +47,9 @@ std::int32_t* write_some(std::uint32_t word, std::int32_t first, std::int32_t* o
   return out;
 }
 
-}  // namespace
-
 /// A byte writes eight indices, and the next one overwrites what is too much.
-LOCKSTEP_HOT_LOOP std::int32_t* write_indices(const std::uint32_t* words, std::int64_t count,
-                                              std::int32_t first, std::int32_t* out,
-                                              const std::int32_t* end) {
+LOCKSTEP_HOT_LOOP std::int32_t* expand_words(const std::uint32_t* words, std::int64_t count,
+                                             std::int32_t first, std::int32_t* out, const std::int32_t* end) {
   for (std::int64_t i = 0; i < count; ++i) {
     std::int32_t index = first + static_cast<std::int32_t>(32 * i);
     if (end - out < 32) {
@@ -69,6 +66,13 @@ LOCKSTEP_HOT_LOOP std::int32_t* write_indices(const std::uint32_t* words, std::i
     }
   }
   return out;
+}
+
+}  // namespace
+
+std::int32_t* write_indices(const std::uint32_t* words, std::int64_t count, std::int32_t first,
+                            std::int32_t* out, const std::int32_t* end) {
+  return vectorised<expand_words>(words, count, first, out, end);
 }
 
 void cpu_to_bitmap(FlatSpan indices, FlatSpan words, Stream& stream) {

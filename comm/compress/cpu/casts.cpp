@@ -16,20 +16,20 @@ LOCKSTEP_INLINE void encode_half(const float* x, std::int64_t count, Half* codes
   constexpr std::int64_t kTile = 1024;
   for (std::int64_t first = 0; first < count; first += kTile) {
     const std::int64_t end = std::min(count, first + kTile);
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t i = first; i < end; ++i) codes[i] = vector::rounded<Half>(x[i]);
     if (residual == nullptr) continue;
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t i = first; i < end; ++i) residual[i] = x[i] - vector::widened(codes[i]);
   }
 }
 template <class Half>
 LOCKSTEP_INLINE void decode_half(const Half* codes, std::int64_t count, float* out, bool add) {
   if (add) {
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t i = 0; i < count; ++i) out[i] += vector::widened(codes[i]);
   } else {
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t i = 0; i < count; ++i) out[i] = vector::widened(codes[i]);
   }
 }
@@ -54,12 +54,12 @@ LOCKSTEP_HOT_LOOP void encode_power(const float* x, std::int64_t count, void* co
   auto* bytes = static_cast<std::uint8_t*>(codes);
   std::uint32_t place = element * kRandomStride;
   if (residual == nullptr) {
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t i = 0; i < count; ++i, place += kRandomStride)
       bytes[i] = static_cast<std::uint8_t>(power_code(x[i], random_bits_at(key, place)));
     return;
   }
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i, place += kRandomStride) {
     const std::uint32_t code = power_code(x[i], random_bits_at(key, place));
     bytes[i] = static_cast<std::uint8_t>(code);
@@ -69,10 +69,10 @@ LOCKSTEP_HOT_LOOP void encode_power(const float* x, std::int64_t count, void* co
 LOCKSTEP_HOT_LOOP void decode_power(const void* codes, std::int64_t count, float* out, bool add) {
   const auto* bytes = static_cast<const std::uint8_t*>(codes);
   if (add) {
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t i = 0; i < count; ++i) out[i] += power_value(bytes[i]);
   } else {
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t i = 0; i < count; ++i) out[i] = power_value(bytes[i]);
   }
 }
@@ -105,9 +105,9 @@ class ElementCodec final : public Codec {
 
 }  // namespace
 
-const ElementLoops bf16_loops{2, encode_bf16, decode_bf16};
-const ElementLoops fp16_loops{2, encode_fp16, decode_fp16};
-const ElementLoops power_loops{1, encode_power, decode_power};
+const ElementLoops bf16_loops{2, vectorised<encode_bf16>, vectorised<decode_bf16>};
+const ElementLoops fp16_loops{2, vectorised<encode_fp16>, vectorised<decode_fp16>};
+const ElementLoops power_loops{1, vectorised<encode_power>, vectorised<decode_power>};
 
 std::unique_ptr<Codec> make_element_codec(const ElementLoops& loops) {
   return std::make_unique<ElementCodec>(loops);

@@ -34,7 +34,7 @@ LOCKSTEP_INLINE void encode_run(float* x, std::int64_t count, float step, const 
   const float inverse = inverse_of(step);
   const std::int32_t most = 2 * grid.levels;
   const auto levels = static_cast<float>(grid.levels);
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) {
     const float unit = random_unit(key, element + static_cast<std::uint32_t>(i));
     const std::int32_t code = grid_field(x[i] * inverse, levels, grid.stochastic ? unit : 0.5f, most);
@@ -46,7 +46,7 @@ LOCKSTEP_INLINE void encode_run(float* x, std::int64_t count, float step, const 
 template <class Field>
 LOCKSTEP_INLINE void decode_run(const Field* fields, std::int64_t count, float step, std::int32_t zero,
                                 float share, float* mean) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i)
     mean[i] = static_cast<float>(static_cast<std::int32_t>(fields[i]) - zero) * step * share;
 }
@@ -73,7 +73,8 @@ LOCKSTEP_HOT_LOOP void decode16(const std::uint16_t* fields, std::int64_t count,
 void cpu_largest_magnitudes(FlatSpan values, Runs runs, FlatSpan out, Stream& stream) {
   stream.host([values, runs = std::move(runs), out] {
     for (std::size_t i = 0; i < runs->list.size(); ++i)
-      out.as<float>()[i] = grid_largest(values.as<float>().data() + runs->list[i].first, runs->list[i].count);
+      out.as<float>()[i] =
+          vectorised<grid_largest>(values.as<float>().data() + runs->list[i].first, runs->list[i].count);
   });
 }
 
@@ -81,7 +82,7 @@ void cpu_mean_magnitudes(FlatSpan values, Runs runs, FlatSpan out, Stream& strea
   stream.host([values, runs = std::move(runs), out] {
     for (std::size_t i = 0; i < runs->list.size(); ++i) {
       const Selection& run = runs->list[i];
-      const double sum = sum_of_magnitudes(values.as<float>().data() + run.first, run.count);
+      const double sum = vectorised<sum_of_magnitudes>(values.as<float>().data() + run.first, run.count);
       out.as<float>()[i] = static_cast<float>(sum / static_cast<double>(run.count));
     }
   });
@@ -118,9 +119,11 @@ void cpu_to_grid(FlatSpan values, Runs runs, FlatSpan steps, Grid grid, std::uin
       const float step = steps.as<float>()[i];
       const auto element = static_cast<std::uint32_t>(run.first);
       if (grid.bits == 8) {
-        encode8(x, run.count, step, grid, key, element, static_cast<std::uint8_t*>(codes.data) + run.first);
+        vectorised<encode8>(x, run.count, step, grid, key, element,
+                            static_cast<std::uint8_t*>(codes.data) + run.first);
       } else {
-        encode16(x, run.count, step, grid, key, element, static_cast<std::uint16_t*>(codes.data) + run.first);
+        vectorised<encode16>(x, run.count, step, grid, key, element,
+                             static_cast<std::uint16_t*>(codes.data) + run.first);
       }
     }
   });
@@ -136,10 +139,11 @@ void cpu_from_grid(FlatSpan codes, Runs runs, FlatSpan steps, Grid grid, int ran
       float* out = mean.as<float>().data() + run.first;
       const float step = steps.as<float>()[i];
       if (grid.bits == 8) {
-        decode8(static_cast<const std::uint8_t*>(codes.data) + run.first, run.count, step, zero, share, out);
+        vectorised<decode8>(static_cast<const std::uint8_t*>(codes.data) + run.first, run.count, step, zero,
+                            share, out);
       } else {
-        decode16(static_cast<const std::uint16_t*>(codes.data) + run.first, run.count, step, zero, share,
-                 out);
+        vectorised<decode16>(static_cast<const std::uint16_t*>(codes.data) + run.first, run.count, step, zero,
+                             share, out);
       }
     }
   });

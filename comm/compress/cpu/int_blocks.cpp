@@ -87,7 +87,7 @@ LOCKSTEP_INLINE void encode_block(const float* x, std::uint16_t* scale_bits, std
   }
   if (residual == nullptr) return;
   dequantise(q, step, format.rotate, work);
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (int i = 0; i < kIntBlock; ++i) residual[i] = x[i] - work[i];
 }
 
@@ -138,7 +138,7 @@ LOCKSTEP_HOT_LOOP void decode_int4(const std::uint16_t* scales, const std::uint8
 
 }  // namespace
 
-const BlockLoops int8_loops{kInt8Shape, encode_int8, decode_int8};
-const BlockLoops int4_loops{kInt4Shape, encode_int4, decode_int4};
+const BlockLoops int8_loops{kInt8Shape, vectorised<encode_int8>, vectorised<decode_int8>};
+const BlockLoops int4_loops{kInt4Shape, vectorised<encode_int4>, vectorised<decode_int4>};
 
 }  // namespace lockstep::comm

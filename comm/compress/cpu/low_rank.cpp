@@ -39,7 +39,7 @@ void project_out(float* p, std::int64_t rows, int column) {
   for (int pass = 0; pass < 2; ++pass) {
     for (int before = 0; before < column; ++before) {
       const float* other = p + before * rows;
-      add_multiple(-static_cast<float>(dot_in_double(other, mine, rows)), other, mine, rows);
+      vectorised<add_multiple>(-static_cast<float>(dot_in_double(other, mine, rows)), other, mine, rows);
     }
   }
 }
@@ -55,7 +55,7 @@ void cpu_times_right(FlatSpan values, Matrix matrix, FlatSpan q, FlatSpan p, int
     for (std::int64_t row = 0; row < matrix.rows; ++row, m += matrix.columns) {
       for (int j = 0; j < rank; ++j) {
         p.as<float>().data()[j * matrix.rows + row] =
-            dot(m, q.as<float>().data() + j * matrix.columns, matrix.columns);
+            vectorised<dot>(m, q.as<float>().data() + j * matrix.columns, matrix.columns);
       }
     }
   });
@@ -67,8 +67,8 @@ void cpu_times_left(FlatSpan values, Matrix matrix, FlatSpan p, FlatSpan q, int 
     std::memset(q.data, 0, q.bytes());
     for (std::int64_t row = 0; row < matrix.rows; ++row, m += matrix.columns) {
       for (int j = 0; j < rank; ++j) {
-        add_multiple(p.as<float>().data()[j * matrix.rows + row], m,
-                     q.as<float>().data() + j * matrix.columns, matrix.columns);
+        vectorised<add_multiple>(p.as<float>().data()[j * matrix.rows + row], m,
+                                 q.as<float>().data() + j * matrix.columns, matrix.columns);
       }
     }
   });
@@ -95,8 +95,8 @@ void cpu_add_product(FlatSpan p, FlatSpan q, int rank, float factor, bool keep, 
     for (std::int64_t row = 0; row < matrix.rows; ++row, m += matrix.columns) {
       if (!keep) std::memset(m, 0, static_cast<std::size_t>(matrix.columns) * sizeof(float));
       for (int j = 0; j < rank; ++j) {
-        add_multiple(factor * p.as<float>().data()[j * matrix.rows + row],
-                     q.as<float>().data() + j * matrix.columns, m, matrix.columns);
+        vectorised<add_multiple>(factor * p.as<float>().data()[j * matrix.rows + row],
+                                 q.as<float>().data() + j * matrix.columns, m, matrix.columns);
       }
     }
   });

@@ -40,7 +40,8 @@ LOCKSTEP_HOT_LOOP void mark_larger(const float* x, std::int32_t than, Marks& mar
   for (std::int64_t w = 0; w < kWords; ++w) {
     std::uint32_t word = 0;
     for (int bit = 0; bit < 32; ++bit)
-      word |= static_cast<std::int32_t>(magnitude_bits(x[32 * w + bit])) > than ? 1u << bit : 0u;
+      word |= static_cast<std::uint32_t>(static_cast<std::int32_t>(magnitude_bits(x[32 * w + bit])) > than)
+              << bit;
     marks[static_cast<std::size_t>(w)] = word;
   }
 }
@@ -71,8 +72,8 @@ std::vector<std::uint32_t> magnitudes_in(const float* x, std::int64_t count, std
   found.reserve(bin_count);
   visit_blocks(x, count, [&](std::int64_t, const float* block, std::int64_t values) {
     Marks marks, larger;
-    mark_larger(block, below, marks);
-    mark_larger(block, top, larger);
+    vectorised<mark_larger>(block, below, marks);
+    vectorised<mark_larger>(block, top, larger);
     for (std::size_t w = 0; w < marks.size(); ++w)
       marks[w] &= ~larger[w] & first_bits(static_cast<std::int64_t>(w), values);
     std::array<std::int32_t, kSelectBlock + 32> places;  // 32: room for what is written too much
@@ -117,8 +118,8 @@ void write_kept(const float* x, const Selection& run, std::int32_t* out) {
   const std::int32_t* end = out + run.keep;
   visit_blocks(x, run.count, [&](std::int64_t first, const float* block, std::int64_t) {
     Marks marks, as_large;
-    mark_larger(block, threshold.bits, marks);
-    mark_larger(block, threshold.bits - 1, as_large);
+    vectorised<mark_larger>(block, threshold.bits, marks);
+    vectorised<mark_larger>(block, threshold.bits - 1, as_large);
     for (std::size_t w = 0; w < marks.size(); ++w)
       marks[w] |= as_large[w] & first_bits(static_cast<std::int64_t>(w), threshold.last + 1 - first);
     out = write_indices(marks.data(), kWords, static_cast<std::int32_t>(run.first + first), out, end);

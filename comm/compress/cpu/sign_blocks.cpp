@@ -43,7 +43,7 @@ LOCKSTEP_HOT_LOOP void encode_sign(const float* x, std::int64_t blocks, std::uin
     if (residual == nullptr) continue;
     float* rest = residual + block * kSignBlock;
     const std::uint32_t scale_bits = static_cast<std::uint32_t>(scales[block]) << 16;
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (int i = 0; i < kSignBlock; ++i) {
       const std::uint32_t negative = std::bit_cast<std::uint32_t>(values[i]) & 0x80000000u;
       rest[i] = values[i] - std::bit_cast<float>(scale_bits | negative);
@@ -123,8 +123,8 @@ LOCKSTEP_HOT_LOOP void decode_ternary(const std::uint16_t* /*scales*/, const std
 
 }  // namespace
 
-const BlockLoops sign_loops{kSignShape, encode_sign, decode_sign};
-const BlockLoops vote_loops{kSignShape, encode_vote, decode_sign};
-const BlockLoops ternary_loops{kTernaryShape, encode_ternary, decode_ternary};
+const BlockLoops sign_loops{kSignShape, vectorised<encode_sign>, vectorised<decode_sign>};
+const BlockLoops vote_loops{kSignShape, vectorised<encode_vote>, vectorised<decode_sign>};
+const BlockLoops ternary_loops{kTernaryShape, vectorised<encode_ternary>, vectorised<decode_ternary>};
 
 }  // namespace lockstep::comm

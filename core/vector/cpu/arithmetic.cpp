@@ -14,14 +14,14 @@ namespace lockstep::vector {
 namespace {
 
 LOCKSTEP_HOT_LOOP void sum_f32(const float* left, const float* right, float* out, std::int64_t count) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) out[i] = left[i] + right[i];
 }
 
 /// Adds in float and rounds once.
 template <class Half>
 inline void sum_halves(const Half* left, const Half* right, Half* out, std::int64_t count) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) out[i] = rounded<Half>(widened(left[i]) + widened(right[i]));
 }
 LOCKSTEP_HOT_LOOP void sum_bf16(const Bf16* left, const Bf16* right, Bf16* out, std::int64_t count) {
@@ -34,11 +34,11 @@ LOCKSTEP_HOT_LOOP void sum_f16(const F16* left, const F16* right, F16* out, std:
 template <class T>
 void sum_loop(const T* left, const T* right, T* out, std::int64_t count) {
   if constexpr (std::is_same_v<T, float>) {
-    sum_f32(left, right, out, count);
+    vectorised<sum_f32>(left, right, out, count);
   } else if constexpr (std::is_same_v<T, Bf16>) {
-    sum_bf16(left, right, out, count);
+    vectorised<sum_bf16>(left, right, out, count);
   } else if constexpr (std::is_same_v<T, F16>) {
-    sum_f16(left, right, out, count);
+    vectorised<sum_f16>(left, right, out, count);
   } else if constexpr (std::is_integral_v<T>) {
     using Wrapping = std::make_unsigned_t<T>;
     const auto wrap = [](T a, T b) {
@@ -51,7 +51,7 @@ void sum_loop(const T* left, const T* right, T* out, std::int64_t count) {
 }
 
 LOCKSTEP_HOT_LOOP void axpy_f32(float factor, const float* x, float* y, std::int64_t count) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) y[i] = y[i] + factor * x[i];
 }
 
@@ -81,11 +81,11 @@ void cpu_sum(FlatSpan left, FlatSpan right, FlatSpan out, Stream& stream) {
 }
 
 void cpu_axpy(float factor, FlatSpan x, FlatSpan y, Stream& stream) {
-  stream.host([=] { axpy_f32(factor, x.as<float>().data(), y.as<float>().data(), y.count); });
+  stream.host([=] { vectorised<axpy_f32>(factor, x.as<float>().data(), y.as<float>().data(), y.count); });
 }
 
 void cpu_scale(float factor, FlatSpan x, Stream& stream) {
-  stream.host([=] { scale_f32(factor, x.as<float>().data(), x.count); });
+  stream.host([=] { vectorised<scale_f32>(factor, x.as<float>().data(), x.count); });
 }
 
 }  // namespace lockstep::vector

@@ -32,13 +32,13 @@ LOCKSTEP_HOT_LOOP void f16_to_f32(const F16* from, float* to, std::int64_t count
 template <class From, class To>
 void convert(const From* from, To* to, std::int64_t count) {
   if constexpr (std::is_same_v<From, float> && std::is_same_v<To, Bf16>) {
-    f32_to_bf16(from, to, count);
+    vectorised<f32_to_bf16>(from, to, count);
   } else if constexpr (std::is_same_v<From, float> && std::is_same_v<To, F16>) {
-    f32_to_f16(from, to, count);
+    vectorised<f32_to_f16>(from, to, count);
   } else if constexpr (std::is_same_v<From, Bf16> && std::is_same_v<To, float>) {
-    bf16_to_f32(from, to, count);
+    vectorised<bf16_to_f32>(from, to, count);
   } else if constexpr (std::is_same_v<From, F16> && std::is_same_v<To, float>) {
-    f16_to_f32(from, to, count);
+    vectorised<f16_to_f32>(from, to, count);
   } else {
     std::transform(from, from + count, to,
                    [](From value) { return static_cast<To>(static_cast<float>(value)); });

@@ -28,7 +28,7 @@ double added(Lanes lanes) {
 }
 
 /// Adds the squares of whole rows of kLanes elements to the lanes.
-LOCKSTEP_HOT_LOOP void square_rows(const float* x, std::int64_t rows, double* lanes) {
+LOCKSTEP_HOT_LOOP void square_rows_f32(const float* x, std::int64_t rows, double* lanes) {
   double sums[kLanes];
   for (std::int64_t lane = 0; lane < kLanes; ++lane) sums[lane] = lanes[lane];
   for (std::int64_t row = 0; row < rows; ++row) {
@@ -38,6 +38,9 @@ LOCKSTEP_HOT_LOOP void square_rows(const float* x, std::int64_t rows, double* la
     }
   }
   for (std::int64_t lane = 0; lane < kLanes; ++lane) lanes[lane] = sums[lane];
+}
+void square_rows(const float* x, std::int64_t rows, double* lanes) {
+  vectorised<square_rows_f32>(x, rows, lanes);
 }
 
 template <class T>
@@ -88,10 +91,13 @@ std::uint32_t nonfinite(Bf16 value) { return (value.bits & 0x7f80u) == 0x7f80u ?
 std::uint32_t nonfinite(F16 value) { return (value.bits & 0x7c00u) == 0x7c00u ? 1 : 0; }
 
 /// At most kBlock elements, so that a 32-bit counter per vector lane is enough.
-LOCKSTEP_HOT_LOOP std::int64_t nonfinite_in_block(const float* x, std::int64_t count) {
+LOCKSTEP_HOT_LOOP std::int64_t nonfinite_f32(const float* x, std::int64_t count) {
   std::uint32_t found = 0;
   for (std::int64_t i = 0; i < count; ++i) found += nonfinite(x[i]);
   return found;
+}
+std::int64_t nonfinite_in_block(const float* x, std::int64_t count) {
+  return vectorised<nonfinite_f32>(x, count);
 }
 
 template <class T>

@@ -22,10 +22,10 @@ struct Group {
   V part[kParts] = {};
 
   LOCKSTEP_INLINE void load(const float* from) {
-    for (std::int64_t i = 0; i < kParts; ++i) part[i] = at<kLanes>(from + i * kLanes);
+    for (std::int64_t i = 0; i < kParts; ++i) part[i] = at<kLanes>(from + i * kLanes).value;
   }
   LOCKSTEP_INLINE void store(float* to) const {
-    for (std::int64_t i = 0; i < kParts; ++i) at<kLanes>(to + i * kLanes) = part[i];
+    for (std::int64_t i = 0; i < kParts; ++i) at<kLanes>(to + i * kLanes).value = part[i];
   }
   /// `other` from element `count` on.
   LOCKSTEP_INLINE void keep(std::int64_t count, float other) {
@@ -135,7 +135,7 @@ void causal_probabilities(const ScoreBlock& block, const float* log_sums) {
   });
 }
 void drop(const ScoreBlock& block, const std::uint8_t* mask, float factor) {
-  drop_rows(block.scores, mask, block.rows * block.stride, factor);
+  vectorised<drop_rows>(block.scores, mask, block.rows * block.stride, factor);
 }
 void softmax_gradient(const ScoreBlock& probabilities, float* gradients) {
   on_vectors(kGroup, [&](auto lanes) LOCKSTEP_INLINED {

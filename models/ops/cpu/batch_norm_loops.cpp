@@ -55,7 +55,7 @@ LOCKSTEP_INLINE void normalise_row(const Normalise<T>& a, std::int64_t at, std::
   T* y = a.y + at;
   const float* scale = a.scale;
   const float* shift = a.shift;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t c = 0; c < width; ++c) {
     float v = scale[c] * widen(x[c]) + shift[c];
     if constexpr (kResidual) v += widen(residual[c]);
@@ -92,7 +92,7 @@ LOCKSTEP_INLINE void sum_row(const BatchNormBackward<T>& b, std::int64_t at, std
   const float* mean = b.mean;
   const float* scale = b.scale;
   const float* shift = b.shift;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t c = 0; c < width; ++c) {
     const float value = widen(x[c]);
     const float d = masked<T, kMask>(widen(dy[c]), value, y, c, scale[c], shift[c]);
@@ -119,7 +119,7 @@ LOCKSTEP_INLINE void input_row(const BatchNormBackward<T>& b, const BatchNormInp
   const T* dy = b.dy + at;
   T* dx = to.dx + at;
   const float *mean = b.mean, *scale = b.scale, *shift = b.shift, *slope = to.slope, *offset = to.offset;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t c = 0; c < width; ++c) {
     const float value = widen(x[c]);
     const float d = masked<T, kMask>(widen(dy[c]), value, nullptr, c, scale[c], shift[c]);
@@ -157,18 +157,18 @@ void moments(const T* x, const Folded& f, std::int64_t block, const float* origi
   const Span s = span_of(f, block);
   std::fill(sums, sums + f.width(), 0.0F);
   std::fill(squares, squares + f.width(), 0.0F);
-  moments_block(x + s.first, s, f.width(), origin, sums, squares);
+  vectorised<moments_block<T>>(x + s.first, s, f.width(), origin, sums, squares);
 }
 
 template <class T>
 void normalise(const Normalise<T>& a, const Folded& f, std::int64_t block) {
   const Span s = span_of(f, block);
   if (a.residual != nullptr)
-    a.relu ? normalise_block<T, true, true>(a, s, f.width())
-           : normalise_block<T, false, true>(a, s, f.width());
+    a.relu ? vectorised<normalise_block<T, true, true>>(a, s, f.width())
+           : vectorised<normalise_block<T, false, true>>(a, s, f.width());
   else
-    a.relu ? normalise_block<T, true, false>(a, s, f.width())
-           : normalise_block<T, false, false>(a, s, f.width());
+    a.relu ? vectorised<normalise_block<T, true, false>>(a, s, f.width())
+           : vectorised<normalise_block<T, false, false>>(a, s, f.width());
 }
 
 template <class T>
@@ -178,11 +178,11 @@ void gradient_sums(const BatchNormBackward<T>& b, const Folded& f, std::int64_t 
   std::fill(sums, sums + f.width(), 0.0F);
   std::fill(products, products + f.width(), 0.0F);
   if (!b.relu)
-    sums_block<T, Mask::none>(b, s, f.width(), sums, products);
+    vectorised<sums_block<T, Mask::none>>(b, s, f.width(), sums, products);
   else if (b.y != nullptr)
-    sums_block<T, Mask::output>(b, s, f.width(), sums, products);
+    vectorised<sums_block<T, Mask::output>>(b, s, f.width(), sums, products);
   else
-    sums_block<T, Mask::input>(b, s, f.width(), sums, products);
+    vectorised<sums_block<T, Mask::input>>(b, s, f.width(), sums, products);
 }
 
 template <class T>
@@ -190,11 +190,11 @@ void input_gradient(const BatchNormBackward<T>& b, const BatchNormInput<T>& to, 
                     std::int64_t block) {
   const Span s = span_of(f, block);
   if (b.relu && b.y == nullptr)
-    to.add ? input_block<T, Mask::input, true>(b, to, s, f.width())
-           : input_block<T, Mask::input, false>(b, to, s, f.width());
+    to.add ? vectorised<input_block<T, Mask::input, true>>(b, to, s, f.width())
+           : vectorised<input_block<T, Mask::input, false>>(b, to, s, f.width());
   else
-    to.add ? input_block<T, Mask::none, true>(b, to, s, f.width())
-           : input_block<T, Mask::none, false>(b, to, s, f.width());
+    to.add ? vectorised<input_block<T, Mask::none, true>>(b, to, s, f.width())
+           : vectorised<input_block<T, Mask::none, false>>(b, to, s, f.width());
 }
 
 #define LOCKSTEP_BATCH_NORM(T)                                                                              \

@@ -18,7 +18,7 @@ namespace {
 template <class T, bool kAdd>
 LOCKSTEP_HOT_LOOP void apply_mask(const T* x, const std::uint8_t* mask, T* y, std::int64_t count,
                                   float factor) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) {
     const float v = mask[i] != 0 ? widen(x[i]) * factor : 0.0F;
     y[i] = narrow<T>(kAdd ? widen(y[i]) + v : v);
@@ -79,9 +79,9 @@ class DropoutKernel final : public CpuKernel {
     if (!masks)
       store(from + at, to + at, elements_, add, 1);
     else if (add)
-      apply_mask<T, true>(from + at, mask, to + at, elements_, factor);
+      vectorised<apply_mask<T, true>>(from + at, mask, to + at, elements_, factor);
     else
-      apply_mask<T, false>(from + at, mask, to + at, elements_, factor);
+      vectorised<apply_mask<T, false>>(from + at, mask, to + at, elements_, factor);
   }
 
   float rate_;

@@ -45,7 +45,7 @@ LOCKSTEP_HOT_LOOP void normalise_rows(const Forward<T>& f, std::int64_t rows, st
         });
     const float inverse = 1.0F / std::sqrt(squares / n + epsilon);
     f.statistics[row] = {mean, inverse};
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t c = 0; c < width; ++c)
       y[c] = narrow<T>((widen(x[c]) - mean) * inverse * f.gamma[c] + f.beta[c]);
   }
@@ -80,7 +80,7 @@ LOCKSTEP_INLINE void layer_norm_input_row(const Backward<T>& b, std::int64_t at,
                               return widen(dy[c]) * gamma[c] * ((widen(x[c]) - s.mean) * s.inverse);
                             }) /
                         n;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t c = 0; c < width; ++c) {
     const float normal = (widen(x[c]) - s.mean) * s.inverse;
     const float d = s.inverse * (widen(dy[c]) * gamma[c] - mean_g - normal * mean_gx);
@@ -132,7 +132,7 @@ class LayerNormKernel final : public CpuKernel {
     parallel_for(threads(), blocks_.pieces, [&](std::int64_t block) {
       const std::int64_t first = blocks_.first(block);
       const std::int64_t at = first * rows_.width;
-      normalise_rows<T>(
+      vectorised<normalise_rows<T>>(
           {in<T>() + at, out<T>() + at, saved<RowStatistics>() + first, master(pass, 0), master(pass, 1)},
           blocks_.size(block), rows_.width, epsilon_);
     });
@@ -142,9 +142,10 @@ class LayerNormKernel final : public CpuKernel {
       const std::int64_t first = blocks_.first(block);
       const std::int64_t at = first * rows_.width;
       T* dx = in_gradient<T>();
-      backward_rows<T>({in<T>() + at, out_gradient<T>() + at, dx == nullptr ? nullptr : dx + at, adds(),
-                        saved<RowStatistics>() + first, master(pass, 0), sums(block, 0), sums(block, 1)},
-                       blocks_.size(block), rows_.width);
+      vectorised<backward_rows<T>>(
+          {in<T>() + at, out_gradient<T>() + at, dx == nullptr ? nullptr : dx + at, adds(),
+           saved<RowStatistics>() + first, master(pass, 0), sums(block, 0), sums(block, 1)},
+          blocks_.size(block), rows_.width);
     });
     for (std::size_t i = 0; i < 2; ++i) {
       float* gradient = gradient_slot(pass, i);

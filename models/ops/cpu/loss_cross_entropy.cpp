@@ -102,7 +102,7 @@ class CrossEntropyKernel final : public CpuKernel {
     const std::int64_t target = in<std::int32_t>(1)[row];
     if (target == spec_.ignore_index) return kIgnoredRow;
     const T* x = in<T>() + row * rows_.width;
-    const RowSums sums = row_sums(x, rows_.width);
+    const RowSums sums = vectorised<row_sums<T>>(x, rows_.width);
     saved<float>()[2 * row] = sums.peak;
     saved<float>()[2 * row + 1] = sums.log_sum;
     const float own = sums.log_sum - (static_cast<float>(x[target]) - sums.peak);
@@ -126,7 +126,7 @@ class CrossEntropyKernel final : public CpuKernel {
       return;
     }
     const float smooth = smoothing / static_cast<float>(rows_.width);
-    row_gradient(x, dx, rows_.width, saved<float>() + 2 * row, share, smooth, adds());
+    vectorised<row_gradient<T>>(x, dx, rows_.width, saved<float>() + 2 * row, share, smooth, adds());
     T& own = dx[in<std::int32_t>(1)[row]];
     own = T(static_cast<float>(own) - share * (1 - smoothing));
   }

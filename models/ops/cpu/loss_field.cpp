@@ -60,7 +60,7 @@ template <class F, class T>
 float row_loss(const T* x, const float* target, std::int64_t count, float beta) {
   double sum = 0;
   for (std::int64_t at = 0; at < count; at += kBlock)
-    sum += row_value<F>(x + at, target + at, std::min(kBlock, count - at), beta);
+    sum += vectorised<row_value<F, T>>(x + at, target + at, std::min(kBlock, count - at), beta);
   return static_cast<float>(sum / static_cast<double>(count));
 }
 
@@ -75,7 +75,7 @@ float row_loss_with_gaps(const T* x, const float* target, std::int64_t count, st
   if (targets == 0) return kIgnoredRow;
   double sum = 0;
   for (std::int64_t at = 0; at < count; at += kBlock)
-    sum += row_value_with_gaps<F>(x + at, target + at, std::min(kBlock, count - at), beta);
+    sum += vectorised<row_value_with_gaps<F, T>>(x + at, target + at, std::min(kBlock, count - at), beta);
   return static_cast<float>(sum / static_cast<double>(targets));
 }
 
@@ -135,9 +135,10 @@ class FieldLoss : public CpuKernel {
     const std::int64_t targets = saved<std::int64_t>()[n];
     const auto share = static_cast<float>(scale / (counted * static_cast<double>(targets)));
     const bool gaps = targets < elements_;
-    const auto run =
-        adds() ? (gaps ? field_row_gradient<F, T, true, true> : field_row_gradient<F, T, true, false>)
-               : (gaps ? field_row_gradient<F, T, false, true> : field_row_gradient<F, T, false, false>);
+    const auto run = adds() ? (gaps ? vectorised<field_row_gradient<F, T, true, true>>
+                                    : vectorised<field_row_gradient<F, T, true, false>>)
+                            : (gaps ? vectorised<field_row_gradient<F, T, false, true>>
+                                    : vectorised<field_row_gradient<F, T, false, false>>);
     run(in<T>() + at, in<float>(1) + at, dx, elements_, share, beta_);
   }
   std::int64_t samples_, elements_;

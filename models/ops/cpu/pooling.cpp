@@ -83,17 +83,17 @@ LOCKSTEP_INLINE void visit(const Window& w, const Body& body) {
 template <int kLanes, class T>
 LOCKSTEP_INLINE void load_lanes(const T* from, typename Wide<kLanes>::Value& to) {
   if constexpr (sizeof(T) == sizeof(float)) {
-    to = at<kLanes>(from);
+    to = at<kLanes>(from).value;
   } else {
     float wide[kLanes];
     for (int i = 0; i < kLanes; ++i) wide[i] = widen(from[i]);
-    to = at<kLanes>(wide);
+    to = at<kLanes>(wide).value;
   }
 }
 template <int kLanes, class T>
 LOCKSTEP_INLINE void store_lanes(const typename Wide<kLanes>::Value& from, T* to) {
   if constexpr (sizeof(T) == sizeof(float)) {
-    at<kLanes>(to) = from;
+    at<kLanes>(to).value = from;
   } else {
     for (int i = 0; i < kLanes; ++i) to[i] = narrow<T>(from[i]);
   }
@@ -171,7 +171,7 @@ LOCKSTEP_HOT_LOOP void average_image(const Window& w, const T* x, T* y, float* s
   std::fill(sums, sums + w.out_count(), 0.0F);
   visit(
       w, [&](std::int64_t to, std::int64_t from) __attribute__((always_inline)) {
-#pragma GCC ivdep
+        LOCKSTEP_IVDEP
         for (std::int64_t c = 0; c < w.channels; ++c) sums[to + c] += widen(x[from + c]);
       });
   for (std::int64_t place = 0; place < w.out_height * w.out_width; ++place) {
@@ -187,7 +187,7 @@ LOCKSTEP_HOT_LOOP void average_image_backward(const Window& w, const T* dy, T* d
       w, [&](std::int64_t to, std::int64_t from) __attribute__((always_inline)) {
         const std::int64_t place = to / w.channels;
         const float share = 1.0F / w.divisor(place / w.out_width, place % w.out_width);
-#pragma GCC ivdep
+        LOCKSTEP_IVDEP
         for (std::int64_t c = 0; c < w.channels; ++c)
           dx[from + c] = narrow<T>(widen(dx[from + c]) + widen(dy[to + c]) * share);
       });
@@ -255,16 +255,17 @@ class AveragePoolKernel final : public PoolKernel<T> {
   void run_forward(const Pass&) override {
     const Window& w = this->window_;
     this->for_images([&](std::int64_t n) {
-      average_image(w, this->template in<T>() + n * w.in_count(), this->template out<T>() + n * w.out_count(),
-                    this->template workspace<float>() + n * w.out_count());
+      vectorised<average_image<T>>(w, this->template in<T>() + n * w.in_count(),
+                                   this->template out<T>() + n * w.out_count(),
+                                   this->template workspace<float>() + n * w.out_count());
     });
   }
   void run_backward(const Pass&) override {
     if (this->template in_gradient<T>() == nullptr) return;
     const Window& w = this->window_;
     this->for_images([&](std::int64_t n) {
-      average_image_backward(w, this->template out_gradient<T>() + n * w.out_count(),
-                             this->cleared_gradient(n));
+      vectorised<average_image_backward<T>>(w, this->template out_gradient<T>() + n * w.out_count(),
+                                            this->cleared_gradient(n));
     });
   }
 };

@@ -36,7 +36,7 @@ struct Corner {
 
 template <class T>
 LOCKSTEP_HOT_LOOP void blend(const T* x, const Corner& c, T* y, std::int64_t channels) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < channels; ++i)
     y[i] = narrow<T>((c.share[0] * widen(x[c.at[0] + i]) + c.share[1] * widen(x[c.at[1] + i])) +
                      (c.share[2] * widen(x[c.at[2] + i]) + c.share[3] * widen(x[c.at[3] + i])));
@@ -95,7 +95,7 @@ class ResizeKernel final : public CpuKernel {
     parallel_for(threads(), in_[0], [&](std::int64_t n) {
       const T* x = in<T>() + n * sample();
       T* y = out<T>() + n * out_sample();
-      for_pixels([&](std::int64_t to, const Corner& c) { blend(x, c, y + to, in_[1]); });
+      for_pixels([&](std::int64_t to, const Corner& c) { vectorised<blend<T>>(x, c, y + to, in_[1]); });
     });
   }
   void run_backward(const Pass&) override {
@@ -104,9 +104,10 @@ class ResizeKernel final : public CpuKernel {
       float* dx = workspace<float>() + n * sample();
       const T* dy = out_gradient<T>() + n * out_sample();
       std::fill(dx, dx + sample(), 0.0F);
-      for_pixels([&](std::int64_t from, const Corner& c) { spread(dy + from, c, dx, in_[1]); });
+      for_pixels(
+          [&](std::int64_t from, const Corner& c) { vectorised<spread<T>>(dy + from, c, dx, in_[1]); });
       T* to = in_gradient<T>() + n * sample();
-      adds() ? put<T, true>(dx, to, sample()) : put<T, false>(dx, to, sample());
+      adds() ? vectorised<put<T, true>>(dx, to, sample()) : vectorised<put<T, false>>(dx, to, sample());
     });
   }
 

@@ -32,7 +32,7 @@ LOCKSTEP_HOT_LOOP void divide_rows(const RmsForward<T>& f, std::int64_t rows, st
         width, [&](std::int64_t c) __attribute__((always_inline)) { return widen(x[c]) * widen(x[c]); });
     const float inverse = 1.0F / std::sqrt(squares / static_cast<float>(width) + epsilon);
     f.inverses[row] = inverse;
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t c = 0; c < width; ++c) y[c] = narrow<T>(widen(x[c]) * inverse * f.weight[c]);
   }
 }
@@ -58,7 +58,7 @@ LOCKSTEP_INLINE void rms_input_row(const RmsBackward<T>& b, std::int64_t at, std
           width, [&](std::int64_t c) __attribute__((
                      always_inline)) { return widen(dy[c]) * weight[c] * (widen(x[c]) * inverse); }) /
       static_cast<float>(width);
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t c = 0; c < width; ++c) {
     const float d = inverse * (widen(dy[c]) * weight[c] - widen(x[c]) * inverse * mean);
     dx[c] = narrow<T>(kAdd ? widen(dx[c]) + d : d);
@@ -106,8 +106,8 @@ class RmsNormKernel final : public CpuKernel {
   void run_forward(const Pass& pass) override {
     parallel_for(threads(), blocks_.pieces, [&](std::int64_t block) {
       const std::int64_t first = blocks_.first(block), at = first * rows_.width;
-      divide_rows<T>({in<T>() + at, out<T>() + at, saved<float>() + first, weight_of(pass)},
-                     blocks_.size(block), rows_.width, op_.epsilon);
+      vectorised<divide_rows<T>>({in<T>() + at, out<T>() + at, saved<float>() + first, weight_of(pass)},
+                                 blocks_.size(block), rows_.width, op_.epsilon);
     });
   }
   void run_backward(const Pass& pass) override {
@@ -117,8 +117,8 @@ class RmsNormKernel final : public CpuKernel {
       const RmsBackward<T> rows{
           in<T>() + at,           out_gradient<T>() + at, dx == nullptr ? nullptr : dx + at,
           saved<float>() + first, weight_of(pass),        sums(block)};
-      adds() ? rms_backward_rows<T, true>(rows, blocks_.size(block), rows_.width)
-             : rms_backward_rows<T, false>(rows, blocks_.size(block), rows_.width);
+      adds() ? vectorised<rms_backward_rows<T, true>>(rows, blocks_.size(block), rows_.width)
+             : vectorised<rms_backward_rows<T, false>>(rows, blocks_.size(block), rows_.width);
     });
     if (!op_.weight) return;
     for (std::int64_t block = 0; block < blocks_.pieces; ++block)

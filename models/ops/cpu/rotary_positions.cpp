@@ -26,14 +26,14 @@ template <bool kAdd, class T, class Value>
 LOCKSTEP_INLINE void turn_head(const Heads& heads, float direction, T* to, const Value& value) {
   const std::int64_t pairs = heads.pairs;
   const float *cosine = heads.cosine, *sine = heads.sine;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < pairs; ++i) {
     const float first = value(i), second = value(i + pairs), s = direction * sine[i];
     const float a = first * cosine[i] - second * s, b = first * s + second * cosine[i];
     to[i] = narrow<T>(kAdd ? widen(to[i]) + a : a);
     to[i + pairs] = narrow<T>(kAdd ? widen(to[i + pairs]) + b : b);
   }
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 2 * pairs; i < heads.depth; ++i) {
     const float v = value(i);
     to[i] = narrow<T>(kAdd ? widen(to[i]) + v : v);
@@ -104,7 +104,7 @@ class RotaryKernel final : public CpuKernel {
     for_tokens([&](std::int64_t token, const Heads& heads) {
       const T* x = in<T>() + token * rows_.width;
       T* y = out<T>() + token * rows_.width;
-      turn_token(heads, x, y, inverses(token), op_.epsilon);
+      vectorised<turn_token<T>>(heads, x, y, inverses(token), op_.epsilon);
       if (x != y) store(x + values(), y + values(), rows_.width - values(), false, 1);
     });
   }
@@ -114,8 +114,8 @@ class RotaryKernel final : public CpuKernel {
       const std::int64_t at = token * rows_.width;
       const T *y = out<T>() + at, *dy = out_gradient<T>() + at;
       T* dx = in_gradient<T>() + at;
-      adds() ? turn_token_back<T, true>(heads, y, dy, dx, inverses(token))
-             : turn_token_back<T, false>(heads, y, dy, dx, inverses(token));
+      adds() ? vectorised<turn_token_back<T, true>>(heads, y, dy, dx, inverses(token))
+             : vectorised<turn_token_back<T, false>>(heads, y, dy, dx, inverses(token));
       if (dx != dy || adds()) store(dy + values(), dx + values(), rows_.width - values(), adds(), 1);
     });
   }

@@ -32,7 +32,7 @@ template <class T, Activation A>
 LOCKSTEP_HOT_LOOP void bias_in_place(T* x, const float* bias, std::int64_t rows, std::int64_t width,
                                      float parameter) {
   for (std::int64_t row = 0; row < rows; ++row, x += width) {
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t c = 0; c < width; ++c)
       x[c] = narrow<T>(at<A>(bias != nullptr ? widen(x[c]) + bias[c] : widen(x[c]), parameter).value);
   }
@@ -46,7 +46,7 @@ LOCKSTEP_HOT_LOOP void bias_rows(const Affine<T>& a, std::int64_t rows, std::int
   T* slopes = a.slopes;
   for (std::int64_t row = 0; row < rows; ++row, x += width, y += width) {
     if (slopes != nullptr) {
-#pragma GCC ivdep
+      LOCKSTEP_IVDEP
       for (std::int64_t c = 0; c < width; ++c) {
         const Point point = at<A>(bias != nullptr ? x[c] + bias[c] : x[c], parameter);
         slopes[c] = narrow<T>(point.slope);
@@ -54,7 +54,7 @@ LOCKSTEP_HOT_LOOP void bias_rows(const Affine<T>& a, std::int64_t rows, std::int
       }
       slopes += width;
     } else {
-#pragma GCC ivdep
+      LOCKSTEP_IVDEP
       for (std::int64_t c = 0; c < width; ++c)
         y[c] = narrow<T>(at<A>(bias != nullptr ? x[c] + bias[c] : x[c], parameter).value);
     }
@@ -68,7 +68,7 @@ LOCKSTEP_HOT_LOOP void residual_rows(const Residual<T>& r, std::int64_t rows, st
   const T* residual = r.residual;
   T* y = r.y;
   for (std::int64_t row = 0; row < rows; ++row, x += width, residual += width, y += width) {
-#pragma GCC ivdep
+    LOCKSTEP_IVDEP
     for (std::int64_t c = 0; c < width; ++c)
       y[c] = narrow<T>((bias != nullptr ? x[c] + bias[c] : x[c]) + widen(residual[c]));
   }
@@ -76,13 +76,13 @@ LOCKSTEP_HOT_LOOP void residual_rows(const Residual<T>& r, std::int64_t rows, st
 
 template <class T>
 LOCKSTEP_HOT_LOOP void scale_block(const T* slopes, T* gradient, std::int64_t count) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) gradient[i] = narrow<T>(widen(gradient[i]) * widen(slopes[i]));
 }
 
 template <class T, Activation A>
 LOCKSTEP_HOT_LOOP void apply_block(const T* x, T* y, std::int64_t count, float parameter) {
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) y[i] = narrow<T>(at<A>(widen(x[i]), parameter).value);
 }
 
@@ -92,7 +92,7 @@ LOCKSTEP_HOT_LOOP void gradient_block(const ActivationBackward<T>& b, std::int64
   const T* kept = b.kept + first;
   const T* dy = b.dy + first;
   T* dx = b.dx + first;
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::int64_t i = 0; i < count; ++i) {
     const float d = widen(dy[i]) * derivative_from_saved<A>(widen(kept[i]), parameter);
     dx[i] = narrow<T>(kAdd ? widen(dx[i]) + d : d);
@@ -133,7 +133,7 @@ namespace {
 void add_blocks(const float* partial, const Cut& blocks, std::int64_t width, float* sums, bool add) {
   if (!add) std::fill(sums, sums + width, 0.0F);
   for (std::int64_t i = 0; i < blocks.pieces; ++i)
-    store_block<float, float, true>(partial + i * width, sums, width);
+    vectorised<store_block<float, float, true>>(partial + i * width, sums, width);
 }
 
 }  // namespace
@@ -142,7 +142,8 @@ template <class T>
 void column_sums(const T* x, const Rows& rows, float* sums, bool add, float* scratch, int threads) {
   const Cut blocks = row_cut(rows);
   parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
-    sum_block(x + blocks.first(i) * rows.width, blocks.size(i), rows.width, scratch + i * rows.width);
+    vectorised<sum_block<T>>(x + blocks.first(i) * rows.width, blocks.size(i), rows.width,
+                             scratch + i * rows.width);
   });
   add_blocks(scratch, blocks, rows.width, sums, add);
 }
@@ -152,8 +153,9 @@ void scale_rows(const Scaling<T>& s, const Rows& rows, int threads) {
   const Cut blocks = row_cut(rows);
   parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
     const std::int64_t at = blocks.first(i) * rows.width;
-    scale_block(s.slopes + at, s.x + at, blocks.size(i) * rows.width);
-    if (s.sums != nullptr) sum_block(s.x + at, blocks.size(i), rows.width, s.scratch + i * rows.width);
+    vectorised<scale_block<T>>(s.slopes + at, s.x + at, blocks.size(i) * rows.width);
+    if (s.sums != nullptr)
+      vectorised<sum_block<T>>(s.x + at, blocks.size(i), rows.width, s.scratch + i * rows.width);
   });
   if (s.sums != nullptr) add_blocks(s.scratch, blocks, rows.width, s.sums, s.add);
 }
@@ -164,8 +166,9 @@ void bias_activation(const Affine<T>& a, const Rows& rows, const Epilogue& epilo
   with(epilogue.activation, [&](auto activation) {
     parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
       const std::int64_t at = blocks.first(i) * rows.width;
-      bias_rows<T, activation()>({a.x + at, a.slopes != nullptr ? a.slopes + at : nullptr, a.y + at, a.bias},
-                                 blocks.size(i), rows.width, epilogue.parameter);
+      vectorised<bias_rows<T, activation()>>(
+          {a.x + at, a.slopes != nullptr ? a.slopes + at : nullptr, a.y + at, a.bias}, blocks.size(i),
+          rows.width, epilogue.parameter);
     });
   });
 }
@@ -175,7 +178,7 @@ void bias_residual(const Residual<T>& r, const Rows& rows, int threads) {
   const Cut blocks = row_cut(rows);
   parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
     const std::int64_t at = blocks.first(i) * rows.width;
-    residual_rows<T>({r.x + at, r.residual + at, r.y + at, r.bias}, blocks.size(i), rows.width);
+    vectorised<residual_rows<T>>({r.x + at, r.residual + at, r.y + at, r.bias}, blocks.size(i), rows.width);
   });
 }
 
@@ -186,8 +189,8 @@ void bias_activation_in_place(T* x, const float* bias, const Rows& rows, const E
   const Cut blocks = row_cut(rows);
   with(epilogue.activation, [&](auto activation) {
     parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
-      bias_in_place<T, activation()>(x + blocks.first(i) * rows.width, bias, blocks.size(i), rows.width,
-                                     epilogue.parameter);
+      vectorised<bias_in_place<T, activation()>>(x + blocks.first(i) * rows.width, bias, blocks.size(i),
+                                                 rows.width, epilogue.parameter);
     });
   });
 }
@@ -197,8 +200,8 @@ void activate(const T* x, T* y, std::int64_t count, const Epilogue& epilogue, in
   const Cut blocks = cut(count, kGrain);
   with(epilogue.activation, [&](auto activation) {
     parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
-      apply_block<T, activation()>(x + blocks.first(i), y + blocks.first(i), blocks.size(i),
-                                   epilogue.parameter);
+      vectorised<apply_block<T, activation()>>(x + blocks.first(i), y + blocks.first(i), blocks.size(i),
+                                               epilogue.parameter);
     });
   });
 }
@@ -210,9 +213,11 @@ void activate_backward(const ActivationBackward<T>& b, std::int64_t count, const
   with(epilogue.activation, [&](auto activation) {
     parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
       if (b.add)
-        gradient_block<T, activation(), true>(b, blocks.first(i), blocks.size(i), epilogue.parameter);
+        vectorised<gradient_block<T, activation(), true>>(b, blocks.first(i), blocks.size(i),
+                                                          epilogue.parameter);
       else
-        gradient_block<T, activation(), false>(b, blocks.first(i), blocks.size(i), epilogue.parameter);
+        vectorised<gradient_block<T, activation(), false>>(b, blocks.first(i), blocks.size(i),
+                                                           epilogue.parameter);
     });
   });
 }
@@ -229,9 +234,9 @@ void store(const From* x, To* y, std::int64_t count, bool add, int threads) {
   const Cut blocks = cut(count, kGrain);
   parallel_for(threads, blocks.pieces, [&](std::int64_t i) {
     if (add)
-      store_block<From, To, true>(x + blocks.first(i), y + blocks.first(i), blocks.size(i));
+      vectorised<store_block<From, To, true>>(x + blocks.first(i), y + blocks.first(i), blocks.size(i));
     else
-      store_block<From, To, false>(x + blocks.first(i), y + blocks.first(i), blocks.size(i));
+      vectorised<store_block<From, To, false>>(x + blocks.first(i), y + blocks.first(i), blocks.size(i));
   });
 }
 

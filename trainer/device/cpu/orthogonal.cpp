@@ -21,8 +21,8 @@ void product(const Left& a, const std::vector<float>& b, std::vector<float>& str
     constexpr int kLanes = decltype(lanes)::value;
     for (std::int64_t i = 0; i < size.depth; ++i)
       for (std::int64_t j = 0; j < size.columns; j += kLanes)
-        at<kLanes>(strips.data() + place_in_strips<kLanes>(i, j, size.columns, size.depth)) =
-            at<kLanes>(b.data() + i * size.columns + j);
+        at<kLanes>(strips.data() + place_in_strips<kLanes>(i, j, size.columns, size.depth)).value =
+            at<kLanes>(b.data() + i * size.columns + j).value;
     Extents part = size;
     for (std::int64_t j = 0; j < size.columns; j += kStripWidth<kLanes>) {
       if (symmetric) part.rows = std::min(size.rows, j + kStripWidth<kLanes>);

@@ -35,7 +35,7 @@ void sgd_loop(const SlotArrays& slot, const SgdNumbers& n) {
   const float* const gradients = slot.gradients.data();
   float* const momenta = slot.first.data();
   const std::size_t count = slot.values.size();
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::size_t i = 0; i < count; ++i) values[i] = sgd_element(values[i], gradients[i], momenta[i], n);
 }
 
@@ -46,7 +46,7 @@ void adam_loop(const SlotArrays& slot, const AdamNumbers& n) {
   float* const first = slot.first.data();
   float* const second = slot.second.data();
   const std::size_t count = slot.values.size();
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::size_t i = 0; i < count; ++i) {
     adam_moments(values[i], gradients[i], first[i], second[i], n);
     values[i] -= n.rate * adam_direction(values[i], first[i], second[i], n, Root{});
@@ -62,7 +62,7 @@ void direction_loop(const SlotArrays& slot, const AdamNumbers& n, std::span<floa
   const float* const gradients = slot.gradients.data();
   float* const direction = update.data();
   const std::size_t count = slot.values.size();
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::size_t i = 0; i < count; ++i) {
     adam_moments(values[i], gradients[i], first[i], second[i], n);
     direction[i] = adam_direction(values[i], first[i], second[i], n, Root{});
@@ -93,7 +93,7 @@ void momentum_loop(const SlotArrays& slot, const MuonNumbers& n, std::span<float
   const float* const gradients = slot.gradients.data();
   float* const direction = update.data();
   const std::size_t count = slot.values.size();
-#pragma GCC ivdep
+  LOCKSTEP_IVDEP
   for (std::size_t i = 0; i < count; ++i) direction[i] = muon_direction(gradients[i], momenta[i], n);
 }
 
@@ -114,14 +114,16 @@ class CpuUpdater final : public Updater {
   void sgd(const UpdateArrays& arrays, const SgdRule& rule, const StepScalars* scalars,
            Stream& stream) override {
     update(arrays, scalars, stream, [=](const Slot& slot, float factor, const SlotArrays& own) {
-      sgd_loop(own, with_factors(sgd_numbers(rule, *scalars, slot.decays), factor, slot.decay_factor));
+      vectorised<sgd_loop>(own,
+                           with_factors(sgd_numbers(rule, *scalars, slot.decays), factor, slot.decay_factor));
     });
   }
 
   void adam(const UpdateArrays& arrays, const AdamRule& rule, const StepScalars* scalars,
             Stream& stream) override {
     update(arrays, scalars, stream, [=](const Slot& slot, float factor, const SlotArrays& own) {
-      adam_loop(own, with_factors(numbers_of(rule, *scalars, slot, own), factor, slot.decay_factor));
+      vectorised<adam_loop>(own,
+                            with_factors(numbers_of(rule, *scalars, slot, own), factor, slot.decay_factor));
     });
   }
 
@@ -146,8 +148,8 @@ class CpuUpdater final : public Updater {
         arrays, scalars, stream,
         [=, direction = std::vector<float>()](const Slot& slot, float factor, const SlotArrays& own) mutable {
           direction.resize(own.values.size());
-          direction_loop(own, with_factors(numbers_of(rule, *scalars, slot, own), 1, slot.decay_factor),
-                         direction);
+          vectorised<direction_loop>(
+              own, with_factors(numbers_of(rule, *scalars, slot, own), 1, slot.decay_factor), direction);
           const float rate =
               scalars->rate * lamb_ratio(norm(own.values), norm(direction), slot.decays) * factor;
           for (std::size_t i = 0; i < direction.size(); ++i) own.values[i] -= rate * direction[i];
@@ -161,17 +163,19 @@ class CpuUpdater final : public Updater {
         muon_slot(slot, own, rule,
                   with_factors(muon_numbers(rule, *scalars, slot.decays), factor, slot.decay_factor));
       else if (const auto* adam = std::get_if<AdamRule>(&rule.others))
-        adam_loop(own, with_factors(numbers_of(*adam, *scalars, slot, own), factor, slot.decay_factor));
+        vectorised<adam_loop>(
+            own, with_factors(numbers_of(*adam, *scalars, slot, own), factor, slot.decay_factor));
       else
-        sgd_loop(own, with_factors(sgd_numbers(std::get<SgdRule>(rule.others), *scalars, slot.decays), factor,
-                                   slot.decay_factor));
+        vectorised<sgd_loop>(
+            own, with_factors(sgd_numbers(std::get<SgdRule>(rule.others), *scalars, slot.decays), factor,
+                              slot.decay_factor));
     });
   }
 
  private:
   void muon_slot(const Slot& slot, const SlotArrays& own, const MuonRule& rule, const MuonNumbers& n) {
     stored_.resize(own.values.size());
-    momentum_loop(own, n, stored_);
+    vectorised<momentum_loop>(own, n, stored_);
     if (slot.storage) {
       canonical_.resize(static_cast<std::size_t>(slot.shape.count()));
       slot.storage->to_canonical(stored_, canonical_);

@@ -33,11 +33,11 @@ LOCKSTEP_INLINE void transform_input(const WinogradTiles& g, std::int64_t tile, 
   const float* pixels[36];
   find_pixels<6>(g, tile, false, source, zeros, pixels);
   for (std::int64_t c = 0; c < g.in; c += kLanes)
-    transform_square<V, 6, 6>([](const V(&d)[6], V(&o)[6]) LOCKSTEP_INLINED { input_transform(d, o); },
-                              [&](int y, int x, V& v)
-                                  LOCKSTEP_INLINED { v = at<kLanes>(pixels[y * 6 + x] + c); },
-                              [&](int y, int x, const V& v)
-                                  LOCKSTEP_INLINED { at<kLanes>(to + (y * 6 + x) * step * g.in + c) = v; });
+    transform_square<V, 6, 6>(
+        [](const V(&d)[6], V(&o)[6]) LOCKSTEP_INLINED { input_transform(d, o); },
+        [&](int y, int x, V& v) LOCKSTEP_INLINED { v = at<kLanes>(pixels[y * 6 + x] + c).value; },
+        [&](int y, int x, const V& v)
+            LOCKSTEP_INLINED { at<kLanes>(to + (y * 6 + x) * step * g.in + c).value = v; });
 }
 
 /// The result of one tile from its products [36, step, out].
@@ -50,14 +50,14 @@ LOCKSTEP_INLINE void transform_output(const WinogradTiles& g, std::int64_t tile,
   find_pixels<4>(g, tile, true, result, beyond, pixels);
   for (std::int64_t c = 0; c < g.out; c += kLanes) {
     V bias = {};
-    if (end.bias != nullptr) bias = at<kLanes>(end.bias + c);
+    if (end.bias != nullptr) bias = at<kLanes>(end.bias + c).value;
     transform_square<V, 6, 4>([](const V(&m)[6], V(&y)[4]) LOCKSTEP_INLINED { output_transform(m, y); },
                               [&](int y, int x, V& to) LOCKSTEP_INLINED {
-                                to = at<kLanes>(products + (y * 6 + x) * step * g.out + c);
+                                to = at<kLanes>(products + (y * 6 + x) * step * g.out + c).value;
                               },
                               [&](int y, int x, const V& v) LOCKSTEP_INLINED {
                                 const V sum = v + bias;
-                                at<kLanes>(pixels[y * 4 + x] + c) = sum < 0 ? sum * end.slope : sum;
+                                at<kLanes>(pixels[y * 4 + x] + c).value = sum < 0 ? sum * end.slope : sum;
                               });
   }
 }
@@ -73,9 +73,10 @@ LOCKSTEP_INLINE void transform_gradient(const WinogradTiles& g, std::int64_t til
   for (std::int64_t c = 0; c < g.out; c += kLanes)
     transform_square<V, 4, 6>(
         [](const V(&y)[4], V(&o)[6]) LOCKSTEP_INLINED { output_transform_adjoint(y, o); },
-        [&](int y, int x, V& v) LOCKSTEP_INLINED { v = at<kLanes>(pixels[y * 4 + x] + c); },
+        [&](int y, int x, V& v) LOCKSTEP_INLINED { v = at<kLanes>(pixels[y * 4 + x] + c).value; },
         [&](int y, int x, const V& v) LOCKSTEP_INLINED {
-          at<kLanes>(to + (y * 6 + x) * step * g.out + place_in_strips<kLanes>(place, c, g.out, step)) = v;
+          at<kLanes>(to + (y * 6 + x) * step * g.out + place_in_strips<kLanes>(place, c, g.out, step)).value =
+              v;
         });
 }
 
@@ -86,7 +87,7 @@ int lanes_for(std::int64_t in, std::int64_t out) { return (in | out) % 16 == 0 ?
 template <int kLanes>
 LOCKSTEP_INLINE void collect(const float* from, std::int64_t step, typename Wide<kLanes>::Value& to) {
   if (step == 1) {
-    to = at<kLanes>(from);
+    to = at<kLanes>(from).value;
     return;
   }
   to = typename Wide<kLanes>::Value{};
@@ -105,15 +106,16 @@ void transform_filter(const float* weight, std::int64_t in, std::int64_t out, Ta
     using V = typename Wide<kLanes>::Value;
     for (std::int64_t i = depth.first; i < depth.first + depth.count; ++i)
       for (std::int64_t j = 0; j < columns; j += kLanes)
-        transform_square<V, 3, 6>([](const V(&g)[3], V(&o)[6]) LOCKSTEP_INLINED { filter_transform(g, o); },
-                                  [&](int y, int x, V& to) LOCKSTEP_INLINED {
-                                    const int from = back ? 8 - (y * 3 + x) : y * 3 + x;
-                                    collect<kLanes>(weight + from * tap + i * row + j * column, column, to);
-                                  },
-                                  [&](int y, int x, const V& v) LOCKSTEP_INLINED {
-                                    at<kLanes>(points + (y * 6 + x) * columns * rows +
-                                               place_in_strips<kLanes>(i, j, columns, rows)) = v;
-                                  });
+        transform_square<V, 3, 6>(
+            [](const V(&g)[3], V(&o)[6]) LOCKSTEP_INLINED { filter_transform(g, o); },
+            [&](int y, int x, V& to) LOCKSTEP_INLINED {
+              const int from = back ? 8 - (y * 3 + x) : y * 3 + x;
+              collect<kLanes>(weight + from * tap + i * row + j * column, column, to);
+            },
+            [&](int y, int x, const V& v) LOCKSTEP_INLINED {
+              at<kLanes>(points + (y * 6 + x) * columns * rows + place_in_strips<kLanes>(i, j, columns, rows))
+                  .value = v;
+            });
   });
 }
 
@@ -171,10 +173,11 @@ void add_filter_gradient(const float* sums, std::int64_t in, std::int64_t out, c
     for (std::int64_t i = rows.first * out; i < (rows.first + rows.count) * out; i += kLanes)
       transform_square<V, 6, 3>(
           [](const V(&u)[6], V(&g)[3]) LOCKSTEP_INLINED { filter_transform_adjoint(u, g); },
-          [&](int y, int x, V& to) LOCKSTEP_INLINED { to = at<kLanes>(sums + (y * 6 + x) * in * out + i); },
+          [&](int y, int x, V& to)
+              LOCKSTEP_INLINED { to = at<kLanes>(sums + (y * 6 + x) * in * out + i).value; },
           [&](int y, int x, const V& v) LOCKSTEP_INLINED {
-            typename Wide<kLanes>::Stored& to = at<kLanes>(weight + (y * 3 + x) * in * out + i);
-            to = add ? to + v : v;
+            auto& to = at<kLanes>(weight + (y * 3 + x) * in * out + i);
+            to.value = add ? to.value + v : v;
           });
   });
 }
