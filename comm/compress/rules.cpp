@@ -59,8 +59,9 @@ std::string SlotRules::choose(const Slot& slot) const {
 std::vector<std::string> SlotRules::idle(std::span<const Slot> slots) const {
   std::vector<std::string> found;
   for (const auto& [pattern, name] : rules_) {
-    const bool used = std::ranges::any_of(
-        slots, [&](const Slot& slot) { return !always_exact(slot) && matches(pattern, slot.name); });
+    const bool used = std::ranges::any_of(slots, [&, &glob = pattern](const Slot& slot) {
+      return !always_exact(slot) && matches(glob, slot.name);
+    });
     if (!used) found.push_back(pattern);
   }
   return found;

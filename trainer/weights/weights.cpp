@@ -286,7 +286,8 @@ NamedTensors with_foreign_names(const models::WeightConventions& model, NamedTen
   const auto foreign = model.foreign_names();
   NamedTensors theirs;
   for (auto& [name, tensor] : ours) {
-    const auto found = std::ranges::find_if(foreign, [&](const auto& each) { return each.ours == name; });
+    const auto found =
+        std::ranges::find_if(foreign, [&wanted = name](const auto& each) { return each.ours == wanted; });
     // What is no matrix is left to the check of shapes.
     if (found != foreign.end() && found->transposed && tensor.shape.rank() == 2) {
       tensor.values = transposed(tensor.values, tensor.shape[0], tensor.shape[1]);
