@@ -64,6 +64,8 @@ class Probe:
         self.constants = [
             each for each in self.others if each.persistent and each not in tracked and each.get() is not None
         ]
+        accounted = {*tracked, *self.constants, *self.caches}
+        self.unsaved = [each for each in self.others if each not in accounted]
 
     def _rule_for(self, variable: Variable) -> str:
         return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(variable.name, pattern)), "")
@@ -94,10 +96,9 @@ class Probe:
             history = start[variable], first[variable], repeated[variable], varied[variable]
             if self._classify(variable, *history) and not (initialises and same(history[1], history[2])):
                 undone.append(variable)
-        transient = [each for each in watched if not each.persistent and first[each] is not None]
-        self._track_schedules(
-            [each for each in transient if same(start[each], first[each]) and same(first[each], varied[each])]
-        )
+        self.caches = {each for each in watched if not each.persistent and not same(first[each], varied[each])}
+        steady = [each for each in watched if not each.persistent and each not in self.caches]
+        self._track_schedules([each for each in steady if first[each] is not None and same(start[each], first[each])])
         restore(first, [*self.plan.averaged, *self.plan.exact])
         again, _ = self._trial(0, [], weights, perturb)
         if not torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True):
@@ -114,7 +115,6 @@ class Probe:
         untracked = [each for each in unchanged if each not in self.plan.exact and each not in self.plan.averaged]
         small = [each for each in untracked if 0 < each.get().numel() <= SMALL]
         self.plan.exact += [each for each in small if each.module in clocked]
-        self.unsaved = snapshot([each for each in small if each.module not in clocked])
 
     def _flags(self) -> list[bool]:
         return [value for each in self.model.modules() for value in vars(each).values() if isinstance(value, bool)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import itertools
-import sys
 from typing import Any
 
 from torch import nn
@@ -12,12 +11,12 @@ from torch import nn
 from . import _abi, _constants, _model, _profile
 from ._library import LockstepError
 from ._messages import listing, note
-from ._nested import same
 from ._objective import Loss
 from ._parameters import Parameters
 from ._probe import Probe, restore, snapshot
 from ._runner import Runner
 from ._state import State
+from ._unsaved import Unsaved
 from ._weights import other_constants
 
 
@@ -45,13 +44,14 @@ class Replica(Runner):
         self.objective.warn_of_padding(self.example(task, 0), probe.loss)
         relaxed = settings.local_steps or settings.delayed
         self.state = State(probe.plan, self.device, settings.rule if relaxed else "")
-        self.constants, self.unsaved, self.passes = probe.constants, probe.unsaved, 0
+        self.constants, self.passes = probe.constants, 0
         initial = snapshot(self.state.variables)
         if settings.plan_only:
             self.profile = _profile.measure(model, stored, lambda: trial(0).mean)
         self.set_training(False)
         spec = super().describe(task)
         restore(initial, self.state.variables)
+        self.unsaved = Unsaved(probe.unsaved)
         spec.counts_labels = self.counts = self.counts or probe.loss.labels is not None
         if settings.compile and not settings.plan_only:
             _model.compile_blocks(model)
@@ -104,15 +104,8 @@ class Replica(Runner):
             loss = self.objective.loss(batch, True)
             return Loss(loss.mean.float(), loss.labels)
 
-    def _warn_of_unsaved(self) -> None:
-        if changed := [each for each, value in self.unsaved.items() if not same(value, each.get())]:
-            self.unsaved = {each: value for each, value in self.unsaved.items() if each not in changed}
-            problem = f"{listing(each.name for each in changed)} changed in training, but checkpoints leave it out"
-            hint = f'unless it is a cache, train with model.torch.buffers: ["{changed[0].name}=first"]'
-            print(f"warning: {problem}; {hint}", file=sys.stderr)
-
     def _check_constants(self) -> None:
-        self._warn_of_unsaved()
+        self.unsaved.check_all()
         trained = set(self.parameters.trainable)
         if added := [
             name
@@ -151,6 +144,7 @@ class Replica(Runner):
         if call.mode == _abi.TRAIN:
             self.mean = mean
             self.state.report(call)
+            self.unsaved.check_written()
 
     def backward(self, call: _abi.Pass) -> None:
         mean, self.mean = self.mean, None
