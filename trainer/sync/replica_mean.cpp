@@ -4,6 +4,25 @@
 
 namespace lockstep::trainer {
 
+namespace {
+
+/// Buffers named "*:bits" hold bit patterns (python/lockstep/_state.py), whose mean is meaningless once a
+/// replica has skipped a step. Only rank 0 contributes them to the sum. They are the last buffers.
+void take_bits_from_rank_zero(FlatSpan state, FlatSpan contribution, const SyncContext& site) {
+  const auto& slots = site.step.replica.store().state_layout().slots();
+  std::int64_t first = state.count;
+  for (auto slot = slots.rbegin(); slot != slots.rend() && slot->name.ends_with(":bits"); ++slot)
+    first = slot->offset;
+  if (first == state.count) return;
+  const FlatSpan bits = contribution.part(first, state.count - first);
+  if (site.step.collectives.rank() == 0)
+    vector::cast(state.part(first, bits.count), bits, site.step.compute);
+  else
+    vector::fill(bits, 0.0F, site.step.compute);
+}
+
+}  // namespace
+
 ReplicaMean::ReplicaMean(const SyncContext& site)
     : site_(site),
       share_(static_cast<float>(site.microbatches) / static_cast<float>(site.global_microbatches)) {}
@@ -51,6 +70,7 @@ void ReplicaMean::average_state(FlatSpan state, float keep) {
   if (site_.step.collectives.size() == 1 || state.count == 0) return;
   if (state_.span.count == 0) state_ = make_array(site_.step.replica.device(), Dtype::f32, state.count);
   weigh(state, state_.span);
+  take_bits_from_rank_zero(state, state_.span, site_);
   mix(state, state_.span, keep);
 }
 
