@@ -120,7 +120,9 @@ int run_train(Context& context) {
   } catch (...) {
     // The rank that had the first error prints it and chooses the exit code.
     constexpr std::chrono::seconds kFirstErrorWithin{2};
-    if (!training.record_failure(world) && world.speaks()) std::this_thread::sleep_for(kFirstErrorWithin);
+    if (training.record_failure(world) || !world.speaks()) throw;
+    std::this_thread::sleep_for(kFirstErrorWithin);
+    if (world.rank() != 0) comm::abort_job(static_cast<int>(Fault::communication));
     throw;
   }
 }

@@ -22,14 +22,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 MODEL = Path(__file__).resolve().with_name("paced.py")
-COMMON = {
+COMMON: dict[str, object] = {
     "batch": {"per_rank": 8},
     "train": {"steps": 1000000},
     "optimizer": "adamw",
     "rate": {"peak": 1e-4},
     "run": {"log_every": 1},
 }
-RECIPES = {
+RECIPES: dict[str, dict[str, object]] = {
     "lockstep-builtin": {
         "model": "mlp",
         "data": {"files": ["w.h5"], "generate": "weather"},

@@ -46,6 +46,13 @@ std::vector<std::string> MpiWatch::places() const {
   return texts;
 }
 
+void MpiWatch::announce_failure() {
+  stop(true);
+  const std::lock_guard lock(mutex_);
+  if (!loss_) loss_ = {rank_, RankFailure::Kind::failed};
+  lost_ = true;
+}
+
 std::optional<RankFailure> MpiWatch::loss() {
   const std::lock_guard lock(mutex_);
   return loss_;

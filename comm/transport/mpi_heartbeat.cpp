@@ -12,6 +12,7 @@
 
 #include "comm/transport/mpi_job.h"
 #include "comm/transport/mpi_tags.h"
+#include "core/system/host_clock.h"
 #include "core/system/host_name.h"
 
 namespace lockstep::comm {
@@ -101,7 +102,9 @@ void Heartbeat::poll(double waited_s) {
   } else if (suspicion_ == Suspicion::none) {
     signal(previous_, kHeartbeatPing);
     suspicion_ = Suspicion::pinged;
-  } else if (suspicion_ == Suspicion::pinged && std::min(silent_s, waited_s) > timeout_s_) {
+    pinged_s_ = now_s();
+  } else if (suspicion_ == Suspicion::pinged &&
+             std::min({silent_s, waited_s, 2 * (now_s() - pinged_s_)}) > timeout_s_) {
     lifeline_->give_up_on_previous();
   }
 }
@@ -111,6 +114,7 @@ void Heartbeat::leave(bool failed) {
 }
 
 bool Heartbeat::reports(const RankFailure& loss) const {
+  if (loss.kind == RankFailure::Kind::failed) return loss.rank == rank_;
   for (int rank = 0; rank < ranks_; ++rank)
     if (topology_.node_of(rank) != topology_.node_of(loss.rank)) return rank_ == rank;
   return rank_ == (loss.rank == 0 ? 1 : 0);

@@ -28,7 +28,7 @@ class Heartbeat {
   /// See Lifeline::leave().
   void leave(bool failed);
 
-  /// True on the lowest rank that is likely to have survived.
+  /// True on the lowest rank that is likely to have survived, or on a rank that reports its own error.
   [[nodiscard]] bool reports(const RankFailure& loss) const;
   [[nodiscard]] Error error(const RankFailure& loss, const Operation& operation) const;
   [[nodiscard]] std::string host_of(int rank) const;
@@ -47,6 +47,7 @@ class Heartbeat {
   Topology topology_;
   int rank_ = 0, ranks_ = 1, previous_ = 0, next_ = 0;
   int timeout_s_ = 0;
+  double pinged_s_ = 0;
   std::vector<HostName> hosts_;            ///< by node
   std::vector<int> processes_;             ///< by rank
   Suspicion suspicion_ = Suspicion::none;  ///< against the previous rank

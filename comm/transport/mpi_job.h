@@ -65,6 +65,8 @@ class MpiWatch {
   [[nodiscard]] std::vector<std::string> places() const;
   /// The rank that is gone, if waiting is no use because of it.
   [[nodiscard]] std::optional<RankFailure> loss();
+  /// Ends the waits of all ranks, including this one, after an error of this rank.
+  void announce_failure();
   /// Only in a job of several ranks.
   [[nodiscard]] const Heartbeat& heartbeat() const { return *heartbeat_; }
   /// Writes this rank's record where one is asked for, once. Returns what its threads are in. Any thread.

@@ -57,8 +57,7 @@ Error report_expired(MpiJob& job, int transport, Expired expired) {
   const std::optional<RankFailure> loss = job.watch.loss();
   if (loss) {
     const Heartbeat& heartbeat = job.watch.heartbeat();
-    const bool mine = loss->kind != RankFailure::Kind::failed && heartbeat.reports(*loss);
-    return leave_or_tell(job, !mine, heartbeat.error(*loss, expired.operation));
+    return leave_or_tell(job, !heartbeat.reports(*loss), heartbeat.error(*loss, expired.operation));
   }
   MpiWatch::Answers answers = job.watch.ask(transport, expired.operation.sequence);
   expired.positions = std::move(answers.positions);

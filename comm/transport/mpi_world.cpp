@@ -209,7 +209,7 @@ std::string lost_host(World& world) {
 }
 
 void announce_failure(World& world) {
-  if (const auto* mpi = dynamic_cast<MpiWorld*>(&world)) mpi->watch().stop(true);
+  if (const auto* mpi = dynamic_cast<MpiWorld*>(&world)) mpi->watch().announce_failure();
 }
 
 std::string mpi_library() {

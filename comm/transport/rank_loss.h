@@ -10,7 +10,7 @@ namespace lockstep::comm {
 /// The host of the rank that was lost; empty if none is known.
 [[nodiscard]] std::string lost_host(World& world);
 
-/// Makes the collectives of all other ranks fail without ending their processes. Does not block.
+/// Makes the collectives of all ranks fail without ending their processes. Does not block.
 void announce_failure(World& world);
 
 }  // namespace lockstep::comm

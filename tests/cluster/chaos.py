@@ -221,7 +221,7 @@ def training(bench: Bench, run: Path, whole: str, faults: list[Fault], seed: int
         strike = bench.disturb(life, faults[0], chance) if faults else None
         wrong = bench.outlast(life)
         took_s = time.monotonic() - (strike.time_s if strike else life.written_s)
-        starts.add(life.began)
+        starts |= {life.began - 1, life.began}  # two steps can be in flight
         wrong += judge(life, strike, whole, starts)
         done = life.is_done() or strike is None
         if strike and strike.fault.after and not done:

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""survivors.py LOCKSTEP [--kills N]: the heartbeat and the rescue checkpoint. Run it under `slow_link.sh --hosts 2 --ranks-per-host 2`.
+"""survivors.py LOCKSTEP [--kills N]: the heartbeat and the rescue checkpoint.
+Run it under `slow_link.sh --hosts 2 --ranks-per-host 2`.
 
-An outage of the heartbeat's connections alone must not end a job. After a killed rank or a cut link, a survivor must save the last step,
-and the resumed run must end with the parameters of an undisturbed one.
+An outage of the heartbeat's connections alone must not end a job. After a killed rank or a cut link, a survivor
+must save the last step, and the resumed run must end with the parameters of an undisturbed one.
 """
 
 import argparse
@@ -51,7 +52,8 @@ class Launch:
 
     def advance(self):
         for _ in range(3):
-            wait_for(lambda before=self.step(): self.step() > before, "the next step")
+            last = self.step()
+            wait_for(lambda before=last: self.step() > before, "the next step")
 
     def ranks(self):
         found = {}

@@ -1,6 +1,7 @@
 #include "trainer/files/rescue_token.h"
 
 #include <algorithm>
+#include <cerrno>
 #include <chrono>
 #include <cstdio>
 #include <filesystem>
@@ -17,37 +18,53 @@ namespace {
 constexpr auto kRescuePrefix = ".rescue-";
 
 /// Opens the file, because network file systems cache the result of stat().
-void await_removal(const std::string& file, double limit_s, int ranks) {
+/// After `limit_s`, removes it and returns false.
+bool await_removal(const std::string& file, double limit_s, int ranks) {
   const std::chrono::milliseconds pause(std::max(10, ranks));  // at most 1,000 requests per second in all
-  for (const double end = now_s() + limit_s; std::ifstream(file); std::this_thread::sleep_for(pause)) {
+  for (const double end = now_s() + limit_s; std::ifstream(file) || errno != ENOENT;
+       std::this_thread::sleep_for(pause)) {
     if (now_s() < end) continue;
     std::remove(file.c_str());
-    return;
+    return false;
   }
+  return true;
 }
 
 }  // namespace
 
 RescueToken::RescueToken(const std::string& directory, comm::Control& control) : ranks_(control.size()) {
   if (ranks_ == 1) return;
-  std::string name = kRescuePrefix + std::to_string(std::random_device()());
-  name = control.broadcast(control.rank() == 0 && std::ofstream(directory + "/" + name) ? name : "");
-  if (name.empty()) return;
-  open_ = directory + "/" + name;
-  claimed_ = open_ + "-saving";
+  const std::string id = control.broadcast(std::to_string(std::random_device()()));
+  const std::string stem = directory + "/" + kRescuePrefix + id;
+  attempts_ = {stem + "-1", stem + "-2"};
+  const bool failed = control.rank() == 0 && !(std::ofstream(attempts_[0]) && std::ofstream(attempts_[1]));
+  if (failed) withdraw();
+  if (control.maximum(failed ? 1 : 0) > 0) attempts_.clear();
 }
 
-bool RescueToken::claim() const noexcept {
-  return open_.empty() || std::rename(open_.c_str(), claimed_.c_str()) == 0;
+void RescueToken::rescue(RescueOffer offer) const {
+  if (attempts_.empty() && offer.save) offer.save();
+  for (const std::string& open : attempts_) {
+    const std::string claimed = open + "-saving";
+    if (offer.save && std::rename(open.c_str(), claimed.c_str()) == 0) {
+      const bool saved = offer.save();
+      if (saved) withdraw();
+      std::remove(claimed.c_str());
+      if (saved) return;
+      offer.save = nullptr;
+      continue;
+    }
+    if (!offer.save || errno != ENOENT) {  // or this node has lost the file system
+      if (!offer.hand_over) return withdraw();
+      offer.hand_over();
+    }
+    if (!await_removal(open, offer.claim_s, ranks_)) withdraw();  // no rank can save
+    await_removal(claimed, offer.save_s, ranks_);
+  }
 }
 
-void RescueToken::release() const noexcept { std::remove(claimed_.c_str()); }
-
-void RescueToken::withdraw() const noexcept { std::remove(open_.c_str()); }
-
-void RescueToken::await(double claim_s, double save_s) const noexcept {
-  await_removal(open_, claim_s, ranks_);
-  await_removal(claimed_, save_s, ranks_);
+void RescueToken::withdraw() const noexcept {
+  for (const std::string& open : attempts_) std::remove(open.c_str());
 }
 
 void remove_rescue_tokens(const std::string& directory) {

@@ -4,30 +4,36 @@
 // later.
 #pragma once
 
+#include <functional>
 #include <string>
+#include <vector>
 
 #include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
+/// What one rank contributes to a rescue. The callbacks must not throw.
+struct RescueOffer {
+  std::function<bool()> save;       ///< returns whether it succeeded; null if this rank cannot save
+  std::function<void()> hand_over;  ///< brings the other ranks into the rescue; null if that is impossible
+  double claim_s = 0;               ///< how long they may take to arrive
+  double save_s = 0;                ///< how long the holder of the token may take
+};
+
 class RescueToken {
  public:
-  /// Without a token, every claim succeeds.
+  /// Without a token, every rank saves.
   RescueToken() = default;
   /// Collective. There is no token for a single rank, or if the file cannot be created.
   RescueToken(const std::string& directory, comm::Control& control);
 
-  /// True on at most one rank, which must call release().
-  [[nodiscard]] bool claim() const noexcept;
-  void release() const noexcept;
-  /// Removes the token unless it is claimed.
+  /// Saves, or blocks while another rank does. If that fails or times out, a second rank tries.
+  void rescue(RescueOffer offer) const;
+  /// No rank will start to save.
   void withdraw() const noexcept;
-  /// Blocks until the token is gone. Removes it if nobody claims it within `claim_s`, or if its holder needs
-  /// more than `save_s`.
-  void await(double claim_s, double save_s) const noexcept;
 
  private:
-  std::string open_, claimed_;
+  std::vector<std::string> attempts_;  ///< one file each
   int ranks_ = 1;
 };
 

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <chrono>
-#include <limits>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -49,20 +48,23 @@ std::vector<LaunchRecord> read_launches(const std::string& path) {
 Goodput goodput_of(const std::vector<LaunchRecord>& launches) {
   Goodput result;
   double useful_s = 0, total_s = 0;
-  std::int64_t resumed_at = std::numeric_limits<std::int64_t>::max();
+  std::int64_t resumed_at = launches.empty() ? 0 : launches.back().last_step;
   for (std::size_t i = launches.size(); i-- > 0;) {
     const LaunchRecord& launch = launches[i];
     const std::int64_t steps = launch.last_step - launch.first_step;
-    const std::int64_t kept = std::clamp<std::int64_t>(resumed_at - launch.first_step, 0, steps);
+    // More than `steps` if the last updates of the line were lost with the node of rank 0.
+    const std::int64_t kept = std::max<std::int64_t>(0, resumed_at - launch.first_step);
     resumed_at = std::min(resumed_at, launch.first_step);
-    result.lost_steps += steps - kept;
-    useful_s += launch.useful_s * (steps == 0 ? 1 : static_cast<double>(kept) / static_cast<double>(steps));
-    total_s += launch.seconds;
+    const double kept_s =
+        launch.useful_s * (steps == 0 ? 1 : static_cast<double>(kept) / static_cast<double>(steps));
+    const bool relaunched = i + 1 < launches.size() && launches[i + 1].relaunch &&
+                            launches[i + 1].allocation == launch.allocation;
+    useful_s += kept_s;
+    total_s += std::max({launch.seconds, kept_s, relaunched ? launches[i + 1].began_s - launch.began_s : 0});
+    result.lost_steps += std::max<std::int64_t>(0, steps - kept);
     if (i > 0 || launch.first_step > 0) ++result.restarts;
-    if (i > 0 && launch.relaunch && launch.allocation == launches[i - 1].allocation)
-      total_s += launch.began_s - launches[i - 1].began_s - launches[i - 1].seconds;
   }
-  result.fraction = total_s > 0 ? std::min(1.0, useful_s / total_s) : 0;
+  result.fraction = total_s > 0 ? useful_s / total_s : 0;
   return result;
 }
 

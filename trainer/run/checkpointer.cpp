@@ -61,7 +61,7 @@ Checkpointer::Checkpointer(const Subject& run)
 
 bool Checkpointer::due() const {
   return run_.control.rank() == 0 && every_s_ > 0 && !writing_ &&
-         seconds_since(last_) >= checkpoint_interval_s(every_s_, save_s_, adaptive_);
+         seconds_since(last_) >= checkpoint_interval_s(every_s_, prepare_s_ + save_s_, adaptive_);
 }
 
 /// An optimizer keeps up to two moments per parameter, and shared disks write 100 MB/s.
@@ -195,14 +195,15 @@ void Checkpointer::write_alone(const Progress& at, const Checkpoint& checkpoint)
       save_checkpoint_alone(run_.directory, checkpoint, rule(at), run_.control.rank(), run_.control.size()));
 }
 
-void Checkpointer::save_alone() noexcept {
-  if (run_.at.saved == run_.at.done || run_.at.done == 0 || !run_.engine.saves_alone()) return;
+bool Checkpointer::save_alone() noexcept {
+  if (run_.at.saved == run_.at.done || run_.at.done == 0) return true;
   try {
-    write_alone(run_.at, gather(run_.at, true, true));
+    write_alone(run_.at, gather(run_.at, true, true, {.borrows = true}));
     run_.at.saved = run_.at.done;
   } catch (const std::exception& error) {
     log::warn("cannot save the checkpoint of step {}: {}", run_.at.done, error.what());
   }
+  return run_.at.saved == run_.at.done;
 }
 
 void Checkpointer::find_rescued() noexcept {

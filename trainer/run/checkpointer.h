@@ -6,6 +6,7 @@
 // the copy, while the next step runs up to its optimizer update.
 #pragma once
 
+#include <algorithm>
 #include <chrono>
 #include <future>
 #include <mutex>
@@ -49,6 +50,8 @@ class Checkpointer {
 
   /// True on rank 0 once checkpoint_interval_s() has passed since the newest checkpoint.
   [[nodiscard]] bool due() const;
+  /// Counts work before a periodic save, such as averaging the replicas, towards its cost.
+  void prepared_in(double seconds) noexcept { prepare_s_ = std::max(prepare_s_, seconds); }
   /// Collective; no step may be in flight. Waits for the previous write, then starts saving the last
   /// completed step unless it is already saved. The final save blocks and throws on failure; other failures
   /// are logged by finish_writing(), and training continues.
@@ -61,9 +64,9 @@ class Checkpointer {
   void look();
   /// Call after finish_writing(). Adds the evaluation result to this step's checkpoint, if there is one.
   void add_evaluation();
-  /// Saves from this rank alone after an error that left the weights intact. Does nothing if there is
-  /// per-rank state (compression, a sharded optimizer) or if the write fails.
-  void save_alone() noexcept;
+  /// Saves from this rank alone after an error that left the weights intact. There must be no per-rank state.
+  /// Returns false if the write fails.
+  [[nodiscard]] bool save_alone() noexcept;
   /// Looks for the checkpoint of another rank's save_alone(), which may be one step ahead.
   void find_rescued() noexcept;
   /// Called on rank 0 from another thread while steps run. Saves the model as of the last update and returns
@@ -102,7 +105,7 @@ class Checkpointer {
   double every_s_;
   bool adaptive_;
   bool background_;
-  double save_s_ = 0;
+  double save_s_ = 0, prepare_s_ = 0;
   double blocked_s_ = 0;
   mutable std::mutex lock_;  ///< protects the state that save_concurrently() reads
   std::optional<Writing> writing_;

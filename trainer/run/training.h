@@ -23,6 +23,13 @@ struct Standing {
   double save_s = 0;       ///< what the longest save took
 };
 
+/// How the loop reaches the job when a rank fails. Each may be null.
+struct FailureHooks {
+  std::function<void()> record;     ///< called from a catch clause: records the error in the run directory
+  std::function<void()> hand_over;  ///< the same, and makes the collectives of all ranks fail
+  std::function<bool()> peer_lost;
+};
+
 struct TrainingOptions {
   std::string run_directory;  ///< exists; the same on every rank
   bool resume = false;
@@ -38,9 +45,7 @@ struct TrainingOptions {
   std::chrono::steady_clock::time_point began = std::chrono::steady_clock::now();
   /// Where to put how the run stands when its steps end, also by an error. Null: nowhere.
   Standing* standing = nullptr;
-  /// Called from a catch clause on a rank whose device has failed. Must make the collectives of the other
-  /// ranks fail, so that one of them saves. Null: none does.
-  std::function<void()> hand_over = {};
+  FailureHooks failure = {};
 };
 
 /// How a run ended, the same on every rank.

@@ -124,15 +124,21 @@ std::unique_ptr<RunLog> TrainingJob::open_log(const Config& config, int rank,
                     {.directory = directory(), .log_every = every, .data_opened = data_opened});
 }
 
+FailureHooks TrainingJob::failure_hooks(comm::World& world) {
+  const auto hand_over = [this, &world] {
+    record_failure(world);
+    comm::announce_failure(world);
+  };
+  return {.record = [this, &world] { record_failure(world); },
+          .hand_over = hand_over,
+          .peer_lost = [&world] { return !comm::lost_host(world).empty(); }};
+}
+
 Outcome TrainingJob::run(const Config& config, comm::World& world, std::unique_ptr<Workload> workload) {
   comm::Control control(host_collectives(config, world));
   require_same_settings(config, control);
   launch_ = control.broadcast(std::to_string(std::random_device()()));
-  if (world.size() > 1)
-    options_.training.hand_over = [this, &world] {
-      record_failure(world);
-      comm::announce_failure(world);
-    };
+  if (world.size() > 1) options_.training.failure = failure_hooks(world);
   if (options_.training.resume) options_.training.run_directory = lock_existing(control);
   const auto data_opened = std::chrono::system_clock::now();
   const auto prepared = prepare_run(config, world, std::move(workload), directory());

@@ -41,6 +41,7 @@ class TrainingJob {
   [[nodiscard]] const std::string& directory() const noexcept { return options_.training.run_directory; }
 
  private:
+  [[nodiscard]] FailureHooks failure_hooks(comm::World& world);
   void mark_running(const std::string& locked) const;
   [[nodiscard]] std::string lock_existing(comm::Control& control);
   [[nodiscard]] std::string create_directory(const Config& config, comm::Control& control);

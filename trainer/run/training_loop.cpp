@@ -131,7 +131,9 @@ void TrainingLoop::refit_average() {
 }
 
 void TrainingLoop::save_periodic_checkpoint() {
+  const double began_s = now_s();
   average_replicas();
+  saver_.prepared_in(now_s() - began_s);
   saver_.save(SaveReason::guard);
   run_.engine.restore_local();
   guard_due_ = false;
@@ -271,7 +273,10 @@ void TrainingLoop::evaluate_now() {
   options.examples = [this](std::int64_t microbatches) {
     return run_.workload.observe_examples(microbatches);
   };
-  options.give_up = [this] { return !stop_reason().empty(); };
+  options.give_up = [this] {
+    const auto& peer_lost = run_.options.failure.peer_lost;
+    return !stop_reason().empty() || (peer_lost && peer_lost());
+  };
   const MovingAverage& ema = run_.engine.ema();
   options.state = ema.state();
   const FlatSpan values = ema.values().count > 0 ? ema.values() : run_.replica.store().values();

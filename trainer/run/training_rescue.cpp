@@ -69,20 +69,21 @@ void TrainingLoop::rescue(Fault fault) noexcept {
   }
   if (rescuer == Rescuer::this_rank) collect_applied_steps();
   report_progress();
-  const bool hands_over = rescuer == Rescuer::other_rank && run_.options.hand_over &&
-                          run_.engine.saves_alone() && at_.done > std::max(at_.saved, at_.first);
-  if (hands_over)
-    run_.options.hand_over();
-  else if (rescuer != Rescuer::this_rank)
-    return token_.withdraw();
+  if (rescuer == Rescuer::nobody || !run_.engine.saves_alone()) return token_.withdraw();
 
-  if (!hands_over && token_.claim()) {
-    saver_.save_alone();
-    token_.release();
-  } else {
-    token_.await(kRescueSlack_s + 2 * step_s_, kRescueSlack_s + 4 * saver_.expected_save_s());
-    saver_.find_rescued();
-  }
+  const FailureHooks& hooks = run_.options.failure;
+  const std::function<bool()> save = [&] {
+    if (!saver_.save_alone()) return false;
+    report_progress();
+    if (hooks.record) hooks.record();  // before the waiting ranks continue
+    return true;
+  };
+  const bool unsaved = at_.done > std::max(at_.saved, at_.first);
+  token_.rescue({.save = rescuer == Rescuer::this_rank ? save : nullptr,
+                 .hand_over = unsaved ? hooks.hand_over : nullptr,
+                 .claim_s = kRescueSlack_s + 2 * step_s_,
+                 .save_s = kRescueSlack_s + 4 * saver_.expected_save_s()});
+  if (at_.saved != at_.done) saver_.find_rescued();
   report_progress();
 }
 

@@ -141,28 +141,27 @@ TEST_F(Rescue, nothing_is_saved_if_ranks_have_their_own_state) {
   }
 }
 
-TEST_F(Rescue, token_elects_one_rank_and_none_of_an_earlier_launch) {
-  const ScratchDirectory run;
-  std::atomic<int> claims = 0, saved = 0;
-  comm::run_ranks_as_threads(5, [&](comm::World& world) {
-    comm::Control control(host_collectives(config(), world));
-    const RescueToken earlier(run.path(), control);
-    if (world.rank() == 0) remove_rescue_tokens(run.path());
-    const RescueToken token(run.path(), control);
-    EXPECT_FALSE(earlier.claim());
-    if (token.claim()) {
-      ++claims;
+TEST_F(Rescue, one_rank_saves_a_second_after_a_failure_and_none_of_an_earlier_launch) {
+  for (const int failures : {0, 1, 5}) {
+    const ScratchDirectory run;
+    std::atomic<int> attempts = 0, hand_overs = 0;
+    const std::function<bool()> save = [&] {
       std::this_thread::sleep_for(std::chrono::milliseconds(50));
-      ++saved;
-      token.release();
-    }
-    token.await(60, 60);
-    EXPECT_EQ(saved, 1);
-    const RescueToken abandoned(run.path(), control);
-    if (!abandoned.claim()) abandoned.await(60, 0.01);
-  });
-  EXPECT_EQ(claims, 1);
-  EXPECT_TRUE(std::filesystem::is_empty(run.path()));
+      return ++attempts > failures;
+    };
+    comm::run_ranks_as_threads(5, [&](comm::World& world) {
+      comm::Control control(host_collectives(config(), world));
+      const RescueToken earlier(run.path(), control);
+      if (world.rank() == 0) remove_rescue_tokens(run.path());
+      const RescueToken token(run.path(), control);
+      earlier.rescue({save, nullptr, 60, 60});
+      token.rescue({world.rank() == 0 ? nullptr : save, [&] { ++hand_overs; }, 60, 60});
+      EXPECT_EQ(attempts, failures == 0 ? 1 : 2) << "every rank waits for the save";
+      RescueToken(run.path(), control).rescue({nullptr, [] {}, 0.01, 60});  // nobody can save
+    });
+    EXPECT_GT(hand_overs, 0);
+    EXPECT_TRUE(std::filesystem::is_empty(run.path()));
+  }
 }
 
 TEST(CheckpointInterval, follows_the_save_time_where_no_survivor_can_save) {

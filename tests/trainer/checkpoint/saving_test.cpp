@@ -88,10 +88,10 @@ TEST_F(Saving, error_of_one_rank_keeps_the_last_finished_step) {
   }
 }
 
-TEST_F(Saving, error_between_ranks_saves_nothing_but_names_the_newest_checkpoint) {
+TEST_F(Saving, device_error_saves_nothing_but_names_the_newest_checkpoint) {
   Recorded record;
   record.on_step = [](int, std::int64_t step) {
-    if (step == 3) throw Error(Fault::communication, "a link is cut", "");
+    if (step == 3) throw Error(Fault::device, "the GPU failed", "");
   };
   try {
     static_cast<void>(run("run", {"checkpoint.every_steps=2"}, record));
