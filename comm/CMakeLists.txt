@@ -21,6 +21,7 @@ lockstep_library(
           diagnosis/lifeline.cpp
           diagnosis/recorder.cpp
           diagnosis/stacks.cpp
+          diagnosis/survey.cpp
           diagnosis/symbols.cpp
           forecast/link_text.cpp
           forecast/measured_link.cpp

@@ -5,8 +5,8 @@
 
 namespace lockstep::comm {
 
-/// Process-wide, like the log. After this call each rank writes `folder`/flight-records/rank-R.jsonl on a
-/// timeout or a collective mismatch; before it, or with an empty `folder`, nothing is written. Thread-safe.
+/// Process-wide, like the log. After this call up to nine ranks write `folder`/flight-records/rank-R.jsonl on
+/// a timeout or a collective mismatch; before it, or with an empty `folder`, nothing is written. Thread-safe.
 void enable_flight_records(const std::string& folder);
 /// "runs/a-1/flight-records"; empty if not set.
 [[nodiscard]] std::string flight_records_directory();

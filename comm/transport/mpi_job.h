@@ -13,6 +13,7 @@
 #include <cstdint>
 #include <functional>
 #include <list>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -24,6 +25,7 @@
 
 #include "comm/diagnosis/lifeline.h"
 #include "comm/diagnosis/recorder.h"
+#include "comm/diagnosis/survey.h"
 #include "comm/transport/host_transport.h"
 #include "comm/transport/report.h"
 
@@ -53,14 +55,17 @@ class MpiWatch {
   /// True when waiting on `transport` is no use: a rank is lost, or calls something else. Any thread.
   [[nodiscard]] bool hopeless(int transport) const noexcept { return lost_ || transport == differing_; }
 
+  /// Both are empty if a rank was lost meanwhile, or the reporter fell silent.
   struct Answers {
-    std::vector<std::optional<Position>> positions;  ///< by rank; empty: no answer
-    std::vector<std::string> doing;                  ///< by rank: what its threads are in
-    bool told_elsewhere = false;  ///< another rank is about to report the same expired wait
+    std::optional<RankPositions> positions;  ///< this rank is the reporter, and must call announce()
+    std::optional<Error> verdict;            ///< another rank or thread is the reporter
   };
-  /// Asks all ranks where they are or were on `transport`, at `sequence` if they came there; waits at most
-  /// some seconds for the answers. Who is asked writes down its record. Any thread.
+  /// Takes part in the Survey of where ranks are on `transport`, or were at `sequence` if they reached it.
+  /// Blocks for some seconds. Any thread.
   [[nodiscard]] Answers ask(int transport, std::int64_t sequence);
+  /// Has these ranks write their flight records, and returns what their threads are in. Blocks likewise.
+  [[nodiscard]] std::map<int, std::string> request_records(int transport, const std::vector<int>& ranks);
+  void announce(const Error& verdict);
   /// By rank: "n2, process 4711".
   [[nodiscard]] std::vector<std::string> places() const;
   /// The rank that is gone, if waiting is no use because of it.
@@ -81,10 +86,11 @@ class MpiWatch {
  private:
   struct Message {
     std::int32_t transport = 0;
-    std::int32_t reporting = 0;  ///< in answers: a wait of the sender's own has expired
+    std::int32_t padding = 0;
     Position position;
   };
-  struct Outgoing {
+  struct InFlight {
+    int from = 0;  ///< of a received message
     std::vector<char> bytes;
     MPI_Request request = MPI_REQUEST_NULL;
   };
@@ -96,7 +102,8 @@ class MpiWatch {
   void serve();
   // Under the lock:
   void answer_all();
-  void answer(const Message& question, int from);
+  /// Starts to receive messages of any length with that tag, and removes the complete ones from `pending`.
+  [[nodiscard]] std::list<InFlight> receive(int tag, std::list<InFlight>& pending);
   void look_at_calls();
   void hear_comparisons();
   void send(const void* data, std::size_t bytes, int to, int tag);
@@ -104,8 +111,6 @@ class MpiWatch {
   int take(int tag, Message& message);
   // Not under it:
   void answer_curious();
-  [[nodiscard]] std::vector<std::optional<Message>> collect(int transport);
-  void collect_doing(int transport, Answers& answers);
 
   MPI_Comm comm_ = MPI_COMM_NULL;
   int rank_ = 0;
@@ -123,9 +128,8 @@ class MpiWatch {
   std::chrono::steady_clock::time_point compared_;  // when calls were compared last
   std::optional<RankFailure> loss_;
   std::vector<Question> curious_;  // who waits to hear what this rank does
-  bool reporting_ = false;         // a wait has expired here
-  bool asked_ = false;             // somebody else reports, and was first
-  std::list<Outgoing> outgoing_;   // small messages whose buffers MPI may still read
+  std::unique_ptr<Survey> survey_;
+  std::list<InFlight> outgoing_, survey_inbox_, doing_inbox_;  // MPI may still use their buffers
   std::optional<Lifeline> lifeline_;
   std::thread thread_;
 };

@@ -6,11 +6,11 @@ namespace lockstep::comm {
 // MPI guarantees tags up to 32767. Replies have one tag per transport, so that simultaneous timeouts do not
 // interfere.
 inline constexpr int kAnswerTags = 8192;
-inline constexpr int kAsk = 1;      ///< requests the receiver's position
+inline constexpr int kAsk = 1;      ///< requests the receiver's flight record
 inline constexpr int kCompare = 2;  ///< asks whether the receiver is in the sender's collective
 inline constexpr int kDiffers = 3;  ///< reply: it is in a different collective
-[[nodiscard]] constexpr int answer_tag(int transport) noexcept { return 10 + transport % kAnswerTags; }
+inline constexpr int kSurvey = 9;   ///< all messages of a Survey
 /// For text summaries of the sender's stack traces.
-[[nodiscard]] constexpr int doing_tag(int transport) noexcept { return answer_tag(transport) + kAnswerTags; }
+[[nodiscard]] constexpr int doing_tag(int transport) noexcept { return 10 + transport % kAnswerTags; }
 
 }  // namespace lockstep::comm

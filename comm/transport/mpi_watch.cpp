@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <chrono>
+#include <new>
 
 #include "comm/flight_records.h"
 #include "comm/transport/mpi_job.h"
@@ -13,10 +14,21 @@ namespace lockstep::comm {
 
 namespace {
 
-constexpr double kAnswersWithin_s = 2.0;
+/// Enough for the election, six levels of silent ranks and the flight records.
+constexpr double kVerdictWithin_s = 20.0;
+constexpr auto kPollSurveyEvery = std::chrono::milliseconds(5);
 constexpr double kDoingWithin_s = 3.0;  // finding the names of functions takes a busy machine a second
 constexpr auto kLookEvery =
     std::chrono::milliseconds(50);  // 20 wake-ups a second cost nothing, and the answers come at once
+
+double survey_clock_s() {
+  return std::chrono::duration<double>(std::chrono::steady_clock::now().time_since_epoch()).count();
+}
+
+bool request_complete(MPI_Request& request) {
+  int done = 0;
+  return MPI_Test(&request, &done, MPI_STATUS_IGNORE) == MPI_SUCCESS && done != 0;
+}
 
 }  // namespace
 
@@ -46,9 +58,26 @@ MpiWatch::MpiWatch(MPI_Comm world) {
   MPI_Comm_set_errhandler(comm_, MPI_ERRORS_RETURN);
   MPI_Comm_rank(comm_, &rank_);
   MPI_Comm_size(comm_, &size_);
+  const auto send_text = [this](int to, const std::string& text) {
+    send(text.data(), text.size(), to, kSurvey);
+  };
+  const auto own_position = [this](const Survey::Subject& subject) {
+    const Call* call = recorder_.find(subject.transport, subject.sequence);
+    if (call == nullptr) call = recorder_.latest(subject.transport);
+    return call != nullptr ? call->position : Position{};
+  };
+  survey_ = std::make_unique<Survey>(rank_, size_, Survey::Hooks{send_text, own_position});
 }
 
-MpiWatch::~MpiWatch() { stop(); }
+MpiWatch::~MpiWatch() {
+  stop();
+  // MPI may complete an abandoned transfer later, so its buffer is never freed.
+  static std::mutex mutex;
+  static auto* const kAbandoned = new (std::nothrow) std::list<InFlight>;
+  const std::lock_guard lock(mutex);
+  for (auto* messages : {&outgoing_, &survey_inbox_, &doing_inbox_})
+    if (kAbandoned != nullptr) kAbandoned->splice(kAbandoned->end(), *messages);
+}
 
 void MpiWatch::stop(bool failed) {
   {
@@ -87,102 +116,90 @@ int MpiWatch::take(int tag, Message& message) {
   return status.MPI_SOURCE;
 }
 
-/// Every call in it returns at once.
-void MpiWatch::answer_all() {
-  Message question;
-  for (int from = take(kAsk, question); from >= 0; from = take(kAsk, question)) answer(question, from);
-  outgoing_.remove_if([](Outgoing& each) {
+std::list<MpiWatch::InFlight> MpiWatch::receive(int tag, std::list<InFlight>& pending) {
+  int arrived = 0, length = 0;
+  MPI_Status status;
+  while (MPI_Iprobe(MPI_ANY_SOURCE, tag, comm_, &arrived, &status) == MPI_SUCCESS && arrived != 0) {
+    MPI_Get_count(&status, MPI_BYTE, &length);
+    InFlight& each = pending.emplace_back();
+    each.from = status.MPI_SOURCE;
+    each.bytes.resize(static_cast<std::size_t>(length));
+    if (MPI_Irecv(each.bytes.data(), length, MPI_BYTE, each.from, tag, comm_, &each.request) == MPI_SUCCESS)
+      continue;
+    pending.pop_back();
+    break;
+  }
+  std::list<InFlight> complete;
+  for (auto next = pending.begin(); next != pending.end();) {
+    const auto each = next++;
     int done = 0;
-    return MPI_Test(&each.request, &done, MPI_STATUS_IGNORE) == MPI_SUCCESS && done != 0;
-  });
+    if (MPI_Test(&each->request, &done, MPI_STATUS_IGNORE) != MPI_SUCCESS) {
+      pending.erase(each);
+    } else if (done != 0) {
+      complete.splice(complete.end(), pending, each);
+    }
+  }
+  return complete;
 }
 
-void MpiWatch::answer(const Message& question, int from) {
-  const int transport = question.transport;
-  // Who was asked before its own wait expired leaves the report to others, so nobody leaves it to this rank.
-  if (!reporting_) asked_ = true;
-  const bool reporting = !asked_;
-  const Call* call = recorder_.find(transport, question.position.sequence);
-  if (call == nullptr) call = recorder_.latest(transport);
-  const Message message{transport, reporting ? 1 : 0, call != nullptr ? call->position : Position{}};
-  send(&message, sizeof message, from, answer_tag(transport));
-  curious_.push_back({transport, from});
+/// Every call in it returns at once.
+void MpiWatch::answer_all() {
+  const double now_s = survey_clock_s();
+  Message question;
+  for (int from = take(kAsk, question); from >= 0; from = take(kAsk, question))
+    curious_.push_back({question.transport, from});
+  for (const InFlight& each : receive(kSurvey, survey_inbox_))
+    survey_->receive(each.from, {each.bytes.begin(), each.bytes.end()}, now_s);
+  survey_->advance(now_s);
+  outgoing_.remove_if([](InFlight& each) { return request_complete(each.request); });
 }
 
 void MpiWatch::send(const void* data, std::size_t bytes, int to, int tag) {
-  Outgoing& each = outgoing_.emplace_back();
+  InFlight& each = outgoing_.emplace_back();
   const auto* first = static_cast<const char*>(data);
   each.bytes.assign(first, first + bytes);
   MPI_Isend(each.bytes.data(), static_cast<int>(bytes), MPI_BYTE, to, tag, comm_, &each.request);
 }
 
 MpiWatch::Answers MpiWatch::ask(int transport, std::int64_t sequence) {
-  Answers answers;
-  answers.positions.resize(static_cast<std::size_t>(size_));
-  answers.doing.resize(static_cast<std::size_t>(size_));
+  const Deadline deadline(kVerdictWithin_s);
+  std::unique_lock lock(mutex_);
+  const bool first = survey_->claim({transport, sequence}, survey_clock_s());
+  while (true) {
+    answer_all();
+    if (const std::optional<std::string>& text = survey_->verdict()) {
+      const std::size_t end = text->find('\0');
+      return {std::nullopt, Error(Fault::communication, text->substr(0, end), text->substr(end + 1))};
+    }
+    if (first && survey_->positions()) return {survey_->positions(), std::nullopt};
+    lock.unlock();
+    if (loss() || deadline.expired()) return {};
+    std::this_thread::sleep_for(kPollSurveyEvery);
+    lock.lock();
+  }
+}
+
+std::map<int, std::string> MpiWatch::request_records(int transport, const std::vector<int>& ranks) {
+  const Deadline deadline(kDoingWithin_s);
+  Message question;
+  question.transport = transport;
   {
     const std::lock_guard lock(mutex_);
-    answers.told_elsewhere = asked_;
-    reporting_ = true;
-    if (const Call* call = recorder_.find(transport, sequence))
-      answers.positions[static_cast<std::size_t>(rank_)] = call->position;
-    Message question{transport, 1, {}};
-    question.position.sequence = sequence;
-    for (int peer = 0; peer < size_; ++peer) {
-      if (peer != rank_) send(&question, sizeof question, peer, kAsk);
-    }
+    for (const int peer : ranks) send(&question, sizeof question, peer, kAsk);
   }
-  const std::vector<std::optional<Message>> heard = collect(transport);
-  for (int peer = 0; peer < size_; ++peer) {
-    const std::optional<Message>& message = heard[static_cast<std::size_t>(peer)];
-    if (!message) continue;
-    answers.positions[static_cast<std::size_t>(peer)] = message->position;
-    // Two that expired at once see each other report: then the lower one does.
-    if (message->reporting != 0 && peer < rank_) answers.told_elsewhere = true;
+  std::map<int, std::string> doing;
+  while (doing.size() < ranks.size() && !deadline.expired()) {
+    std::this_thread::sleep_for(kPollSurveyEvery);
+    const std::lock_guard lock(mutex_);
+    for (const InFlight& each : receive(doing_tag(transport), doing_inbox_))
+      doing[each.from].assign(each.bytes.begin(), each.bytes.end());
   }
-  collect_doing(transport, answers);
-  return answers;
+  return doing;
 }
 
-std::vector<std::optional<MpiWatch::Message>> MpiWatch::collect(int transport) {
-  std::vector<std::optional<Message>> heard(static_cast<std::size_t>(size_));
-  const Deadline deadline(kAnswersWithin_s);
-  Patience patience;
-  for (int missing = size_ - 1; missing > 0 && !deadline.expired();) {
-    Message message;
-    const int from = take(answer_tag(transport), message);
-    if (from < 0) {
-      patience.pause();
-      continue;
-    }
-    heard[static_cast<std::size_t>(from)] = message;
-    --missing;
-  }
-  return heard;
-}
-
-/// Of those that answered. When all have, each has written its record, too.
-void MpiWatch::collect_doing(int transport, Answers& answers) {
-  const Deadline deadline(kDoingWithin_s);
-  Patience patience;
-  auto missing = std::ranges::count_if(answers.positions, [](const auto& each) { return each.has_value(); }) -
-                 (answers.positions[static_cast<std::size_t>(rank_)] ? 1 : 0);
-  while (missing > 0 && !deadline.expired()) {
-    int arrived = 0;
-    MPI_Status status;
-    check_mpi(MPI_Iprobe(MPI_ANY_SOURCE, doing_tag(transport), comm_, &arrived, &status), "MPI_Iprobe");
-    if (arrived == 0) {
-      patience.pause();
-      continue;
-    }
-    int length = 0;
-    MPI_Get_count(&status, MPI_BYTE, &length);
-    std::string text(static_cast<std::size_t>(length), '\0');
-    MPI_Recv(text.data(), length, MPI_BYTE, status.MPI_SOURCE, doing_tag(transport), comm_,
-             MPI_STATUS_IGNORE);
-    answers.doing[static_cast<std::size_t>(status.MPI_SOURCE)] = text;
-    --missing;
-  }
+void MpiWatch::announce(const Error& verdict) {
+  const std::lock_guard lock(mutex_);
+  survey_->announce(std::string(verdict.what()) + '\0' + verdict.hint());
 }
 
 bool MpiWatch::farewell(double deadline_s) {

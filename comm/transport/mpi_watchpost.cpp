@@ -2,6 +2,7 @@
 // ranks are MPI's.
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
 #include <chrono>
 #include <thread>
 #include <utility>
@@ -20,9 +21,8 @@ constexpr std::chrono::milliseconds kLeaveReport{5000};
 Error with_records(const Error& error) {
   const std::string directory = flight_records_directory();
   if (directory.empty()) return error;
-  return {
-      error.fault(), error.what(),
-      error.hint() + "; recent collectives and stack traces of each rank: " + directory + "/rank-*.jsonl"};
+  return {error.fault(), error.what(),
+          error.hint() + "; recent collectives and stack traces: " + directory + "/rank-*.jsonl"};
 }
 
 /// Returns `error`, late when another rank is to tell it.
@@ -30,6 +30,30 @@ Error leave_or_tell(MpiJob& job, bool told_elsewhere, Error error) {
   if (told_elsewhere && !job.isolated) std::this_thread::sleep_for(kLeaveReport);
   job.speaks = true;
   return error;
+}
+
+/// The peers that write flight records: the suspects that can answer, and then others for comparison.
+std::vector<int> recording_peers(const Expired& expired, const std::vector<int>& suspects) {
+  std::vector<int> peers;
+  const auto add = [&](int rank) {
+    if (peers.size() < kDescribedRanks && rank != expired.rank &&
+        expired.positions[static_cast<std::size_t>(rank)] && std::ranges::count(peers, rank) == 0)
+      peers.push_back(rank);
+  };
+  std::ranges::for_each(suspects, add);
+  for (int rank = 0; rank < static_cast<int>(expired.positions.size()); ++rank) add(rank);
+  return peers;
+}
+
+/// On the reporter, once `expired` has the positions.
+Error make_verdict(MpiWatch& watch, int transport, Expired& expired) {
+  const std::vector<int> suspects = missing_ranks(expired);
+  expired.doing = watch.request_records(transport, recording_peers(expired, suspects));
+  const std::vector<std::string> places = watch.places();
+  for (std::size_t i = 0; i < std::min(suspects.size(), kDescribedRanks) && !places.empty(); ++i)
+    expired.places[suspects[i]] = places[static_cast<std::size_t>(suspects[i])];
+  watch.record();
+  return with_records(failure_of(expired));
 }
 
 class MpiWatchpost final : public Watchpost {
@@ -54,15 +78,23 @@ class MpiWatchpost final : public Watchpost {
 
 Error report_expired(MpiJob& job, int transport, Expired expired) {
   job.failed = true;
+  MpiWatch::Answers answers;
+  if (!job.watch.loss()) answers = job.watch.ask(transport, expired.operation.sequence);
+  if (answers.verdict) return leave_or_tell(job, true, *answers.verdict);
   const std::optional<RankFailure> loss = job.watch.loss();
   if (loss) return leave_or_tell(job, !loss->mine, job.watch.loss_error(*loss, expired.operation));
-  MpiWatch::Answers answers = job.watch.ask(transport, expired.operation.sequence);
-  expired.positions = std::move(answers.positions);
-  expired.doing = std::move(answers.doing);
-  expired.places = job.watch.places();
-  const Error error = failure_of(expired);
-  job.watch.record();
-  return leave_or_tell(job, answers.told_elsewhere, with_records(error));
+  if (!answers.positions) {
+    return leave_or_tell(
+        job, false,
+        {Fault::communication,
+         fmt::format("{} (sequence {}) waited {:.1f} s on rank {}, and the diagnosis did not finish",
+                     expired.operation.name, expired.operation.sequence, expired.waited_s, expired.rank),
+         "check the job's output for another rank's report, and the network between its hosts"});
+  }
+  expired.positions = std::move(*answers.positions);
+  const Error verdict = make_verdict(job.watch, transport, expired);
+  job.watch.announce(verdict);
+  return leave_or_tell(job, false, verdict);
 }
 
 Error not_all_came(MpiJob& job, const Deadline& deadline) {

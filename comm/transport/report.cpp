@@ -65,16 +65,14 @@ std::string where(int rank, const std::optional<Position>& position, const Posit
 
 /// Its own record of the call tells more than the operation.
 Position mine_of(const Expired& expired) {
-  const auto rank = static_cast<std::size_t>(expired.rank);
-  const bool known = rank < expired.positions.size() && expired.positions[rank] &&
-                     expired.positions[rank]->sequence == expired.operation.sequence;
-  return known ? *expired.positions[rank] : position_in(expired.operation, true);
+  const auto own = expired.positions[static_cast<std::size_t>(expired.rank)];
+  return own && own->sequence == expired.operation.sequence ? *own : position_in(expired.operation, true);
 }
 
 /// " (on n2, process 4711; in main: evaluate < run)", as far as it is known.
-std::string whereabouts(const Expired& expired, std::size_t rank) {
-  const std::string place = rank < expired.places.size() ? expired.places[rank] : "";
-  const std::string doing = rank < expired.doing.size() ? expired.doing[rank] : "";
+std::string whereabouts(const Expired& expired, int rank) {
+  const std::string place = expired.places.contains(rank) ? expired.places.at(rank) : "";
+  const std::string doing = expired.doing.contains(rank) ? expired.doing.at(rank) : "";
   if (place.empty() && doing.empty()) return {};
   return " (" + (place.empty() ? "" : "on " + place) + (place.empty() || doing.empty() ? "" : "; ") +
          (doing.empty() ? "" : "in " + doing) + ")";
@@ -88,11 +86,9 @@ std::string what_of(const Expired& expired) {
   text += fmt::format("{} bytes) waited {:.1f} s on rank {} for {}", operation.bytes, expired.waited_s,
                       expired.rank, rank_list(missing));
   const Position mine = mine_of(expired);
-  constexpr std::size_t kTold = 8;  // more would not be read
-  for (std::size_t i = 0; i < std::min(missing.size(), kTold); ++i) {
-    const auto rank = static_cast<std::size_t>(missing[i]);
-    const bool known = rank < expired.positions.size();
-    text += (i == 0 ? ": " : "; ") + where(missing[i], known ? expired.positions[rank] : std::nullopt, mine) +
+  for (std::size_t i = 0; i < std::min(missing.size(), kDescribedRanks); ++i) {
+    const int rank = missing[i];
+    text += (i == 0 ? ": " : "; ") + where(rank, expired.positions[static_cast<std::size_t>(rank)], mine) +
             whereabouts(expired, rank);
   }
   return text;
@@ -104,7 +100,9 @@ constexpr const char* kSameOrder =
 
 bool calls_differ(const Expired& expired) {
   const Position mine = mine_of(expired);
-  return std::ranges::any_of(expired.positions, [&](const auto& theirs) { return differs(theirs, mine); });
+  for (std::size_t rank = 0; rank < expired.positions.size(); ++rank)
+    if (differs(expired.positions[rank], mine)) return true;
+  return false;
 }
 
 std::string hint_of(const Expired& expired) {
@@ -178,14 +176,60 @@ std::string call_text(const Position& position) {
   return position.bucket < 0 ? text : text + fmt::format(" (bucket {})", position.bucket);
 }
 
+RankPositions::RankPositions(std::initializer_list<std::optional<Position>> positions) {
+  for (const std::optional<Position>& each : positions) set(size(), each);
+}
+
+std::optional<Position> RankPositions::operator[](std::size_t rank) const {
+  if (rank >= size() || indices_[rank] == 0) return std::nullopt;
+  return distinct_[indices_[rank] - 1];
+}
+
+void RankPositions::set(std::size_t rank, const std::optional<Position>& position) {
+  if (rank >= size()) indices_.resize(rank + 1);
+  indices_[rank] = 0;
+  if (!position) return;
+  const auto index = std::ranges::find(distinct_, *position) - distinct_.begin();
+  if (index == std::ssize(distinct_)) distinct_.push_back(*position);
+  indices_[rank] = static_cast<std::uint32_t>(index + 1);
+}
+
+std::string RankPositions::bytes() const {
+  std::string text;
+  const auto put = [&](const auto& value) {
+    text.append(reinterpret_cast<const char*>(&value), sizeof value);
+  };
+  put(distinct_.size());
+  std::ranges::for_each(distinct_, put);
+  std::ranges::for_each(indices_, put);
+  return text;
+}
+
+RankPositions RankPositions::from_bytes(const std::string& bytes) {
+  std::size_t at = 0, distinct = 0;
+  const auto take = [&](auto& value) { at += bytes.copy(reinterpret_cast<char*>(&value), sizeof value, at); };
+  RankPositions positions;
+  take(distinct);
+  while (positions.distinct_.size() < distinct) take(positions.distinct_.emplace_back());
+  while (at < bytes.size()) take(positions.indices_.emplace_back());
+  return positions;
+}
+
 std::vector<int> missing_ranks(const Expired& expired) {
   const Position mine = mine_of(expired);
   std::vector<int> missing;
   for (std::size_t rank = 0; rank < expired.positions.size(); ++rank) {
-    const std::optional<Position>& theirs = expired.positions[rank];
+    const std::optional<Position> theirs = expired.positions[rank];
     if (static_cast<int>(rank) == expired.rank) continue;
     const bool behind = theirs && takes_part(rank, expired.operation) && out_of_step(*theirs, mine);
     if (!theirs || behind) missing.push_back(static_cast<int>(rank));
+  }
+  if (missing.size() > kDescribedRanks) {
+    std::ranges::stable_sort(missing, {}, [&](int rank) {
+      const Position at =
+          expired.positions[static_cast<std::size_t>(rank)].value_or(Position{.sequence = -1});
+      return std::pair(at.sequence, at.inside);
+    });
   }
   return missing.empty() ? expired.waiting_for : missing;
 }

@@ -3,8 +3,11 @@
 #pragma once
 
 #include <array>
+#include <cstddef>
 #include <cstdint>
 #include <exception>
+#include <initializer_list>
+#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -26,6 +29,7 @@ struct Position {
   std::int32_t group = 0;   ///< the first rank that takes part: groups run independently of each other
   /// Elements of the whole operation, bytes where the type is not known.
   [[nodiscard]] std::int64_t count() const noexcept;
+  friend bool operator==(const Position&, const Position&) = default;
 };
 [[nodiscard]] Position position_in(const Operation& operation, bool inside,
                                    std::optional<Dtype> dtype = {}) noexcept;
@@ -38,20 +42,45 @@ struct Position {
 /// "ring all-reduce of 1000 f32 (bucket 3)".
 [[nodiscard]] std::string call_text(const Position& position);
 
+/// The positions of consecutive ranks; empty for a rank that did not answer. Most ranks of a job are in the
+/// same few calls, so each distinct position is stored once.
+class RankPositions {
+ public:
+  RankPositions() = default;
+  RankPositions(std::initializer_list<std::optional<Position>> positions);
+  /// The inverse of bytes().
+  [[nodiscard]] static RankPositions from_bytes(const std::string& bytes);
+
+  [[nodiscard]] std::size_t size() const noexcept { return indices_.size(); }
+  /// Empty also beyond size().
+  [[nodiscard]] std::optional<Position> operator[](std::size_t rank) const;
+  /// Grows if necessary.
+  void set(std::size_t rank, const std::optional<Position>& position);
+  [[nodiscard]] std::string bytes() const;
+
+ private:
+  std::vector<Position> distinct_;
+  std::vector<std::uint32_t> indices_;  ///< by rank: 1 + an index of `distinct_`, or 0
+};
+
+/// A report describes at most this many ranks.
+inline constexpr std::size_t kDescribedRanks = 8;
+
 /// A wait that expired on `rank`.
 struct Expired {
   int rank = 0;
   Operation operation;
   double waited_s = 0;
-  std::vector<int> waiting_for = {};                    ///< peers whose part of this transfer is outstanding
-  std::vector<std::optional<Position>> positions = {};  ///< by rank; empty: that rank did not answer
-  std::vector<std::string> places = {};                 ///< by rank: "n2, process 4711"; may be empty
-  std::vector<std::string> doing = {};                  ///< by rank: what its threads are in; may be empty
+  std::vector<int> waiting_for = {};  ///< peers whose part of this transfer is outstanding
+  RankPositions positions = {};
+  std::map<int, std::string> places = {};  ///< of some ranks: "n2, process 4711"
+  std::map<int, std::string> doing = {};   ///< of some ranks: what their threads are in
 };
 
 /// The ranks to blame: those that did not answer, are behind, or are in another operation of the same
 /// sequence number; when there is none, the peers that were waited for. Who does not answer is to blame also
-/// outside the operation's group: some of the group may wait for it in another one.
+/// outside the operation's group: some of the group may wait for it in another one. If a report cannot
+/// describe them all, silent ranks come first, then those that are furthest behind.
 [[nodiscard]] std::vector<int> missing_ranks(const Expired& expired);
 
 /// Thrown when a deadline expired.

@@ -13,6 +13,12 @@ bool Channel::calls_differ(const Position& mine) const noexcept {
          });
 }
 
+RankPositions Channel::all_positions() const {
+  RankPositions all;
+  for (const Position& each : positions) all.set(all.size(), each);
+  return all;
+}
+
 std::shared_ptr<Channel> ThreadJob::duplicate(Channel& parent, int rank) {
   const std::lock_guard lock(mutex);
   const int index = parent.duplicates[static_cast<std::size_t>(rank)]++;
@@ -48,8 +54,7 @@ void ThreadJob::stop_if_hopeless(const Channel& channel, const Operation& operat
                             operation.sequence, rank, peer));
   }
   if (!deadline.expired()) return;
-  Expired late{rank, operation, deadline.waited_s(), peers, {}};
-  late.positions.assign(channel.positions.begin(), channel.positions.end());
+  const Expired late{rank, operation, deadline.waited_s(), peers, channel.all_positions()};
   const DeadlineExpired error(late);
   expired.insert(error.what());
   throw error;
@@ -91,26 +96,21 @@ class Delivery {
     for (std::size_t i = 0; i < sends.size(); ++i) {
       posts_[i] = {rank_, static_cast<const std::byte*>(sends[i].data.data), sends[i].data.bytes(), false};
       targets_[i] = sends[i].to;
-      channel_.box(rank_, targets_[i]).push_back(&posts_[i]);
+      channel_.box(targets_[i]).push_back(&posts_[i]);
       waker(targets_[i]).notify_all();
     }
   }
 
   /// Copies the first message that has arrived for a pending receive; false when there is none.
   bool take_one() {
-    std::vector<char> looked(
-        static_cast<std::size_t>(channel_.size));  // order per pair: only the first of each peer
-    for (auto receive = pending_.begin(); receive != pending_.end(); ++receive) {
-      char& seen = looked[static_cast<std::size_t>(receive->from)];
-      std::deque<Post*>& box = channel_.box(receive->from, rank_);
-      if (seen != 0 || box.empty()) {
-        seen = 1;
-        continue;
-      }
+    std::vector<Post*>& box = channel_.box(rank_);
+    for (auto offered = box.begin(); offered != box.end(); ++offered) {
+      Post& post = **offered;
+      const auto receive = std::ranges::find(pending_, post.from, &Recv::from);
+      if (receive == pending_.end()) continue;
       const Recv taken = *receive;
-      Post& post = *box.front();
       require_size(post, taken);
-      box.pop_front();
+      box.erase(offered);
       pending_.erase(receive);
       copy(post, taken);
       return true;
@@ -155,7 +155,7 @@ class Delivery {
   void withdraw() {
     for (std::size_t i = 0; i < posts_.size(); ++i) {
       if (posts_[i].done) continue;
-      std::deque<Post*>& box = channel_.box(rank_, targets_[i]);
+      std::vector<Post*>& box = channel_.box(targets_[i]);
       const auto found = std::find(box.begin(), box.end(), &posts_[i]);
       if (found != box.end()) {
         box.erase(found);
@@ -243,7 +243,7 @@ class ThreadTransport final : public HostTransport {
       const std::lock_guard lock(job_->mutex);
       channel_->positions[static_cast<std::size_t>(rank())] = position;
       if (position.inside == 0 || !channel_->calls_differ(position)) return;
-      found.positions.assign(channel_->positions.begin(), channel_->positions.end());
+      found.positions = channel_->all_positions();
     }
     const CallsDiffer error(found);
     tell_failure(error);

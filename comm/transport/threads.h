@@ -4,7 +4,6 @@
 
 #include <condition_variable>
 #include <cstddef>
-#include <deque>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -30,19 +29,17 @@ struct Post {
 /// The mailboxes and positions of one transport; guarded by its job's mutex.
 struct Channel {
   explicit Channel(int ranks)
-      : boxes(static_cast<std::size_t>(ranks) * static_cast<std::size_t>(ranks)),
+      : boxes(static_cast<std::size_t>(ranks)),
         positions(static_cast<std::size_t>(ranks)),
         shares(static_cast<std::size_t>(ranks)),
         duplicates(static_cast<std::size_t>(ranks)),
         size(ranks) {}
-  [[nodiscard]] std::deque<Post*>& box(int from, int to) {
-    return boxes[static_cast<std::size_t>(to) * static_cast<std::size_t>(size) +
-                 static_cast<std::size_t>(from)];
-  }
+  [[nodiscard]] std::vector<Post*>& box(int to) { return boxes[static_cast<std::size_t>(to)]; }
+  [[nodiscard]] RankPositions all_positions() const;
   /// Whether a rank is in another call of the same sequence number.
   [[nodiscard]] bool calls_differ(const Position& mine) const noexcept;
 
-  std::vector<std::deque<Post*>> boxes;
+  std::vector<std::vector<Post*>> boxes;  ///< by receiver, oldest first
   std::vector<Position> positions;
   std::vector<std::vector<Memory>> shared;  ///< by share(): one block per rank
   std::vector<int> shares;                  ///< by rank: how often it has called share()

@@ -61,6 +61,7 @@ __attribute__((noinline)) void sum_steps(World& world, const std::string& how, d
   const auto stream = make_stream(Device{}, {.name = "comm"});
   std::vector<float> data(100'000, 1);
   for (int step = 1; step <= kSteps; ++step) {
+    if (step == kSteps && how == "stop_several" && world.rank() % 3 == 0) misbehave("stop");
     if (step == kSteps && last) misbehave(how);
     if (step != kSteps || !last || !misuse(how, *collectives, data, *stream))
       collectives->sum(flat(std::span(data)), *stream, 0);

@@ -2,6 +2,7 @@
 // rank it was.
 #include <gtest/gtest.h>
 
+#include <filesystem>
 #include <fstream>
 #include <sstream>
 #include <string>
@@ -98,6 +99,16 @@ TEST(JobEnd, expired_wait_leaves_the_calls_and_stacks_of_all_ranks) {
     EXPECT_EQ(record.find("misbehave") != std::string::npos, rank == 2) << record;
     EXPECT_NE(record.find("sum_steps"), std::string::npos) << record;
   }
+}
+
+/// Rank 0 would decide the election, and wherever the tree begins, some of the others are inner nodes.
+TEST(JobEnd, stopped_ranks_are_all_named_and_only_some_others_write_records) {
+  const lockstep::ScratchDirectory scratch;
+  const Ending ending = run(15, "stop_several", "5", "ring " + scratch.path());
+  EXPECT_EQ(ending.exit_code, 4) << ending.output;
+  EXPECT_TRUE(ending.says("for ranks 0, 3, 6, 9 and 12: rank 0 did not respond")) << ending.output;
+  EXPECT_EQ(ending.count("communication error"), 1) << ending.output;
+  EXPECT_LE(std::ranges::distance(std::filesystem::directory_iterator(scratch.file("flight-records"))), 9);
 }
 
 TEST(JobEnd, rank_that_never_starts_does_not_hold_the_others) {

@@ -100,9 +100,9 @@ TEST_P(DeadlineOf, names_the_operation_and_the_rank_that_stayed_away) {
 
 TEST(DeadlineReport, names_every_rank_that_is_missing) {
   const Operation operation{.name = "sum", .sequence = 4, .bytes = 8};
-  Expired expired{0, operation, 2, {1}, std::vector<std::optional<Position>>(20)};
+  Expired expired{0, operation, 2, {1}};
   for (const int present : {0, 3, 19}) {
-    expired.positions[static_cast<std::size_t>(present)] = position_in(operation, true);
+    expired.positions.set(static_cast<std::size_t>(present), position_in(operation, true));
   }
   const auto missing = missing_ranks(expired);
   EXPECT_EQ(missing.size(), 17U);
