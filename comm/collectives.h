@@ -3,10 +3,13 @@
 // order. One Collectives belongs to one stream at a time; use duplicate() for another.
 #pragma once
 
+#include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <span>
 #include <string>
+#include <type_traits>
 #include <vector>
 
 #include "comm/allreduce/schedule.h"
@@ -57,7 +60,8 @@ class Collectives {
 [[nodiscard]] std::unique_ptr<Collectives> make_collectives(std::unique_ptr<Transport> transport,
                                                             std::shared_ptr<const Schedule> schedule);
 
-/// Blocking conveniences for control: a Collectives with a stream of its own. Collective.
+/// Blocking conveniences for control: a Collectives with a stream of its own. Collective. On p ranks, a call
+/// sends O(log p) messages and needs a few words of memory per rank in addition to its result.
 class Control {
  public:
   explicit Control(std::unique_ptr<Collectives> collectives);
@@ -68,13 +72,31 @@ class Control {
   void sum(std::span<double> values);
   [[nodiscard]] double sum(double value);
   [[nodiscard]] double maximum(double value);
+  /// Replaces each element with combine(combine(rank 0's, rank 1's), rank 2's) and so on. The order is fixed,
+  /// so `combine` need not be associative.
+  template <class T, class Combine>
+  requires std::is_trivially_copyable_v<T>
+  void reduce(std::span<T> values, Combine combine) {
+    reduce_bytes(
+        std::as_writable_bytes(values), sizeof(T), [&](void* left, const void* right, std::size_t count) {
+          for (std::size_t i = 0; i < count; ++i)
+            static_cast<T*>(left)[i] = combine(static_cast<T*>(left)[i], static_cast<const T*>(right)[i]);
+        });
+  }
   /// Everyone's value in rank order.
   [[nodiscard]] std::vector<std::int64_t> gather(std::int64_t value);
+  /// The result grows with the job. Where possible, gather a hash or use ranks_where(), and broadcast one
+  /// text.
   [[nodiscard]] std::vector<std::string> gather(const std::string& text);
+  /// The ranks that pass true, ascending.
+  [[nodiscard]] std::vector<int> ranks_where(bool condition);
   /// Root's text on every rank.
   [[nodiscard]] std::string broadcast(const std::string& text, int root = 0);
 
  private:
+  void reduce_bytes(std::span<std::byte> values, std::size_t element_bytes,
+                    const std::function<void(void*, const void*, std::size_t)>& combine);
+
   std::unique_ptr<Collectives> collectives_;
   std::unique_ptr<Stream> stream_;
 };

@@ -1,11 +1,12 @@
+// Control collectives. A reduction in rank order transposes its input: every rank receives one chunk from all
+// ranks, reduces it, and the results are all-gathered. Bruck et al., IEEE TPDS 8(11), 1997.
 #include <algorithm>
-#include <cmath>
 #include <cstdint>
-#include <limits>
-#include <numeric>
+#include <functional>
 #include <utility>
 
 #include "comm/collectives.h"
+#include "core/error.h"
 
 namespace lockstep::comm {
 
@@ -23,38 +24,41 @@ std::span<std::uint8_t> bytes_of(std::string& text) {
   return {reinterpret_cast<std::uint8_t*>(text.data()), text.size()};
 }
 
-/// Elements that a sum buffers at a time (512 KiB), whatever the number of ranks.
-constexpr std::size_t kSumBlock = std::size_t{1} << 16;
+/// Bytes that a reduction transposes at a time, whatever the number of ranks.
+constexpr std::size_t kReducedBlockBytes = std::size_t{1} << 19;
+/// Up to this size, one all-gather is cheaper than a transposition.
+constexpr std::size_t kGatheredBytes = 64;
 
-void sum_in_rank_order(Collectives& collectives, Stream& stream, std::span<double> values) {
-  const std::size_t step = std::max<std::size_t>(1, kSumBlock / static_cast<std::size_t>(collectives.size()));
-  for (std::size_t first = 0; first < values.size(); first += step) {
-    const std::span<double> piece = values.subspan(first, std::min(step, values.size() - first));
-    const std::vector<double> all = gather_all(collectives, stream, piece);
-    for (std::size_t i = 0; i < piece.size(); ++i) {
-      piece[i] = all[i];
-      for (std::size_t at = i + piece.size(); at < all.size(); at += piece.size()) piece[i] += all[at];
-    }
-  }
+/// Sends to the rank `distance` below this one, and receives from the rank `distance` above it.
+void shift_down(Collectives& collectives, Stream& stream, std::size_t distance, std::span<std::uint8_t> sent,
+                std::span<std::uint8_t> received) {
+  const int rank = collectives.rank(), ranks = collectives.size(), by = static_cast<int>(distance);
+  const Send send{(rank - by + ranks) % ranks, flat(sent)};
+  const Recv receive{(rank + by) % ranks, flat(received)};
+  collectives.exchange({&send, 1}, {&receive, 1}, stream);
+  stream.synchronize();
 }
 
-/// Integers add exactly in any order while the total stays below 2^53, so an all-reduce gives the bits of the
-/// sum in rank order. Any other value is sent as NaN, which tells all ranks to add that element in rank
-/// order.
-void sum_by_allreduce(Collectives& collectives, Stream& stream, std::span<double> values) {
-  const double limit = 0x1p53 / collectives.size();
-  std::vector<double> totals(values.size()), inexact;
-  std::ranges::transform(values, totals.begin(), [&](double value) {
-    return std::abs(value) < limit && std::trunc(value) == value ? value
-                                                                 : std::numeric_limits<double>::quiet_NaN();
-  });
-  collectives.sum(flat(std::span(totals)), stream);
-  stream.synchronize();
-  for (std::size_t i = 0; i < values.size(); ++i)
-    if (std::isnan(totals[i])) inexact.push_back(values[i]);
-  sum_in_rank_order(collectives, stream, inexact);
-  auto next = inexact.begin();
-  for (std::size_t i = 0; i < values.size(); ++i) values[i] = std::isnan(totals[i]) ? *next++ : totals[i];
+/// All-to-all. Chunk r of the result is what rank r had as this rank's chunk. `block` is padded with zeros.
+std::vector<std::uint8_t> transposed_chunks(Collectives& collectives, Stream& stream,
+                                            std::span<const std::uint8_t> block, std::size_t chunk) {
+  const auto rank = static_cast<std::size_t>(collectives.rank());
+  const auto ranks = static_cast<std::size_t>(collectives.size());
+  // Chunk i has to move down by i ranks, and does so in one round per bit of i.
+  std::vector<std::uint8_t> chunks(ranks * chunk), sent(ranks / 2 * chunk), received(sent.size());
+  for (std::size_t to = 0; to * chunk < block.size(); ++to)
+    std::copy_n(&block[to * chunk], std::min(chunk, block.size() - to * chunk),
+                &chunks[(rank + ranks - to) % ranks * chunk]);
+  for (std::size_t bit = 1; bit < ranks; bit *= 2) {
+    std::size_t bytes = 0;
+    for (std::size_t i = bit; i < ranks; i = (i + 1) | bit, bytes += chunk)
+      std::copy_n(&chunks[i * chunk], chunk, &sent[bytes]);
+    shift_down(collectives, stream, bit, std::span(sent).first(bytes), std::span(received).first(bytes));
+    for (std::size_t i = bit, at = 0; i < ranks; i = (i + 1) | bit, at += chunk)
+      std::copy_n(&received[at], chunk, &chunks[i * chunk]);
+  }
+  std::rotate(chunks.begin(), chunks.end() - static_cast<std::ptrdiff_t>(rank * chunk), chunks.end());
+  return chunks;
 }
 
 }  // namespace
@@ -68,13 +72,36 @@ void Control::barrier() {
   stream_->synchronize();
 }
 
-void Control::sum(std::span<double> values) {
-  if (values.size() * static_cast<std::size_t>(size()) <= kSumBlock)
-    return sum_in_rank_order(*collectives_, *stream_, values);
-  for (std::size_t first = 0; first < values.size(); first += kSumBlock)
-    sum_by_allreduce(*collectives_, *stream_,
-                     values.subspan(first, std::min(kSumBlock, values.size() - first)));
+void Control::reduce_bytes(std::span<std::byte> values, std::size_t element_bytes,
+                           const std::function<void(void*, const void*, std::size_t)>& combine) {
+  if (size() == 1 || values.empty()) return;
+  const auto ranks = static_cast<std::size_t>(size());
+  const std::span bytes(reinterpret_cast<std::uint8_t*>(values.data()), values.size());
+  const auto reduced = [&](std::vector<std::uint8_t> by_rank) {
+    const std::size_t chunk = by_rank.size() / ranks;
+    for (std::size_t peer = 1; peer < ranks; ++peer)
+      combine(by_rank.data(), &by_rank[peer * chunk], chunk / element_bytes);
+    by_rank.resize(chunk);
+    return by_rank;
+  };
+  if (bytes.size() <= kGatheredBytes) {
+    std::ranges::copy(reduced(gather_all(*collectives_, *stream_, bytes)), bytes.begin());
+    return;
+  }
+  // The transport does not compare the sizes of point-to-point messages in advance.
+  if (std::ranges::count(gather(std::ssize(bytes)), std::ssize(bytes)) != size())
+    throw Error(Fault::communication, "ranks reduce arrays of different lengths",
+                "check that all ranks run the same program and config, and read the same files");
+  const std::size_t row = ranks * element_bytes, most = std::max(row, kReducedBlockBytes / row * row);
+  for (std::size_t first = 0; first < bytes.size(); first += most) {
+    const auto block = bytes.subspan(first, std::min(most, bytes.size() - first));
+    const std::size_t chunk = (block.size() + row - 1) / row * element_bytes;
+    std::vector<std::uint8_t> own = reduced(transposed_chunks(*collectives_, *stream_, block, chunk));
+    std::copy_n(gather_all(*collectives_, *stream_, std::span(own)).begin(), block.size(), block.begin());
+  }
 }
+
+void Control::sum(std::span<double> values) { reduce(values, std::plus()); }
 
 double Control::sum(double value) {
   sum(std::span(&value, 1));
@@ -92,16 +119,33 @@ std::vector<std::int64_t> Control::gather(std::int64_t value) {
 
 std::vector<std::string> Control::gather(const std::string& text) {
   const std::vector<std::int64_t> lengths = gather(static_cast<std::int64_t>(text.size()));
-  const auto longest = static_cast<std::size_t>(*std::max_element(lengths.begin(), lengths.end()));
-  std::string padded = text;
-  padded.resize(longest);
-  const std::vector<std::uint8_t> all = gather_all(*collectives_, *stream_, bytes_of(padded));
-  std::vector<std::string> texts;
-  for (std::size_t rank = 0; rank < lengths.size(); ++rank) {
-    const auto begin = all.begin() + static_cast<std::ptrdiff_t>(rank * longest);
-    texts.emplace_back(begin, begin + static_cast<std::ptrdiff_t>(lengths[rank]));
+  const std::size_t ranks = lengths.size();
+  const auto above = [&](std::size_t distance) {
+    return (static_cast<std::size_t>(rank()) + distance) % ranks;
+  };
+  std::vector<std::size_t> starts(ranks + 1);  // in `joined`, which begins with this rank's text
+  for (std::size_t i = 0; i < ranks; ++i)
+    starts[i + 1] = starts[i] + static_cast<std::size_t>(lengths[above(i)]);
+  std::string joined = text;
+  joined.resize(starts.back());
+  for (std::size_t have = 1; have < ranks; have *= 2) {
+    const std::size_t more = std::min(have, ranks - have);
+    shift_down(*collectives_, *stream_, have, bytes_of(joined).first(starts[more]),
+               bytes_of(joined).subspan(starts[have], starts[have + more] - starts[have]));
   }
+  std::vector<std::string> texts(ranks);
+  for (std::size_t i = 0; i < ranks; ++i)
+    texts[above(i)] = joined.substr(starts[i], starts[i + 1] - starts[i]);
   return texts;
+}
+
+std::vector<int> Control::ranks_where(bool condition) {
+  std::uint8_t own = condition ? 1 : 0;
+  const std::vector<std::uint8_t> all = gather_all(*collectives_, *stream_, std::span(&own, 1));
+  std::vector<int> ranks;
+  for (int peer = 0; peer < size(); ++peer)
+    if (all[static_cast<std::size_t>(peer)] != 0) ranks.push_back(peer);
+  return ranks;
 }
 
 std::string Control::broadcast(const std::string& text, int root) {

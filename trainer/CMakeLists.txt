@@ -15,6 +15,8 @@ lockstep_library(
           checkpoint/checkpoint.cpp
           checkpoint/checkpoint_folder.cpp
           checkpoint/manifest.cpp
+          checkpoint/partial_files.cpp
+          checkpoint/reshard.cpp
           checkpoint/state_broadcast.cpp
           checkpoint/state_file.cpp
           device/backends.cpp

@@ -4,6 +4,8 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <functional>
+#include <numeric>
 #include <system_error>
 
 #include "comm/autotune/sweep.h"
@@ -120,16 +122,20 @@ Choice measured_choice(World& world, const TuneTask& task) {
 
 /// Names the machine, the layout of ranks (hosts, nodes, which need not be the same, and devices) and the
 /// task. `places`: every rank's host and device.
-std::string cache_file(const std::vector<std::string>& places, const Topology& topology, const World& world,
-                       const TuneTask& task) {
-  if (task.cache_directory.empty()) return {};
-  std::string key = fmt::format("{} {} {} {} {} {:.1g} {} {}", world.description(), task.total_bytes,
-                                task.schedule, task.bucket_bytes, task.first_bucket_bytes, task.backward_s,
-                                name_of(task.dtype), task.transport);
-  for (int rank = 0; rank < topology.ranks(); ++rank)
-    key += fmt::format(" {}/{}", places[static_cast<std::size_t>(rank)], topology.node_of(rank));
+std::string cache_file(Control& control, const Topology& topology, const World& world, const TuneTask& task) {
+  // The key is the task followed by every rank's place. Its hash is a sum, to which each rank adds its part.
+  std::string part;
+  if (world.rank() == 0)
+    part = fmt::format("{} {} {} {} {} {:.1g} {} {}", world.description(), task.total_bytes, task.schedule,
+                       task.bucket_bytes, task.first_bucket_bytes, task.backward_s, name_of(task.dtype),
+                       task.transport);
+  part += fmt::format(" {} {}/{}", world.host(), task.device_model, topology.node_of(world.rank()));
+  const std::vector<std::int64_t> lengths = control.gather(std::ssize(part));
+  auto at = static_cast<std::uint64_t>(std::reduce(lengths.begin(), lengths.begin() + world.rank()));
   std::uint64_t hash = 0;
-  for (std::size_t i = 0; i < key.size(); ++i) hash += mix(i, static_cast<unsigned char>(key[i]));
+  for (const char letter : part) hash += mix(at++, static_cast<unsigned char>(letter));
+  control.reduce(std::span(&hash, 1), std::plus());
+  if (task.cache_directory.empty()) return {};
   return task.cache_directory + "/allreduce-" + hash_text(hash) + ".json";
 }
 
@@ -176,8 +182,7 @@ Choice autotune(World& world, const TuneTask& task) {
   const Topology topology = transport->topology();
   Control control(
       make_collectives(std::move(transport), schedules().create("recursive_doubling", Options())));
-  const std::string place = world.host() + " " + task.device_model;
-  const std::string file = cache_file(control.gather(place), topology, world, task);
+  const std::string file = cache_file(control, topology, world, task);
   const std::string kept = control.broadcast(world.rank() == 0 ? kept_choice(file) : "");
   if (!kept.empty()) {
     Choice choice = choice_of(kept);

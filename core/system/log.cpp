@@ -1,10 +1,16 @@
 #include "core/system/log.h"
 
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstdio>
+#include <filesystem>
+#include <fstream>
 #include <memory>
 #include <mutex>
 #include <vector>
 
-#include <spdlog/sinks/basic_file_sink.h>
+#include <spdlog/sinks/base_sink.h>
 #include <spdlog/sinks/stdout_color_sinks.h>
 #include <spdlog/spdlog.h>
 
@@ -33,13 +39,37 @@ spdlog::level::level_enum level_named(const std::string& name) {
   throw Error(Fault::config, "unknown log level '" + name + "'", did_you_mean(name, names));
 }
 
-spdlog::sink_ptr open_file(const std::string& file) {
-  try {
-    return std::make_shared<spdlog::sinks::basic_file_sink_mt>(file);
-  } catch (const spdlog::spdlog_ex& failure) {
-    throw Error(Fault::config, "cannot open the log file '" + file + "': " + failure.what(),
-                "choose a writable run directory");
+/// Creates its file with the first line: most ranks of a job never log one.
+class LazyFileSink final : public spdlog::sinks::base_sink<std::mutex> {
+ public:
+  explicit LazyFileSink(std::filesystem::path path) : path_(std::move(path)) {}
+
+ private:
+  void sink_it_(const spdlog::details::log_msg& message) override {
+    spdlog::memory_buf_t text;
+    formatter_->format(message, text);
+    if (!file_.is_open()) file_.open(path_, std::ios::app);
+    if (!file_.write(text.data(), static_cast<std::streamsize>(text.size())).flush())
+      std::fwrite(text.data(), 1, text.size(), stderr);
+    file_.clear();
   }
+  void flush_() override {}
+
+  std::filesystem::path path_;
+  std::ofstream file_;
+};
+
+spdlog::sink_ptr open_file(const std::string& file) {
+  std::error_code failure;
+  const std::filesystem::path path = std::filesystem::absolute(file, failure);
+  std::filesystem::create_directories(path.parent_path(), failure);
+  const bool exists = !failure && std::filesystem::exists(path, failure);
+  if (exists && std::filesystem::is_directory(path, failure)) failure.assign(EISDIR, std::generic_category());
+  if (!failure && ::access((exists ? path : path.parent_path()).c_str(), W_OK) != 0)
+    failure.assign(errno, std::generic_category());
+  if (!failure) return std::make_shared<LazyFileSink>(path);
+  throw Error(Fault::config, "cannot open the log file '" + file + "': " + failure.message(),
+              "choose a writable run directory");
 }
 
 }  // namespace

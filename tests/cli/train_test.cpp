@@ -162,8 +162,9 @@ TEST_F(Train, checkpoints_are_whole_and_latest_points_to_the_newest) {
   };
   EXPECT_FALSE(exists("step-2")) << "only two are kept";
   for (const char* step : {"step-4/", "step-6/"}) {
-    for (const char* part : {"manifest.json", "shared.h5", "rank-0.h5", "rank-1.h5"})
+    for (const char* part : {"manifest.json", "shared.h5", "rank-0.h5"})
       EXPECT_TRUE(exists(std::string(step) + part)) << step << part;
+    EXPECT_FALSE(exists(std::string(step) + "rank-1.h5")) << "it would equal rank-0.h5";
   }
   EXPECT_EQ(json_of(file("run/checkpoints/step-6/manifest.json")).at("step"), 6);
   EXPECT_PRED2(holds,
@@ -207,8 +208,8 @@ TEST_F(Train, only_rank_0_writes_to_the_terminal) {
   const std::string output = train("--run-dir " + file("run"), "$MPI -n 3 --mca orte_tag_output 0");
   EXPECT_EQ(output.find("hash     parameters"), output.rfind("hash     parameters"));
   EXPECT_EQ(output.find("step      1/6"), output.rfind("step      1/6"));
-  for (const char* log : {"run/rank-0.log", "run/rank-1.log", "run/rank-2.log"})
-    EXPECT_TRUE(std::filesystem::exists(file(log))) << log;
+  for (const char* log : {"run/rank-1.log", "run/rank-2.log"})
+    EXPECT_FALSE(std::filesystem::exists(file(log))) << log;
 }
 
 TEST_F(Train, keys_of_parts_not_selected_are_noted_and_do_not_stop_the_run) {

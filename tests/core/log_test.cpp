@@ -51,6 +51,7 @@ TEST_F(Log, line_holds_time_level_rank_and_message) {
 TEST_F(Log, lines_below_the_level_are_dropped) {
   log::configure({.rank = 1, .file = file(), .level = "warn"});
   log::info("quiet");
+  EXPECT_FALSE(std::filesystem::exists(file())) << "the first line creates it";
   log::warn("loud");
   EXPECT_EQ(contents().find("quiet"), std::string::npos);
   EXPECT_NE(contents().find("r1: loud"), std::string::npos);

@@ -7,6 +7,17 @@ lockstep_test(
   UNSANITIZED all_pairs_test.cpp data_forms_test.cpp layers_start_test.cpp layers_test.cpp schema_laws_test.cpp stage_in_test.cpp
   LINKS lockstep::trainer lockstep_hdf5 lockstep_test_support)
 
+if(NOT LOCKSTEP_SANITIZE) # it replaces operator new and pthread_create, as the sanitizers do
+  set(large_jobs ${PROJECT_SOURCE_DIR}/bench/large_jobs)
+  add_executable(bench_large_jobs ${large_jobs}/ranks.cpp ${large_jobs}/meter.cpp)
+  lockstep_use_profile(bench_large_jobs test OFF)
+  target_link_libraries(bench_large_jobs PRIVATE lockstep::trainer lockstep_hdf5 MPI::MPI_CXX ${CMAKE_DL_LIBS})
+  find_package(Python3 3.9 COMPONENTS Interpreter QUIET)
+  if(Python3_FOUND)
+    add_test(NAME trainer.large_jobs COMMAND ${Python3_EXECUTABLE} ${large_jobs}/table.py --check --program $<TARGET_FILE:bench_large_jobs>)
+  endif()
+endif()
+
 add_subdirectory(checkpoint)
 add_subdirectory(custom)
 add_subdirectory(external)

@@ -62,11 +62,6 @@ std::string stage_in_text(const std::vector<SourceFile>& sources, const std::str
                      sources.size() == 1 ? "it" : "them");
 }
 
-/// By rank: what the first rank of its node says.
-std::string said_on_node(const std::vector<std::string>& said, const comm::Topology& topology, int rank) {
-  return said[static_cast<std::size_t>(topology.ranks_of(topology.node_of(rank)).front())];
-}
-
 /// The distinct files to copy, and for each setting the positions of its files among them.
 struct StagedFiles {
   std::vector<SourceFile> sources;
@@ -108,7 +103,9 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
       comm::schedules().create("recursive_doubling", Options());
   auto transport = world.transport(deadline_s);
   const comm::Topology topology = transport->topology();
-  control_.emplace(comm::make_collectives(world.transport(deadline_s), schedule));
+  auto all_ranks = comm::make_collectives(world.transport(deadline_s), schedule);
+  comm::Control node(all_ranks->among(topology.ranks_of(topology.node_of(world.rank()))));
+  control_.emplace(std::move(all_ranks));
   const StagedFiles staged = list_staged_files(config, *control_);
   const std::vector<SourceFile>& sources = staged.sources;
   keeps_names_ = control_->maximum(are_reopened(staged) ? 1.0 : 0.0) > 0;
@@ -118,8 +115,8 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
         place, files, keeps_names_ ? ScratchFiles::Names::kept : ScratchFiles::Names::lent);
   bytes_read_ = broadcast_files(sources, copies_.get(),
                                 comm::make_collectives(std::move(transport), schedule), topology);
-  const std::vector<std::string> folders = control_->gather(copies_ ? copies_->link_files() : "");
-  const std::string folder = said_on_node(folders, topology, world.rank());
+  const std::string folder = node.broadcast(copies_ ? copies_->link_files() : "");
+  control_->barrier();
   for (const auto& [key, positions] : staged.by_setting) {
     std::vector<std::string> paths;
     for (const std::size_t file : positions)

@@ -1,13 +1,17 @@
 #include "trainer/checkpoint/checkpoint.h"
 
+#include <algorithm>
 #include <filesystem>
 #include <fstream>
+#include <span>
+#include <string_view>
 #include <system_error>
 #include <utility>
 
 #include "core/error.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/manifest.h"
+#include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/state_broadcast.h"
 #include "trainer/checkpoint/state_file.h"
 
@@ -31,11 +35,9 @@ Failure first_failure(comm::Control& control, Work&& work) {
   } catch (const std::exception& error) {
     own = error.what();
   }
-  const std::vector<std::string> failures = control.gather(own);
-  for (std::size_t rank = 0; rank < failures.size(); ++rank) {
-    if (!failures[rank].empty()) return {static_cast<int>(rank), failures[rank]};
-  }
-  return {};
+  const std::vector<int> failed = control.ranks_where(!own.empty());
+  if (failed.empty()) return {};
+  return {failed.front(), control.broadcast(own, failed.front())};
 }
 
 /// The same; every rank throws the failure.
@@ -47,25 +49,65 @@ void all_or_none(comm::Control& control, Work&& work) {
               "free some disk space or make the run directory writable; older checkpoints are still intact");
 }
 
-/// This rank's files, and what the manifest says of them.
-std::string write_own_files(const fs::path& aside, const Checkpoint& checkpoint, int rank) {
-  std::vector<fs::path> files;
-  const auto write = [&](const std::string& name, const StateMap& state) {
-    files.push_back(aside / name);
-    write_state_file(files.back().string(), state);
-  };
-  if (rank == 0) write(kSharedFile, checkpoint.shared);
-  write(rank_file(rank), checkpoint.mine);
-  return checksums_text(files);
+std::string_view entry_contents(const StateEntry& entry) {
+  const std::span<const std::byte> bytes = entry.borrowed.empty() ? entry.bytes : entry.borrowed;
+  return {reinterpret_cast<const char*>(bytes.data()), bytes.size()};
 }
 
-/// Writes and publishes what is missing when every rank's files lie in `aside`.
-void complete(const fs::path& directory, const fs::path& aside, const Checkpoint& checkpoint,
-              const std::vector<std::string>& sums, const KeepRule& keep) {
+bool equal_states(const StateMap& left, const StateMap& right) {
+  return std::ranges::equal(left.entries, right.entries, [](const auto& a, const auto& b) {
+    return a.first == b.first && a.second.dtype == b.second.dtype && a.second.shape == b.second.shape &&
+           entry_contents(a.second) == entry_contents(b.second);
+  });
+}
+
+/// Collective. The lowest rank with the most common state, judging by hashes; -1 if all states differ.
+int rank_with_common_state(const StateMap& own, comm::Control& control) {
+  if (control.size() == 1) return -1;
+  const std::hash<std::string_view> hash_of;
+  std::size_t hash = 0;
+  for (const auto& [key, entry] : own.entries) hash += hash_of(key) ^ hash_of(entry_contents(entry));
+  const auto sent = static_cast<std::int64_t>(hash);
+  const std::vector<std::int64_t> copies = control.gather(std::ranges::count(control.gather(sent), sent));
+  const auto most = std::ranges::max_element(copies);
+  return *most > 1 ? static_cast<int>(most - copies.begin()) : -1;
+}
+
+FileSum write_summed(const fs::path& file, const StateMap& state) {
+  write_state_file(file.string(), state);
+  return sum_file(file.string());
+}
+
+/// Collective. Writes the state files. Returns the sums of the ranks' files, and completes rank 0's
+/// `manifest`.
+std::vector<FileSum> write_states(const fs::path& aside, const Checkpoint& checkpoint, Manifest& manifest,
+                                  comm::Control& control) {
+  const int rank = control.rank(), common = rank_with_common_state(checkpoint.mine, control);
+  manifest.default_rank = common;
+  const bool has_common =
+      common >= 0 &&
+      equal_states(checkpoint.mine,
+                   broadcast_state(rank == common ? checkpoint.mine : StateMap(), common, control));
+  FileSum own;
+  all_or_none(control, [&] {
+    if (rank == 0) manifest.files[kSharedFile] = write_summed(aside / kSharedFile, checkpoint.shared);
+    if (rank == common || !has_common) own = write_summed(aside / rank_file(rank), checkpoint.mine);
+  });
+  const std::vector<std::int64_t> bytes = control.gather(own.bytes), crcs = control.gather(own.crc);
+  std::vector<FileSum> sums(bytes.size());
+  for (std::size_t i = 0; i < sums.size(); ++i) sums[i] = {bytes[i], static_cast<std::uint32_t>(crcs[i])};
+  return sums;
+}
+
+/// Publishes a checkpoint whose state files are all in `aside`.
+void complete(const fs::path& aside, const Checkpoint& checkpoint, const Manifest& manifest,
+              const std::vector<FileSum>& rank_sums, ExistingCheckpoint existing) {
   if (checkpoint.guard) std::ofstream(aside / kPeriodicMarker).flush();
-  write_manifest(aside, checkpoint.step, checkpoint.fingerprint, sums);
-  publish(directory, aside, checkpoint.step);
-  prune(directory, keep, checkpoint.step);
+  write_manifest(aside, manifest, rank_sums);
+  if (!fs::exists(aside / kSharedFile))
+    throw Error(Fault::checkpoint, "'" + aside.string() + "' was removed while it was being written",
+                "check that no other job uses the run directory");
+  publish(aside.parent_path(), aside, checkpoint.step, existing);
 }
 
 /// What was added to a checkpoint after it was written.
@@ -73,25 +115,59 @@ StateMap read_later(const fs::path& place) {
   return fs::exists(place / kLater) ? read_state_file((place / kLater).string()) : StateMap();
 }
 
-/// What rank `rank` of `ranks` reads of the checkpoint in `place`, each file verified first: the shared state
-/// on rank 0, and every `ranks`-th old rank's own.
-Checkpoint read_part(const fs::path& place, int rank, int ranks) {
-  const Manifest manifest = complete_manifest(place);
-  const auto read = [&](const std::string& name) {
-    verify_file(place, manifest, name);
-    return read_state_file((place / name).string());
-  };
-  Checkpoint checkpoint;
-  checkpoint.step = manifest.step;
-  checkpoint.fingerprint = manifest.fingerprint;
-  checkpoint.ranks = manifest.ranks;
-  if (rank == 0) {
-    checkpoint.shared = read_later(place);  // its keys hide equal ones
-    checkpoint.shared.entries.merge(read(kSharedFile).entries);
+/// Collective. Rank 0 parses the manifest, and the others receive it as flat arrays. Returns the sums by
+/// rank.
+std::vector<FileSum> share_manifest(const Manifest& manifest, Checkpoint& checkpoint,
+                                    comm::Control& control) {
+  checkpoint.step = std::stoll(control.broadcast(std::to_string(manifest.step)));
+  checkpoint.fingerprint = control.broadcast(manifest.fingerprint);
+  std::vector<FileSum> sums;
+  for (int old = 0; old < manifest.ranks; ++old) {
+    checkpoint.writers.push_back(manifest.writer_of(old));
+    sums.push_back(manifest.files.at(rank_file(checkpoint.writers.back())));
   }
-  for (int old = rank; old < manifest.ranks; old += ranks) checkpoint.parts.push_back(read(rank_file(old)));
-  if (manifest.ranks == ranks) checkpoint.mine = checkpoint.parts.front();
-  return checkpoint;
+  const auto share = [&]<class T>(std::vector<T>& values) {
+    const auto* first = reinterpret_cast<const char*>(values.data());
+    const std::string bytes = control.broadcast(std::string(first, first + values.size() * sizeof(T)));
+    values.resize(bytes.size() / sizeof(T));
+    bytes.copy(reinterpret_cast<char*>(values.data()), bytes.size());
+  };
+  share(checkpoint.writers);
+  share(sums);
+  checkpoint.ranks = static_cast<int>(sums.size());
+  return sums;
+}
+
+/// Collective. Verifies and reads the checkpoint in `place`. Returns what is wrong with it, if anything.
+std::string read_checkpoint(const fs::path& place, Checkpoint& checkpoint, comm::Control& control) {
+  const int rank = control.rank();
+  Manifest manifest;
+  Failure failure = first_failure(control, [&] {
+    if (rank == 0) manifest = complete_manifest(place);
+  });
+  if (!failure.text.empty()) return failure.text;
+  const std::vector<FileSum> sums = share_manifest(manifest, checkpoint, control);
+  checkpoint.directory = fs::absolute(place).string();
+  const auto writer_of = [&](int old) { return checkpoint.writers[static_cast<std::size_t>(old)]; };
+  const bool same_ranks = checkpoint.ranks == control.size();
+  failure = first_failure(control, [&] {
+    if (rank == 0) {
+      verify_file(place, manifest, kSharedFile);
+      checkpoint.shared = read_later(place);  // its keys hide equal ones
+      checkpoint.shared.entries.merge(read_state_file((place / kSharedFile).string()).entries);
+    }
+    for (int old = rank; old < checkpoint.ranks; old += control.size())
+      if (writer_of(old) == old) verify_file(place / rank_file(old), sums[static_cast<std::size_t>(old)]);
+    if (same_ranks && writer_of(rank) == rank)
+      checkpoint.mine = read_state_file(file_of_rank(checkpoint, rank));
+  });
+  if (!failure.text.empty()) return failure.text;
+  checkpoint.shared = broadcast_state(std::move(checkpoint.shared), 0, control);
+  const int common = static_cast<int>(control.maximum(manifest.default_rank));
+  if (!same_ranks || common < 0) return {};
+  StateMap state = broadcast_state(rank == common ? std::move(checkpoint.mine) : StateMap(), common, control);
+  if (writer_of(rank) == common) checkpoint.mine = std::move(state);
+  return {};
 }
 
 /// Throws unless there are no checkpoints at all.
@@ -110,24 +186,25 @@ std::string checkpoint_name(std::int64_t step) { return step < 0 ? "" : "checkpo
 std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
                             const KeepRule& keep, comm::Control& control) {
   const fs::path directory = checkpoints_of(run_directory);
-  const fs::path aside = directory / (kPartialPrefix + step_name(checkpoint.step));
+  const fs::path aside = directory / control.broadcast(partial_name(step_name(checkpoint.step)));
   const bool first = control.rank() == 0;
   try {
     all_or_none(control, [&] {
       if (!first) return;
-      remove_partial_checkpoints(directory);
+      std::error_code full_disk;
+      fs::create_directories(aside, full_disk);
+      remove_partial_checkpoints(aside);
       fs::create_directories(aside);
     });
-    std::string own_sums;
-    all_or_none(control, [&] { own_sums = write_own_files(aside, checkpoint, control.rank()); });
-    const std::vector<std::string> sums = control.gather(own_sums);
+    Manifest manifest{checkpoint.step, control.size(), checkpoint.fingerprint, {}};
+    const std::vector<FileSum> sums = write_states(aside, checkpoint, manifest, control);
     all_or_none(control, [&] {
       if (!first) return;
-      complete(directory, aside, checkpoint, sums, keep);
+      complete(aside, checkpoint, manifest, sums, ExistingCheckpoint::replace);
+      if (advance_latest(directory, checkpoint.step)) prune(directory, keep, checkpoint.step);
     });
   } catch (...) {
-    std::error_code ignored;
-    if (first) fs::remove_all(aside, ignored);
+    if (first) remove_atomically(aside);
     throw;
   }
   return checkpoint_name(checkpoint.step);
@@ -136,24 +213,22 @@ std::string save_checkpoint(const std::string& run_directory, const Checkpoint& 
 std::string save_checkpoint_alone(const std::string& run_directory, const Checkpoint& checkpoint,
                                   const KeepRule& keep, int rank, int ranks) {
   const fs::path directory = checkpoints_of(run_directory);
-  const fs::path aside =
-      directory / (kPartialPrefix + step_name(checkpoint.step) + "-" + std::to_string(rank));
+  const fs::path aside = directory / partial_name(step_name(checkpoint.step) + "-" + std::to_string(rank));
   fs::create_directories(directory);
-  const DirectoryLock lock(directory);
-  if (is_intact(directory / step_name(checkpoint.step))) return checkpoint_name(checkpoint.step);
+  const DirectoryLock lock(directory);  // only avoids duplicate work
   try {
-    fs::create_directories(aside);
-    std::vector<std::string> sums{write_own_files(aside, checkpoint, 0)};
-    for (int other = 1; other < ranks; ++other) {
-      fs::copy_file(aside / rank_file(0), aside / rank_file(other));
-      sums.push_back(checksums_text({aside / rank_file(other)}));
+    if (!is_intact(directory / step_name(checkpoint.step))) {
+      fs::create_directory(aside);
+      Manifest manifest{checkpoint.step, ranks, checkpoint.fingerprint, {}, 0};
+      manifest.files[kSharedFile] = write_summed(aside / kSharedFile, checkpoint.shared);
+      complete(aside, checkpoint, manifest, {write_summed(aside / rank_file(0), checkpoint.mine)},
+               ExistingCheckpoint::keep);
     }
-    complete(directory, aside, checkpoint, sums, keep);
   } catch (...) {
-    std::error_code ignored;
-    fs::remove_all(aside, ignored);
+    remove_atomically(aside);
     throw;
   }
+  if (advance_latest(directory, checkpoint.step)) prune(directory, keep, checkpoint.step);
   return checkpoint_name(checkpoint.step);
 }
 
@@ -183,25 +258,28 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
     const std::string name = control.broadcast(at < steps.size() ? step_name(steps[at]) : "");
     if (name.empty()) break;
     Checkpoint checkpoint;
-    const Failure failure = first_failure(
-        control, [&] { checkpoint = read_part(directory / name, control.rank(), control.size()); });
-    if (failure.text.empty()) {
-      checkpoint.shared = broadcast_state(std::move(checkpoint.shared), 0, control);
+    const std::string damage = read_checkpoint(directory / name, checkpoint, control);
+    if (damage.empty()) {
       if (checkpoint.ranks != control.size())
         notes.push_back("the checkpoint was written by " + std::to_string(checkpoint.ranks) +
                         " ranks, this run has " + std::to_string(control.size()));
       return checkpoint;
     }
-    if (first) notes.push_back("skipped a checkpoint: " + failure.text);
+    if (first) notes.push_back("skipped a checkpoint: " + damage);
   }
   expect_none(directory, control, notes);
   return std::nullopt;
 }
 
+std::string file_of_rank(const Checkpoint& checkpoint, int old) {
+  return checkpoint.directory + "/" + rank_file(checkpoint.writers[static_cast<std::size_t>(old)]);
+}
+
 StateMap state_of_rank(const Checkpoint& checkpoint, int old, comm::Control& control) {
   const int reader = old % control.size();
-  const auto part = static_cast<std::size_t>(old / control.size());
-  return broadcast_state(control.rank() == reader ? checkpoint.parts[part] : StateMap(), reader, control);
+  return broadcast_state(
+      control.rank() == reader ? read_state_file(file_of_rank(checkpoint, old)) : StateMap(), reader,
+      control);
 }
 
 std::string shared_state_file(const std::string& path) {

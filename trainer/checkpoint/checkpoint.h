@@ -1,5 +1,6 @@
 // Checkpoints: checkpoints/step-N/{manifest.json, shared.h5, rank-R.h5} in the run directory. `shared` is
-// what all ranks hold alike (by slot name, canonical), `mine` what differs per rank. A checkpoint appears
+// what all ranks hold alike (by slot name, canonical), `mine` what differs per rank; ranks with the most
+// common state share one file. A checkpoint appears
 // whole or not at all: it is written aside, flushed and renamed, then `latest` is pointed at it. Files carry
 // checksums; a damaged or foreign one is refused by name and the one before is used.
 #pragma once
@@ -19,10 +20,11 @@ struct Checkpoint {
   std::string fingerprint;  ///< of the config that a resumed run must repeat
   StateMap shared;
   StateMap mine;
-  int ranks = 0;                ///< of a loaded one: how many wrote it
-  std::vector<StateMap> parts;  ///< see state_of_rank()
+  int ranks = 0;  ///< of a loaded one: how many wrote it
   /// Nobody asked for it: it bridges the time to the next one, and goes when that is written.
   bool guard = false;
+  std::string directory = {};     ///< of a loaded one
+  std::vector<int> writers = {};  ///< of a loaded one, by old rank: the rank whose file holds its state
 };
 
 struct KeepRule {
@@ -33,15 +35,16 @@ struct KeepRule {
 /// Where a run keeps the checkpoint of `step`, relative to its directory; empty for -1, none.
 [[nodiscard]] std::string checkpoint_name(std::int64_t step);
 
-/// Collective, blocking. Rank 0 writes shared.h5 and the manifest, every rank its own file. Returns the path
-/// relative to the run directory. Throws Fault::checkpoint (disk full, unwritable) on every rank, leaving
-/// older checkpoints valid and no litter.
+/// Collective, blocking. Rank 0 writes shared.h5 and the manifest, and ranks with state of their own a file
+/// each. Returns the path relative to the run directory. Throws Fault::checkpoint (disk full, unwritable) on
+/// every rank, leaving older checkpoints valid and no litter.
 [[nodiscard]] std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
                                           const KeepRule& keep, comm::Control& control);
 
-/// The same by one rank, without the others: for the end of a run that they cannot be asked at. Every rank's
-/// own state must be empty. Ranks that do so at once for one step write it once. Throws
-/// Fault::checkpoint or std::filesystem_error.
+/// The same by any one rank, without the others, whose own state must equal this rank's. Ranks on any hosts
+/// may do so at once, for any steps, and may be killed meanwhile. An intact checkpoint of the step is kept.
+/// If there is a newer one, the links stay as they are and nothing is pruned. Throws Fault::checkpoint or
+/// std::filesystem_error.
 [[nodiscard]] std::string save_checkpoint_alone(const std::string& run_directory,
                                                 const Checkpoint& checkpoint, const KeepRule& keep, int rank,
                                                 int ranks);
@@ -53,14 +56,16 @@ void keep_checkpoint(const std::string& run_directory, std::int64_t step, const 
 void add_to_checkpoint(const std::string& run_directory, std::int64_t step, const StateMap& later);
 
 /// Collective, blocking. The newest whole checkpoint, the same on every rank; empty when there is none at
-/// all. Every file is verified and read by one rank. Damaged ones are named in `notes` and passed over.
-/// Throws Fault::checkpoint when there are checkpoints but none is whole.
+/// all. Every file is verified by one rank; `mine` is read if the number of ranks is unchanged. Damaged ones
+/// are named in `notes` and passed over. Throws Fault::checkpoint when there are checkpoints but none is
+/// whole.
 [[nodiscard]] std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_directory,
                                                                comm::Control& control,
                                                                std::vector<std::string>& notes);
 
-/// Collective, blocking. What old rank `old` saved for itself, of a loaded checkpoint. Each old rank's file
-/// is read once, by rank `old` mod ranks, which hands it to all.
+/// The verified file with what old rank `old` saved for itself, of a loaded checkpoint.
+[[nodiscard]] std::string file_of_rank(const Checkpoint& checkpoint, int old);
+/// Collective, blocking. The contents of that file on every rank.
 [[nodiscard]] StateMap state_of_rank(const Checkpoint& checkpoint, int old, comm::Control& control);
 
 /// The shared part of one checkpoint (a step-N directory, its manifest.json, or a run directory: the newest),

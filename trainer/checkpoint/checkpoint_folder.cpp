@@ -5,10 +5,12 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <string_view>
 #include <system_error>
 
 #include "core/error.h"
 #include "trainer/checkpoint/manifest.h"
+#include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/state_file.h"
 
 namespace lockstep::trainer {
@@ -36,18 +38,32 @@ bool is_copied_link(const fs::path& link) {
   return !fs::is_symlink(link, unknown) && fs::exists(link / "manifest.json", unknown);
 }
 
-/// Best effort. If the symlink cannot be created, nothing stale is left in its place.
-void point(const fs::path& directory, const std::string& name, std::int64_t step) {
-  const fs::path link = directory / name, aside = directory / ("." + name);
-  std::error_code failure, ignored;
-  if (is_copied_link(link)) fs::remove_all(link, ignored);
-  fs::remove_all(aside, ignored);
-  fs::create_directory_symlink(step_name(step), aside, failure);
-  if (!failure) fs::rename(aside, link, failure);
-  if (!failure) return;
-  fs::remove(aside, ignored);
-  fs::remove(link, ignored);
-}
+/// A new target for a symlink, created under a temporary name. Whoever removes that cancels the update.
+class LinkUpdate {
+ public:
+  LinkUpdate(const fs::path& directory, const std::string& name, std::int64_t step)
+      : link_(directory / name), aside_(directory / partial_name(name)) {
+    fs::create_directory_symlink(step_name(step), aside_, failure_);
+  }
+  LinkUpdate(const LinkUpdate&) = delete;
+  LinkUpdate& operator=(const LinkUpdate&) = delete;
+  ~LinkUpdate() { fs::remove(aside_, failure_); }
+
+  /// Best effort. If the symlink cannot be created, nothing stale is left in its place.
+  void commit() {
+    std::error_code ignored;
+    if (is_copied_link(link_)) fs::remove_all(link_, ignored);
+    if (!failure_) fs::rename(aside_, link_, failure_);
+    if (failure_ && failure_ != std::errc::no_such_file_or_directory) fs::remove(link_, ignored);
+  }
+
+ private:
+  fs::path link_, aside_;
+  std::error_code failure_;
+};
+
+/// Holds the checkpoint that is being replaced.
+constexpr std::string_view kReplacedPrefix = ".writing-replaced-";
 
 /// The step of the existing checkpoint that a symlink points to.
 std::optional<std::int64_t> linked_step(const fs::path& link) {
@@ -91,7 +107,7 @@ bool is_intact(const fs::path& place) {
     const Manifest manifest = complete_manifest(place);
     for (const auto& [name, sum] : manifest.files) verify_file(place, manifest, name);
     return true;
-  } catch (const Error&) {
+  } catch (const std::exception&) {  // on NFS, also a stale handle of one that is being removed
     return false;
   }
 }
@@ -130,45 +146,71 @@ void restore_links(const fs::path& directory) {
       fs::remove_all(place);
       fs::rename(copy, place);
     }
-    point(directory, name, step);
+    LinkUpdate(directory, name, step).commit();
+  }
+  std::error_code ignored;
+  for (const fs::directory_entry& entry : fs::directory_iterator(directory, ignored)) {
+    const std::string name = entry.path().filename().string();
+    if (name.starts_with(kReplacedPrefix) && is_intact(entry.path()))  // fails if the replacement exists
+      fs::rename(entry.path(), directory / name.substr(kReplacedPrefix.size()), ignored);
   }
 }
 
 void prune(const fs::path& directory, const KeepRule& keep, std::int64_t saved) {
   std::int64_t room = keep.newest - 1;
+  std::error_code unknown;
   const auto thin = [&](bool guards, std::int64_t most) {
     for (const std::int64_t step : steps_in(directory)) {
       if (step >= saved || is_guard(directory, step) != guards) continue;
+      if (!fs::exists(directory / step_name(step), unknown)) continue;  // another saver has pruned it
       if (most-- > 0 && room-- > 0) continue;
       if (keep.best && step == *keep.best) continue;
-      std::error_code ignored;
-      fs::remove_all(directory / step_name(step), ignored);
+      remove_atomically(directory / step_name(step));
     }
   };
   thin(false, keep.newest);
   thin(true, is_guard(directory, saved) ? 1 : 0);
-  std::error_code unknown;
   if (keep.best && fs::exists(directory / step_name(*keep.best), unknown))
-    point(directory, "best", *keep.best);
+    LinkUpdate(directory, "best", *keep.best).commit();
 }
 
-void publish(const fs::path& directory, const fs::path& aside, std::int64_t step) {
+// A rename onto a directory that has files fails, so exactly one of several savers succeeds.
+void publish(const fs::path& directory, const fs::path& aside, std::int64_t step,
+             ExistingCheckpoint existing) {
   sync_path(aside.string());
-  const fs::path final_place = directory / step_name(step);
-  const fs::path old = directory / (std::string(kPartialPrefix) + "old");
-  fs::remove_all(old);
-  if (fs::exists(final_place)) fs::rename(final_place, old);  // it stays whole until the last moment
-  fs::rename(aside, final_place);
-  fs::remove_all(old);
-  point(directory, "latest", step);
+  const fs::path place = directory / step_name(step);
+  const fs::path replaced = directory / (std::string(kReplacedPrefix) + step_name(step));
+  std::error_code failure, ignored;
+  fs::rename(aside, place, failure);
+  if (failure && (existing == ExistingCheckpoint::replace || !is_intact(place))) {
+    fs::rename(place, replaced, ignored);
+    fs::rename(aside, place, failure);
+    if (failure && !is_intact(place)) {
+      fs::rename(replaced, place, ignored);
+      throw fs::filesystem_error("cannot rename", aside, place, failure);
+    }
+    // Otherwise it stays until the next collective save, so that a slower saver which has also seen the
+    // damage cannot move the new checkpoint there.
+    if (existing == ExistingCheckpoint::replace) remove_atomically(replaced);
+  }
+  fs::remove_all(aside, ignored);
   sync_path(directory.string());
 }
 
-void remove_partial_checkpoints(const fs::path& directory) {
+// The update is created before the search for a newer checkpoint. If the search misses one, that was
+// published later, so its saver finds this update and cancels it before committing its own.
+bool advance_latest(const fs::path& directory, std::int64_t step) {
+  LinkUpdate update(directory, "latest", step);
+  for (const std::int64_t other : steps_in(directory))
+    if (other > step && is_intact(directory / step_name(other))) return false;
   std::error_code ignored;
   for (const fs::directory_entry& entry : fs::directory_iterator(directory, ignored)) {
-    if (entry.path().filename().string().starts_with(kPartialPrefix)) fs::remove_all(entry.path(), ignored);
+    if (entry.path().filename().string().starts_with(std::string(kPartialPrefix) + "latest@") &&
+        step_of(fs::read_symlink(entry.path(), ignored)) < step)
+      fs::remove(entry.path(), ignored);
   }
+  update.commit();
+  return true;
 }
 
 DirectoryLock::DirectoryLock(const fs::path& directory)

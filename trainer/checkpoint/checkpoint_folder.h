@@ -13,8 +13,6 @@
 
 namespace lockstep::trainer {
 
-/// Name prefix of a checkpoint that is still being written.
-inline constexpr const char* kPartialPrefix = ".writing-";
 /// An empty file that marks a periodic checkpoint.
 inline constexpr const char* kPeriodicMarker = "guard";
 /// Run state of the same step that was recorded after the checkpoint was written.
@@ -38,7 +36,8 @@ struct ResolvedCheckpoint {
 /// checkpoint or its manifest. Works without symlinks. Any other path is returned unchanged.
 [[nodiscard]] ResolvedCheckpoint resolve_checkpoint(const std::filesystem::path& path);
 /// Turns `latest` and `best` back into symlinks if a copy made directories of them. A directory that holds
-/// the only valid copy of its step becomes step-N. Throws std::filesystem_error.
+/// the only valid copy of its step becomes step-N, as does a checkpoint whose replacement was
+/// interrupted. Throws std::filesystem_error.
 void restore_links(const std::filesystem::path& directory);
 
 /// Removes the checkpoints that `keep` does not retain, but never the one just saved. Later steps are not
@@ -46,10 +45,16 @@ void restore_links(const std::filesystem::path& directory);
 /// quota that others leave: one is kept if the newer checkpoint is periodic, none if it was requested. Points
 /// `best` at the step that `keep` specifies.
 void prune(const std::filesystem::path& directory, const KeepRule& keep, std::int64_t saved);
-/// Renames the finished temporary directory `aside` to step-N and points `latest` at it.
-void publish(const std::filesystem::path& directory, const std::filesystem::path& aside, std::int64_t step);
-/// Removes partial checkpoints left by a killed process.
-void remove_partial_checkpoints(const std::filesystem::path& directory);
+
+/// What happens to an intact checkpoint of the same step.
+enum class ExistingCheckpoint { keep, replace };
+/// Renames the finished temporary directory `aside` to step-N, or removes it in favour of an existing one.
+/// Safe against concurrent calls without a lock. Throws Fault::checkpoint or std::filesystem_error.
+void publish(const std::filesystem::path& directory, const std::filesystem::path& aside, std::int64_t step,
+             ExistingCheckpoint existing);
+/// Points `latest` at the published `step`. Returns false instead if there is a newer intact checkpoint.
+/// Concurrent calls never move the link backwards.
+[[nodiscard]] bool advance_latest(const std::filesystem::path& directory, std::int64_t step);
 
 /// A scoped inter-process lock on a directory, if the file system supports locks.
 class DirectoryLock {

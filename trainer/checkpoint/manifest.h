@@ -20,6 +20,9 @@ struct Manifest {
   int ranks = 0;
   std::string fingerprint;
   std::map<std::string, FileSum> files;  ///< keyed by base name
+  int default_rank = -1;  ///< its file also holds the state of the ranks that have none; -1: all have one
+  /// The rank whose file holds the state of `rank`.
+  [[nodiscard]] int writer_of(int rank) const;
 };
 
 /// Throws Fault::checkpoint if the manifest is missing, corrupt or of another format.
@@ -28,12 +31,11 @@ struct Manifest {
 [[nodiscard]] Manifest complete_manifest(const std::filesystem::path& directory);
 /// Throws Fault::checkpoint unless the file exists and matches the manifest. Call before reading it.
 void verify_file(const std::filesystem::path& directory, const Manifest& manifest, const std::string& name);
+void verify_file(const std::filesystem::path& file, const FileSum& expected);
 
-/// The manifest entries of these files, serialised for sending to another rank.
-[[nodiscard]] std::string checksums_text(const std::vector<std::filesystem::path>& files);
-/// Writes and flushes the manifest. `sums` has each rank's checksums_text(), in rank order. Throws
-/// Fault::checkpoint.
-void write_manifest(const std::filesystem::path& directory, std::int64_t step, const std::string& fingerprint,
-                    const std::vector<std::string>& sums);
+/// Writes and flushes the manifest. It lists `manifest.files`, and the files of the ranks whose entry in
+/// `rank_sums` has any bytes. Throws Fault::checkpoint.
+void write_manifest(const std::filesystem::path& directory, const Manifest& manifest,
+                    const std::vector<FileSum>& rank_sums);
 
 }  // namespace lockstep::trainer

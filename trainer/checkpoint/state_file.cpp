@@ -3,6 +3,7 @@
 #include <zlib.h>
 
 #include <algorithm>
+#include <filesystem>
 #include <fstream>
 #include <span>
 #include <vector>
@@ -48,13 +49,15 @@ void write_in_blocks(data::Hdf5Array& array, FlatSpan from, const Shape& shape) 
   }
 }
 
-void read_datasets(const data::Hdf5File& file, const std::string& group, StateMap& state) {
+void read_datasets(const data::Hdf5File& file, const std::string& group, const StateFilter& wanted,
+                   StateMap& state) {
   for (const std::string& name : file.datasets(group)) {
     const data::Hdf5Array array = file.dataset(group + name);
     const data::Hdf5Storage& storage = array.storage();
     if (!storage.dtype)
       throw Error(Fault::checkpoint, array.where() + " has type " + storage.type + ", which is not numeric",
                   "use a checkpoint that was written by Lockstep");
+    if (wanted && !wanted((group + name).substr(1), *storage.dtype)) continue;
     StateEntry entry{*storage.dtype, storage.shape, {}};
     entry.bytes.resize(static_cast<std::size_t>(storage.shape.count()) * size_of(entry.dtype));
     if (!entry.bytes.empty()) array.read(elements(entry.bytes, entry.dtype, entry.shape));
@@ -94,12 +97,13 @@ void write_state_file(const std::string& path, const StateMap& state) {
   });
 }
 
-StateMap read_state_file(const std::string& path) {
+StateMap read_state_file(const std::string& path, const StateFilter& wanted) {
   return as_checkpoint_fault([&] {
     StateMap state;
     const data::Hdf5File file = data::Hdf5File::open(path);
     for (const data::Hdf5Group& group : file.walk()) {
-      if (group.same_as.empty()) read_datasets(file, group.depth == 0 ? "/" : group.path + "/", state);
+      if (group.same_as.empty())
+        read_datasets(file, group.depth == 0 ? "/" : group.path + "/", wanted, state);
     }
     return state;
   });
@@ -143,7 +147,8 @@ FileSum sum_file(const std::string& path) {
   };
   if (!file) throw unreadable();
   FileSum sum{0, static_cast<std::uint32_t>(crc32(0, nullptr, 0))};
-  std::vector<char> block(1 << 20);
+  std::error_code unknown;
+  std::vector<char> block(std::clamp<std::uintmax_t>(std::filesystem::file_size(path, unknown), 1, 1 << 20));
   while (file.read(block.data(), static_cast<std::streamsize>(block.size())) || file.gcount() > 0) {
     const auto got = file.gcount();
     sum.bytes += got;

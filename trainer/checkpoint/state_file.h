@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <string>
 
@@ -21,8 +22,10 @@ struct FileSum {
 /// Writes and syncs. Throws Fault::checkpoint naming the file and the system's reason (disk full,
 /// unwritable).
 void write_state_file(const std::string& path, const StateMap& state);
+/// Decides which entries of a file are read. Null: all.
+using StateFilter = std::function<bool(const std::string& key, Dtype dtype)>;
 /// Throws Fault::checkpoint naming the file.
-[[nodiscard]] StateMap read_state_file(const std::string& path);
+[[nodiscard]] StateMap read_state_file(const std::string& path, const StateFilter& wanted = {});
 /// One integer, without reading the rest of the file; empty if the key is absent. Throws Fault::checkpoint.
 [[nodiscard]] std::optional<std::int64_t> read_state_integer(const std::string& path, const std::string& key);
 /// The model in the shared part of a checkpoint: parameters (averaged ones where there are any) and state.

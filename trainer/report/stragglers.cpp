@@ -3,7 +3,6 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
-#include <cstring>
 #include <functional>
 #include <iterator>
 #include <utility>
@@ -21,16 +20,11 @@ constexpr std::size_t kRemembered = 1000;
 /// A smaller share of a step says nothing of who was last.
 constexpr double kFelt = 0.01;
 
-/// What every rank noted, by rank.
-std::vector<std::vector<StepWait>> gather(const std::vector<StepWait>& mine, comm::Control& control) {
-  const std::string bytes(reinterpret_cast<const char*>(mine.data()), mine.size() * sizeof(StepWait));
-  std::vector<std::vector<StepWait>> all;
-  for (const std::string& each : control.gather(bytes)) {
-    std::vector<StepWait>& theirs = all.emplace_back(mine.size());
-    std::memcpy(theirs.data(), each.data(), std::min(each.size(), bytes.size()));
-  }
-  return all;
-}
+/// The rank that waited least in a step.
+struct LastArrival {
+  int rank = 0;
+  StepWait step;
+};
 
 }  // namespace
 
@@ -62,19 +56,23 @@ double StragglerStatistics::cost_ms(const StragglerCost& late) const noexcept {
   return 1e3 * late.cost_s / static_cast<double>(steps);
 }
 
-StragglerStatistics straggler_statistics(const std::vector<std::vector<StepWait>>& waits) {
-  StragglerStatistics found{.steps = static_cast<std::int64_t>(waits.front().size())};
-  for (int rank = 0; rank < static_cast<int>(waits.size()); ++rank) found.ranks.push_back({.rank = rank});
-  for (std::size_t step = 0; step < waits.front().size(); ++step) {
-    const auto waited = [&](const std::vector<StepWait>& rank) {
-      return static_cast<double>(rank[step].waited_s);
-    };
-    const auto last = std::ranges::min_element(waits, {}, waited);
-    double cost = 0;
-    for (const std::vector<StepWait>& rank : waits) cost += waited(rank) - waited(*last);
-    cost /= static_cast<double>(std::max<std::size_t>(waits.size() - 1, 1));
-    const auto seconds = static_cast<double>(waits.front()[step].seconds);  // rank 0's clock is everyone's
-    StragglerCost& late = found.ranks[static_cast<std::size_t>(last - waits.begin())];
+StragglerStatistics straggler_statistics(const std::vector<StepWait>& waits, comm::Control& control) {
+  std::vector<LastArrival> last;
+  for (const StepWait& wait : waits) last.push_back({control.rank(), wait});
+  control.reduce(std::span(last), [](LastArrival lower, LastArrival next) {
+    next.step.seconds = lower.step.seconds;  // rank 0's clock is everyone's
+    return next.step.waited_s < lower.step.waited_s ? next : lower;
+  });
+  std::vector<double> extra_s(waits.size());
+  for (std::size_t step = 0; step < waits.size(); ++step)
+    extra_s[step] = static_cast<double>(waits[step].waited_s) - static_cast<double>(last[step].step.waited_s);
+  control.sum(extra_s);
+  StragglerStatistics found{.steps = std::ssize(waits)};
+  for (int rank = 0; rank < control.size(); ++rank) found.ranks.push_back({.rank = rank});
+  for (std::size_t step = 0; step < waits.size(); ++step) {
+    const double cost = extra_s[step] / std::max(control.size() - 1, 1);
+    const auto seconds = static_cast<double>(last[step].step.seconds);
+    StragglerCost& late = found.ranks[static_cast<std::size_t>(last[step].rank)];
     late.cost_s += cost;
     if (cost > kFelt * seconds) ++late.steps;
     found.seconds += seconds;
@@ -99,7 +97,8 @@ void StragglerDetector::note(const StepWait& wait) {
 
 std::string StragglerDetector::compare(comm::Control& control) {
   if (control.size() == 1 || waits_.empty()) return {};
-  const StragglerStatistics found = straggler_statistics(gather(waits_, control));
+  waits_.resize(static_cast<std::size_t>(-control.maximum(-static_cast<double>(waits_.size()))));  // fewest
+  const StragglerStatistics found = straggler_statistics(waits_, control);
   waits_.clear();
   so_far_ += found;
   const StragglerCost late = *std::ranges::max_element(found.ranks, {}, &StragglerCost::cost_s);
@@ -108,8 +107,7 @@ std::string StragglerDetector::compare(comm::Control& control) {
       late.cost_s > kNotable * found.seconds;
   if (!persistent || std::ranges::find(named_, late.rank) != named_.end()) return {};
   named_.push_back(late.rank);
-  const std::vector<std::string> hosts = control.gather(this_host());
-  return straggler_text(late, hosts[static_cast<std::size_t>(late.rank)], found);
+  return straggler_text(late, control.broadcast(this_host(), late.rank), found);
 }
 
 }  // namespace lockstep::trainer

@@ -43,8 +43,9 @@ struct StragglerStatistics {
   [[nodiscard]] double cost_ms(const StragglerCost& late) const noexcept;
 };
 
-/// `waits` is indexed [rank][step]; all ranks have the same number of steps.
-[[nodiscard]] StragglerStatistics straggler_statistics(const std::vector<std::vector<StepWait>>& waits);
+/// Collective. `waits` are this rank's, by step; all ranks have the same number of steps.
+[[nodiscard]] StragglerStatistics straggler_statistics(const std::vector<StepWait>& waits,
+                                                       comm::Control& control);
 
 /// "rank 2 on n2 was the straggler in 80 % of 400 steps: the other ranks waited 12.1 ms per step ...".
 [[nodiscard]] std::string straggler_text(const StragglerCost& late, const std::string& host,

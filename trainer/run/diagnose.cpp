@@ -16,7 +16,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Samples named at most, so that the sentence stays readable.
+/// Samples and ranks named at most, so that the sentence stays readable.
 constexpr std::size_t kNamed = 8;
 
 std::string sample_list(const Microbatch& batch) {
@@ -70,11 +70,11 @@ std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, const Bat
     mine = examine(replica, loader.next(), statistics.span, compute);
   }
   std::string all;
-  const std::vector<std::string> findings = control.gather(mine);
-  for (std::size_t rank = 0; rank < findings.size(); ++rank) {
-    if (!findings[rank].empty())
-      all += (all.empty() ? "" : "; ") + ("rank " + std::to_string(rank)) + ": " + findings[rank];
-  }
+  const std::vector<int> affected = control.ranks_where(!mine.empty());
+  for (std::size_t i = 0; i < affected.size() && i < kNamed; ++i)
+    all += (i == 0 ? "rank " : "; rank ") + std::to_string(affected[i]) + ": " +
+           control.broadcast(mine, affected[i]);
+  if (affected.size() > kNamed) all += "; and " + std::to_string(affected.size() - kNamed) + " more rank(s)";
   return all.empty()
              ? "the local gradients of all ranks are finite, but their sum overflowed in the all-reduce"
              : all;

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "core/device/backends.h"
+#include "core/random.h"
 #include "core/system/host_name.h"
 
 namespace lockstep::trainer {
@@ -18,8 +19,8 @@ double counted(Device device) { return backend_of(device).energy_j(device); }
 }  // namespace
 
 EnergyUse::EnergyUse(Device device, comm::Control& control) : device_(device) {
-  const std::vector<std::string> places =
-      control.gather(this_host() + " " + backend_of(device).identity(device));
+  const std::vector<std::int64_t> places = control.gather(
+      static_cast<std::int64_t>(name_hash(this_host() + " " + backend_of(device).identity(device))));
   const auto rank = static_cast<std::size_t>(control.rank());
   const auto first = std::ranges::find(places, places[rank]) - places.begin();
   counts_ = static_cast<std::size_t>(first) == rank;

@@ -7,8 +7,10 @@
 
 #include "core/hash.h"
 #include "trainer/checkpoint/manifest.h"
+#include "trainer/checkpoint/reshard.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/optim/rate_schedule.h"
+#include "trainer/optim/state_range.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/run/step_engine.h"
 #include "trainer/setup/resume_policy.h"
@@ -16,19 +18,6 @@
 namespace lockstep::trainer {
 
 namespace {
-
-/// Ranks that share an optimizer save its state in their own files, every slot in one of them.
-void join_optimizer_parts(Checkpoint& checkpoint, comm::Control& control) {
-  constexpr auto kScope = "optimizer";
-  if (StateReader(checkpoint.shared).scope(kScope).any()) return;
-  for (int old = 0; old < checkpoint.ranks; ++old) {
-    StateMap state = state_of_rank(checkpoint, old, control);
-    for (auto& [key, entry] : state.entries) {
-      if (key.starts_with(std::string(kScope) + "/"))
-        checkpoint.shared.entries.emplace(key, std::move(entry));
-    }
-  }
-}
 
 constexpr auto kBatching = "batching";
 
@@ -142,7 +131,7 @@ SavedRun find_saved_run(const Config& config, const std::string& run_directory, 
     note_changes(config, before.value_or(config), run.notes);
   add_missing_kinds(found.shared, before);
   run.point = resume_point(StateReader(found.shared), found.ranks, before.value_or(config));
-  join_optimizer_parts(found, control);
+  index_optimizer_shards(found, control);
   return run;
 }
 
@@ -159,22 +148,26 @@ std::optional<ResumePoint> resume_point_in(const Config& config, const std::stri
   }
 }
 
+void read_optimizer_state(Checkpoint& checkpoint, const Config& config, const SlotLayout& layout,
+                          comm::Control& control) {
+  if (!config.section("optimizer").boolean("shard")) return read_whole_optimizer(checkpoint, control);
+  const StateRange own = cut_parts(layout, control.size())[static_cast<std::size_t>(control.rank())];
+  std::set<std::string> parameters;
+  for (std::size_t i = own.first_slot; i < own.last_slot; ++i) parameters.insert(layout.slots()[i].name);
+  read_optimizer_shard(checkpoint, parameters);
+}
+
 std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& compression,
                            comm::Control& control) {
   constexpr auto kScope = "compression";
   const bool fits = compression.load(StateReader(checkpoint.mine).scope(kScope));
   if (control.maximum(fits ? 0 : 1) == 0) return "";
-  bool any = false, other_units = false;
-  for (int old = 0; old < checkpoint.ranks; ++old) {
-    const StateMap state = state_of_rank(checkpoint, old, control);
-    const StateReader saved = StateReader(state).scope(kScope);
-    any = any || saved.any();
-    other_units = other_units || compression.other_units(saved);
-    compression.carry(saved);
-  }
-  if (other_units)
+  const StateMap merged = merged_residuals(checkpoint, control);
+  const StateReader saved = StateReader(merged).scope(kScope);
+  compression.carry(saved);
+  if (compression.other_units(saved))
     return "compression residuals start at zero: the saved ones are in the units of a different compressor";
-  if (!any) return "the checkpoint has no compression residuals: they start at zero";
+  if (!saved.any()) return "the checkpoint has no compression residuals: they start at zero";
   return "compression residuals were carried over from " + std::to_string(checkpoint.ranks) +
          " rank(s): every rank starts from their mean";
 }

@@ -1,5 +1,5 @@
 // Restores a run from a checkpoint. Per-rank state can be loaded on any number of ranks: compression
-// residuals are averaged, and optimizer shards are merged into full parameter tensors.
+// residuals are averaged, and optimizer shards are redistributed.
 #pragma once
 
 #include <exception>
@@ -19,7 +19,7 @@ class StepEngine;
 
 /// The resumable state found in a run directory.
 struct SavedRun {
-  std::optional<Checkpoint> checkpoint;  ///< the newest intact one, with optimizer shards merged
+  std::optional<Checkpoint> checkpoint;  ///< the newest intact one; see read_optimizer_state()
   std::optional<ResumePoint> point;      ///< of that checkpoint
   std::vector<std::string> notes;        ///< for the log
   std::exception_ptr failure;            ///< set if all checkpoints are corrupt; harmless for a finished run
@@ -47,6 +47,11 @@ void save_batching(StateWriter& shared, const Config& config, const BatchPlan& p
 /// A note on the learning rate if a run that finished after `done` steps is extended; otherwise empty.
 [[nodiscard]] std::string longer_text(const Config& config, const std::string& run_directory,
                                       const BatchPlan& plan, std::int64_t done);
+
+/// Collective, blocking. Call before the optimizer loads the shared state: if it was saved in shards, adds
+/// the tensors that this rank updates.
+void read_optimizer_state(Checkpoint& checkpoint, const Config& config, const SlotLayout& layout,
+                          comm::Control& control);
 
 /// Collective, blocking. With unchanged rank count and groups, each rank restores its own residuals exactly.
 /// Otherwise each rank loads the mean of all residuals, and a note is returned.

@@ -90,9 +90,8 @@ void hand_over_signals() {
 }
 
 std::string agreed_reason(const std::string& reason, comm::Control& control) {
-  for (const std::string& each : control.gather(reason))
-    if (!each.empty()) return each;
-  return {};
+  const std::vector<int> asked = control.ranks_where(!reason.empty());
+  return asked.empty() ? "" : control.broadcast(reason, asked.front());
 }
 
 }  // namespace lockstep::trainer

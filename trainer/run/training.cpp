@@ -205,6 +205,7 @@ Progress Training::resume() {
     for (const std::string& note : drop_other_kinds(*found, kinds())) tell(note);
     if (!replica_.store().frozen_layout().slots().empty())
       tell(migrate_frozen_rule(*found, run_plan_.sync.traits, control_));
+    read_optimizer_state(*found, config_, replica_.store().layout(), control_);
     saved_ranks_ = found->ranks;
   }
   if (!found && !weight_notes_) load_weights();

@@ -1,11 +1,13 @@
 #include "trainer/setup/placement.h"
 
-#include <cstddef>
+#include <algorithm>
+#include <cstdint>
 #include <vector>
 
 #include "comm/collectives.h"
 #include "core/device/backends.h"
 #include "core/error.h"
+#include "core/random.h"
 
 namespace lockstep::trainer {
 
@@ -44,30 +46,27 @@ Device place(const Config& config, int rank, int ranks, const std::string& host)
   return {DeviceKind::cuda, pick_gpu(config.part("device", "cuda"), visible, rank, ranks, host)};
 }
 
-/// What a rank tells the others: where it computes, or why it cannot.
-struct Place {
-  std::string host, identity;
-};
-
-void refuse_sharing(const std::vector<Place>& places, bool allowed) {
-  for (std::size_t a = 0; a < places.size(); ++a) {
-    if ((places[a].identity == "cpu") != (places[0].identity == "cpu")) {
-      throw Error(Fault::device,
-                  "rank 0 on " + places[0].host + " uses " + places[0].identity + ", but rank " +
-                      std::to_string(a) + " on " + places[a].host + " uses " + places[a].identity,
-                  "set device: cpu, or device: cuda on nodes that all have GPUs");
-    }
-    for (std::size_t b = 0; b < a && !allowed; ++b) {
-      if (places[a].identity == "cpu" || places[a].host != places[b].host ||
-          places[a].identity != places[b].identity)
-        continue;
-      throw Error(Fault::device,
-                  "ranks " + std::to_string(b) + " and " + std::to_string(a) + " share " +
-                      places[a].identity + " on " + places[a].host,
-                  "start fewer ranks on this node, or give each rank its own GPU in CUDA_VISIBLE_DEVICES; "
-                  "for testing without NCCL, set device.cuda.share: true");
-    }
+/// Collective. Throws if only some ranks use a GPU, or if two use the same one and that is not `allowed`.
+void refuse_sharing(const std::string& host, const std::string& identity, bool allowed,
+                    comm::Control& control) {
+  const bool on_cpu = identity == "cpu";
+  const std::vector<int> unlike = control.ranks_where(on_cpu != (control.broadcast(identity) == "cpu"));
+  if (!unlike.empty()) {
+    const std::string own = "rank " + std::to_string(control.rank()) + " on " + host + " uses " + identity;
+    const std::string first = control.broadcast(own);
+    throw Error(Fault::device, first + ", but " + control.broadcast(own, unlike.front()),
+                "set device: cpu, or device: cuda on nodes that all have GPUs");
   }
+  const std::string gpu = identity + " on " + host;
+  const auto hash = static_cast<std::int64_t>(name_hash(gpu));
+  const std::vector<std::int64_t> hashes = control.gather(hash);
+  const auto first_user = std::ranges::find(hashes, hash) - hashes.begin();
+  const std::vector<int> sharing = control.ranks_where(!on_cpu && !allowed && first_user != control.rank());
+  if (sharing.empty()) return;
+  const std::string pair = "ranks " + std::to_string(first_user) + " and " + std::to_string(control.rank());
+  throw Error(Fault::device, control.broadcast(pair + " share " + gpu, sharing.front()),
+              "start fewer ranks on this node, or give each rank its own GPU in CUDA_VISIBLE_DEVICES; "
+              "for testing without NCCL, set device.cuda.share: true");
 }
 
 }  // namespace
@@ -94,11 +93,9 @@ Device device_of(const Config& config, comm::World& world) {
   if (world.size() == 1 || !is_built(DeviceKind::cuda) || (named != "auto" && named != "cuda")) return device;
   comm::Control control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                                comm::schedules().create("recursive_doubling", Options())));
-  const std::vector<std::string> hosts = control.gather(world.host());
-  const std::vector<std::string> identities = control.gather(backend_of(device).identity(device));
-  std::vector<Place> places;
-  for (std::size_t rank = 0; rank < hosts.size(); ++rank) places.push_back({hosts[rank], identities[rank]});
-  refuse_sharing(places, device.kind == DeviceKind::cuda && device_settings(config, device).boolean("share"));
+  refuse_sharing(world.host(), backend_of(device).identity(device),
+                 device.kind == DeviceKind::cuda && device_settings(config, device).boolean("share"),
+                 control);
   return device;
 }
 

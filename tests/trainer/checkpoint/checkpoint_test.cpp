@@ -91,7 +91,7 @@ TEST(Checkpoint, another_number_of_ranks_gets_the_shared_part_and_a_note) {
   });
 }
 
-TEST(Checkpoint, each_old_ranks_file_is_read_by_one_rank_and_known_to_all) {
+TEST(Checkpoint, each_old_ranks_state_can_be_sent_to_all) {
   for (const int ranks : {1, 2, 3, 5, 8}) {
     const ScratchDirectory scratch;
     save(scratch.path(), 3, 5);
@@ -99,7 +99,6 @@ TEST(Checkpoint, each_old_ranks_file_is_read_by_one_rank_and_known_to_all) {
       std::vector<std::string> notes;
       const auto checkpoint = load_latest_checkpoint(scratch.path(), control, notes);
       ASSERT_TRUE(checkpoint);
-      EXPECT_EQ(control.sum(static_cast<double>(checkpoint->parts.size())), 5) << ranks;
       for (int old = 0; old < 5; ++old) {
         const StateMap state = state_of_rank(*checkpoint, old, control);
         EXPECT_EQ(read(state, "mine", 2), (std::vector<float>{static_cast<float>(old), 3})) << ranks;

@@ -33,8 +33,7 @@ void on_ranks(int ranks, const Body& body) {
 }
 
 Checkpoint made(std::int64_t step, int rank) {
-  Checkpoint checkpoint{
-      .step = step, .fingerprint = "0011223344556677", .shared = {}, .mine = {}, .parts = {}};
+  Checkpoint checkpoint{.step = step, .fingerprint = "0011223344556677", .shared = {}, .mine = {}};
   StateWriter(checkpoint.shared).scope("model/values").floats("w", {2}, std::vector<float>{1, 2});
   StateWriter(checkpoint.mine).integer("rank", rank);
   return checkpoint;

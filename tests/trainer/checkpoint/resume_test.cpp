@@ -146,7 +146,8 @@ TEST(ResumeDamage, full_disk_while_checkpointing_leaves_no_litter_and_the_older_
   setrlimit(RLIMIT_FSIZE, &before);
   std::signal(SIGXFSZ, handler);
   EXPECT_NE(what.find("checkpoints"), std::string::npos) << what;
-  EXPECT_FALSE(fs::exists(run + "/checkpoints/.writing-step-4"));
+  for (const auto& entry : fs::directory_iterator(run + "/checkpoints"))
+    EXPECT_FALSE(entry.path().filename().string().starts_with(".writing-")) << entry.path();
   EXPECT_TRUE(fs::exists(run + "/checkpoints/step-2/manifest.json"));
   EXPECT_EQ(run_part(scratch.path(), run, {"train.steps=4"}, 0, true).exit_code, 0);
 }

@@ -21,7 +21,7 @@ double large_sum_term(int rank, std::size_t i) {
 
 TEST(LargeSum, has_the_bits_of_rank_order_without_gathering_every_copy) {
   constexpr std::size_t kCount = 70'001;
-  for (const int ranks : {1, 2, 3, 4, 8}) {
+  for (const int ranks : {1, 2, 3, 4, 7, 8}) {
     std::vector<double> expected(kCount);
     for (int rank = 0; rank < ranks; ++rank)
       for (std::size_t i = 0; i < kCount; ++i) expected[i] += large_sum_term(rank, i);

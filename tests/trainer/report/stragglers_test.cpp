@@ -14,9 +14,20 @@
 namespace lockstep::trainer::stragglers_test {
 namespace {
 
+/// `waits` is indexed [rank][step].
+StragglerStatistics statistics_of(const std::vector<std::vector<StepWait>>& waits) {
+  StragglerStatistics found;
+  comm::run_ranks_as_threads(static_cast<int>(waits.size()), [&](comm::World& world) {
+    comm::Control control(comm::make_collectives(world.transport(60), comm::schedule_called("ring")));
+    const auto own = straggler_statistics(waits[static_cast<std::size_t>(world.rank())], control);
+    if (world.rank() == 0) found = own;
+  });
+  return found;
+}
+
 TEST(StragglerStatistics, the_rank_that_waits_least_is_the_last_and_costs_what_the_others_wait_longer) {
   // Steps of 100 ms. The exchange itself takes 1 ms; in the first step rank 2 keeps the others waiting.
-  const StragglerStatistics found = straggler_statistics(
+  const StragglerStatistics found = statistics_of(
       {{{0.1f, 0.021f}, {0.1f, 0.001f}}, {{0.1f, 0.031f}, {0.1f, 0.001f}}, {{0.1f, 0.001f}, {0.1f, 0.001f}}});
   EXPECT_EQ(found.steps, 2);
   EXPECT_NEAR(found.seconds, 0.2, 1e-6);
@@ -29,7 +40,7 @@ TEST(StragglerStatistics, the_rank_that_waits_least_is_the_last_and_costs_what_t
 
 TEST(StragglerStatistics, of_several_stretches_is_their_sum) {
   StragglerStatistics all;
-  for (int stretch = 0; stretch < 3; ++stretch) all += straggler_statistics({{{1, 0.5f}}, {{1, 0}}});
+  for (int stretch = 0; stretch < 3; ++stretch) all += statistics_of({{{1, 0.5f}}, {{1, 0}}});
   EXPECT_EQ(all.steps, 3);
   ASSERT_EQ(all.worst(1).size(), 1U);
   EXPECT_EQ(all.worst(1)[0].rank, 1);

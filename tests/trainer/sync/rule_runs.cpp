@@ -6,6 +6,7 @@
 #include <cmath>
 
 #include "trainer/checkpoint/checkpoint.h"
+#include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
 
 namespace lockstep::trainer {
@@ -49,9 +50,9 @@ std::vector<StateMap> own_states(const Overrides& overrides, int ranks, int pois
   write_tiny_images(scratch.path() + "/images.h5", poisoned);
   static_cast<void>(run_part(scratch.path(), scratch.path() + "/run", overrides, 0, false, ranks));
   std::vector<StateMap> states;
+  const std::string place = scratch.path() + "/run/checkpoints/latest/";
   for (int rank = 0; rank < ranks; ++rank)
-    states.push_back(
-        read_state_file(scratch.path() + "/run/checkpoints/latest/rank-" + std::to_string(rank) + ".h5"));
+    states.push_back(read_state_file(place + rank_file(complete_manifest(place).writer_of(rank))));
   return states;
 }
 
