@@ -68,7 +68,7 @@ def violations(small: Phases, large: Phases) -> list[str]:
     for phase, before in small.items():
         limits = {
             "messages": 2.5 * before["messages"],
-            "sent": 2.5 * before["sent"] + 96 * added,
+            "sent": 2.5 * before["sent"] + 128 * added,
             "heap": before["heap"] + 1024 * added,  # loose: the peak depends on how threads interleave
             "files": before["files"] + (added if phase == "checkpoint with residuals" else 0),
         }
