@@ -59,7 +59,7 @@ MpiWatch::MpiWatch(MPI_Comm world) {
   MPI_Comm_rank(comm_, &rank_);
   MPI_Comm_size(comm_, &size_);
   const auto send_text = [this](int to, const std::string& text) {
-    send(text.data(), text.size(), to, kSurvey);
+    if (!lost_) send(text.data(), text.size(), to, kSurvey);  // MPI may abort a sender to a lost rank
   };
   const auto own_position = [this](const Survey::Subject& subject) {
     const Call* call = recorder_.find(subject.transport, subject.sequence);
