@@ -40,12 +40,6 @@ void MpiWatch::guard(const Topology& topology, bool stack_traces) {
   });
 }
 
-std::vector<std::string> MpiWatch::places() const {
-  std::vector<std::string> texts;
-  for (int rank = 0; heartbeat_ && rank < size_; ++rank) texts.push_back(heartbeat_->place_of(rank));
-  return texts;
-}
-
 void MpiWatch::announce_failure() {
   stop(true);
   const std::lock_guard lock(mutex_);

@@ -11,12 +11,13 @@
 #include "core/error.h"
 #include "core/hash.h"
 #include "core/random.h"
+#include "trainer/step/shared_error.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-/// Samples named at most, so that the sentence stays readable.
+/// Samples and ranks named at most, so that the sentence stays readable.
 constexpr std::size_t kNamed = 8;
 
 std::string sample_list(const Microbatch& batch) {
@@ -70,11 +71,11 @@ std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, const Bat
     mine = examine(replica, loader.next(), statistics.span, compute);
   }
   std::string all;
-  const std::vector<std::string> findings = control.gather(mine);
-  for (std::size_t rank = 0; rank < findings.size(); ++rank) {
-    if (!findings[rank].empty())
-      all += (all.empty() ? "" : "; ") + ("rank " + std::to_string(rank)) + ": " + findings[rank];
-  }
+  const std::vector<int> affected = control.ranks_where(!mine.empty());
+  for (std::size_t i = 0; i < affected.size() && i < kNamed; ++i)
+    all += (i == 0 ? "rank " : "; rank ") + std::to_string(affected[i]) + ": " +
+           control.broadcast(mine, affected[i]);
+  if (affected.size() > kNamed) all += "; and " + std::to_string(affected.size() - kNamed) + " more rank(s)";
   return all.empty()
              ? "the local gradients of all ranks are finite, but their sum overflowed in the all-reduce"
              : all;
@@ -128,11 +129,14 @@ void check_replicas_agree(const ParameterStore& store, std::int64_t step, comm::
   const std::vector<std::int64_t> hashes = control.gather(own);
   for (std::size_t rank = 0; rank < hashes.size(); ++rank) {
     if (hashes[rank] == hashes[0]) continue;
-    throw Error(Fault::communication,
-                "rank " + std::to_string(rank) + " has different parameters (" +
-                    hash_text(static_cast<std::uint64_t>(hashes[rank])) + ") than rank 0 (" +
-                    hash_text(static_cast<std::uint64_t>(hashes[0])) + ") at step " + std::to_string(step),
-                "all ranks must run the same program on the same kind of processor and read the same files");
+    // A shared error leads to no rescue checkpoint, which could be that of the wrong replica.
+    throw SharedError(
+        Error(Fault::communication,
+              "rank " + std::to_string(rank) + " has different parameters (" +
+                  hash_text(static_cast<std::uint64_t>(hashes[rank])) + ") than rank 0 (" +
+                  hash_text(static_cast<std::uint64_t>(hashes[0])) + ") at step " + std::to_string(step),
+              "all ranks must run the same program on the same kind of processor and read the same files"),
+        "");
   }
 }
 
