@@ -13,6 +13,7 @@
 #include "cli/slurm_arguments.h"
 #include "cli/slurm_checks.h"
 #include "cli/slurm_request.h"
+#include "comm/worlds.h"
 #include "core/excerpt.h"
 #include "core/system/output.h"
 #include "slurm/bad_nodes.h"
@@ -102,6 +103,16 @@ void leave_out_bad_nodes(Job& job) {
                    node.reason.c_str());
 }
 
+JobLauncher launcher_of(const SlurmRequest& request) {
+  const Job& job = request.job;
+  if (!job.pyxis.empty() && (!job.apptainer.empty() || request.launcher == "mpirun"))
+    throw Error(Fault::config, "slurm.pyxis cannot be combined with slurm.apptainer or the launcher mpirun",
+                "remove one of the two settings");
+  MpiSite site = inspect_mpi_site(comm::mpi_library());
+  if (!job.apptainer.empty()) site.library_file.clear();  // this process may be in the image; mpirun is not
+  return choose_launcher(site, job.pyxis.empty() ? request.launcher : "srun", request.mpi);
+}
+
 void write_script(const std::string& file, const std::string& script) {
   check_replaceable(file, Fault::config);
   if (!(std::ofstream(file) << script).flush())
@@ -157,8 +168,10 @@ int run_slurm(Context& context) {
   for (const std::string& note : request.notes) std::fprintf(stderr, "note: %s\n", readable(note).c_str());
   Job job = request.job;
   add_lead_time(job);
-  report_findings(check_job(request), job, *words);
-  job.mpirun = request.launcher == "mpirun" || (request.launcher == "auto" && !srun_supports_pmix());
+  const JobFindings findings = check_job(request);
+  report_findings(findings, job, *words);
+  job.fewer_nodes = findings.fewer_nodes;
+  job.launcher = launcher_of(request);
   leave_out_bad_nodes(job);
   const std::string script = batch_script(job);
   const std::string file = words->count("script") > 0 ? path_word(*words, "script") : "";

@@ -55,6 +55,8 @@ cxxopts::Options slurm_usage() {
     if (setting.type == SettingType::texts) {
       if (is_option(setting))
         add(option, std::string(setting.meaning), cxxopts::value<std::vector<std::string>>());
+    } else if (setting.type == SettingType::boolean) {
+      add(option, std::string(setting.meaning));
     } else {
       add(letter_of(option) + option, std::string(setting.meaning), cxxopts::value<std::string>());
     }
@@ -77,10 +79,11 @@ Known look_up(const std::string& word) {
   }
   const std::string name = word.substr(2, word.find('=') - 2);
   if (name == "submit" || name == "help" || name == "force" || name == "reload-recipe") return {true, false};
-  bool known = name == "set" || name == "script";
+  const bool separate = word.find('=') == std::string::npos;
   for (const Setting& setting : slurm_settings())
-    known = known || (is_option(setting) && slurm_option(setting) == name);
-  return {known, word.find('=') == std::string::npos};
+    if (is_option(setting) && slurm_option(setting) == name)
+      return {true, separate && setting.type != SettingType::boolean};
+  return {name == "set" || name == "script", separate};
 }
 
 }  // namespace

@@ -38,11 +38,14 @@ bool build_supports(const std::string& device) {
 
 class JobChecker {
  public:
-  explicit JobChecker(const Job& job) : allocation_(allocation_of(job)) {}
+  explicit JobChecker(const Job& job) : allocation_(allocation_of(job)) {
+    findings_.fewer_nodes = job.fewer_nodes;
+  }
 
   void check(const RequestedRun& run) {
     const trainer::RunPlan plan = trainer::require_plan(run.config, site_of(run));
     for (const std::string& note : plan.notes) warn(note);
+    check_fewer_nodes(run, plan.batch);
     check_inputs(run);
     check_model(run.config, plan);
     check_device(run.config);
@@ -80,6 +83,33 @@ class JobChecker {
       site.device = DeviceKind::cpu;
     if (!run.directory.empty()) site.resumed = trainer::resume_point_in(run.config, run.directory);
     return site;
+  }
+
+  /// The job may start on any of its node counts, or shrink to it.
+  void check_fewer_nodes(const RequestedRun& run, const trainer::BatchSize& batch) {
+    if (findings_.fewer_nodes.empty()) return;
+    const std::int64_t per_rank = run.config.section("batch").integer("per_rank");
+    trainer::RunSite starting = site_of(run), shrunk = starting;
+    shrunk.resumed = trainer::ResumePoint{batch, per_rank};
+    if (per_rank > 0 && !starting.resumed)
+      warn(
+          "with batch.per_rank, the global batch depends on the number of nodes that the job starts on: set "
+          "batch.global instead");
+    std::string example;
+    const auto unsupported = std::erase_if(findings_.fewer_nodes, [&](int nodes) {
+      starting.ranks = shrunk.ranks = nodes * allocation_.ranks_per_node;
+      starting.one_node = shrunk.one_node = nodes == 1;
+      trainer::RunPlan plan = trainer::plan_run(run.config, starting);
+      if (plan.conflicts.empty()) plan = trainer::plan_run(run.config, shrunk);
+      if (plan.conflicts.empty() && plan.batch.global == batch.global) return false;
+      example =
+          std::to_string(nodes) + ": " +
+          (plan.conflicts.empty() ? "the global batch would change"
+                                  : std::string(plan.conflicts[0].what()) + "; " + plan.conflicts[0].hint());
+      return true;
+    });
+    if (unsupported > 0)
+      warn("skipping " + std::to_string(unsupported) + " node count(s) of the range, such as " + example);
   }
 
   /// Needs the data, which takes time to open for every member of a large sweep.

@@ -17,6 +17,7 @@
 #include "slurm/sbatch_options.h"
 #include "slurm/sweep.h"
 #include "trainer/builtin/config_schema.h"
+#include "trainer/external/torch_model.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::programs {
@@ -64,8 +65,13 @@ Strings typed_job_settings(const cxxopts::ParseResult& words) {
   for (const Setting& setting : slurm_settings()) {
     const std::string option = slurm_option(setting);
     if (words.count(option) == 0) continue;
-    std::string value = setting.type == SettingType::texts ? yaml_list(words[option].as<Strings>())
-                                                           : words[option].as<std::string>();
+    std::string value;
+    if (setting.type == SettingType::texts)
+      value = yaml_list(words[option].as<Strings>());
+    else if (setting.type == SettingType::boolean)
+      value = words[option].as<bool>() ? "true" : "false";
+    else
+      value = words[option].as<std::string>();
     if (setting.type == SettingType::text) value = to_text(YamlScalar{value, true});
     overrides.push_back("slurm." + std::string(setting.key) + "=" + value);
   }
@@ -86,6 +92,8 @@ std::string snapshot_of(const Config& config) {
         std::erase_if(items, applies_once);
       }
       text += yaml_list(items);
+    } else if (setting.type == SettingType::boolean) {
+      text += job.boolean(setting.key) ? "true" : "false";
     } else {
       text += setting.type == SettingType::text ? to_text(YamlScalar{job.text(setting.key), true})
                                                 : std::to_string(job.integer(setting.key));
@@ -97,6 +105,12 @@ std::string snapshot_of(const Config& config) {
 
 std::vector<SweepTask> sweep_of(const Config& config) {
   return sweep_tasks(config.section("slurm").texts("array"));
+}
+
+/// One core each for the training loop, communication and NCCL's proxy thread, plus those that load data.
+int gpu_rank_cores(const Config& config) {
+  const std::int64_t workers = trainer::is_torch_model(config) ? config.part("model").integer("workers") : 0;
+  return 3 + static_cast<int>(std::max(workers, config.section("data").integer("threads")));
 }
 
 class RequestReader {
@@ -116,7 +130,8 @@ class RequestReader {
     const ConfigSource source = base_source();
     add_sbatch_options(source.resolve(typed_).section("slurm"), sbatch);
     const Config config = source.resolve(typed_);
-    SlurmRequest request{job_of(config), config.section("slurm").text("launcher"), {}, {}};
+    const Options options = config.section("slurm");
+    SlurmRequest request{job_of(config), options.text("launcher"), options.text("mpi"), {}, {}};
     for (SweepTask& task : request.job.sweep) request.runs.push_back(member_of(source, config, task));
     if (request.runs.empty()) request.runs.push_back({config, run_});
     const bool all_cores = std::ranges::all_of(request.runs, [&](const RequestedRun& run) {
@@ -227,7 +242,7 @@ class RequestReader {
             .run_directory = run_,
             .settings = set_,
             .sweep = sweep_of(config),
-            .nodes = number("nodes"),
+            .spare_nodes = number("spare_nodes"),
             .ranks_per_node = number("ranks_per_node"),
             .cpus_per_rank = number("cpus_per_rank"),
             .gpus_per_node = number("gpus_per_node"),
@@ -235,8 +250,16 @@ class RequestReader {
             .account = options.text("account"),
             .partition = options.text("partition"),
             .options = single_options(options.texts("options")),
-            .lead_s = number("lead_s")};
+            .lead_s = number("lead_s"),
+            .setup = options.texts("setup"),
+            .apptainer = options.text("apptainer"),
+            .pyxis = options.text("pyxis"),
+            .mounts = options.texts("mounts"),
+            .doctor = options.boolean("doctor")};
+    set_nodes(job, options.text("nodes"));
     if (job.ranks_per_node == 0) job.ranks_per_node = default_ranks_per_node(job);
+    if (job.cpus_per_rank == 0)
+      job.cpus_per_rank = allocation_of(job).gpus_per_node > 0 ? gpu_rank_cores(config) : 1;
     return job;
   }
 

@@ -1,8 +1,25 @@
 # Floor 2: jobs for the batch system Slurm. Knows core/ only.
+
+# Embeds each script/NAME.sh, without its first two lines, as a constant in script_parts.h.
+set(parts hydra job launch mpirun nodes open_mpi srun)
+set(constants kHydra kJob kLaunch kMpirun kNodes kOpenMpi kSrun)
+set(definitions "")
+foreach(part constant IN ZIP_LISTS parts constants)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS script/${part}.sh)
+  file(READ script/${part}.sh text)
+  string(FIND "${text}" "\n\n" header)
+  math(EXPR header "${header} + 1")
+  string(SUBSTRING "${text}" ${header} -1 text)
+  string(APPEND definitions "constexpr auto ${constant} = R\"bash(${text})bash\";\n")
+endforeach()
+file(CONFIGURE OUTPUT script_parts.h CONTENT "#pragma once\nnamespace lockstep::script_parts {\n@definitions@}\n" @ONLY)
+include_directories(${CMAKE_CURRENT_BINARY_DIR})
+
 lockstep_library(
   slurm
   SOURCES allocation.cpp
           bad_nodes.cpp
+          launcher.cpp
           sbatch_options.cpp
           script.cpp
           shell_text.cpp
@@ -10,4 +27,4 @@ lockstep_library(
           sweep.cpp
           times.cpp
   LINKS lockstep::core
-  PRIVATE_LINKS nlohmann_json::nlohmann_json)
+  PRIVATE_LINKS nlohmann_json::nlohmann_json ${CMAKE_DL_LIBS})

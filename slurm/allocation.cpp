@@ -6,6 +6,8 @@
 #include <limits>
 #include <sstream>
 
+#include "core/error.h"
+#include "core/excerpt.h"
 #include "slurm/sbatch_options.h"
 
 namespace lockstep {
@@ -34,7 +36,8 @@ std::int64_t gpus_in(const Job& job, const std::string& option) {
   return saturated(gpus);
 }
 
-int least_nodes(const Job& job) {
+int training_nodes(const Job& job) {
+  if (job.elastic()) return job.nodes;
   const std::string range = effective_value(job, "nodes");
   return std::max(1, count_in(range.substr(0, range.find('-')), 1));
 }
@@ -42,25 +45,43 @@ int least_nodes(const Job& job) {
 /// GPUs of the whole job that are requested independently of its ranks.
 std::int64_t job_gpus(const Job& job) {
   return std::max(gpus_in(job, "gpus"),
-                  least_nodes(job) * std::max(gpus_in(job, "gpus-per-node"), gpus_in(job, "gres")));
+                  training_nodes(job) * std::max(gpus_in(job, "gpus-per-node"), gpus_in(job, "gres")));
 }
 
 }  // namespace
 
 Allocation allocation_of(const Job& job) {
-  const int nodes = least_nodes(job);
+  const int nodes = training_nodes(job);
   const int most_per_node = count_in(effective_value(job, "ntasks-per-node"), 1);
   const int ranks = count_in(effective_value(job, "ntasks"), saturated(std::int64_t{nodes} * most_per_node));
   const std::int64_t gpus = std::max(job_gpus(job), ranks * gpus_in(job, "gpus-per-task"));
-  return {.ranks = count_in(effective_value(job, "nodes"), 0) > 0 ? ranks : 0,
+  return {.ranks = job.elastic() || count_in(effective_value(job, "nodes"), 0) > 0 ? ranks : 0,
           .ranks_per_node = per_node(ranks, nodes),
           .cpus_per_rank = count_in(effective_value(job, "cpus-per-task"), 1),
           .gpus_per_node = per_node(gpus, nodes),
           .idle_gpus = saturated(gpus - ranks)};
 }
 
+void set_nodes(Job& job, const std::string& range) {
+  constexpr int kMostNodes = 65536;  // Slurm's limit
+  const std::size_t dash = range.find('-');
+  const int least = count_in(range.substr(0, dash), 0);
+  job.nodes = dash == std::string::npos ? least : count_in(range.substr(dash + 1), 0);
+  if (least < 1 || job.nodes < least || job.nodes > kMostNodes)
+    throw Error(Fault::config, "slurm.nodes '" + excerpt(range) + "' is not a valid number of nodes",
+                "give a count such as 4, or a range such as 2-4");
+  job.fewer_nodes.clear();
+  for (int nodes = job.nodes - 1; nodes >= least; --nodes) job.fewer_nodes.push_back(nodes);
+  if (!job.elastic()) return;
+  for (const std::string name : {"nodes", "ntasks", "gpus"})
+    if (name == "nodes" ? sbatch_value(job.options, name).has_value() : !effective_value(job, name).empty())
+      throw Error(Fault::config,
+                  "the sbatch option --" + name + " cannot be combined with spare nodes or a range of nodes",
+                  "size the job with slurm.nodes, --ranks-per-node and --gpus-per-node");
+}
+
 int default_ranks_per_node(const Job& job) {
-  const int nodes = least_nodes(job);
+  const int nodes = training_nodes(job);
   if (const int tasks = count_in(effective_value(job, "ntasks"), 0); tasks > 0) return per_node(tasks, nodes);
   const std::int64_t gpus_per_rank = std::max<std::int64_t>(1, gpus_in(job, "gpus-per-task"));
   return std::max(1, saturated(job_gpus(job) / nodes / gpus_per_rank));

@@ -13,7 +13,12 @@ struct Allocation {
   int idle_gpus = 0;      ///< in the whole job, if every rank uses one
 };
 
+/// For an elastic job, at its full size and without the spares.
 [[nodiscard]] Allocation allocation_of(const Job& job);
+
+/// Sets `nodes` and `fewer_nodes` from "4" or "2-4", after `spare_nodes` and `options`. Throws Fault::config
+/// for other text, and for sbatch options that fix the total size of an elastic job.
+void set_nodes(Job& job, const std::string& range);
 
 /// For a job that does not set its ranks per node: enough for --ntasks, else one per GPU, else 1.
 [[nodiscard]] int default_ranks_per_node(const Job& job);

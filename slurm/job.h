@@ -5,6 +5,8 @@
 #include <string>
 #include <vector>
 
+#include "slurm/launcher.h"
+
 namespace lockstep {
 
 /// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
@@ -26,7 +28,9 @@ struct Job {
   std::string run_directory = {};    ///< empty: runs/<name>-<job id>
   std::vector<std::string> settings = {};  ///< for --set
   std::vector<SweepTask> sweep = {};       ///< one job array task per entry
-  int nodes = 1;
+  int nodes = 1;                           ///< that train, at most
+  std::vector<int> fewer_nodes = {};       ///< smaller node counts that it may train on, descending
+  int spare_nodes = 0;
   int ranks_per_node = 1;
   int cpus_per_rank = 1;
   int gpus_per_node = 0;
@@ -36,8 +40,15 @@ struct Job {
   std::vector<std::string> exclude = {};  ///< nodes
   std::vector<std::string> options = {};  ///< extra sbatch options, one per entry: "--qos=high"
   int lead_s = 120;                       ///< seconds between the warning signal and the time limit
-  bool mpirun = false;                    ///< launch with mpirun instead of srun
-  std::string threads_key = {};           ///< setting that receives the cores per rank; may be empty
+  JobLauncher launcher = {};
+  std::string threads_key = {};            ///< setting that receives the cores per rank; may be empty
+  std::vector<std::string> setup = {};     ///< shell commands, run first
+  std::string apptainer = {}, pyxis = {};  ///< container image; at most one is set
+  std::vector<std::string> mounts = {};    ///< for the container: PATH or SOURCE:TARGET
+  bool doctor = false;                     ///< check the nodes before training
+
+  /// Whether the job keeps its allocation when it loses a node.
+  [[nodiscard]] bool elastic() const { return spare_nodes > 0 || !fewer_nodes.empty(); }
 };
 
 /// Generates the script. Throws Fault::config for a value that an #SBATCH line cannot represent.

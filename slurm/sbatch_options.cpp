@@ -129,7 +129,10 @@ std::vector<std::string> requested_options(const Job& job) {
   const auto add = [&](const std::string& name, const std::string& value) {
     if (!value.empty()) options.push_back("--" + name + "=" + sbatch_quote(value));
   };
-  add("nodes", std::to_string(job.nodes));
+  const std::string least =
+      job.fewer_nodes.empty() ? "" : std::to_string(job.fewer_nodes.back() + job.spare_nodes) + "-";
+  add("nodes", least + std::to_string(job.nodes + job.spare_nodes));
+  if (job.elastic()) options.emplace_back("--no-kill");
   add("ntasks-per-node", std::to_string(job.ranks_per_node));
   add("cpus-per-task", std::to_string(job.cpus_per_rank));
   if (job.gpus_per_node > 0) add("gpus-per-node", std::to_string(job.gpus_per_node));

@@ -1,8 +1,7 @@
-// The batch script. Everything that is the same in all of them stands in kLife, as bash; above it each script
-// says what is trained where.
-#include <iterator>
+// Generates the batch script: #SBATCH lines, variables that describe this job, then the parts in script/,
+// which are the same for all jobs.
+#include <script_parts.h>
 
-#include "core/error.h"
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
@@ -12,46 +11,12 @@ namespace {
 
 constexpr auto kSignals = R"bash(
 # Install the traps first: an uncaught signal would terminate this script and the job.
-training='' warned=''
-trap 'warned=1; [ -z "$training" ] || kill -USR1 "$training"' USR1 USR2 # time limit is near: checkpoint and stop
-trap : TERM # cancelled, preempted or timed out: Slurm signals the ranks directly
+launcher='' warned='' terminated=''
+trap 'warned=1; [ -z "$launcher" ] || kill -USR1 "$launcher"' USR1 USR2 # time limit is near: checkpoint and stop
+trap 'terminated=1' TERM # cancelled, preempted or timed out: Slurm signals the ranks directly
+export SLURM_EXPORT_ENV=ALL # the ranks inherit this script's environment, even after sbatch --export=NONE
+export SLURM_OVERLAP=1 # a job step with a dead node holds its cores and GPUs for minutes
 
-)bash";
-
-constexpr auto kRanks =
-    R"bash(# With a node range (--nodes=2-4) Slurm does not set SLURM_NTASKS, so it may be inherited from the job that submitted this one.
-# Use it only if it fits this allocation, with at least one task per node.
-most=$((SLURM_JOB_NUM_NODES * SLURM_NTASKS_PER_NODE))
-ranks=${SLURM_NTASKS:-$most}
-if ((ranks < SLURM_JOB_NUM_NODES || ranks > most)); then ranks=$most; fi
-)bash";
-
-constexpr auto kSrun =
-    R"bash(# --cpus-per-task: srun does not inherit it from sbatch. --kill-on-bad-exit: terminate all ranks if one fails.
-launch=(srun --mpi=pmix --ntasks="$ranks" --cpus-per-task="$cpus" --kill-on-bad-exit=1)
-# A crashed node keeps stale PMIx sockets, named by job and step ID, and step IDs restart at 0 after a requeue.
-# Run empty job steps to reach an unused ID.
-for ((i = 0; i < ${SLURM_RESTART_COUNT:-0} % 10; i++)); do srun --mpi=none true; done
-)bash";
-
-constexpr auto kMpirun =
-    R"bash(# On SIGTERM, mpirun and its daemons kill the ranks within 2 s. Block it for them: Slurm also signals the ranks, which checkpoint and exit.
-# This needs coreutils 8.31 or later. With older versions, no checkpoint is saved on SIGTERM if a step takes longer than 2 s.
-deaf=()
-if env --block-signal=TERM true 2>/dev/null; then
-  deaf=(env --block-signal=TERM)
-  export OMPI_MCA_orte_launch_agent="${deaf[*]} orted"
-fi
-# PE: bind each rank to all of its cores. -n: without it, some Open MPI 5 versions start only one rank per PE slots.
-launch=("${deaf[@]}" mpirun -n "$ranks" --map-by "slot:PE=$cpus")
-)bash";
-
-constexpr auto kPlaces = R"bash(
-# Load any modules that Lockstep was built with:
-#module load gcc openmpi
-# To run Lockstep from a container image, uncomment one of these lines:
-#program=(apptainer exec --nv --bind "$PWD" lockstep.sif lockstep)                              # Apptainer
-#launch+=(--container-image=lockstep.sqsh --container-mounts="$PWD" --container-workdir="$PWD")  # enroot and pyxis, with srun
 )bash";
 
 constexpr auto kSnapshotBegin = R"bash(
@@ -72,62 +37,6 @@ if [ -f "$recipe" ] && [ ! -s "$snapshot" ]; then
   { mkdir -p -- "$run" && cp -- "$recipe" "$snapshot"; } || exit 2
 fi
 [ ! -s "$snapshot" ] || recipe=$snapshot
-)bash";
-
-constexpr auto kLife = R"bash(
-say() { echo "$(date '+%F %T') $*"; }
-newest() { # the latest checkpoint; falls back to the highest step if there is no symlink
-  readlink "$run/checkpoints/latest" || find "$run/checkpoints/" -maxdepth 1 -name 'step-*' -printf '%f\n' 2>/dev/null | sort -V | tail -n 1 | grep .
-}
-
-# Count consecutive starts without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
-before=$(newest) starts=1
-if [ "${SLURM_RESTART_COUNT:-0}" -gt 0 ]; then
-  last=1 old=''
-  [ ! -f "$run/.starts" ] || read -r last old <"$run/.starts"
-  [ "$before" != "$old" ] || starts=$((last + 1))
-  mkdir -p "$run"
-fi
-[ ! -d "$run" ] || echo "$starts $before" >"$run/.starts"
-
-# Requeue the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
-again() {
-  if [ "$starts" -ge 3 ] && [ "$(newest)" = "$before" ]; then
-    say "no new checkpoint after three starts: not requeuing; check the log above"
-    exit 78
-  fi
-  job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
-  job=${job:-$SLURM_JOB_ID}
-  if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit'; then
-    scontrol requeue "$job" && sleep 60 # Slurm terminates this script during the sleep
-  fi
-  exit 75 # if RequeueExit in slurm.conf lists this code, Slurm requeues the job itself
-}
-
-say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from ${before:-the beginning}"
-if [ -n "$warned" ] || [ "$starts" -gt 3 ]; then again; fi
-outcome() { stat -c %y "$run/outcome.json" 2>/dev/null; }
-old_outcome=$(outcome)
-"${launch[@]}" "${program[@]}" train "$recipe" --run-dir "$run" --resume "${settings[@]}" &
-training=$!
-while kill -0 "$training" 2>/dev/null; do # poll: bash can lose the exit code if a signal interrupts `wait`
-  sleep 1
-  if [ -n "$warned" ] && ((++warned % 10 == 0)); then kill -USR1 "$training"; fi # resend: the launcher may miss it during startup
-done
-wait "$training"
-code=$?
-# The launcher may return the exit code of a rank that it killed, so prefer the code in outcome.json.
-if [ "$(outcome)" != "$old_outcome" ]; then
-  true_code=$(sed -n 's/.*"exit_code": *\([0-9][0-9]*\).*/\1/p' "$run/outcome.json")
-  code=${true_code:-$code}
-fi
-# mpirun may return 0 after losing a node. Check outcome.json, which every start rewrites; summary.json may be from an earlier, shorter run.
-if [ "$code" = 0 ] && ! grep -qs '"status": "done"' "$run/outcome.json"; then code=4; fi
-say "exited with code $code; latest checkpoint: $(newest || echo none)"
-case $code in
-  0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, device, checkpoint, divergence)
-  *) again ;; # stopped cleanly (75), or a rank, node or network failure
-esac
 )bash";
 
 class Script {
@@ -165,9 +74,65 @@ std::string setting_words(const std::vector<std::string>& settings) {
   return words;
 }
 
-void add_run(const Job& job, Script& script) {
+void add_setup(const Job& job, Script& script) {
   if (!job.folder.empty()) script.line("cd " + shell_quote(job.folder) + " || exit 2");
-  script.line("program=(" + shell_quote(job.program) + ")");
+  script.line("# Load modules and activate environments here (slurm.setup).");
+  for (const std::string& command : job.setup)
+    script.line("eval " + shell_quote(command) + " || { echo " +
+                shell_quote("slurm.setup failed: " + command) + "; exit 2; }");
+  script.line("");
+}
+
+/// Bash words, with consecutive counts as a range: "{8..6} 4".
+std::string node_counts(const Job& job) {
+  if (!job.elastic()) return R"("$SLURM_JOB_NUM_NODES")";
+  std::vector<int> counts = job.fewer_nodes;
+  counts.insert(counts.begin(), job.nodes);
+  std::string words;
+  for (std::size_t first = 0, last = 0; first < counts.size(); first = ++last) {
+    while (last + 1 < counts.size() && counts[last + 1] == counts[last] - 1) ++last;
+    const std::string from = std::to_string(counts[first]);
+    words += first == last ? " " + from : " {" + from + ".." + std::to_string(counts[last]) + "}";
+  }
+  return words.substr(1);
+}
+
+void add_program(const Job& job, Script& script) {
+  if (job.apptainer.empty() && job.pyxis.empty())
+    return script.line("program=(" + shell_quote(job.program) + ")");
+  script.line(R"(mounts=$(realpath -ms -- "$run"))");
+  script.line("mounts=$PWD:$PWD,$mounts:$mounts");
+  for (const std::string& mount : job.mounts)
+    script.line("mounts+=," + shell_quote(mount) +
+                (mount.find(':') == std::string::npos ? shell_quote(":" + mount) : ""));
+  if (job.apptainer.empty()) return script.line("program=(lockstep)");
+  script.line(R"(program=(apptainer exec --nv --bind "$mounts" )" + shell_quote(job.apptainer) +
+              " lockstep)");
+}
+
+void add_launcher(const Job& job, Script& script) {
+  const JobLauncher& launcher = job.launcher;
+  script.line("\n# ---- The launcher.");
+  if (launcher.kind != JobLauncher::Kind::srun) {
+    script.line("mpirun=" + shell_quote(launcher.mpirun));
+    script.raw(script_parts::kMpirun);
+    return script.raw(launcher.kind == JobLauncher::Kind::hydra ? script_parts::kHydra
+                                                                : script_parts::kOpenMpi);
+  }
+  const std::string mpi = shell_quote(launcher.mpi);
+  script.line("mpi=" + (launcher.mpi_is_set ? mpi : "${SLURM_MPI_TYPE:-" + mpi + "}"));
+  script.line("srun_options=(--job-name=lockstep)");
+  if (!job.pyxis.empty())  // a named container is reused by a relaunch
+    script.line(
+        "srun_options+=(--container-image=" + shell_quote(job.pyxis) +
+        R"( --container-name="lockstep-$SLURM_JOB_ID" --container-mounts="$mounts" --container-workdir="$PWD"))");
+  script.raw(script_parts::kSrun);
+}
+
+void add_run(const Job& job, Script& script) {
+  script.line("node_counts=(" + node_counts(job) + ")",
+              "to train on, largest first; further nodes are spares");
+  script.line(job.doctor ? "doctor=1" : "doctor=''", "1: run `lockstep doctor` before training");
   if (job.snapshot.empty()) script.line("recipe=" + shell_quote(job.recipe));
   const std::string number = job.sweep.empty() ? "$SLURM_JOB_ID" : "$SLURM_ARRAY_JOB_ID";
   script.line("run=" + (job.run_directory.empty() ? shell_quote("runs/" + job.name + "-") + number
@@ -206,12 +171,12 @@ std::string batch_script(const Job& job) {
   script.line("# Slurm training job generated by `lockstep slurm`. Submit it with sbatch.");
   add_directives(job, script);
   script.raw(kSignals);
+  add_setup(job, script);
   add_run(job, script);
-  script.raw(kRanks);
-  script.raw(job.mpirun ? kMpirun : kSrun);
-  script.raw(kPlaces);
+  add_program(job, script);
   add_snapshot(job, script);
-  script.raw(kLife);
+  add_launcher(job, script);
+  for (const char* part : {script_parts::kNodes, script_parts::kLaunch, script_parts::kJob}) script.raw(part);
   return script.text();
 }
 

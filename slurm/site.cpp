@@ -67,9 +67,13 @@ class ScriptFile {
 
 }  // namespace
 
-bool srun_supports_pmix() {
+std::optional<std::vector<std::string>> srun_mpi_types() {
   const CommandOutput answer = ask({"srun", "--mpi=list"});
-  return answer.exit_code != 0 || answer.text.find("pmix") != std::string::npos;
+  if (answer.exit_code != 0) return std::nullopt;
+  std::istringstream text(answer.text);
+  std::vector<std::string> types;
+  for (std::string type; text >> type;) types.push_back(type);
+  return types;
 }
 
 std::vector<std::string> nodes_of_cluster(const std::vector<std::string>& nodes) {

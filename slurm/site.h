@@ -2,14 +2,14 @@
 // commands block for a minute when the controller is unreachable.
 #pragma once
 
+#include <optional>
 #include <string>
 #include <vector>
 
 namespace lockstep {
 
-/// Whether srun can launch Open MPI ranks, which requires PMIx. Also true if Slurm is not installed, since
-/// the script is then meant for another machine.
-[[nodiscard]] bool srun_supports_pmix();
+/// The output of `srun --mpi=list`, split at white space; none if Slurm is not installed.
+[[nodiscard]] std::optional<std::vector<std::string>> srun_mpi_types();
 
 /// The subset of `nodes` in this cluster. Clusters may share a home directory, and sbatch rejects unknown
 /// node names.

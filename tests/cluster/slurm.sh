@@ -2,16 +2,20 @@
 # slurm.sh: a real Slurm (munge, slurmctld, one slurmd a node) on this machine, for jobs as people submit them. The nodes are the hosts of
 # slow_link.sh: each has its own name, address and /dev/shm. Needs root (or the right to make namespaces), Slurm, munge and Open MPI.
 #
-#   slurm.sh [--nodes N] [--cores N] [--check] -- COMMAND...
+#   slurm.sh [--nodes N] [--cores N] [--gpus N] [--default-timers] [--check] -- COMMAND...
 #
 #   --nodes N   how many nodes, n1 to nN (3)
 #   --cores N   cores that Slurm believes a node to have (64); `true`: those of this machine, and Slurm binds tasks to them
+#   --gpus N    GPUs that Slurm believes a node to have (0)
+#   --default-timers   keep Slurm's timeouts, such as 300 s until a silent node is down; otherwise they are shortened
 #   --check     only say whether this machine allows it: exit code 0 or 77, the reason on standard error
 #
 # COMMAND runs as root on the login host. It finds in its PATH:
 #
 #   user COMMAND...   runs a command as an ordinary user who has just logged in, in the folder $HOME that lies under $SLURM_LAB/home
 #   power_off NODE    cuts the node's link, then ends all that runs there; power_on NODE brings it back
+#   kill_node NODE    ends all that runs there, with the link up
+#   set_link NODE up|down
 #
 #   tests/cluster/slurm.sh -- user 'srun --mpi=pmix -N 2 hostname'
 #
@@ -20,7 +24,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-nodes=3 cores=64 check=
+nodes=3 cores=64 gpus=0 short_timers=1 check=
 
 fail() { echo "slurm.sh: $1" >&2; exit "${2:-2}"; }
 
@@ -29,6 +33,8 @@ parse() {
     case $1 in
       --nodes) nodes=${2:?} ;;
       --cores) cores=${2:?} ;;
+      --gpus) gpus=${2:?} ;;
+      --default-timers) short_timers=; shift; continue ;;
       --check) check=1; shift; continue ;;
       --) shift; command=("$@"); return ;;
       *) fail "unknown option '$1'; see the head of $0" ;;
@@ -46,7 +52,7 @@ require() {
   "$here/slow_link.sh" --check
 }
 
-# A requeued job waits until its credential has expired; a minute is the least that Slurm waits for nodes by default: here both are short.
+# cred_expire: a requeued job waits until its credential has expired.
 write_settings() {
   local binding=none i
   [ "$cores" != true ] || { cores=$(nproc) binding=affinity; }
@@ -57,7 +63,7 @@ SlurmUser=root
 SlurmdUser=root
 AuthType=auth/munge
 CredType=cred/munge
-AuthInfo=socket=$SLURM_LAB/munge.sock,cred_expire=5
+AuthInfo=socket=$SLURM_LAB/munge.sock${short_timers:+,cred_expire=5}
 StateSaveLocation=$SLURM_LAB/state
 SlurmdSpoolDir=$SLURM_LAB/spool.%n
 TmpFS=$SLURM_LAB/tmp.%n
@@ -74,12 +80,17 @@ SelectType=select/cons_tres
 SelectTypeParameters=CR_Core
 PreemptType=preempt/partition_prio
 PreemptMode=REQUEUE
-SchedulerParameters=sched_interval=1,bf_interval=1,batch_sched_delay=0
 ReturnToService=2
-KillWait=15
-SlurmdTimeout=10
-SlurmctldTimeout=10
 CONF
+  [ -z "$short_timers" ] || printf '%s\n' KillWait=15 SlurmdTimeout=10 SlurmctldTimeout=10 \
+    SchedulerParameters=sched_interval=1,bf_interval=1,batch_sched_delay=0
+  if ((gpus > 0)); then
+    printf '%s\n' GresTypes=gpu "NodeName=DEFAULT Gres=gpu:$gpus"
+    for ((i = 0; i < gpus; i++)); do
+      touch "$SLURM_LAB/gpu$i"
+      echo "Name=gpu File=$SLURM_LAB/gpu$i"
+    done >"$SLURM_LAB/gres.conf"
+  fi
   for ((i = 1; i <= nodes; i++)); do
     echo "NodeName=n$i NodeAddr=10.77.0.$i CPUs=$cores CoresPerSocket=$cores ThreadsPerCore=1 Weight=$i"
   done
@@ -103,16 +114,26 @@ set -eu
 ip link set "port\${1#n}" up
 exec env -i PATH="$PATH" SLURM_CONF="$SLURM_CONF" "$hosts/on" "\$1" "slurmd -D -N \$1 >>$SLURM_LAB/log/slurmd.\$1.out 2>&1 </dev/null &"
 TOOL
-  cat >"$SLURM_LAB/bin/power_off" <<TOOL
+  cat >"$SLURM_LAB/bin/set_link" <<'TOOL'
+#!/usr/bin/env bash
+exec ip link set "port${1#n}" "$2"
+TOOL
+  cat >"$SLURM_LAB/bin/power_off" <<'TOOL'
+#!/usr/bin/env bash
+set_link "$1" down && exec kill_node "$1"
+TOOL
+  # All processes stop before any is killed, so that none can report the death of another.
+  cat >"$SLURM_LAB/bin/kill_node" <<TOOL
 #!/usr/bin/env bash
 set -eu
 holder=\$(cat "$hosts/\$1.pid")
-place=\$(readlink "/proc/\$holder/ns/net")
-[ "\$place" != "\$(readlink /proc/self/ns/net)" ] || exit 2 # the login host itself
-ip link set "port\${1#n}" down
-for process in /proc/[0-9]*; do
-  number=\${process#/proc/}
-  [ "\$number" = "\$holder" ] || [ "\$(readlink "\$process/ns/net")" != "\$place" ] || kill -9 "\$number" || true
+place=/proc/\$holder/ns/net
+[ ! "\$place" -ef /proc/self/ns/net ] || exit 2 # the login host itself
+for signal in STOP STOP KILL; do
+  for process in /proc/[0-9]*; do
+    number=\${process#/proc/}
+    [ "\$number" = "\$holder" ] || [ ! "\$process/ns/net" -ef "\$place" ] || kill -s "\$signal" "\$number" 2>/dev/null || true
+  done
 done
 TOOL
   chmod +x "$SLURM_LAB"/bin/*

@@ -191,11 +191,17 @@ constexpr Setting kCudaSettings[] = {
 };
 /// For `lockstep slurm`; no part of what a run computes.
 constexpr Setting kSlurm[] = {
-    {"nodes", SettingType::integer, "1", "number of nodes (sbatch --nodes)", "[1,inf)"},
+    {"nodes", SettingType::text, "1",
+     "number of nodes to train on; with a range MIN-MAX, training continues on fewer nodes after a node "
+     "failure"},
+    {"spare_nodes", SettingType::integer, "0",
+     "additional idle nodes that replace failed ones without requeueing the job", "[0,65535]"},
     {"ranks_per_node", SettingType::integer, "0",
      "ranks per node (sbatch --ntasks-per-node); 0: one per requested GPU, or 1 without GPUs", "[0,inf)"},
-    {"cpus_per_rank", SettingType::integer, "1",
-     "CPU cores per rank (sbatch --cpus-per-task); device cpu uses all of them", "[1,inf)"},
+    {"cpus_per_rank", SettingType::integer, "0",
+     "CPU cores per rank (sbatch --cpus-per-task); device cpu uses all of them; 0: with GPUs, 3 plus the "
+     "data loading threads or workers, otherwise 1",
+     "[0,inf)"},
     {"gpus_per_node", SettingType::integer, "0", "GPUs to request per node; 0: none", "[0,inf)"},
     {"time", SettingType::text, "",
      "job time limit (sbatch --time), such as 4:00:00 or 2-12; empty: the partition's default"},
@@ -209,7 +215,23 @@ constexpr Setting kSlurm[] = {
      "runs/<config name>-<job ID>",
      kPath},
     {"launcher", SettingType::text, "auto",
-     "launcher that starts the ranks; auto: srun if it supports PMIx, otherwise mpirun", "auto|srun|mpirun"},
+     "launcher that starts the ranks; auto: srun if it supports the linked MPI library, otherwise that "
+     "library's mpirun",
+     "auto|srun|mpirun"},
+    {"mpi", SettingType::text, "auto",
+     "plugin for srun --mpi, such as pmix, pmi2 or cray_shasta; auto: SLURM_MPI_TYPE, otherwise the one for "
+     "the linked MPI library"},
+    {"setup", SettingType::texts, "[]",
+     "shell commands that the job runs first, such as \"module load cuda\""},
+    {"apptainer", SettingType::text, "",
+     "container image to run with Apptainer; it must have lockstep on its PATH"},
+    {"pyxis", SettingType::text, "",
+     "container image to run with pyxis and enroot; it must have lockstep on its PATH"},
+    {"mounts", SettingType::texts, "[]",
+     "directories to mount in the container in addition to the working and run directories: PATH or "
+     "SOURCE:TARGET"},
+    {"doctor", SettingType::boolean, "false",
+     "run lockstep doctor before training, and replace the nodes that fail it"},
     {"lead_s", SettingType::integer, "0",
      "seconds before the time limit at which the run is signalled to save and stop; 0: 2 x the last measured "
      "save time + 60 s (120 s if unknown), at most a quarter of the time limit",

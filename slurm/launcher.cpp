@@ -1,0 +1,66 @@
+#include "slurm/launcher.h"
+
+#include <dlfcn.h>
+
+#include <algorithm>
+#include <cstdlib>
+#include <filesystem>
+
+#include "slurm/site.h"
+
+namespace lockstep {
+namespace {
+
+bool is_library(const MpiSite& site, const char* name) {
+  return site.library.find(name) != std::string::npos;
+}
+
+/// The plugins through which the library can start, best first, as in Slurm's MPI guide.
+std::vector<std::string> supported_types(const MpiSite& site) {
+  if (is_library(site, "CRAY")) return {"cray_shasta", "pmi2"};
+  return {is_library(site, "Open MPI") || site.links_pmix ? "pmix" : "pmi2"};
+}
+
+/// The launcher in the library's own prefix. Debian installs several MPIs there, with a suffix each.
+std::string own_mpirun(const MpiSite& site) {
+  namespace fs = std::filesystem;
+  const char* const specific = is_library(site, "Open MPI") ? "mpirun.openmpi" : "mpiexec.hydra";
+  std::error_code unknown;
+  for (fs::path prefix = fs::canonical(site.library_file, unknown).parent_path(); prefix.has_relative_path();
+       prefix = prefix.parent_path()) {
+    for (const char* name : {specific, "mpirun"})
+      if (fs::exists(prefix / "bin" / name, unknown)) return prefix / "bin" / name;
+  }
+  return "mpirun";
+}
+
+}  // namespace
+
+MpiSite inspect_mpi_site(const std::string& library) {
+  Dl_info symbol{};
+  const bool found = dladdr(dlsym(RTLD_DEFAULT, "PMPI_Init"), &symbol) != 0;
+  const char* const type = std::getenv("SLURM_MPI_TYPE");
+  return {.library = library,
+          .library_file = found ? symbol.dli_fname : "",
+          .links_pmix = dlsym(RTLD_DEFAULT, "PMIx_Init") != nullptr,
+          .has_intel_pmi = std::getenv("I_MPI_PMI_LIBRARY") != nullptr,
+          .default_type = type != nullptr ? type : "",
+          .types = srun_mpi_types()};
+}
+
+JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher, const std::string& mpi) {
+  const std::vector<std::string> supported = supported_types(site);
+  const auto offered = std::ranges::find_first_of(supported, site.types ? *site.types : supported);
+  const std::string requested = mpi != "auto" ? mpi : site.default_type;
+  const bool srun_works = (!requested.empty() || offered != supported.end()) &&
+                          (!is_library(site, "Intel") || site.has_intel_pmi || mpi != "auto");
+  // Cray MPICH has no mpirun.
+  if (launcher == "srun" || (launcher == "auto" && (srun_works || is_library(site, "CRAY")))) {
+    const std::string& best = offered != supported.end() ? *offered : supported.front();
+    return {.mpi = requested.empty() ? best : requested, .mpi_is_set = mpi != "auto"};
+  }
+  return {.kind = is_library(site, "Open MPI") ? JobLauncher::Kind::open_mpi : JobLauncher::Kind::hydra,
+          .mpirun = own_mpirun(site)};
+}
+
+}  // namespace lockstep

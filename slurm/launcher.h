@@ -1,0 +1,35 @@
+// Chooses how a batch script starts its ranks, from the linked MPI library and the site's Slurm.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+namespace lockstep {
+
+struct JobLauncher {
+  enum class Kind : std::uint8_t { srun, open_mpi, hydra };
+  Kind kind = Kind::srun;
+  std::string mpi = "pmix";  ///< for srun --mpi
+  bool mpi_is_set = false;   ///< by the user; otherwise SLURM_MPI_TYPE in the job overrides `mpi`
+  std::string mpirun = "mpirun";
+};
+
+struct MpiSite {
+  std::string library;                                 ///< "Open MPI 4.1.4"
+  std::string library_file = {};                       ///< empty: unknown
+  bool links_pmix = false;                             ///< MPICH can be built for PMIx instead of PMI
+  bool has_intel_pmi = false;                          ///< I_MPI_PMI_LIBRARY is set
+  std::string default_type = {};                       ///< SLURM_MPI_TYPE
+  std::optional<std::vector<std::string>> types = {};  ///< of srun --mpi=list; none without Slurm
+};
+
+/// Inspects this process and runs `srun --mpi=list`. `library` is comm::mpi_library().
+[[nodiscard]] MpiSite inspect_mpi_site(const std::string& library);
+
+/// `launcher` and `mpi` are the settings of those names; either may be "auto".
+[[nodiscard]] JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher,
+                                          const std::string& mpi);
+
+}  // namespace lockstep

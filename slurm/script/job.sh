@@ -1,0 +1,98 @@
+#!/bin/bash
+# shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
+
+# ---- The job: launch until training is complete.
+newest() { # the latest checkpoint; falls back to the highest step if there is no symlink
+  readlink "$run/checkpoints/latest" || find "$run/checkpoints/" -maxdepth 1 -name 'step-*' -printf '%f\n' 2>/dev/null | sort -V | tail -n 1 | grep .
+}
+
+# Counts consecutive starts without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
+count_start() {
+  local last=1 old=''
+  before=$(newest) starts=1
+  if ((${SLURM_RESTART_COUNT:-0} + LOCKSTEP_RELAUNCH > 0)); then
+    [ ! -f "$run/.starts" ] || read -r last old <"$run/.starts"
+    [ "$before" != "$old" ] || starts=$((last + 1))
+  fi
+  echo "$starts $before" >"$run/.starts"
+}
+
+require_progress() {
+  if [ "$starts" -ge 3 ] && [ "$(newest)" = "$before" ]; then
+    say "no new checkpoint after three starts: not requeuing; check the log above"
+    exit 78
+  fi
+}
+
+# Requeues the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
+requeue() {
+  require_progress
+  if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit' && (
+    trap '' TERM
+    scontrol requeue "$job" || exit
+    ((${#unfit[@]} > 0)) || exit 0
+    excluded=$(job_field ExcNodeList) # can be changed only while the job is pending
+    scontrol update JobId="$job" ExcNodeList="${excluded:+$excluded,}$(commas "${unfit[@]}")" || true
+  ); then
+    for _ in {1..60}; do [ -n "$terminated" ] || sleep 1; done
+  fi
+  exit 75 # if RequeueExit in slurm.conf lists this code, Slurm requeues the job itself
+}
+
+# Sets `code` to 0 if the active nodes pass. Exits if other nodes would not help.
+check_nodes() {
+  local report=$run/doctor.json known=${#unfit[@]} node
+  rm -f -- "$report"
+  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" "${settings[@]}"
+  if [ ! -s "$report" ]; then
+    ((code != 0)) || code=4
+  elif grep -q '^  "fit": true' "$report"; then
+    code=0
+  else
+    code=77
+    while read -r node; do unfit+=("$node"); done < <(sed -n '/^  "exclude": \[$/,/]/s/^    "\(.*\)".*/\1/p' "$report")
+    ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup || exit 77
+  fi
+}
+
+train() {
+  run_ranks train "$recipe" --run-dir "$run" --resume "${settings[@]}"
+  # mpirun may return 0 after losing a node. summary.json is no proof either: it may be from an earlier, shorter run.
+  if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
+}
+
+mkdir -p -- "$run" || exit 2
+export LOCKSTEP_RELAUNCH=0
+mapfile -t active < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
+fit_nodes || { say "the job has ${#active[@]} node(s), but needs at least ${node_counts[-1]}" && exit 2; }
+count_start
+say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from ${before:-the beginning}"
+while [ -z "$warned$terminated" ] && ((starts <= 3)); do
+  code=0 retired=${#unfit[@]}
+  [ -z "$doctor" ] || check_nodes
+  if ((code == 0)); then
+    [ -z "$warned$terminated" ] || break
+    doctor=''
+    train
+  fi
+  say "exited with code $code; latest checkpoint: $(newest || echo none)"
+  case $code in
+    0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, device, checkpoint, divergence)
+    73 | 75) break ;;                      # the run directory is in use, or training stopped cleanly
+  esac
+  [ -z "$warned$terminated" ] || break
+
+  # A rank, node or link failed. Probe all nodes, because the rank that reported it may be the one that was cut off.
+  probe "$probe_s" "${active[@]}"
+  lost+=("${silent[@]}")
+  drop_silent
+  host=$(outcome failed_host)
+  if ((code == 77)) && [ -n "$host" ]; then record_gpu_fault "$host"; fi
+  ((${#unfit[@]} > retired)) || require_progress # retiring a node is progress too
+  replace_nodes || { say "too few healthy nodes: ${#active[@]} of at least ${node_counts[-1]}" && break; }
+  rm -f -- "$run"/.rescue-*
+  LOCKSTEP_RELAUNCH=$((LOCKSTEP_RELAUNCH + 1))
+  if ((${#unfit[@]} == retired)) || [ "$(newest)" != "$before" ]; then count_start; fi
+  say "relaunch $LOCKSTEP_RELAUNCH on $(scontrol show hostlist "$(commas "${active[@]}")"): $run from ${before:-the beginning}"
+done
+requeue

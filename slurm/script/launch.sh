@@ -1,0 +1,70 @@
+#!/bin/bash
+# shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
+
+# ---- One launch. The launcher keeps running after a failure, and may hang on a dead node, so this script decides when it is over.
+outcome_time() { stat -c '%i %y' - 2>/dev/null <"$run/outcome.json"; } # opens the file, because NFS caches attributes
+outcome() { # prints a field of outcome.json, if this launch has written the file
+  [ "$(outcome_time)" = "$old_outcome" ] || sed -n "s/^[ {]*\"$1\": *\"\?\([^\",}]*\).*/\1/p" "$run/outcome.json"
+}
+
+# Wraps each rank and records the first non-zero exit code, which a launcher that tolerates failures does not report.
+# shellcheck disable=SC2016
+rank=(sh -c 'trap : INT HUP TERM USR1 USR2; "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; exit $code')
+
+kill_tree() { # spares the helper process of srun, which then cancels the job step
+  local child children=''
+  grep -qsx srun "/proc/$1/comm" || children=$(pgrep -P "$1")
+  kill -KILL "$1"
+  for child in $children; do kill_tree "$child"; done
+}
+
+# The ranks cannot detect a lost node until they have connected. If no node responds, the controller is busy.
+lost_at_startup() {
+  probe "$probe_s" "${active[@]}"
+  ((${#silent[@]} < ${#active[@]})) || return 1
+  probe "$probe_s" "${silent[@]}"
+  ((${#silent[@]} > 0)) && [ -z "$(outcome status)" ] && lost=("${silent[@]}") && drop_silent
+}
+
+# Returns when the launcher has exited or should be killed. Polls, because bash can lose the exit code if a signal interrupts `wait`.
+watch_launch() {
+  local status tokens seconds=0 ending=0 rescue=0 next_probe=8
+  while kill -0 "$launcher" 2>/dev/null; do
+    sleep 1
+    if [ -n "$warned" ] && ((++warned % 10 == 0)); then kill -USR1 "$launcher"; fi # resend: the launcher may miss it during startup
+    tokens=("$run"/.rescue-*) # exists while a rank may still save a checkpoint; the listing also refreshes the NFS cache
+    status=$(outcome status)
+    if [ -e "$exit_file" ] || [ "${status:-running}" != running ]; then
+      if [ -n "$status" ] && [ -e "${tokens[0]}" ] && ((++rescue < 900)); then continue; fi
+      ending=$((ending + 1))
+    fi
+    case $status in
+      failed) ((ending < 3)) || return ;; # time to print the error
+      '') ((ending < 5)) || return ;;     # a rank exited during startup
+      *) ((ending < 120)) || return ;;    # time to finish a step, or to shut down
+    esac
+    if [ -z "$status" ] && ((${#active[@]} > 1 && ++seconds >= next_probe)); then
+      if lost_at_startup; then return; fi
+      next_probe=$((2 * next_probe))
+    fi
+  done
+}
+
+# Runs `lockstep ARGUMENT...` on the active nodes, and sets `code`.
+run_ranks() {
+  exit_file=$run/.exit-$SLURM_JOB_ID-${SLURM_RESTART_COUNT:-0}-$LOCKSTEP_RELAUNCH old_outcome=$(outcome_time) lost=()
+  prepare_launch
+  "${launch[@]}" "${rank[@]}" "$exit_file" "${program[@]}" "$@" &
+  launcher=$!
+  watch_launch
+  {
+    if kill -0 "$launcher"; then kill_tree "$launcher"; fi
+    wait "$launcher"
+    code=$? launcher=''
+    # The launcher may return 0, or the code of a rank that it killed. So may a rank's wrapper, with a code above 128.
+    local recorded
+    if recorded=$(grep -x '[0-9]\+' "$exit_file") && ((code == 0 || recorded < 128)); then code=$recorded; fi
+    if recorded=$(outcome exit_code | grep -x '[0-9]\+'); then code=$recorded; fi
+  } 2>/dev/null
+  rm -f -- "$run/.exit-$SLURM_JOB_ID"-*
+}

@@ -1,0 +1,12 @@
+#!/bin/bash
+# shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
+
+# Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
+prepare_launch() {
+  # If a rank or node fails, the others must live on to save a checkpoint. srun does not inherit --cpus-per-task from sbatch.
+  launch=(srun --mpi="$mpi" --ntasks="$ranks" --cpus-per-task="$cpus" --kill-on-bad-exit=0 --wait=0 --no-kill "${srun_options[@]}")
+  [ -z "$subset" ] || launch+=(--nodes="${#active[@]}" --nodelist="$(commas "${active[@]}")")
+}
+# A crashed node keeps stale PMIx sockets, named by job and step ID, and step IDs restart at 0 after a requeue.
+# Run empty job steps to reach an unused ID.
+for ((i = 0; i < ${SLURM_RESTART_COUNT:-0} % 10; i++)); do srun --mpi=none true; done
