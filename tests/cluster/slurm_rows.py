@@ -344,7 +344,7 @@ def judge(row: Row, launcher: str) -> bool:
     begun = time.monotonic()
     try:
         outcome, right = row.check(launcher), True
-    except (AssertionError, subprocess.SubprocessError, OSError) as error:
+    except (AssertionError, subprocess.SubprocessError, OSError, threading.BrokenBarrierError) as error:
         logs = "".join(f"\n--- {job.number}\n{job.log()}" for job in MINE.jobs)
         outcome, right = f"{error}{logs}", False
         TOGETHER.abort()
