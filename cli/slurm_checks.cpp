@@ -1,6 +1,7 @@
 #include "cli/slurm_checks.h"
 
 #include <algorithm>
+#include <bit>
 #include <filesystem>
 #include <fstream>
 #include <iterator>
@@ -34,6 +35,11 @@ bool build_supports(const std::string& device) {
   } catch (const Error&) {
     return false;
   }
+}
+
+/// See comm/tree_accumulator.h.
+bool sums_in_fixed_order(const trainer::BatchSize& batch, int ranks) {
+  return std::has_single_bit(static_cast<unsigned>(ranks)) && batch.global % (batch.microbatch * ranks) == 0;
 }
 
 class JobChecker {
@@ -99,6 +105,14 @@ class JobChecker {
     const auto unsupported = std::erase_if(findings_.fewer_nodes, [&](int nodes) {
       starting.ranks = shrunk.ranks = nodes * allocation_.ranks_per_node;
       starting.one_node = shrunk.one_node = nodes == 1;
+      if (run.config.section("train").boolean("reproducible") &&
+          !(sums_in_fixed_order(batch, allocation_.ranks) &&
+            sums_in_fixed_order(batch, nodes * allocation_.ranks_per_node))) {
+        example = std::to_string(nodes) +
+                  ": reproducible mode gives equal results only on rank counts that are powers of two and "
+                  "divide the number of microbatches";
+        return true;
+      }
       trainer::RunPlan plan = trainer::plan_run(run.config, starting);
       if (plan.conflicts.empty()) plan = trainer::plan_run(run.config, shrunk);
       if (plan.conflicts.empty() && plan.batch.global == batch.global) return false;

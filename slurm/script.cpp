@@ -14,7 +14,7 @@ constexpr auto kSignals = R"bash(
 launcher='' warned='' terminated=''
 trap 'warned=1; [ -z "$launcher" ] || kill -USR1 "$launcher"' USR1 USR2 # time limit is near: checkpoint and stop
 trap 'terminated=1' TERM # cancelled, preempted or timed out: Slurm signals the ranks directly
-export SLURM_EXPORT_ENV=ALL # the ranks inherit this script's environment, even after sbatch --export=NONE
+export SLURM_EXPORT_ENV=ALL PATH # the ranks inherit this script's environment, even after sbatch --export=NONE
 export SLURM_OVERLAP=1 # a job step with a dead node holds its cores and GPUs for minutes
 
 )bash";

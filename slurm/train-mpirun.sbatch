@@ -12,35 +12,21 @@
 #SBATCH --time=4:00:00
 
 # Install the traps first: an uncaught signal would terminate this script and the job.
-training='' warned=''
-trap 'warned=1; [ -z "$training" ] || kill -USR1 "$training"' USR1 USR2 # time limit is near: checkpoint and stop
-trap : TERM # cancelled, preempted or timed out: Slurm signals the ranks directly
+launcher='' warned='' terminated=''
+trap 'warned=1; [ -z "$launcher" ] || kill -USR1 "$launcher"' USR1 USR2 # time limit is near: checkpoint and stop
+trap 'terminated=1' TERM # cancelled, preempted or timed out: Slurm signals the ranks directly
+export SLURM_EXPORT_ENV=ALL PATH # the ranks inherit this script's environment, even after sbatch --export=NONE
+export SLURM_OVERLAP=1 # a job step with a dead node holds its cores and GPUs for minutes
 
-program=(lockstep)
+# Load modules and activate environments here (slurm.setup).
+
+node_counts=("$SLURM_JOB_NUM_NODES") # to train on, largest first; further nodes are spares
+doctor=''                           # 1: run `lockstep doctor` before training
 recipe=recipe.yaml
 run=runs/train-$SLURM_JOB_ID
 cpus=${SLURM_CPUS_PER_TASK:-1}
 settings=(--set device.auto.threads="$cpus")
-# With a node range (--nodes=2-4) Slurm does not set SLURM_NTASKS, so it may be inherited from the job that submitted this one.
-# Use it only if it fits this allocation, with at least one task per node.
-most=$((SLURM_JOB_NUM_NODES * SLURM_NTASKS_PER_NODE))
-ranks=${SLURM_NTASKS:-$most}
-if ((ranks < SLURM_JOB_NUM_NODES || ranks > most)); then ranks=$most; fi
-# On SIGTERM, mpirun and its daemons kill the ranks within 2 s. Block it for them: Slurm also signals the ranks, which checkpoint and exit.
-# This needs coreutils 8.31 or later. With older versions, no checkpoint is saved on SIGTERM if a step takes longer than 2 s.
-deaf=()
-if env --block-signal=TERM true 2>/dev/null; then
-  deaf=(env --block-signal=TERM)
-  export OMPI_MCA_orte_launch_agent="${deaf[*]} orted"
-fi
-# PE: bind each rank to all of its cores. -n: without it, some Open MPI 5 versions start only one rank per PE slots.
-launch=("${deaf[@]}" mpirun -n "$ranks" --map-by "slot:PE=$cpus")
-
-# Load any modules that Lockstep was built with:
-#module load gcc openmpi
-# To run Lockstep from a container image, uncomment one of these lines:
-#program=(apptainer exec --nv --bind "$PWD" lockstep.sif lockstep)                              # Apptainer
-#launch+=(--container-image=lockstep.sqsh --container-mounts="$PWD" --container-workdir="$PWD")  # enroot and pyxis, with srun
+program=(lockstep)
 
 # Copy the config on the first start, so that later edits do not affect a requeued job.
 snapshot=$run/job-$SLURM_JOB_ID.yaml
@@ -49,56 +35,299 @@ if [ -f "$recipe" ] && [ ! -s "$snapshot" ]; then
 fi
 [ ! -s "$snapshot" ] || recipe=$snapshot
 
+# ---- The launcher.
+mpirun=mpirun
+
+# On SIGTERM, mpirun and its daemons kill the ranks within 2 s. Block it for them: Slurm also signals the ranks, which checkpoint and exit.
+# This needs coreutils 8.31 or later. With older versions, no checkpoint is saved on SIGTERM if a step takes longer than 2 s.
+shield=(env --block-signal=TERM)
+"${shield[@]}" true 2>/dev/null || shield=(env)
+export SLURM_NO_KILL=set SLURM_KILL_BAD_EXIT=0 SLURM_CPU_BIND=none # for the srun that starts the daemons
+
+daemon() { PATH=$(dirname "$(command -v "$mpirun")"):$PATH command -v "$1" || echo "$1"; }
+# `recovery`: if a rank or node fails, the others must live on to save a checkpoint.
+if [[ $("$mpirun" --version) == *') '[1-4].* ]]; then
+  recovery=(--enable-recovery) agent="OMPI_MCA_orte_launch_agent=${shield[*]} $(daemon orted)"
+else
+  recovery=(--runtime-options recoverable) agent="PRTE_MCA_prte_launch_agent=${shield[*]} $(daemon prted)"
+fi
+
+# Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
+prepare_launch() {
+  # PE: bind each rank to all of its cores. -n: without it, some Open MPI 5 versions start only one rank per PE slots.
+  launch=("${shield[@]}" "$agent" "$mpirun" -n "$ranks" --map-by "slot:PE=$cpus" "${recovery[@]}")
+  [ -z "$subset" ] || launch+=(--host "$(commas "${active[@]/%/:$per_node}")")
+  # mpirun puts its own prefix first in these paths, which could select another Python.
+  launch+=(env PATH="$PATH" LD_LIBRARY_PATH="${LD_LIBRARY_PATH:-}")
+}
+
+# ---- Nodes. The ranks run on the `active` nodes; the others are spares. `lost` nodes failed in the last launch, and
+# `unfit` nodes are never used again.
 say() { echo "$(date '+%F %T') $*"; }
+commas() { local IFS=,; echo "$*"; }
+job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
+job=${job:-$SLURM_JOB_ID}
+job_field() { scontrol show job "$job" | sed -n "s/^\(.* \)\?$1=\([^ ]*\).*/\2/p" | grep -m 1 -vx '(null)'; }
+per_node=$SLURM_NTASKS_PER_NODE probe_s=${LOCKSTEP_PROBE_S:-5}
+active=() lost=() unfit=()
+declare -A node_of=() # by host name
+
+# without "A B" NODE...: prints the nodes other than A and B.
+without() {
+  local node omit=" $1 "
+  for node in "${@:2}"; do [[ $omit == *" $node "* ]] || echo "$node"; done
+}
+
+# probe SECONDS NODE...: sets `silent` to the nodes that cannot run a task that sees the working directory. Slurm itself needs minutes to
+# notice. A dead node can block a whole job step, so each round divides the nodes that have not responded among up to 16 steps.
+probe() {
+  local size first group node host responded
+  silent=("${@:2}")
+  while ((${#silent[@]} > 0)); do
+    size=$(((${#silent[@]} + 15) / 16)) responded=''
+    while read -r node host; do
+      [ -z "$host" ] || { responded+=" $node" && node_of[$host]=$node; }
+    done < <(
+      for ((first = 0; first < ${#silent[@]}; first += size)); do
+        group=("${silent[@]:first:size}")
+        # shellcheck disable=SC2016
+        timeout --foreground -s KILL "$1" srun --job-name=probe --mpi=none --nodelist="$(commas "${group[@]}")" --nodes="${#group[@]}" \
+          --ntasks="${#group[@]}" --quiet --ntasks-per-node=1 sh -c 'cd "$0" && echo "$SLURMD_NODENAME $(uname -n)"' "$PWD" &
+      done
+      wait
+    )
+    mapfile -t silent < <(without "$responded" "${silent[@]}")
+    if ((size == 1)) || [ -z "$responded" ]; then break; fi
+  done
+}
+
+drop_silent() {
+  ((${#silent[@]} == 0)) || say "no response from $(commas "${silent[@]}")"
+  mapfile -t active < <(without "${silent[*]}" "${active[@]}")
+}
+
+# Trims `active` to the largest node count that the config supports, and sets `ranks`. Fails if there are too few nodes.
+fit_nodes() {
+  local count
+  for count in "${node_counts[@]}"; do
+    ((count <= ${#active[@]})) || continue
+    active=("${active[@]:0:count}") ranks=$((count * per_node)) subset=1
+    ((count == SLURM_JOB_NUM_NODES)) || return 0
+    # With a node range Slurm does not set SLURM_NTASKS, so it may be inherited from the job that submitted this one.
+    if ((${SLURM_NTASKS:-0} >= count && ${SLURM_NTASKS:-0} < ranks && ${#node_counts[@]} == 1)); then ranks=$SLURM_NTASKS; fi
+    subset=''
+    return 0
+  done
+  return 1
+}
+
+# Refills `active` from the job's other nodes, including lost ones that respond again. Waits longer before it gives up.
+replace_nodes() {
+  local seconds others
+  mapfile -t active < <(without "${unfit[*]}" "${active[@]}")
+  for seconds in "$probe_s" $((4 * probe_s)); do
+    if ((${#active[@]} < node_counts[0])); then
+      mapfile -t others < <(scontrol show hostnames "$(job_field NodeList)")
+      mapfile -t others < <(without "${active[*]} ${unfit[*]} ${lost[*]}" "${others[@]}")
+      probe "$seconds" "${others[@]}"
+      active+=("${others[@]}")
+      drop_silent
+    fi
+    if fit_nodes; then return 0; fi
+    lost=()
+  done
+  return 1
+}
+
+# With --no-kill, Slurm 22.05 leaves a job idle until its time limit if this host dies. A task on another node then requeues it.
+start_sentinel() {
+  local node nodes
+  ((SLURM_JOB_NUM_NODES > node_counts[-1] || ${#node_counts[@]} > 1)) || return 0
+  [ -z "${sentinel:-}" ] || kill -KILL "$sentinel" 2>/dev/null
+  mapfile -t nodes < <(scontrol show hostnames "$(job_field NodeList)")
+  node=$(without "$SLURMD_NODENAME ${lost[*]}" "${nodes[@]}" "${active[@]}" | tail -n 1) sentinel=''
+  [ -n "$node" ] || return 0
+  # shellcheck disable=SC2016
+  srun --job-name=sentinel --mpi=none --nodelist="$node" --nodes=1 --ntasks=1 --ntasks-per-node=1 sh -c 'trap "" USR1 USR2
+    while sleep "$2"; do
+      nodes=$(squeue --noheader --jobs="$0" --states=RUNNING --format=%N) && [ -n "$nodes" ] &&
+        nodes=$(scontrol show hostnames "$nodes") && ! echo "$nodes" | grep -qxF "$1" && scontrol requeue "$0"
+    done >/dev/null 2>&1' "$job" "$SLURMD_NODENAME" $((6 * probe_s)) &>/dev/null &
+  sentinel=$!
+  disown
+}
+
+# Retires the node with this host name, and lists it for `lockstep slurm` to exclude from later jobs.
+record_gpu_fault() {
+  local node=${node_of[$1]:-} state=${XDG_STATE_HOME:-$HOME/.local/state}/lockstep
+  [ -n "$node" ] || return 0
+  say "GPU hardware fault on $node"
+  unfit+=("$node")
+  mkdir -p "$state" && echo "$node $(date +%s) GPU hardware fault in job $job" >>"$state/bad-nodes"
+}
+
+# ---- One launch. The launcher keeps running after a failure, and may hang on a dead node, so this script decides when it is over.
+outcome_time() { stat -c '%i %y' - 2>/dev/null <"$run/outcome.json"; } # opens the file, because NFS caches attributes
+outcome() { # prints a field of outcome.json, if this launch has written the file
+  [ "$(outcome_time)" = "$old_outcome" ] || sed -n "s/^[ {]*\"$1\": *\"\?\([^\",}]*\).*/\1/p" "$run/outcome.json"
+}
+
+# Wraps each rank and records the first non-zero exit code, which a launcher that tolerates failures does not report.
+# It hides a clean stop (75), after which Open MPI would hang.
+# shellcheck disable=SC2016
+rank=(sh -c 'trap : INT HUP TERM USR1 USR2; "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; [ $code = 75 ] || exit $code')
+
+kill_tree() { # spares the helper process of srun, which then cancels the job step
+  local child children=''
+  grep -qsx srun "/proc/$1/comm" || children=$(pgrep -P "$1")
+  kill -KILL "$1"
+  for child in $children; do kill_tree "$child"; done
+}
+
+# The ranks cannot detect a lost node until they have connected. If no node responds, the controller is busy.
+lost_at_startup() {
+  probe "$probe_s" "${active[@]}"
+  ((${#silent[@]} < ${#active[@]})) || return 1
+  probe "$probe_s" "${silent[@]}"
+  ((${#silent[@]} > 0)) && [ -z "$(outcome status)" ] && lost=("${silent[@]}") && drop_silent
+}
+
+# Returns when the launcher has exited or should be killed. Polls, because bash can lose the exit code if a signal interrupts `wait`.
+watch_launch() {
+  local status tokens seconds=0 ending=0 rescue=0 next_probe=8
+  while kill -0 "$launcher" 2>/dev/null; do
+    sleep 1
+    if [ -n "$warned" ] && ((++warned % 10 == 0)); then kill -USR1 "$launcher"; fi # resend: the launcher may miss it during startup
+    tokens=("$run"/.rescue-*) # exists while a rank may still save a checkpoint; the listing also refreshes the NFS cache
+    status=$(outcome status)
+    if [ -e "$exit_file" ] || [ "${status:-running}" != running ]; then
+      if [ -n "$status" ] && [ -e "${tokens[0]}" ] && ((++rescue < 900)); then continue; fi
+      ending=$((ending + 1))
+    fi
+    case $status in
+      failed) ((ending < 3)) || return ;; # time to print the error
+      '') ((ending < 5)) || return ;;     # a rank exited during startup
+      *) ((ending < 120)) || return ;;    # time to finish a step, or to shut down
+    esac
+    if [ -z "$status" ] && ((${#active[@]} > 1 && ++seconds >= next_probe)); then
+      if lost_at_startup; then return; fi
+      next_probe=$((2 * next_probe))
+    fi
+  done
+}
+
+# Runs `lockstep ARGUMENT...` on the active nodes, and sets `code`.
+run_ranks() {
+  exit_file=$run/.exit-$SLURM_JOB_ID-${SLURM_RESTART_COUNT:-0}-$LOCKSTEP_RELAUNCH old_outcome=$(outcome_time) lost=()
+  prepare_launch
+  "${launch[@]}" "${rank[@]}" "$exit_file" "${program[@]}" "$@" &
+  launcher=$!
+  watch_launch
+  {
+    if kill -0 "$launcher"; then kill_tree "$launcher"; fi
+    wait "$launcher"
+    code=$? launcher=''
+    # The launcher may return 0, or the code of a rank that it killed. So may a rank's wrapper, with a code above 128.
+    local recorded
+    if recorded=$(grep -x '[0-9]\+' "$exit_file") && ((code == 0 || recorded < 128)); then code=$recorded; fi
+    if recorded=$(outcome exit_code | grep -x '[0-9]\+'); then code=$recorded; fi
+  } 2>/dev/null
+  rm -f -- "$run/.exit-$SLURM_JOB_ID"-*
+}
+
+# ---- The job: launch until training is complete.
 newest() { # the latest checkpoint; falls back to the highest step if there is no symlink
   readlink "$run/checkpoints/latest" || find "$run/checkpoints/" -maxdepth 1 -name 'step-*' -printf '%f\n' 2>/dev/null | sort -V | tail -n 1 | grep .
 }
 
-# Count consecutive starts without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
-before=$(newest) starts=1
-if [ "${SLURM_RESTART_COUNT:-0}" -gt 0 ]; then
-  last=1 old=''
-  [ ! -f "$run/.starts" ] || read -r last old <"$run/.starts"
-  [ "$before" != "$old" ] || starts=$((last + 1))
-  mkdir -p "$run"
-fi
-[ ! -d "$run" ] || echo "$starts $before" >"$run/.starts"
+# Counts consecutive starts without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
+count_start() {
+  local last=1 old=''
+  before=$(newest) starts=1
+  if ((${SLURM_RESTART_COUNT:-0} + LOCKSTEP_RELAUNCH > 0)); then
+    [ ! -f "$run/.starts" ] || read -r last old <"$run/.starts"
+    [ "$before" != "$old" ] || starts=$((last + 1))
+  fi
+  echo "$starts $before" >"$run/.starts"
+}
 
-# Requeue the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
-again() {
+require_progress() {
   if [ "$starts" -ge 3 ] && [ "$(newest)" = "$before" ]; then
     say "no new checkpoint after three starts: not requeuing; check the log above"
     exit 78
   fi
-  job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
-  job=${job:-$SLURM_JOB_ID}
-  if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit'; then
-    scontrol requeue "$job" && sleep 60 # Slurm terminates this script during the sleep
+}
+
+# Requeues the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
+requeue() {
+  require_progress
+  if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit' && (
+    trap '' TERM
+    scontrol requeue "$job" || exit
+    ((${#unfit[@]} > 0)) || exit 0
+    excluded=$(job_field ExcNodeList) # can be changed only while the job is pending
+    scontrol update JobId="$job" ExcNodeList="${excluded:+$excluded,}$(commas "${unfit[@]}")" || true
+  ); then
+    for _ in {1..60}; do [ -n "$terminated" ] || sleep 1; done
   fi
   exit 75 # if RequeueExit in slurm.conf lists this code, Slurm requeues the job itself
 }
 
+# Sets `code` to 0 if the active nodes pass. Exits if other nodes would not help.
+check_nodes() {
+  local report=$run/doctor.json known=${#unfit[@]} node
+  rm -f -- "$report"
+  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" "${settings[@]}"
+  if [ ! -s "$report" ]; then
+    ((code != 0)) || code=4
+  elif grep -q '^  "fit": true' "$report"; then
+    code=0
+  else
+    code=77
+    while read -r node; do unfit+=("$node"); done < <(sed -n '/^  "exclude": \[$/,/]/s/^    "\(.*\)".*/\1/p' "$report")
+    ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup || exit 77
+  fi
+}
+
+train() {
+  run_ranks train "$recipe" --run-dir "$run" --resume "${settings[@]}"
+  # mpirun may return 0 after losing a node. summary.json is no proof either: it may be from an earlier, shorter run.
+  if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
+}
+
+mkdir -p -- "$run" || exit 2
+export LOCKSTEP_RELAUNCH=0
+mapfile -t active < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
+fit_nodes || { say "the job has ${#active[@]} node(s), but needs at least ${node_counts[-1]}" && exit 2; }
+count_start
 say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from ${before:-the beginning}"
-if [ -n "$warned" ] || [ "$starts" -gt 3 ]; then again; fi
-outcome() { stat -c %y "$run/outcome.json" 2>/dev/null; }
-old_outcome=$(outcome)
-"${launch[@]}" "${program[@]}" train "$recipe" --run-dir "$run" --resume "${settings[@]}" &
-training=$!
-while kill -0 "$training" 2>/dev/null; do # poll: bash can lose the exit code if a signal interrupts `wait`
-  sleep 1
-  if [ -n "$warned" ] && ((++warned % 10 == 0)); then kill -USR1 "$training"; fi # resend: the launcher may miss it during startup
+while [ -z "$warned$terminated" ] && ((starts <= 3)); do
+  code=0 retired=${#unfit[@]}
+  start_sentinel
+  [ -z "$doctor" ] || check_nodes
+  if ((code == 0)); then
+    [ -z "$warned$terminated" ] || break
+    doctor=''
+    train
+  fi
+  say "exited with code $code; latest checkpoint: $(newest || echo none)"
+  case $code in
+    0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, device, checkpoint, divergence)
+    73 | 75) break ;;                      # the run directory is in use, or training stopped cleanly
+  esac
+  [ -z "$warned$terminated" ] || break
+
+  # A rank, node or link failed. Probe all nodes, because the rank that reported it may be the one that was cut off.
+  probe "$probe_s" "${active[@]}"
+  lost+=("${silent[@]}")
+  drop_silent
+  host=$(outcome failed_host)
+  if ((code == 77)) && [ -n "$host" ]; then record_gpu_fault "$host"; fi
+  ((${#unfit[@]} > retired)) || require_progress # retiring a node is progress too
+  replace_nodes || { say "too few healthy nodes: ${#active[@]} of at least ${node_counts[-1]}" && break; }
+  rm -f -- "$run"/.rescue-*
+  LOCKSTEP_RELAUNCH=$((LOCKSTEP_RELAUNCH + 1))
+  if ((${#unfit[@]} == retired)) || [ "$(newest)" != "$before" ]; then count_start; fi
+  say "relaunch $LOCKSTEP_RELAUNCH on $(scontrol show hostlist "$(commas "${active[@]}")"): $run from ${before:-the beginning}"
 done
-wait "$training"
-code=$?
-# The launcher may return the exit code of a rank that it killed, so prefer the code in outcome.json.
-if [ "$(outcome)" != "$old_outcome" ]; then
-  true_code=$(sed -n 's/.*"exit_code": *\([0-9][0-9]*\).*/\1/p' "$run/outcome.json")
-  code=${true_code:-$code}
-fi
-# mpirun may return 0 after losing a node. Check outcome.json, which every start rewrites; summary.json may be from an earlier, shorter run.
-if [ "$code" = 0 ] && ! grep -qs '"status": "done"' "$run/outcome.json"; then code=4; fi
-say "exited with code $code; latest checkpoint: $(newest || echo none)"
-case $code in
-  0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, device, checkpoint, divergence)
-  *) again ;; # stopped cleanly (75), or a rank, node or network failure
-esac
+requeue

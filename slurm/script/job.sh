@@ -69,6 +69,7 @@ count_start
 say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from ${before:-the beginning}"
 while [ -z "$warned$terminated" ] && ((starts <= 3)); do
   code=0 retired=${#unfit[@]}
+  start_sentinel
   [ -z "$doctor" ] || check_nodes
   if ((code == 0)); then
     [ -z "$warned$terminated" ] || break

@@ -8,8 +8,9 @@ outcome() { # prints a field of outcome.json, if this launch has written the fil
 }
 
 # Wraps each rank and records the first non-zero exit code, which a launcher that tolerates failures does not report.
+# It hides a clean stop (75), after which Open MPI would hang.
 # shellcheck disable=SC2016
-rank=(sh -c 'trap : INT HUP TERM USR1 USR2; "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; exit $code')
+rank=(sh -c 'trap : INT HUP TERM USR1 USR2; "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; [ $code = 75 ] || exit $code')
 
 kill_tree() { # spares the helper process of srun, which then cancels the job step
   local child children=''

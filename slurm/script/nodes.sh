@@ -1,14 +1,15 @@
 #!/bin/bash
 # shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
-# ---- Nodes. The ranks run on the `active` nodes; the others are spares. `unfit` nodes are never used again.
+# ---- Nodes. The ranks run on the `active` nodes; the others are spares. `lost` nodes failed in the last launch, and
+# `unfit` nodes are never used again.
 say() { echo "$(date '+%F %T') $*"; }
 commas() { local IFS=,; echo "$*"; }
 job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
 job=${job:-$SLURM_JOB_ID}
 job_field() { scontrol show job "$job" | sed -n "s/^\(.* \)\?$1=\([^ ]*\).*/\2/p" | grep -m 1 -vx '(null)'; }
 per_node=$SLURM_NTASKS_PER_NODE probe_s=${LOCKSTEP_PROBE_S:-5}
-active=() unfit=()
+active=() lost=() unfit=()
 declare -A node_of=() # by host name
 
 # without "A B" NODE...: prints the nodes other than A and B.
@@ -31,7 +32,7 @@ probe() {
         group=("${silent[@]:first:size}")
         # shellcheck disable=SC2016
         timeout --foreground -s KILL "$1" srun --job-name=probe --mpi=none --nodelist="$(commas "${group[@]}")" --nodes="${#group[@]}" \
-          --ntasks="${#group[@]}" --ntasks-per-node=1 sh -c 'cd "$0" && echo "$SLURMD_NODENAME $(uname -n)"' "$PWD" 2>/dev/null &
+          --ntasks="${#group[@]}" --quiet --ntasks-per-node=1 sh -c 'cd "$0" && echo "$SLURMD_NODENAME $(uname -n)"' "$PWD" &
       done
       wait
     )
@@ -76,6 +77,24 @@ replace_nodes() {
     lost=()
   done
   return 1
+}
+
+# With --no-kill, Slurm 22.05 leaves a job idle until its time limit if this host dies. A task on another node then requeues it.
+start_sentinel() {
+  local node nodes
+  ((SLURM_JOB_NUM_NODES > node_counts[-1] || ${#node_counts[@]} > 1)) || return 0
+  [ -z "${sentinel:-}" ] || kill -KILL "$sentinel" 2>/dev/null
+  mapfile -t nodes < <(scontrol show hostnames "$(job_field NodeList)")
+  node=$(without "$SLURMD_NODENAME ${lost[*]}" "${nodes[@]}" "${active[@]}" | tail -n 1) sentinel=''
+  [ -n "$node" ] || return 0
+  # shellcheck disable=SC2016
+  srun --job-name=sentinel --mpi=none --nodelist="$node" --nodes=1 --ntasks=1 --ntasks-per-node=1 sh -c 'trap "" USR1 USR2
+    while sleep "$2"; do
+      nodes=$(squeue --noheader --jobs="$0" --states=RUNNING --format=%N) && [ -n "$nodes" ] &&
+        nodes=$(scontrol show hostnames "$nodes") && ! echo "$nodes" | grep -qxF "$1" && scontrol requeue "$0"
+    done >/dev/null 2>&1' "$job" "$SLURMD_NODENAME" $((6 * probe_s)) &>/dev/null &
+  sentinel=$!
+  disown
 }
 
 # Retires the node with this host name, and lists it for `lockstep slurm` to exclude from later jobs.

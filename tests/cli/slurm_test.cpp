@@ -42,6 +42,27 @@ TEST_F(SlurmCommand, a_rank_computes_on_all_cores_that_options_of_sbatch_reserve
     EXPECT_FALSE(holds(slurm(words).output, threads)) << words;
 }
 
+TEST_F(SlurmCommand, a_gpu_rank_gets_cores_for_its_threads) {
+  EXPECT_PRED2(holds, slurm("").output, "--cpus-per-task=1\n");
+  EXPECT_PRED2(holds, slurm("--gres=gpu:2 --set data.threads=4").output, "--cpus-per-task=7\n");
+  EXPECT_PRED2(holds, slurm("--gpus-per-node 2 --cpus-per-rank 1").output, "--cpus-per-task=1\n");
+}
+
+TEST_F(SlurmCommand, a_node_range_keeps_the_sizes_that_the_batch_allows) {
+  const Ran ran = slurm("--doctor -N 2-6 --spare-nodes 1 --set batch.global=24 --set batch.microbatch=0");
+  for (const char* text : {"--nodes=3-7\n#SBATCH --no-kill\n", "node_counts=(6 {4..2})",
+                           "such as 5: ", "\ndoctor=1", "slurm.doctor: true"})
+    EXPECT_PRED2(holds, ran.output, text);
+  EXPECT_PRED2(
+      holds,
+      slurm("-N 2-4 --set batch.global=24 --set batch.microbatch=1 --set train.reproducible=true").output,
+      "node_counts=(4 2)");
+  EXPECT_FALSE(holds(slurm("").output, "#SBATCH --no-kill"));
+  for (const std::string range : {"2-1", "1-", "x", "1-2-3"})
+    expect_refused(slurm("-N " + range), 2, {"slurm.nodes"});
+  expect_refused(slurm("--spare-nodes 1 --gpus=4"), 2, {"--gpus", "spare nodes"});
+}
+
 /// A minute and twice as long as saving took.
 TEST_F(SlurmCommand, the_warning_time_is_that_of_the_recipes_own_runs) {
   const auto lead = [&](const std::string& run, const std::string& words = "") {

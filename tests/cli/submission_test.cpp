@@ -18,8 +18,8 @@ class Submission : public ProgramTest {
     stand_in("sbatch", "printf '%s\\n' \"$@\" >../arguments; cp \"${@: -1}\" ../job.sh; echo 7");
     stand_in("srun",
              "[ $1 != --mpi=list ] || exec echo pmix; while [[ $1 == -* ]]; do shift; done; exec \"$@\"");
-    stand_in("scontrol", "exit 1");
-    stand_in("sleep", "exec /bin/sleep 0.02");
+    stand_in("scontrol", "[ $2 = hostnames ] && echo n1");
+    stand_in("sleep", "exec /bin/sleep 0.1");
   }
   void write_recipe(const std::string& rate, const std::string& more = "") const {
     write_text(

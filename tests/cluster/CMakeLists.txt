@@ -15,7 +15,9 @@ if(Python3_FOUND)
   set(rows ${CMAKE_CURRENT_SOURCE_DIR}/slurm_rows.py $<TARGET_FILE:lockstep>)
   add_test(NAME cluster.slurm COMMAND ${slurm} -- ${Python3_EXECUTABLE} ${rows})
   add_test(NAME cluster.slurm_cores COMMAND ${slurm} --nodes 1 --cores true -- ${Python3_EXECUTABLE} ${rows} --groups cores)
-  set_tests_properties(cluster.slurm cluster.slurm_cores PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 RUN_SERIAL TRUE)
+  add_test(NAME cluster.slurm_elastic COMMAND ${slurm} --gpus 4 -- ${Python3_EXECUTABLE} -B
+                                              ${CMAKE_CURRENT_SOURCE_DIR}/slurm_elastic.py $<TARGET_FILE:lockstep>)
+  set_tests_properties(cluster.slurm cluster.slurm_cores cluster.slurm_elastic PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 RUN_SERIAL TRUE)
 endif()
 # A slow link, unreadable data, a full disk and a wrong interface on emulated hosts, found by `lockstep doctor`.
 add_test(NAME cluster.doctor COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/doctor_test.sh ${slow_link} $<TARGET_FILE:lockstep>)

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """slurm_elastic.py LOCKSTEP [ROW...]: jobs that lose nodes, with srun and mpirun at once. Checks outcomes; slurm_losses.py measures times.
 
-    tests/cluster/slurm.sh --nodes 4 --gpus 4 -- tests/cluster/slurm_elastic.py build/release/lockstep
+tests/cluster/slurm.sh --gpus 4 -- tests/cluster/slurm_elastic.py build/release/lockstep
 """
+
 import re
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -29,19 +30,23 @@ def once(command: str) -> None:
 def submit_with(program: str, launcher: str, options: str) -> Job:
     """A job whose ranks run the shell script `program`."""
     (HOME / f"{launcher}-rank").write_text(program)
-    script = user(f"./lockstep slurm q.yaml --launcher {launcher} {PACED} --setup 'export XDG_STATE_HOME=$PWD/state' {options}")
+    script = user(
+        f"./lockstep slurm q.yaml --launcher {launcher} {PACED} --setup 'export XDG_STATE_HOME=$PWD/state' {options}"
+    )
     (HOME / f"{launcher}.sh").write_text(re.sub(r"(?m)^program=.*", f"program=(sh {launcher}-rank)", script))
     MINE.jobs.append(Job(user(f"sbatch --parsable {launcher}.sh").strip()))
     return MINE.jobs[-1]
 
 
 def shrinks(launcher: str) -> str:
-    job = submit(launcher, f"--nodes 2-3 --spare-nodes 1 --gpus-per-node 2 --cpus-per-rank 1 {PACED}")
+    job = submit(launcher, f"--nodes 1-2 --spare-nodes 1 --gpus-per-node 2 --cpus-per-rank 1 {PACED}")
     job.at_work()
-    for relaunch, (fault, nodes) in enumerate([("power_off n2", "n[1,3-4]"), ("kill_node n3", "n[1,4]")], 1):
+    for relaunch, (fault, nodes) in enumerate([("power_off n2", "n[1,3]"), ("kill_node n3", "n1")], 1):
         once(fault)
         lost = await_recovery(job, relaunch)
-        assert lost <= 1 and relaunches(job)[-1] == nodes, f"{fault}: {lost} steps lost, relaunched on {relaunches(job)}"
+        assert lost <= 1 and relaunches(job)[-1] == nodes, (
+            f"{fault}: {lost} steps lost, relaunched on {relaunches(job)}"
+        )
     return finish_and_compare(job)
 
 
@@ -72,7 +77,25 @@ def batch_host(launcher: str) -> str:
     return job.goes_on(2)
 
 
+def checked(launcher: str) -> str:
+    options = "--doctor --export=NONE --setup 'export DATA=text.h5' --set 'data.files=[$DATA]' --spare-nodes 1"
+    job = submit(launcher, options, steps=3)
+    until("the end", lambda: job.show("JobState") in ("COMPLETED", "FAILED"))
+    assert job.show("ExitCode") == "0:0" and "passed: ready to run a job" in job.log()
+    return "trained"
+
+
+def rejected(launcher: str) -> str:
+    """The launchers that tolerate failures lose the exit code, and a config error precedes outcome.json."""
+    job = submit_with('exec ./lockstep "$@" --set rate.peek=1', launcher, "--nodes 2")
+    until("the end", lambda: job.show("JobState") in ("COMPLETED", "FAILED"))
+    assert job.show("ExitCode") == "2:0" and not relaunches(job) and "rate.peak" in job.log()
+    return "exit code 2"
+
+
 ROWS = [
+    Row("doctor", "doctor and slurm.setup with --export=NONE", checked),
+    Row("error", "config error: no relaunch", rejected),
     Row("shrinks", "lost nodes: the spare is used, then the job shrinks", shrinks),
     Row("starting", "node lost during MPI_Init: the spare is used", starting),
     Row("gpu", "GPU fault on the batch host: the node is retired", broken_gpu),
@@ -87,8 +110,8 @@ def main() -> int:
         if sys.argv[2:] and row.group not in sys.argv[2:]:
             continue
         TOGETHER.reset()
-        user("for n in n1 n2 n3 n4; do pgrep -xf \"slurmd -D -N $n\" || power_on $n; done", root=True)
-        until("four idle nodes", lambda: user("sinfo --noheader --partition debug --format '%D %t'") == "4 idle\n")
+        user('for n in n1 n2 n3; do pgrep -xf "slurmd -D -N $n" || power_on $n; done', root=True)
+        until("three idle nodes", lambda: user("sinfo --noheader --partition debug --format '%D %t'") == "3 idle\n")
         with ThreadPoolExecutor() as pool:
             right += pool.map(partial(judge, row), LAUNCHERS)
     return 0 if right and all(right) else 1

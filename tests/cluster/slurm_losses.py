@@ -6,6 +6,7 @@ its final hashes differ from those of an undisturbed run. The batch host is spar
 
     tests/cluster/slurm.sh --nodes 4 --default-timers -- tests/cluster/slurm_losses.py build/release/lockstep
 """
+
 import argparse
 import json
 import random
@@ -14,14 +15,16 @@ import statistics
 import sys
 import time
 
-from slurm_rows import HOME, MINE, Job, prepare, submit, until, user
+from slurm_rows import MINE, Job, prepare, submit, until, user
 
 FAULTS = {  # the commands that cause and repair each
     "processes killed": ("kill_node {}", "power_on {}"),
     "link cut": ("set_link {} down", "set_link {} up"),
     "power off": ("power_off {}", "power_on {}"),
 }
-REPRODUCIBLE = "--set train.reproducible=true --set batch.global=12 --set batch.microbatch=2 --set checkpoint.every_minutes=10"
+REPRODUCIBLE = (
+    "--set train.reproducible=true --set batch.global=12 --set batch.microbatch=1 --set checkpoint.every_minutes=10"
+)
 
 
 def relaunches(job: Job) -> list[str]:
@@ -54,8 +57,10 @@ def finish_and_compare(job: Job) -> str:
     user(f"scancel {job.number}")
     until("the final checkpoint", lambda: "exited with code 75" in job.log())
     ours = json.loads((job.run / "summary.json").read_text())
-    user(f"./lockstep train q.yaml {REPRODUCIBLE} --set train.steps={ours['steps']} --run-dir undisturbed-{job.number}")
-    undisturbed = json.loads((HOME / f"undisturbed-{job.number}/summary.json").read_text())
+    ranks = re.findall(r"(?m)^ranks +(\d+) using", job.log())[0]
+    reference = submit("srun", f"--nodes 1 --nodelist n1 --ranks-per-node {ranks} {REPRODUCIBLE}", ours["steps"])
+    until("the undisturbed run", lambda: "exited with code 0" in reference.log(), 300)
+    undisturbed = json.loads((reference.run / "summary.json").read_text())
     for key in ("parameter_hash", "state_hash"):
         assert ours[key] == undisturbed[key], f"{key} is {ours[key]}, but {undisturbed[key]} in the undisturbed run"
     return f"not requeued; hash {ours['parameter_hash']} after {ours['steps']} steps, as in the undisturbed run"
@@ -101,7 +106,10 @@ def main() -> int:
     arguments = parser.parse_args()
     prepare(arguments.lockstep)
     MINE.jobs = []
-    job = submit(arguments.launcher, f"--nodes 3 --spare-nodes 1 --time 60 {REPRODUCIBLE} --set debug.step_ms=500 {arguments.options}")
+    job = submit(
+        arguments.launcher,
+        f"--nodes 3 --spare-nodes 1 --time 60 {REPRODUCIBLE} --set debug.step_ms=500 {arguments.options}",
+    )
     try:
         measure(job, arguments)
     except AssertionError as error:

@@ -103,7 +103,7 @@ TEST(Templates, are_what_the_command_writes) {
   sweep.name = "sweep";
   sweep.sweep = sweep_tasks({"rate.peak=0.01,0.03,0.1"});
   Job mpirun = job;
-  mpirun.mpirun = true;
+  mpirun.launcher.kind = JobLauncher::Kind::open_mpi;
   for (const auto& [file, each] :
        {std::pair{"train.sbatch", job}, {"train-mpirun.sbatch", mpirun}, {"sweep.sbatch", sweep}}) {
     const std::string path = std::string(LOCKSTEP_SOURCE "/slurm/") + file;

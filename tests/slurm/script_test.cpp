@@ -1,64 +1,11 @@
-// The batch script as bash runs it, with srun and scontrol that only write down how they were called.
-#include <gtest/gtest.h>
-
-#include <cstdlib>
-#include <filesystem>
-#include <fstream>
-
-#include "core/system/command_output.h"
-#include "slurm/job.h"
-#include "slurm/shell_text.h"
+// The batch script: its launch line, exit codes, signals and requeueing.
 #include "slurm/sweep.h"
-#include "tests/slurm/read_file.h"
-#include "tests/support/refusal.h"
-#include "tests/support/scratch_directory.h"
+#include "tests/slurm/batch_script.h"
 
 namespace lockstep::script_test {
 namespace {
 
 namespace fs = std::filesystem;
-
-class BatchScript : public testing::Test {
- protected:
-  BatchScript() {
-    // srun: notes its words and ends with $CODE after what $MEANWHILE says; scontrol refuses, so that the
-    // script ends itself.
-    tool("srun",
-         "[ \"$2\" = true ] || { printf '%s\\0' \"$@\" >>../words; eval \"$MEANWHILE\"; exit $CODE; }");
-    tool("mpirun", "printf '%s ' \"$@\" >../words; exit $CODE");
-    tool("scontrol", "echo \"$*\" >>../calls; echo \"JobState=${STATE:-RUNNING}\"; [ $1 = show ]");
-    tool("sleep", "exec /bin/sleep 0.02");
-    fs::create_directories(place("work/runs/q-7"));
-  }
-  [[nodiscard]] std::string place(const std::string& name) const { return scratch_.path() + "/" + name; }
-  /// As a run leaves it that has trained all of its steps.
-  void finish(const std::string& run) const {
-    fs::create_directories(place("work/" + run));
-    for (const char* file : {"/summary.json", "/outcome.json"})
-      std::ofstream(place("work/" + run + file)) << "{\n  \"status\": \"done\"\n}\n";
-  }
-  /// Runs the script of a job in the folder `work`; gives its exit code.
-  [[nodiscard]] int run(const Job& job, const std::string& variables) const {
-    std::ofstream(place("job.sh"), std::ios::binary) << batch_script(job);
-    const std::string line = "cd " + place("work") + " && PATH=" + place("bin") +
-                             ":$PATH SLURM_JOB_ID=7 SLURM_JOB_NODELIST=n1 SLURM_JOB_NUM_NODES=1 " +
-                             "SLURM_NTASKS_PER_NODE=1 " + variables + " bash -u ../job.sh >../log 2>&1";
-    return command_output({"bash", "-c", line}, 60).value().exit_code;
-  }
-  [[nodiscard]] std::string calls() const {
-    const std::string text = fs::exists(place("calls")) ? read_all(place("calls")) : "";
-    fs::remove(place("calls"));
-    return text;
-  }
-
- private:
-  void tool(const std::string& name, const std::string& text) const {
-    fs::create_directories(place("bin"));
-    std::ofstream(place("bin/" + name)) << "#!/bin/bash\n" << text << "\n";
-    fs::permissions(place("bin/" + name), fs::perms::owner_all);
-  }
-  ScratchDirectory scratch_;
-};
 
 const Job kPlain{.name = "q", .recipe = "q.yaml"};
 /// Makes a checkpoint of the given name the newest.
@@ -83,7 +30,7 @@ TEST_F(BatchScript, names_reach_the_program_as_they_are) {
 
 TEST_F(BatchScript, mpirun_is_told_how_many_ranks_the_job_has) {
   Job job = kPlain;
-  job.mpirun = true;
+  job.launcher.kind = JobLauncher::Kind::open_mpi;
   const std::string places = "CODE=2 SLURM_CPUS_PER_TASK=8 SLURM_JOB_NUM_NODES=3 SLURM_NTASKS_PER_NODE=4 ";
   EXPECT_EQ(run(job, places), 2) << read_all(place("log"));
   EXPECT_TRUE(read_all(place("words")).starts_with("-n 12 --map-by slot:PE=8 ")) << read_all(place("words"));
@@ -94,7 +41,7 @@ TEST_F(BatchScript, mpirun_is_told_how_many_ranks_the_job_has) {
 TEST_F(BatchScript, ranks_follow_the_nodes_that_the_job_got_whatever_another_job_left_behind) {
   for (const bool mpirun : {false, true}) {
     Job job = kPlain;
-    job.mpirun = mpirun;
+    if (mpirun) job.launcher.kind = JobLauncher::Kind::open_mpi;
     for (const char* inherited : {"1", "3", "9"}) {
       const std::string places = "CODE=2 SLURM_JOB_NUM_NODES=4 SLURM_NTASKS_PER_NODE=2 SLURM_NTASKS=";
       EXPECT_EQ(run(job, places + inherited), 2) << read_all(place("log"));
@@ -105,30 +52,61 @@ TEST_F(BatchScript, ranks_follow_the_nodes_that_the_job_got_whatever_another_job
   }
 }
 
-TEST_F(BatchScript, what_would_come_again_ends_the_job_and_all_else_is_requeued) {
-  EXPECT_EQ(run(kPlain, "CODE=0"), 75) << "a launcher's 0 proves nothing";
-  EXPECT_EQ(calls(), "show job 7\nrequeue 7\n");
-  finish("runs/q-7");
-  for (const int code : {0, 2, 3, 5, 6, 7}) {
-    EXPECT_EQ(run(kPlain, "CODE=" + std::to_string(code)), code);
-    EXPECT_EQ(calls(), "") << code;
-  }
-  for (const int code : {1, 4, 70, 73, 75, 137, 143, 205}) {
+TEST_F(BatchScript, permanent_errors_end_the_job_and_clean_stops_requeue_it) {
+  EXPECT_EQ(run(kPlain, "CODE=0", "record done 0"), 0);
+  for (const int code : {2, 3, 5, 6, 7}) EXPECT_EQ(run(kPlain, "CODE=" + std::to_string(code)), code);
+  EXPECT_EQ(calls(), "");
+  for (const int code : {73, 75}) {
     EXPECT_EQ(run(kPlain, "CODE=" + std::to_string(code)), 75) << "RequeueExit may name it";
-    EXPECT_EQ(calls(), "show job 7\nrequeue 7\n") << code;
+    EXPECT_EQ(calls(), "requeue 7\n") << code;
   }
 }
 
 TEST_F(BatchScript, an_extended_run_that_lost_a_node_is_not_done_because_it_was) {
-  finish("runs/q-7");
-  const std::string begins = "MEANWHILE='echo \"{\\\"status\\\": \\\"running\\\"}\" >runs/q-7/outcome.json' ";
-  EXPECT_EQ(run(kPlain, begins + "CODE=0"), 75);
-  EXPECT_EQ(calls(), "show job 7\nrequeue 7\n");
+  EXPECT_EQ(run(kPlain, "CODE=0", "record done 0"), 0);
+  for (const char* launch : {"", "record running null"}) EXPECT_EQ(run(kPlain, "CODE=0", launch), 78);
+}
+
+TEST_F(BatchScript, setup_reaches_the_ranks_and_its_failure_ends_the_job) {
+  Job job = kPlain;
+  job.setup = {"export A='b c' # comment", "export SLURM_MPI_TYPE=pmi2"};
+  EXPECT_EQ(run(job, "CODE=3 SLURM_EXPORT_ENV=NONE", "echo $A $SLURM_EXPORT_ENV $1"), 3);
+  EXPECT_TRUE(has("log", "b c ALL --mpi=pmi2"));
+  job.launcher.mpi_is_set = true;
+  EXPECT_EQ(run(job, "CODE=3"), 3);
+  EXPECT_TRUE(has("words", "--mpi=pmix"));
+  job.setup = {"false", "true"};
+  EXPECT_EQ(run(job, "CODE=3"), 2);
+  EXPECT_TRUE(has("log", "slurm.setup failed: false"));
+}
+
+TEST_F(BatchScript, containers_mount_the_run_directory) {
+  Job job{.name = "q", .apptainer = "a.sif", .mounts = {"/data", "/x:/y"}};
+  const std::string mounts = "/work/runs/q-7,/data:/data,/x:/y ";
+  EXPECT_EQ(run(job, "CODE=3", "echo \"$*\""), 3);
+  EXPECT_TRUE(has("log", mounts + "a.sif lockstep train"));
+  job.pyxis.swap(job.apptainer);
+  EXPECT_EQ(run(job, "CODE=3", "echo \"$*\""), 3);
+  EXPECT_TRUE(has("log", "--container-image=a.sif"));
+  EXPECT_TRUE(has("log", mounts + "--container-workdir"));
+}
+
+TEST_F(BatchScript, each_mpirun_gets_its_own_options) {
+  Job job{.name = "q", .nodes = 2, .spare_nodes = 1, .launcher = {.kind = JobLauncher::Kind::open_mpi}};
+  EXPECT_EQ(run(job, "CODE=3", "echo $OMPI_MCA_orte_launch_agent"), 3);
+  EXPECT_TRUE(has("words", "--enable-recovery --host n1:1,n2:1 "));
+  EXPECT_TRUE(has("log", "orted"));
+  EXPECT_EQ(run(job, "CODE=3 VERSION=5.0.1", "echo $PRTE_MCA_prte_launch_agent"), 3);
+  EXPECT_TRUE(has("words", "--runtime-options recoverable"));
+  EXPECT_TRUE(has("log", "prted"));
+  job.launcher.kind = JobLauncher::Kind::hydra;
+  EXPECT_EQ(run(job, "CODE=3"), 3);
+  EXPECT_TRUE(has("words", "-n 2 -disable-auto-cleanup -hosts n1,n2 -ppn 1 "));
 }
 
 TEST_F(BatchScript, a_task_of_an_array_is_requeued_alone) {
   EXPECT_EQ(run(kPlain, "CODE=75 SLURM_ARRAY_JOB_ID=5 SLURM_ARRAY_TASK_ID=2"), 75);
-  EXPECT_EQ(calls(), "show job 5_2\nrequeue 5_2\n");
+  EXPECT_EQ(calls(), "requeue 5_2\n");
 }
 
 TEST_F(BatchScript, the_run_directory_knows_better_than_the_launcher) {
@@ -136,12 +114,12 @@ TEST_F(BatchScript, the_run_directory_knows_better_than_the_launcher) {
       "MEANWHILE='mkdir -p runs/q-7; echo \"{\\\"exit_code\\\": 3}\" >runs/q-7/outcome.json' ";
   EXPECT_EQ(run(kPlain, run_ends + "CODE=143"), 3);
   EXPECT_EQ(calls(), "");
-  EXPECT_EQ(run(kPlain, "CODE=143"), 75) << "that outcome is of another start";
+  EXPECT_EQ(run(kPlain, "CODE=143"), 78) << "that outcome is of another start";
 }
 
 TEST_F(BatchScript, three_starts_without_a_newer_checkpoint_are_enough) {
   const auto restart = [&](int count, const std::string& meanwhile = "") {
-    return run(kPlain, "CODE=137 SLURM_RESTART_COUNT=" + std::to_string(count) +
+    return run(kPlain, "CODE=75 SLURM_RESTART_COUNT=" + std::to_string(count) +
                            " MEANWHILE=" + (meanwhile.empty() ? "'' " : meanwhile));
   };
   EXPECT_EQ(restart(0), 75);
@@ -167,7 +145,7 @@ TEST_F(BatchScript, checkpoints_count_without_symbolic_links) {
 TEST_F(BatchScript, a_template_keeps_the_recipe_of_its_first_start) {
   for (const char* text : {"first", "edited"}) {
     std::ofstream(place("work/q.yaml")) << text;
-    EXPECT_EQ(run(kPlain, "CODE=2 MEANWHILE='cp \"$7\" ../trained'"), 2);
+    EXPECT_EQ(run(kPlain, "CODE=2 MEANWHILE='cp \"${@: -4:1}\" ../trained'"), 2);
     EXPECT_EQ(read_all(place("trained")), "first");
   }
 }
@@ -175,10 +153,10 @@ TEST_F(BatchScript, a_template_keeps_the_recipe_of_its_first_start) {
 TEST_F(BatchScript, a_cancelled_job_stays_cancelled_and_a_preempted_one_goes_on) {
   const std::string told = "CODE=75 MEANWHILE='kill -TERM $PPID' ";
   EXPECT_EQ(run(kPlain, told + "STATE=COMPLETING"), 75);
-  EXPECT_EQ(calls(), "show job 7\n");
+  EXPECT_EQ(calls(), "");
   for (const char* state : {"STATE=RUNNING", "STATE='COMPLETING Reason=TimeLimit'"}) {
     EXPECT_EQ(run(kPlain, told + state), 75);
-    EXPECT_EQ(calls(), "show job 7\nrequeue 7\n") << state;
+    EXPECT_EQ(calls(), "requeue 7\n") << state;
   }
 }
 
@@ -186,14 +164,13 @@ TEST_F(BatchScript, a_warning_is_passed_on_to_the_launcher) {
   const std::string ranks =
       "MEANWHILE='trap \"exit 75\" USR1; kill -USR2 $PPID; for i in {1..50}; do sleep 0.1; done' ";
   EXPECT_EQ(run(kPlain, ranks + "CODE=0"), 75);
-  EXPECT_EQ(calls(), "show job 7\nrequeue 7\n");
+  EXPECT_EQ(calls(), "requeue 7\n");
 }
 
 TEST_F(BatchScript, each_task_of_a_sweep_has_its_setting_and_a_folder_named_by_it) {
   Job job = kPlain;
   job.sweep = sweep_tasks({"rate.peak=0.1,0.2", "run.seed=1,2"});
-  finish("runs/q-5/rate.peak=0.2,run.seed=1");
-  EXPECT_EQ(run(job, "CODE=0 SLURM_ARRAY_JOB_ID=5 SLURM_ARRAY_TASK_ID=2"), 0) << read_all(place("log"));
+  EXPECT_EQ(run(job, "CODE=3 SLURM_ARRAY_JOB_ID=5 SLURM_ARRAY_TASK_ID=2"), 3) << read_all(place("log"));
   const std::string words = read_all(place("words"));
   using namespace std::string_literals;
   EXPECT_NE(

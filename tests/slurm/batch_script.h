@@ -1,0 +1,81 @@
+// Runs a batch script under bash, with stand-ins for srun, mpirun and scontrol that record their calls.
+#pragma once
+
+#include <gtest/gtest.h>
+
+#include <filesystem>
+#include <fstream>
+#include <string>
+
+#include "core/system/command_output.h"
+#include "slurm/job.h"
+#include "slurm/shell_text.h"
+#include "tests/slurm/read_file.h"
+#include "tests/support/scratch_directory.h"
+
+namespace lockstep {
+
+class BatchScript : public testing::Test {
+ protected:
+  /// A launch evaluates $MEANWHILE and exits with $CODE. A probe that includes a node of the file `dead`
+  /// fails as a whole. scontrol refuses to requeue, so that the script exits by itself.
+  BatchScript() {
+    tool("srun", R"sh([[ $2 != true && $1 != *sentinel ]] || exit 0
+if [ "$1" = --job-name=probe ]; then
+  echo >>../probes
+  nodes=,${3#*=},
+  for node in $(<../dead); do [[ $nodes != *,$node,* ]] || exit 1; done
+  for node in ${nodes//,/ }; do echo "$node $node.example"; done
+  exit 0
+fi
+record() { printf '{\n  "status": "%s",\n  "exit_code": %s,\n  "failed_host": "%s"\n}\n' "$@" >new; mv new runs/q-7/outcome.json; }
+save() { mkdir -p runs/q-7/checkpoints/step-$LOCKSTEP_RELAUNCH; }
+printf '%s\0' "$@" >../words; eval "$MEANWHILE"; exit $CODE)sh");
+    tool("mpirun", R"sh([ "$1" != --version ] || exec echo "mpirun (Open MPI) ${VERSION:-4.1.4}"
+printf '%s ' "$@" >../words; eval "$MEANWHILE"; exit $CODE)sh");
+    tool("scontrol", R"sh(case $2 in
+  hostnames) seq -f n%g "$SLURM_JOB_NUM_NODES" ;;
+  hostlist) echo "$3" ;;
+  job) echo "JobState=${STATE:-RUNNING} NodeList=all" ;;
+  *) echo "$*" >>../calls; exit 1 ;;
+esac)sh");
+    tool("sleep", "exec /bin/sleep 0.02");
+    std::filesystem::create_directories(place("work/runs/q-7"));
+    std::ofstream(place("dead")) << "";
+  }
+  [[nodiscard]] std::string place(const std::string& name) const { return scratch_.path() + "/" + name; }
+  /// Runs the script in the directory `work`, and returns its exit code.
+  [[nodiscard]] int run(const Job& job, const std::string& variables,
+                        const std::string& meanwhile = "") const {
+    std::ofstream(place("job.sh"), std::ios::binary) << batch_script(job);
+    const std::string line = "cd " + place("work") + " && PATH=" + place("bin") +
+                             ":$PATH SLURMD_NODENAME=n1 XDG_STATE_HOME=.. LOCKSTEP_PROBE_S=30 SLURM_JOB_ID=7 "
+                             "SLURM_JOB_NODELIST=n1 "
+                             "SLURM_NTASKS_PER_NODE=1 SLURM_JOB_NUM_NODES=" +
+                             std::to_string(job.nodes + job.spare_nodes) +
+                             " MEANWHILE=" + shell_quote(meanwhile) + " " + variables +
+                             " bash -u ../job.sh >../log 2>&1";
+    return command_output({"bash", "-c", line}, 60).value().exit_code;
+  }
+  /// The requeue requests since the last call.
+  [[nodiscard]] std::string calls() const {
+    std::string text = std::filesystem::exists(place("calls")) ? read_all(place("calls")) : "";
+    std::filesystem::remove(place("calls"));
+    return text;
+  }
+  /// Whether "log", or "words", the arguments of the last launch, contains `text`.
+  [[nodiscard]] testing::AssertionResult has(const std::string& file, const std::string& text) const {
+    const std::string all = read_all(place(file));
+    return testing::AssertionResult(all.find(text) != std::string::npos) << all;
+  }
+
+ private:
+  void tool(const std::string& name, const std::string& text) const {
+    std::filesystem::create_directories(place("bin"));
+    std::ofstream(place("bin/" + name)) << "#!/bin/bash\n" << text << "\n";
+    std::filesystem::permissions(place("bin/" + name), std::filesystem::perms::owner_all);
+  }
+  ScratchDirectory scratch_;
+};
+
+}  // namespace lockstep
