@@ -52,7 +52,7 @@ std::int64_t job_gpus(const Job& job) {
 
 Allocation allocation_of(const Job& job) {
   const int nodes = training_nodes(job);
-  const int most_per_node = count_in(effective_value(job, "ntasks-per-node"), 1);
+  const int most_per_node = count_in(effective_value(job, "ntasks-per-node"), job.ranks_per_node);
   const int ranks = count_in(effective_value(job, "ntasks"), saturated(std::int64_t{nodes} * most_per_node));
   const std::int64_t gpus = std::max(job_gpus(job), ranks * gpus_in(job, "gpus-per-task"));
   return {.ranks = job.elastic() || count_in(effective_value(job, "nodes"), 0) > 0 ? ranks : 0,
@@ -78,6 +78,11 @@ void set_nodes(Job& job, const std::string& range) {
       throw Error(Fault::config,
                   "the sbatch option --" + name + " cannot be combined with spare nodes or a range of nodes",
                   "size the job with slurm.nodes, --ranks-per-node and --gpus-per-node");
+  // requested_options() needs both numbers.
+  job.cpus_per_rank = allocation_of(job).cpus_per_rank;
+  job.ranks_per_node = allocation_of(job).ranks_per_node;
+  std::erase_if(job.options,
+                [](const std::string& option) { return sbatch_name(option) == "ntasks-per-node"; });
 }
 
 int default_ranks_per_node(const Job& job) {

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cctype>
+#include <cstdint>
 #include <cstdlib>
 #include <initializer_list>
 #include <iterator>
@@ -133,7 +134,13 @@ std::vector<std::string> requested_options(const Job& job) {
       job.fewer_nodes.empty() ? "" : std::to_string(job.fewer_nodes.back() + job.spare_nodes) + "-";
   add("nodes", least + std::to_string(job.nodes + job.spare_nodes));
   if (job.elastic()) options.emplace_back("--no-kill");
-  add("ntasks-per-node", std::to_string(job.ranks_per_node));
+  // With --ntasks-per-node, Slurm 22.05 grants no more nodes than the smallest size of a range has tasks.
+  const std::int64_t ranks = job.ranks_per_node;
+  if (!least.empty() && ranks > 0 &&
+      (job.fewer_nodes.back() + job.spare_nodes) * ranks < job.nodes + job.spare_nodes)
+    add("mincpus", std::to_string(ranks * job.cpus_per_rank));
+  else
+    add("ntasks-per-node", std::to_string(ranks));
   add("cpus-per-task", std::to_string(job.cpus_per_rank));
   if (job.gpus_per_node > 0) add("gpus-per-node", std::to_string(job.gpus_per_node));
   add("time", job.time);

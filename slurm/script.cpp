@@ -132,6 +132,8 @@ void add_launcher(const Job& job, Script& script) {
 void add_run(const Job& job, Script& script) {
   script.line("node_counts=(" + node_counts(job) + ")",
               "to train on, largest first; further nodes are spares");
+  if (!job.fewer_nodes.empty())
+    script.line("export SLURM_NTASKS_PER_NODE=" + std::to_string(job.ranks_per_node));
   script.line(job.doctor ? "doctor=1" : "doctor=''", "1: run `lockstep doctor` before training");
   if (job.snapshot.empty()) script.line("recipe=" + shell_quote(job.recipe));
   const std::string number = job.sweep.empty() ? "$SLURM_JOB_ID" : "$SLURM_ARRAY_JOB_ID";

@@ -62,7 +62,7 @@ commas() { local IFS=,; echo "$*"; }
 job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
 job=${job:-$SLURM_JOB_ID}
 job_field() { scontrol show job "$job" | sed -n "s/^\(.* \)\?$1=\([^ ]*\).*/\2/p" | grep -m 1 -vx '(null)'; }
-per_node=$SLURM_NTASKS_PER_NODE probe_s=${LOCKSTEP_PROBE_S:-5}
+per_node=$SLURM_NTASKS_PER_NODE probe_s=${LOCKSTEP_PROBE_S:-4}
 active=() lost=() unfit=()
 declare -A node_of=() # by host name
 
@@ -106,9 +106,9 @@ fit_nodes() {
   for count in "${node_counts[@]}"; do
     ((count <= ${#active[@]})) || continue
     active=("${active[@]:0:count}") ranks=$((count * per_node)) subset=1
-    ((count == SLURM_JOB_NUM_NODES)) || return 0
+    ((count == SLURM_JOB_NUM_NODES && ${#node_counts[@]} == 1)) || return 0
     # With a node range Slurm does not set SLURM_NTASKS, so it may be inherited from the job that submitted this one.
-    if ((${SLURM_NTASKS:-0} >= count && ${SLURM_NTASKS:-0} < ranks && ${#node_counts[@]} == 1)); then ranks=$SLURM_NTASKS; fi
+    if ((${SLURM_NTASKS:-0} >= count && ${SLURM_NTASKS:-0} < ranks)); then ranks=$SLURM_NTASKS; fi
     subset=''
     return 0
   done
@@ -119,7 +119,7 @@ fit_nodes() {
 replace_nodes() {
   local seconds others
   mapfile -t active < <(without "${unfit[*]}" "${active[@]}")
-  for seconds in "$probe_s" $((4 * probe_s)); do
+  for seconds in "$probe_s" $((5 * probe_s)); do
     if ((${#active[@]} < node_counts[0])); then
       mapfile -t others < <(scontrol show hostnames "$(job_field NodeList)")
       mapfile -t others < <(without "${active[*]} ${unfit[*]} ${lost[*]}" "${others[@]}")
@@ -167,9 +167,10 @@ outcome() { # prints a field of outcome.json, if this launch has written the fil
 }
 
 # Wraps each rank and records the first non-zero exit code, which a launcher that tolerates failures does not report.
-# It hides a clean stop (75), after which Open MPI would hang.
+# It hides a clean stop (75), after which Open MPI would hang. SIGPIPE from the socket of a dead peer must not kill a rank.
 # shellcheck disable=SC2016
-rank=(sh -c 'trap : INT HUP TERM USR1 USR2; "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; [ $code = 75 ] || exit $code')
+rank=(sh -c 'trap : INT HUP TERM USR1 USR2; trap "" PIPE
+  "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; [ $code = 75 ] || exit $code')
 
 kill_tree() { # spares the helper process of srun, which then cancels the job step
   local child children=''
@@ -199,7 +200,7 @@ watch_launch() {
       ending=$((ending + 1))
     fi
     case $status in
-      failed) ((ending < 3)) || return ;; # time to print the error
+      failed) ((ending < 2)) || return ;; # time to print the error
       '') ((ending < 5)) || return ;;     # a rank exited during startup
       *) ((ending < 120)) || return ;;    # time to finish a step, or to shut down
     esac

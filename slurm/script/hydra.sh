@@ -3,7 +3,7 @@
 
 # Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
 prepare_launch() {
-  # If a rank fails, the others must live on to save a checkpoint.
-  launch=("${shield[@]}" "$mpirun" -n "$ranks" -disable-auto-cleanup)
+  # If a rank fails, the others must live on to save a checkpoint. The ranks would inherit the binding of their proxy.
+  launch=("${shield[@]}" SLURM_CPU_BIND=none "$mpirun" -n "$ranks" -disable-auto-cleanup)
   [ -z "$subset" ] || launch+=(-hosts "$(commas "${active[@]}")" -ppn "$per_node")
 }

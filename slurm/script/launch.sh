@@ -8,9 +8,10 @@ outcome() { # prints a field of outcome.json, if this launch has written the fil
 }
 
 # Wraps each rank and records the first non-zero exit code, which a launcher that tolerates failures does not report.
-# It hides a clean stop (75), after which Open MPI would hang.
+# It hides a clean stop (75), after which Open MPI would hang. SIGPIPE from the socket of a dead peer must not kill a rank.
 # shellcheck disable=SC2016
-rank=(sh -c 'trap : INT HUP TERM USR1 USR2; "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; [ $code = 75 ] || exit $code')
+rank=(sh -c 'trap : INT HUP TERM USR1 USR2; trap "" PIPE
+  "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; [ $code = 75 ] || exit $code')
 
 kill_tree() { # spares the helper process of srun, which then cancels the job step
   local child children=''
@@ -40,7 +41,7 @@ watch_launch() {
       ending=$((ending + 1))
     fi
     case $status in
-      failed) ((ending < 3)) || return ;; # time to print the error
+      failed) ((ending < 2)) || return ;; # time to print the error
       '') ((ending < 5)) || return ;;     # a rank exited during startup
       *) ((ending < 120)) || return ;;    # time to finish a step, or to shut down
     esac

@@ -5,4 +5,4 @@
 # This needs coreutils 8.31 or later. With older versions, no checkpoint is saved on SIGTERM if a step takes longer than 2 s.
 shield=(env --block-signal=TERM)
 "${shield[@]}" true 2>/dev/null || shield=(env)
-export SLURM_NO_KILL=set SLURM_KILL_BAD_EXIT=0 SLURM_CPU_BIND=none # for the srun that starts the daemons
+export SLURM_NO_KILL=set SLURM_KILL_BAD_EXIT=0 # for the srun that starts the daemons

@@ -71,9 +71,10 @@ def broken_gpu(launcher: str) -> str:
 
 
 def batch_host(launcher: str) -> str:
-    job = submit(launcher, f"--nodes 2 --spare-nodes 1 {PACED} --set checkpoint.every_steps=2")
+    job = submit(launcher, f"--nodes 1-2 {PACED} --setup 'export LOCKSTEP_PROBE_S=1'")
     job.at_work()
     once("power_off n1")
+    until("the requeue", lambda: job.show("Restarts") == "1")
     return job.goes_on(2)
 
 

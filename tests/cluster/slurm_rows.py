@@ -6,7 +6,6 @@ was expected and what happened; ends with 1 when they differ.
 
     tests/cluster/slurm.sh -- tests/cluster/slurm_rows.py build/release/lockstep
 """
-
 import argparse
 import json
 import os
@@ -41,9 +40,7 @@ checkpoint: {every_minutes: 0.05}
 def user(command: str, root: bool = False) -> str:
     """What a command prints, in the ordinary user's home directory."""
     shell = ["bash", "-c"] if root else ["user"]
-    ran = subprocess.run(
-        [*shell, command], cwd=HOME, capture_output=True, text=True, timeout=3 * PATIENCE_S, check=False
-    )
+    ran = subprocess.run([*shell, command], cwd=HOME, capture_output=True, text=True, timeout=3 * PATIENCE_S, check=False)
     if ran.returncode != 0:
         raise AssertionError(f"`{command}` ended with {ran.returncode}: {ran.stdout}{ran.stderr}")
     return ran.stdout
@@ -81,9 +78,7 @@ class Job:
     def steps(self) -> int:
         """The last step that was logged."""
         log = self.run / "metrics.jsonl"
-        return max(
-            map(int, re.findall(r'"event":"step",.*?"step":(\d+)', log.read_text() if log.exists() else "")), default=0
-        )
+        return max(map(int, re.findall(r'"event":"step",.*?"step":(\d+)', log.read_text() if log.exists() else "")), default=0)
 
     def saved(self) -> int:
         latest = self.run / "checkpoints/latest"
@@ -145,7 +140,7 @@ def overrun(launcher: str) -> str:
 
 def torch_overrun(launcher: str) -> str:
     """As overrun, so TERM also reaches the data workers. Submitted by root, whose Python and build tree may be private."""
-    if not user('python3 -c \'import importlib.util as u; print(u.find_spec("torch") or "")\'', root=True).strip():
+    if not user("python3 -c 'import importlib.util as u; print(u.find_spec(\"torch\") or \"\")'", root=True).strip():
         return "SKIPPED: python3 has no PyTorch"
     options = f"--nodes 2 --launcher {launcher} --time 5 --signal=B:CONT@1 --submit --parsable"
     job = Job(user(f"torch/lockstep slurm torch/q.yaml {options}", root=True).strip())
@@ -259,9 +254,7 @@ def resubmitted(launcher: str) -> str:
 def ranged(launcher: str) -> str:
     """Submitted within another job, whose count of ranks sbatch hands on."""
     script = f"{launcher}.sbatch"
-    user(
-        f"./lockstep slurm q.yaml --ranks-per-node 2 --launcher {launcher} --set batch.global=96 --set train.steps=3 -o {script}"
-    )
+    user(f"./lockstep slurm q.yaml --ranks-per-node 2 --launcher {launcher} --set batch.global=96 --set train.steps=3 -o {script}")
     job = Job(user(f"SLURM_NTASKS=1 SLURM_NPROCS=1 sbatch --parsable --nodes 2-3 {script}").strip())
     MINE.jobs.append(job)
     until("the summary", (job.run / "summary.json").exists)
@@ -362,10 +355,7 @@ def judge(row: Row, launcher: str) -> bool:
         TOGETHER.abort()
     for job in MINE.jobs:
         subprocess.run(["scancel", job.number], check=False, timeout=PATIENCE_S)
-    print(
-        f"{'right' if right else 'WRONG'} | {row.expected} | {launcher} | {outcome} | {time.monotonic() - begun:.0f} s",
-        flush=True,
-    )
+    print(f"{'right' if right else 'WRONG'} | {row.expected} | {launcher} | {outcome} | {time.monotonic() - begun:.0f} s", flush=True)
     return right
 
 
@@ -373,9 +363,7 @@ def prepare(lockstep: str) -> None:
     """What the ordinary user has: the program, a recipe, data."""
     shutil.copy(lockstep, HOME / "lockstep")
     choice = random.Random(7)
-    (HOME / "text.txt").write_text(
-        "".join(choice.choice("to be or not that is the question\n") for _ in range(100_000))
-    )
+    (HOME / "text.txt").write_text("".join(choice.choice("to be or not that is the question\n") for _ in range(100_000)))
     (HOME / "q.yaml").write_text(RECIPE)
     user("./lockstep data import text --input text.txt --output text.h5")
     user("mkdir runs")  # before root's job does
@@ -399,12 +387,7 @@ def main() -> int:
         TOGETHER.reset()
         until("the end of all jobs", lambda: not user("squeue --noheader"))
         with ThreadPoolExecutor(words.at_once) as pool:
-            pairs = [
-                (row, launcher)
-                for row in ROWS
-                if row.group == group and words.only in row.expected
-                for launcher in row.launchers
-            ]
+            pairs = [(row, launcher) for row in ROWS if row.group == group and words.only in row.expected for launcher in row.launchers]
             right += pool.map(lambda pair: judge(*pair), pairs)
     print(f"{sum(right)} of {len(right)} are right")
     return 0 if right and all(right) else 1

@@ -30,6 +30,16 @@ TEST(Allocation, has_one_rank_per_gpu_however_gpus_are_requested) {
   EXPECT_EQ(allocation_of(two_nodes_with("--nodes=2-4")).ranks, 0);
 }
 
+TEST(Allocation, a_wide_node_range_requests_cores_instead_of_tasks) {
+  Job job = two_nodes_with("--ntasks-per-node=2 -c3");
+  set_nodes(job, "1-4");
+  EXPECT_EQ(effective_value(job, "ntasks-per-node"), "");
+  EXPECT_EQ(effective_value(job, "mincpus"), "6");
+  EXPECT_EQ(allocation_of(job).ranks, 8);
+  set_nodes(job, "2-4");
+  EXPECT_EQ(effective_value(job, "ntasks-per-node"), "2");
+}
+
 TEST(SbatchOptions, random_values_survive_quoting_and_random_lines_give_valid_counts) {
   const char* const pieces[] = {"-", "--", "N", "G",  "gres", "gpu", "=", ":",
                                 ",", " ",  "'", "\"", "\\",   "#",   "0", "2147483647"};
