@@ -190,7 +190,7 @@ def missed_rank(launcher: str) -> str:
 
 
 def cancelled(launcher: str) -> str:
-    job = submit(launcher)
+    job = submit(launcher, "--set debug.step_ms=3000 --set optimizer.shard=true")  # no rank can save alone, or before mpirun kills it
     job.at_work()
     user(f"scancel {job.number}")
     done = job.steps()
