@@ -160,12 +160,17 @@ def torch_overrun(launcher: str) -> str:
 
 
 def killed_rank(launcher: str) -> str:
-    job = submit(launcher)
-    until("a checkpoint", job.saved)
-    saved, begun = job.saved(), time.monotonic()
+    job = submit(
+        launcher,
+        "--ranks-per-node 2 --set batch.microbatch=8 --set debug.step_ms=300 --set checkpoint.every_minutes=10",
+    )
+    job.at_work()
+    done = job.steps()
     os.kill(ranks_of(job)[-1], 9)
-    until("the end of the other rank", lambda: "exited with code" in job.log(), 30)
-    return f"ended after {time.monotonic() - begun:.0f} s; " + job.goes_on(saved)
+    until("steps after a relaunch", lambda: "relaunch 1" in job.log() and job.steps() > done + 5)
+    found = re.search(r"relaunch 1 on .* from step-(\d+)", job.log())
+    assert found and int(found[1]) >= done and job.show("Restarts") == "0", f"step {done} was done"
+    return found[0]
 
 
 def missed_rank(launcher: str) -> str:
@@ -185,7 +190,7 @@ def missed_rank(launcher: str) -> str:
 
 
 def cancelled(launcher: str) -> str:
-    job = submit(launcher)
+    job = submit(launcher, "--set debug.step_ms=3000 --set optimizer.shard=true")  # no rank can save alone, or before mpirun kills it
     job.at_work()
     user(f"scancel {job.number}")
     done = job.steps()
@@ -323,7 +328,7 @@ ROWS = [
     Row("calm", "PyTorch, time limit in mid-epoch: the hashes of the unbroken run", torch_overrun, ("srun",)),
     Row("calm", "time limit: saved before it, goes on by itself", time_limit),
     Row("calm", "time limit without a warning: saved, goes on", overrun),
-    Row("calm", "killed rank: the others end, the job goes on", killed_rank),
+    Row("calm", "killed rank: a survivor saves, relaunched in place", killed_rank),
     Row("calm", "killed rank, typed plainly: the others name it and end", missed_rank),
     Row("calm", "scancel: saved, and stays cancelled", cancelled),
     Row("calm", "USR1 during start-up, USR2 at work: goes on", signalled),
@@ -344,7 +349,7 @@ def judge(row: Row, launcher: str) -> bool:
     begun = time.monotonic()
     try:
         outcome, right = row.check(launcher), True
-    except (AssertionError, subprocess.SubprocessError, OSError) as error:
+    except (AssertionError, subprocess.SubprocessError, OSError, threading.BrokenBarrierError) as error:
         logs = "".join(f"\n--- {job.number}\n{job.log()}" for job in MINE.jobs)
         outcome, right = f"{error}{logs}", False
         TOGETHER.abort()
