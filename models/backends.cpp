@@ -1,5 +1,6 @@
 // The table of backends, and what backends share.
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <array>
 #include <cassert>

@@ -1,6 +1,7 @@
 #include "comm/transport/rank_group.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
 #include <functional>

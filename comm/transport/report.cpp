@@ -1,6 +1,7 @@
 #include "comm/transport/report.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
 #include <cstddef>

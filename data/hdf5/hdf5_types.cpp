@@ -7,6 +7,7 @@
 #include <vector>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "data/hdf5/hdf5_file.h"
 

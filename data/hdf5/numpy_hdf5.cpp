@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/hdf5/hdf5_types.h"

@@ -12,6 +12,7 @@
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/system/output.h"
 #include "data/hdf5/hdf5_file.h"

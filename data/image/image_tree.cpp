@@ -8,6 +8,7 @@
 #include <span>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/codec/codec.h"

@@ -11,6 +11,7 @@
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/config/boolean.h"
 #include "core/error.h"

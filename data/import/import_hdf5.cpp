@@ -5,6 +5,7 @@
 #include <memory>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "core/system/path_text.h"

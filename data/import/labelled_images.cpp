@@ -2,6 +2,7 @@
 #include <array>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/import/labelled_images.h"

@@ -6,6 +6,7 @@
 #include <limits>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/elements.h"

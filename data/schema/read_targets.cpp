@@ -5,6 +5,7 @@
 #include <set>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/elements.h"

@@ -1,6 +1,7 @@
 #include "tools/doctor/links.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
 #include <chrono>

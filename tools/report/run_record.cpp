@@ -1,6 +1,7 @@
 #include "tools/report/run_record.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <cmath>
 #include <filesystem>

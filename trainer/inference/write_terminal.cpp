@@ -5,6 +5,7 @@
 #include <numeric>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/excerpt.h"
 #include "trainer/inference/prediction_writer.h"

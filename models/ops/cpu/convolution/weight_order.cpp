@@ -1,6 +1,7 @@
 #include "models/ops/cpu/convolution/weight_order.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <numeric>
 
