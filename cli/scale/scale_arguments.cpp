@@ -153,7 +153,9 @@ std::vector<int> parse_rank_counts(const std::string& option, const std::string&
 
 void keep_threads_equal(const cxxopts::ParseResult& words) {
   const int most = parse_rank_counts("--ranks", text_of(words, "ranks"), kMostStudyRanks).back();
-  if (text_of(words, "launcher") == "mpirun" && most > read_launch().ranks) ::unsetenv("SLURM_CPUS_PER_TASK");
+  const Launch launch = read_launch();
+  if (text_of(words, "launcher") == "mpirun" && most > std::max(launch.ranks, launch.allocated_tasks))
+    ::unsetenv("SLURM_CPUS_PER_TASK");
 }
 
 scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config) {

@@ -8,6 +8,7 @@
 #include <string_view>
 
 #include "core/error.h"
+#include "core/system/log.h"
 
 namespace lockstep {
 
@@ -81,13 +82,19 @@ Launch read_launch(const Variables& variable) {
   const int rank =
       environment_number(variable, {"OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID"})
           .value_or(0);
-  // A batch script has SLURM_NTASKS too, and a SLURM_PROCID of 0.
-  const auto tasks = environment_number(variable, {"SLURM_STEP_NUM_TASKS", "SLURM_NTASKS"});
-  if (!tasks) return {.rank = rank};
+  // Only srun sets this. SLURM_NTASKS describes the allocation, and is also set by salloc and sbatch.
+  const auto tasks = environment_number(variable, {"SLURM_STEP_NUM_TASKS"});
+  if (!tasks)
+    return {.rank = rank, .allocated_tasks = environment_number(variable, {"SLURM_NTASKS"}).value_or(1)};
   return {.launcher = Launcher::srun, .rank = rank, .ranks = *tasks};
 }
 
 void check_launch(const Launch& launch, int ranks_of_mpi) {
+  if (ranks_of_mpi == 1 && launch.allocated_tasks > 1) {
+    log::warn(
+        "running on one rank in a Slurm allocation of {} tasks; use srun or mpirun to run on all of them",
+        launch.allocated_tasks);
+  }
   if (launch.ranks <= ranks_of_mpi) return;
   if (launch.launcher != Launcher::srun) {
     throw Error(Fault::communication,
@@ -100,7 +107,8 @@ void check_launch(const Launch& launch, int ranks_of_mpi) {
   throw Error(Fault::communication,
               "Slurm started " + std::to_string(launch.ranks) + " tasks but MPI sees " +
                   std::to_string(ranks_of_mpi) + " rank(s)",
-              "start the program with 'srun --mpi=pmix' or with 'mpirun'; for a single rank in a Slurm job "
+              "start the program with 'srun --mpi=pmix' (Open MPI), 'srun --mpi=pmi2' (MPICH, Intel MPI) or "
+              "'mpirun'; for a single rank in a Slurm job "
               "use 'srun -n 1'");
 }
 

@@ -14,8 +14,7 @@ using Variables = std::function<const char*(const char*)>;
 /// Looks it up in this process's environment.
 [[nodiscard]] const char* environment_variable(const char* name);
 
-/// `mpirun` covers every launcher other than srun. A job script that runs the program directly counts as
-/// srun.
+/// `mpirun` covers every launcher other than srun. A plain command in a Slurm allocation has none.
 enum class Launcher : std::uint8_t { none, mpirun, srun };
 
 /// This process's rank and the world size according to the launcher.
@@ -24,10 +23,12 @@ struct Launch {
   int rank = 0;
   int ranks = 1;              ///< a lower bound where the launcher does not export the total
   const char* variable = "";  ///< that identified the launcher
+  int allocated_tasks = 1;    ///< without a launcher, the tasks of the surrounding Slurm allocation
 };
 [[nodiscard]] Launch read_launch(const Variables& variable = environment_variable);
 /// Throws Fault::communication when more processes were started than MPI sees ranks. The launcher then does
-/// not fit the MPI library, and every process would train an independent copy.
+/// not fit the MPI library, and every process would train an independent copy. Warns when a plain command
+/// leaves tasks of its allocation idle.
 void check_launch(const Launch& launch, int ranks_of_mpi);
 
 /// The cores that Slurm reserved for this rank (--cpus-per-task). 1 outside a job, and when mpirun started

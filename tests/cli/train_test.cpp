@@ -35,6 +35,13 @@ TEST_F(Train, dry_run_counts_the_parameters_that_training_counts) {
   EXPECT_EQ(std::stoi(after(plan, "parameters   ")), json_of(file("run/summary.json")).at("parameters"));
 }
 
+TEST_F(Train, plain_command_in_a_slurm_allocation_runs_on_one_rank_and_warns) {
+  EXPECT_PRED2(holds, train("--dry-run", "SLURM_NTASKS=4"), "one rank in a Slurm allocation of 4 tasks");
+  EXPECT_FALSE(holds(train("--dry-run", "SLURM_NTASKS=1"), "Slurm allocation"));
+  expect_refused(shell("SLURM_STEP_NUM_TASKS=4 $L train --dry-run " + file("c.yaml")), 4,
+                 {"Slurm started 4 tasks", "--mpi=pmix", "--mpi=pmi2"});
+}
+
 TEST_F(Train, dry_run_under_mpirun_plans_for_its_ranks_and_prints_once) {
   const std::string plan = train("--dry-run", "$MPI -n 4");
   const std::string line = "all-reduce algorithm shared over 4 rank(s)";
@@ -204,7 +211,7 @@ TEST_F(Train, resume_wants_a_run_directory_and_starts_there_when_it_is_empty) {
 }
 
 TEST_F(Train, only_rank_0_writes_to_the_terminal) {
-  const std::string output = train("--run-dir " + file("run"), "$MPI -n 3 --mca orte_tag_output 0");
+  const std::string output = train("--run-dir " + file("run"), "$MPI -n 3");
   EXPECT_EQ(output.find("hash     parameters"), output.rfind("hash     parameters"));
   EXPECT_EQ(output.find("step      1/6"), output.rfind("step      1/6"));
   for (const char* log : {"run/rank-0.log", "run/rank-1.log", "run/rank-2.log"})

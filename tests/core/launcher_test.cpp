@@ -22,8 +22,25 @@ void check(int ranks, std::map<std::string, const char*> values) {
 }
 
 TEST(Launch, singletons_under_srun_are_refused) {
-  EXPECT_THROW(check(1, {{"SLURM_NTASKS", "4"}}), Error);
+  EXPECT_THROW(check(1, {{"SLURM_STEP_NUM_TASKS", "4"}}), Error);
   EXPECT_THROW(check(1, {{"SLURM_NTASKS", "4"}, {"SLURM_STEP_NUM_TASKS", "2"}}), Error);
+}
+
+TEST(Launch, plain_command_in_an_allocation_is_one_rank) {
+  for (const char* process : {static_cast<const char*>(nullptr), "0"}) {  // salloc, sbatch
+    const Launch launch = read_launch(environment({{"SLURM_NTASKS", "4"}, {"SLURM_PROCID", process}}));
+    EXPECT_EQ(launch.launcher, Launcher::none);
+    EXPECT_EQ(launch.allocated_tasks, 4);
+    EXPECT_NO_THROW(check_launch(launch, 1));
+  }
+}
+
+TEST(Launch, hydra_on_two_nodes_reports_the_ranks_of_the_job) {
+  const Launch launch = read_launch(environment(
+      {{"MPI_LOCALNRANKS", "2"}, {"PMI_SIZE", "4"}, {"PMI_RANK", "1"}, {"SLURM_STEP_NUM_TASKS", "2"}}));
+  EXPECT_EQ(launch.launcher, Launcher::mpirun);
+  EXPECT_EQ(launch.ranks, 4);
+  EXPECT_THROW(check_launch(launch, 2), Error);
 }
 
 TEST(Launch, matching_counts_pass) {

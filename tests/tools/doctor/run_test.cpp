@@ -36,7 +36,7 @@ TEST_F(Doctor, a_healthy_machine_gives_no_alarm) {
 }
 
 TEST_F(Doctor, tasks_that_do_not_see_each_other_are_bad) {
-  const Ran ran = shell("SLURM_JOB_ID=1 SLURM_NTASKS=4 SLURM_PROCID=0 $L doctor");
+  const Ran ran = shell("SLURM_JOB_ID=1 SLURM_STEP_NUM_TASKS=4 SLURM_PROCID=0 $L doctor");
   expect_refused(ran, 77, {"bad   ranks", "Slurm started 4 tasks but MPI sees 1", "--mpi=pmix"});
 }
 
@@ -76,7 +76,7 @@ for i in 1 2 3 4; do
   taskset -c 1 timeout 30 sh -c 'while :; do :; done' &
   busy="$busy $!"
 done
-$MPI -n 2 sh -c 'exec taskset -c $OMPI_COMM_WORLD_RANK $L doctor --scratch .'
+$MPI -n 2 sh -c 'exec taskset -c ${OMPI_COMM_WORLD_RANK:-$PMI_RANK} $L doctor --scratch .'
 code=$?
 kill $busy
 exit $code
