@@ -61,7 +61,7 @@ function(lockstep_test name)
   if(arg_RANKS)
     target_link_libraries(test_${name} PRIVATE lockstep_mpi_main)
     foreach(ranks IN LISTS arg_RANKS)
-      add_test(NAME mpi.${name}.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --oversubscribe --bind-to none -n ${ranks} $<TARGET_FILE:test_${name}>)
+      add_test(NAME mpi.${name}.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --bind-to none -n ${ranks} $<TARGET_FILE:test_${name}>)
       lockstep_mpi_properties(mpi.${name}.${ranks} ${ranks} ${arg_LABELS})
     endforeach()
     return()
@@ -73,6 +73,10 @@ lockstep_add_suites(${name} [[$<TARGET_FILE:test_${name}>]] [[${arg_LABELS}]])\n
   set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES "${script}")
 endfunction()
 
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS "${CMAKE_CURRENT_LIST_DIR}/mpi_environment.sh")
+file(STRINGS "${CMAKE_CURRENT_LIST_DIR}/mpi_environment.sh" mpi_environment REGEX "^export ")
+string(REGEX MATCHALL "[^ ;]+=[^ ;]+" mpi_environment "${mpi_environment}")
+
 # What mpirun is told in a test; it gets a directory of its own, for those that start and end at once would take a common one from
 # each other.
 function(lockstep_mpi_properties test ranks)
@@ -83,6 +87,6 @@ function(lockstep_mpi_properties test ranks)
       TIMEOUT 300
       PROCESSORS ${ranks}
       ENVIRONMENT
-      "OMPI_ALLOW_RUN_AS_ROOT=1;OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1;OMPI_MCA_mpi_yield_when_idle=1;OMPI_MCA_pml=ob1;OMPI_MCA_btl=^tcp,ofi,openib,uct;OMP_NUM_THREADS=1;OMPI_MCA_orte_tmpdir_base=${CMAKE_CURRENT_BINARY_DIR}/${test}"
+      "${mpi_environment};OMPI_MCA_pml=ob1;OMPI_MCA_btl=^tcp,ofi,openib,uct;OMP_NUM_THREADS=1;OMPI_MCA_orte_tmpdir_base=${CMAKE_CURRENT_BINARY_DIR}/${test}"
   )
 endfunction()

@@ -4,7 +4,7 @@ lockstep_use_profile(test_api test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(test_api PRIVATE lockstep_shared MPI::MPI_CXX lockstep_sanitizer_defaults)
 
 function(lockstep_api_test ranks filter)
-  add_test(NAME mpi.api.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --oversubscribe --bind-to none -n ${ranks} $<TARGET_FILE:test_api>
+  add_test(NAME mpi.api.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --bind-to none -n ${ranks} $<TARGET_FILE:test_api>
                                          --gtest_filter=${filter})
   lockstep_mpi_properties(mpi.api.${ranks} ${ranks})
 endfunction()

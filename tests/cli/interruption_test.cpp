@@ -31,7 +31,7 @@ class Interruption : public testing::Test {
   [[nodiscard]] Ran interrupt(const std::string& act) const {
     return shell(train("cut") + " & MPIRUN=$!\n" + "for i in $(seq 300); do [ -e " + dir() +
                  "/cut/checkpoints/latest ] && break; sleep 0.1; done\n"
-                 "RANKS=$(pgrep -P $MPIRUN)\n" +
+                 "RANKS=$(ranks_of $MPIRUN)\n" +
                  act + "\nSECONDS=0; wait $MPIRUN; echo ended with $? after $SECONDS s");
   }
   [[nodiscard]] std::string uninterrupted_hash() const {
@@ -61,7 +61,7 @@ TEST_F(Interruption, killed_job_leaves_no_copy_of_its_data) {
       shell("mkdir disk\n" + train("cut") + " --set data.stage_in=disk & MPIRUN=$!\n" +
             "for i in $(seq 300); do [ -e " + dir() +
             "/cut/checkpoints/latest ] && break; sleep 0.1; done\n"
-            "RANKS=$(pgrep -P $MPIRUN)\n"
+            "RANKS=$(ranks_of $MPIRUN)\n"
             "for rank in $RANKS; do ls -l /proc/$rank/fd; done | grep -o 'disk/.*images.h5 (deleted)'\n"
             "kill -9 $RANKS $MPIRUN; wait; echo left: $(ls -A disk)");
   EXPECT_NE(cut.output.find("images.h5 (deleted)"), std::string::npos) << "control: " << cut.output;

@@ -36,7 +36,7 @@ class LostRank : public testing::TestWithParam<std::string> {
                  "/run/metrics.jsonl && break; sleep 0.1; done\n"
                  "kill -" +
                  signal +
-                 " $(pgrep -P $MPIRUN | tail -n 1)\n"
+                 " $(ranks_of $MPIRUN | tail -n 1)\n"
                  "SECONDS=0; wait $MPIRUN; echo ended with $? after $SECONDS s");
   }
 

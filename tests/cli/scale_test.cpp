@@ -11,8 +11,7 @@ class ScaleCommand : public ProgramTest {
   ScaleCommand() { write_images("q.yaml", "mlp"); }
   /// With the folder of the study at the end.
   [[nodiscard]] std::string scale(const std::string& words, const std::string& folder = "study") const {
-    return "OMPI_MCA_rmaps_base_oversubscribe=1 $L scale " + file("q.yaml") + " --steps 30 " + words +
-           " --output " + file(folder);
+    return "$L scale " + file("q.yaml") + " --steps 30 " + words + " --output " + file(folder);
   }
   [[nodiscard]] std::size_t launches(const std::string& folder = "study") const {
     std::size_t all = 0;

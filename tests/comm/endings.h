@@ -33,11 +33,10 @@ inline Ending run_ranks(const std::string& program, int ranks, const std::string
                         const std::string& settings = "") {
   const ScratchDirectory scratch;
   const std::string command =
-      "OMPI_MCA_orte_tmpdir_base=" + scratch.path() +
-      " OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 "
-      "OMPI_MCA_mpi_yield_when_idle=1 OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct " +
-      settings + " timeout -k 5 60 " LOCKSTEP_MPIEXEC " --oversubscribe --bind-to none -n " +
-      std::to_string(ranks) + " " + program + " " + arguments + " 2>&1";
+      ". '" LOCKSTEP_SOURCE "/cmake/mpi_environment.sh'; OMPI_MCA_orte_tmpdir_base=" + scratch.path() +
+      " OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct " + settings +
+      " timeout -k 5 60 " LOCKSTEP_MPIEXEC " --bind-to none -n " + std::to_string(ranks) + " " + program +
+      " " + arguments + " 2>&1";
   const auto begin = std::chrono::steady_clock::now();
   Ending ending;
   std::FILE* pipe = popen(command.c_str(), "r");

@@ -54,7 +54,7 @@ class Check:
         run = self.folder / name
         config = self.folder / "config.yaml"
         config.write_text("train: {steps: 10}\nrate_shape: constant\n")
-        command = ["mpirun", "--oversubscribe", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
+        command = ["mpirun", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
         command += [self.program, "train", config, "--run-dir", run]
         for setting in [f"data.files=[{data}]", "run.log_every=1", "eval.microbatches=1", "checkpoint.best=false",
                         *settings]:

@@ -18,8 +18,10 @@ Ran shell(const std::string& command, int limit_s) {
   // and to look for fabrics takes half of each start.
   std::ofstream(script)
       << "export L=" LOCKSTEP_PROGRAM "\n"
-      << "export MPI='" LOCKSTEP_MPIEXEC " --oversubscribe --bind-to none'\n"
-      << "export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 OMPI_MCA_mpi_yield_when_idle=1\n"
+      << "export MPI='" LOCKSTEP_MPIEXEC " --bind-to none'\n"
+      << "source '" LOCKSTEP_SOURCE "/cmake/mpi_environment.sh'\n"
+      << "ranks_of() { for p in $(pgrep -P $1); do\n"
+      << "  [ /proc/$p/exe -ef $L ] && echo $p || ranks_of $p; done; }\n"
       << "export OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct OMPI_MCA_orte_tmpdir_base="
       << sessions.path() << "\n"
       << "cd " << scratch.path() << "\n"

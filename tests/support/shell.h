@@ -11,7 +11,8 @@ struct Ran {
 };
 
 /// Runs `command` with $L as the lockstep program and $MPI as mpirun with what tests need; at most `limit_s`
-/// seconds (then code 124).
+/// seconds (then code 124). `ranks_of PID` lists the ranks of that mpirun, which Hydra starts through a
+/// proxy.
 [[nodiscard]] Ran shell(const std::string& command, int limit_s = 60);
 
 /// The 16 digits after "parameters " in the closing lines, or empty.

@@ -16,7 +16,7 @@ pytest.register_assert_rewrite("harness")
 
 def launch(command, cwd, ranks=1, status=0, env=None, timeout=600):
     """Returns stdout and stderr together. Python scripts can import lockstep."""
-    launcher = ["mpirun", "--oversubscribe", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
+    launcher = ["mpirun", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
     path = os.pathsep.join(filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.environ.get("PYTHONPATH")]))
     done = subprocess.run(
         [*launcher, *map(str, command)],

@@ -242,7 +242,7 @@ def test_compressors_and_rules_learn_and_resume(project, settings):
 def test_signalling_every_process_stops_in_mid_epoch_and_resumes_exactly(project, warm_python):
     project.write(*RANDOM_AND_STATEFUL, PAUSING)
     settings = "data.shuffle=true", "batch.microbatch=3"
-    mpirun, real = "mpirun --oversubscribe --bind-to none -n 2".split(), f"model.torch.python={sys.executable}"
+    mpirun, real = "mpirun --bind-to none -n 2".split(), f"model.torch.python={sys.executable}"
     with paused_job(project, mpirun, *settings, real, "model.torch.workers=2") as (job, processes):
         for process in processes:
             os.kill(process, signal.SIGTERM)
