@@ -16,6 +16,16 @@ foreach(recipe IN LISTS recipes)
 endforeach()
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS "${PROJECT_SOURCE_DIR}/configs" ${recipes})
 
+# A conda environment need not be active at run time: its launcher is linked next to the program.
+foreach(name mpirun hydra_pmi_proxy prted)
+  set(link "${PROJECT_BINARY_DIR}/${name}")
+  if(LOCKSTEP_CONDA_PREFIX AND MPIEXEC_EXECUTABLE STREQUAL "${LOCKSTEP_CONDA_PREFIX}/bin/mpiexec" AND EXISTS "${LOCKSTEP_CONDA_PREFIX}/bin/${name}")
+    file(CREATE_LINK "${LOCKSTEP_CONDA_PREFIX}/bin/${name}" "${link}" SYMBOLIC)
+  else()
+    file(REMOVE "${link}")
+  endif()
+endforeach()
+
 # Libraries outside of the system's folders, as modules of a cluster provide them, are found again.
 set_target_properties(lockstep lockstep_shared PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
 install(TARGETS lockstep RUNTIME DESTINATION bin)

@@ -3,11 +3,16 @@
 # folder, so that one is made anew.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source cmake/toolchain.sh
+check_cmake >&2
 
 made_in=$(sed -n 's/^CMAKE_HOME_DIRECTORY:INTERNAL=//p' "build/$1/CMakeCache.txt" 2>/dev/null || true)
 fresh=()
 if [ -n "$made_in" ] && [ "$(realpath -m "$made_in")" != "$(realpath .)" ]; then
   echo "build/$1 was configured in $made_in: reconfiguring it for this directory"
+  fresh=(--fresh)
+elif [ ! -d "$conda_prefix" ] && grep -qsF "=$conda_prefix/" "build/$1/CMakeCache.txt"; then
+  echo "build/conda was removed: reconfiguring build/$1"
   fresh=(--fresh)
 fi
 exec cmake "${fresh[@]}" --preset "$@"

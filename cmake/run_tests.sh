@@ -2,6 +2,7 @@
 # run_tests.sh PRESET [CTEST OPTION...]: runs CTest, and prints the failures and a summary. The full output goes to build/PRESET/tests.log.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
+source cmake/toolchain.sh
 log=build/$1/tests.log cases=build/$1/Testing/Temporary/LastTest.log
 
 rm -f "$cases"

@@ -1,5 +1,4 @@
 # Tests mirror the source tree. Most run ranks as threads of one process; the MPI binding runs under mpirun.
-find_package(GTest REQUIRED)
 include(LockstepTests)
 
 add_subdirectory(support)

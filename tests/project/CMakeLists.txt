@@ -11,5 +11,6 @@ add_test(NAME project.sizes_control COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/sizes.sh
 set_tests_properties(project.sizes_control PROPERTIES WILL_FAIL TRUE)
 add_test(NAME project.local_names COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/local_names.sh ${PROJECT_SOURCE_DIR})
 add_test(NAME project.moved_checkout COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/moved_checkout.sh ${PROJECT_SOURCE_DIR}/cmake/configure.sh)
+add_test(NAME project.install_dependencies COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/install_dependencies.sh ${PROJECT_SOURCE_DIR})
 add_test(NAME project.ci_stages COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/ci_stages.sh ${PROJECT_SOURCE_DIR}/.ci/stages)
 set_tests_properties(project.ci_stages PROPERTIES SKIP_RETURN_CODE 77)

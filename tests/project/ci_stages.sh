@@ -37,6 +37,8 @@ cli/scale/a.cpp slurm chaos
 tests/torch/a.py torch-old
 examples/cpp/a.cpp packages
 examples/lora/a.py
+environment.yml conda
+cmake/a.cmake $all
 END
 
 git mv data/a.cpp docs/
@@ -49,7 +51,7 @@ expect "tsan:data" "one stage passed"
 
 for path in core/a.h new/a.cpp; do
   touch $path
-  expect "$all" "untracked $path"
+  expect "${all% conda}" "untracked $path"
   rm $path
 done
 rm -r build

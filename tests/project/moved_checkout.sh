@@ -5,7 +5,7 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
 mkdir -p "$folder/here/cmake"
-cp "$1" "$folder/here/cmake/configure.sh"
+cp "$1" "$(dirname "$1")/toolchain.sh" "$folder/here/cmake"
 echo 'cmake_minimum_required(VERSION 3.25)
 project(tiny LANGUAGES NONE)' >"$folder/here/CMakeLists.txt"
 # shellcheck disable=SC2016  # cmake expands it

@@ -1,0 +1,7 @@
+# Configures only if everything that quickstart.sh and test.sh need is installed. Used by install-dependencies.sh.
+cmake_minimum_required(VERSION 3.25)
+project(lockstep_probe LANGUAGES C CXX)
+
+set(LOCKSTEP_TESTS ON)
+set(LOCKSTEP_ONEDNN REQUIRED)
+include(../LockstepDependencies.cmake)
