@@ -218,7 +218,8 @@ std::string mpi_library() {
   MPI_Get_library_version(text.data(), &length);
   std::string name(text.data());  // "Open MPI v4.1.4, package: ..."
   name = name.substr(0, name.find_first_of(",\n"));
-  if (const auto version = name.find(" v"); version != std::string::npos) name.erase(version + 1, 1);
+  if (name.starts_with("Open MPI v")) return name.erase(name.find('v'), 1);
+  if (name.starts_with("MPICH Version:")) return "MPICH " + name.substr(name.find_last_of(" \t") + 1);
   return name;
 }
 

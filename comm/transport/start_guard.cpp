@@ -46,7 +46,7 @@ void StartGuard::watch(int rank, double limit_s) {
     log::warn(
         "MPI has not connected all ranks within {:.0f} s: a node is slow to start, or MPI uses a network "
         "interface that cannot reach the other nodes; run `lockstep doctor` to find the right value for "
-        "OMPI_MCA_btl_tcp_if_include",
+        "OMPI_MCA_btl_tcp_if_include (with MPICH: UCX_NET_DEVICES or FI_TCP_IFACE)",
         tell_s);
   }
   if (started_within(limit_s - tell_s + (rank == 0 ? 0 : kLetRankZeroSpeak_s))) return;
