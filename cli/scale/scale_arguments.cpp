@@ -7,8 +7,10 @@
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_forecast.h"
+#include "comm/worlds.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
+#include "slurm/launcher.h"
 #include "slurm/sweep.h"
 
 namespace lockstep::programs {
@@ -49,17 +51,24 @@ void pass_cores_on(std::vector<std::string>& options) {
   if (!given && cores != nullptr) options.push_back("--cpus-per-task=" + std::string(cores));
 }
 
+/// Selects the srun plugin that the linked MPI library needs, unless the user chose one.
+void add_mpi_type(std::vector<std::string>& options) {
+  if (std::ranges::any_of(options, [](const std::string& option) { return option.starts_with("--mpi"); }))
+    return;
+  options.push_back("--mpi=" + choose_launcher(inspect_mpi_site(comm::mpi_library()), "srun", "auto").mpi);
+}
+
 RankLauncher starter_of(const cxxopts::ParseResult& words) {
   const std::string launcher = text_of(words, "launcher");
   if (launcher != "mpirun" && launcher != "srun")
     throw unknown_name("launcher", launcher, {"mpirun", "srun"});
   RankLauncher starter{launcher, {}};
   if (launcher == "mpirun") starter.options = {"--bind-to", "none"};
-  if (launcher == "srun" && std::getenv("SLURM_MPI_TYPE") == nullptr) starter.options = {"--mpi=pmix"};
   std::istringstream options(text_of(words, "launcher-options"));
   for (std::string word; options >> word;) starter.options.push_back(word);
   if (launcher != "srun") return starter;
   starter.ranks_per_node = ranks_per_node(starter.options);
+  add_mpi_type(starter.options);
   pass_cores_on(starter.options);
   return starter;
 }

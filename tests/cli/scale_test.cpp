@@ -55,6 +55,16 @@ TEST_F(ScaleCommand, what_training_would_refuse_is_refused_before_the_first_laun
   expect_refused(shell(scale("", ".")), 2, {"not empty"});
 }
 
+TEST_F(ScaleCommand, srun_gets_the_plugin_of_the_linked_mpi) {
+  write_text(file("srun"), "#!/bin/sh\n[ $1 != --mpi=list ] || exec echo pmi2 pmix\necho got $3; exit 1\n");
+  const std::string path = "chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; ";
+  const std::string study = scale("--ranks 1 --repeat 1 --launcher srun");
+  const bool pmix = holds(shell("$L --version").output, "Open MPI") ||
+                    holds(shell("LD_TRACE_LOADED_OBJECTS=1 $L").output, "libpmix");
+  expect_refused(shell(path + "SLURM_MPI_TYPE= " + study), 4, {pmix ? "got --mpi=pmix" : "got --mpi=pmi2"});
+  expect_refused(shell(path + "SLURM_MPI_TYPE=cray_shasta " + study), 4, {"got --mpi=cray_shasta"});
+}
+
 /// Only Slurm has `srun`: here a script takes its words, keeps them, and starts the ranks.
 TEST_F(ScaleCommand, starts_ranks_by_srun_on_as_few_nodes_as_hold_them) {
   write_text(file("srun"), "#!/bin/bash\nprintf '%s ' \"$@\" >> " + file("words") +
