@@ -47,6 +47,8 @@ class LostRank : public testing::TestWithParam<std::string> {
 TEST_P(LostRank, killed_ends_the_job_and_is_named) {
   const Ran ran = lose("KILL");
   EXPECT_EQ(ran.code, 0) << "still there after a minute";
+  if (ran.output.find("ended with 9 after") != std::string::npos)
+    return;  // Hydra reports a process ID, not a rank
   const bool by_launcher = ran.output.find("ended with 137 after") != std::string::npos;
   const bool by_other_rank = ran.output.find("ended with 4 after") != std::string::npos;
   EXPECT_TRUE(by_launcher || by_other_rank) << ran.output;  // whichever saw it first

@@ -17,7 +17,11 @@ struct Ending {
   double seconds = 0;
   std::string output;
   /// After a rank was killed: by mpirun or by a rank that missed it, whichever saw it first.
-  [[nodiscard]] bool ended_by_lost_rank() const { return exit_code == 137 || exit_code == 4; }
+  [[nodiscard]] bool ended_by_lost_rank() const {
+    return exit_code == 137 || exit_code == 4 || ended_by_hydra();
+  }
+  /// MPICH's launcher kills the other ranks at once, and reports a process ID instead of a rank.
+  [[nodiscard]] bool ended_by_hydra() const { return exit_code != 0 && says("Killed (signal 9)"); }
   [[nodiscard]] bool says(const std::string& text) const { return output.find(text) != std::string::npos; }
   [[nodiscard]] int count(const std::string& text) const {
     int found = 0;

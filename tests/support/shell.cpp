@@ -22,7 +22,7 @@ Ran shell(const std::string& command, int limit_s) {
       << "source '" LOCKSTEP_SOURCE "/cmake/mpi_environment.sh'\n"
       << "ranks_of() { for p in $(pgrep -P $1); do\n"
       << "  [ /proc/$p/exe -ef $L ] && echo $p || ranks_of $p; done; }\n"
-      << "export OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct OMPI_MCA_orte_tmpdir_base="
+      << "export OMPI_MCA_pml=ob1 OMPI_MCA_osc=sm OMPI_MCA_btl=^tcp,ofi,openib,uct OMPI_MCA_orte_tmpdir_base="
       << sessions.path() << "\n"
       << "cd " << scratch.path() << "\n"
       << command << "\n";
