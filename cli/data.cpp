@@ -77,7 +77,8 @@ std::vector<std::pair<std::string, std::string>> pairs_of(const data::DataTool& 
   std::vector<std::pair<std::string, std::string>> given;
   for (std::size_t i = 0; i < words.size(); ++i) {
     const std::size_t equals = words[i].find('=');
-    const Setting& setting = setting_of(tool, words[i].substr(0, equals));
+    const std::string option = words[i].substr(0, equals);
+    const Setting& setting = setting_of(tool, option);
     const bool alone = i + 1 == words.size() || words[i + 1].rfind("--", 0) == 0;
     std::string value;
     if (equals != std::string::npos) {

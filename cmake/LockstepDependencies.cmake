@@ -38,6 +38,10 @@ find_package(OpenMP COMPONENTS CXX)  # optional: sets how many threads a library
 set(MPI_CXX_SKIP_MPICXX ON)
 lockstep_require(MPI 3.1 COMPONENTS C CXX)
 lockstep_require(HDF5 COMPONENTS C)
+if(LOCKSTEP_CONDA_PREFIX AND EXISTS "${LOCKSTEP_CONDA_PREFIX}/include/iconv.h")
+  set(Iconv_IS_BUILT_IN FALSE) # GNU libiconv's header hides the C library's
+endif()
+lockstep_require(Iconv)
 lockstep_require(ZLIB)
 lockstep_require(LibLZMA)
 lockstep_require(spdlog)

@@ -142,6 +142,7 @@ lockstep_sources(
         $<$<BOOL:${TIFF_FOUND}>:TIFF::TIFF>
         $<$<BOOL:${WEBP_FOUND}>:PkgConfig::WEBP>
         $<$<BOOL:${BMP_FOUND}>:lockstep_stb>)
+target_link_libraries(lockstep_data PRIVATE Iconv::Iconv)
 # Without liblzf, HDF5 looks for a plugin.
 pkg_check_modules(HDF5_LZF QUIET IMPORTED_TARGET GLOBAL liblzf)
 if(HDF5_LZF_FOUND)

@@ -24,6 +24,7 @@ class Lockstep(CMakePackage):  # type: ignore[misc]
     depends_on("mpi@3.1:", type=("build", "link", "run"))
     depends_on("cxxopts@3:")
     depends_on("hdf5@1.10:")
+    depends_on("iconv")
     depends_on("libzip")
     depends_on("nlohmann-json")
     depends_on("onednn@2.6: cpu_runtime=omp")
