@@ -39,6 +39,19 @@ if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
 endif()
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/include/lockstep" DESTINATION include)
 
+# A Python from outside the conda environment would load the system's older versions of these first (python/lockstep/_library.py).
+set(preload_list "${PROJECT_BINARY_DIR}/lib/lockstep-preload.txt")
+file(REMOVE "${preload_list}")
+if(LOCKSTEP_CONDA_PREFIX)
+  foreach(name gcc_s stdc++ crypto ssl)
+    file(GLOB libraries "${LOCKSTEP_CONDA_PREFIX}/lib/lib${name}.so.[0-9]")
+    foreach(library IN LISTS libraries)
+      file(APPEND "${preload_list}" "${library}\n")
+    endforeach()
+  endforeach()
+  install(FILES "${preload_list}" DESTINATION lib OPTIONAL)
+endif()
+
 include(CMakePackageConfigHelpers)
 set(package "${PROJECT_BINARY_DIR}/package/LockstepConfig")
 # The prefix /usr makes the file resolve the link from /lib to /usr/lib. It is relocatable all the same.

@@ -26,6 +26,8 @@ def require_torch(program: str) -> None:
     other = "set model.torch.python to an interpreter that has it"
     if sys.hexversion < 0x03090000:
         reject("'%s' is older than Python 3.9" % sys.executable, "install a newer Python with PyTorch, or " + other)
+    import lockstep  # noqa: F401  (preloads the C++ runtime of a conda build)
+
     hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (sys.executable, other)
     try:
         import torch

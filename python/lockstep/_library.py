@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import functools
 import os
@@ -22,18 +23,41 @@ class LockstepError(RuntimeError):
         return f"{self.message}\n  hint: {self.hint}" if self.hint else self.message
 
 
+def find_library() -> Path | None:
+    candidates = (parent / LIBRARY for parent in Path(os.path.abspath(__file__)).parents)
+    return next(filter(Path.exists, candidates), None)
+
+
+def preload_runtime() -> None:
+    """Loads the libstdc++ and OpenSSL of a conda build, before other modules load the system's older ones."""
+    path = find_library()
+    if path is None:
+        return
+    with contextlib.suppress(OSError):  # other builds have no list, and library() reports what is missing
+        for dependency in path.with_name("lockstep-preload.txt").read_text().splitlines():
+            try:
+                ctypes.CDLL(os.path.basename(dependency), os.RTLD_NOLOAD)  # never a second copy
+            except OSError:
+                ctypes.CDLL(dependency)
+
+
+preload_runtime()
+
+
 @functools.lru_cache(maxsize=None)
 def library() -> ctypes.CDLL:
     """Loads it with RTLD_LOCAL, so that its HDF5 and oneDNN do not clash with those of Python packages."""
-    here = Path(os.path.abspath(__file__))
-    path = next((parent / LIBRARY for parent in here.parents if (parent / LIBRARY).exists()), None)
+    path = find_library()
     if path is None:
         hint = "install Lockstep with pip, or add share/lockstep/python of its prefix or build directory to PYTHONPATH"
-        raise LockstepError(f"there is no {LIBRARY} in any parent directory of '{here.parent}'", hint)
+        raise LockstepError(f"there is no {LIBRARY} in any parent directory of '{Path(__file__).parent}'", hint)
     try:
         loaded = ctypes.CDLL(str(path))
     except OSError as error:
-        hint = "build Lockstep in this Python environment, with no newer libstdc++, NCCL or cuDNN than PyTorch loads"
+        hint = (
+            "with a conda build, import lockstep before other packages; otherwise "
+            "build Lockstep in this Python environment, with no newer libstdc++, NCCL or cuDNN than PyTorch loads"
+        )
         raise LockstepError(f"cannot load '{path}': {error}", hint) from None
     for function in loaded.lockstep_version, loaded.lockstep_error_message, loaded.lockstep_error_hint:
         function.restype = ctypes.c_char_p

@@ -51,6 +51,9 @@ try_quickstart() {
   suggested=$(sed '1,/^Try next:/d; /test\.sh/d; s/train quickstart/& --steps 3/; s/bench allreduce/& --min 1K --max 1K/' "$log")
   as_user "cd lockstep && $suggested"$'\nlockstep --version' </dev/null >"$log" 2>&1 || { cat "$log" && fail "a suggested command failed"; }
   grep -m1 MPICH "$log" || fail "the build does not use MPICH"
+  # Like PyTorch, this loads OpenSSL and libstdc++ before liblockstep.
+  [ ! -x /usr/bin/python3 ] || as_user "PYTHONPATH=lockstep/build/release/share/lockstep/python /usr/bin/python3 -B -c \
+    'import lockstep, ctypes, ssl; ctypes.CDLL(\"libstdc++.so.6\"); lockstep._library.library()'"
 }
 
 try_tests() { readme_command ./test.sh; }

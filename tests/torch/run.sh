@@ -15,6 +15,9 @@ if [[ ${LOCKSTEP_DEVICE:-cpu} == cuda ]]; then
   nvidia-smi -L &>/dev/null || skip "there is no GPU"
   python3 -c 'import torch; assert torch.cuda.is_available()' 2>/dev/null || skip "PyTorch cannot use the GPU"
 fi
+# The tests import PyTorch before lockstep, which is then too late to load the C++ runtime of a conda build.
+preload=$(dirname "${LOCKSTEP_PROGRAM:-build/release/lockstep}")/lib/lockstep-preload.txt
+if [[ -f $preload ]]; then LD_PRELOAD=$(paste -sd: "$preload") && export LD_PRELOAD; fi
 python3 -m pytest "$@"
 status=$?
 ((status != 5)) || skip "pytest collected no tests"
