@@ -79,9 +79,9 @@ TEST(Bench, settings_may_follow_the_name) {
   ASSERT_EQ(chosen.size(), 2u);
   EXPECT_EQ(chosen[0].name, "double_tree:segment=10");
   EXPECT_EQ(chosen[0].schedule->stated_cost(0, 2, 1000).rounds, 50 + 1);
-  EXPECT_THROW(bench_schedules({"double_tree:segmnt=10"}), Error);
-  EXPECT_THROW(bench_schedules({"double_tree:segment"}), Error);
-  EXPECT_THROW(bench_schedules({"rong"}), Error);
+  EXPECT_THROW((void)bench_schedules({"double_tree:segmnt=10"}), Error);
+  EXPECT_THROW((void)bench_schedules({"double_tree:segment"}), Error);
+  EXPECT_THROW((void)bench_schedules({"rong"}), Error);
 }
 
 TEST(Bench, impossible_options_are_refused) {
