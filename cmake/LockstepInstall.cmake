@@ -16,6 +16,16 @@ foreach(recipe IN LISTS recipes)
 endforeach()
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS "${PROJECT_SOURCE_DIR}/configs" ${recipes})
 
+# A conda environment need not be active at run time: its launcher is linked next to the program.
+foreach(name mpirun hydra_pmi_proxy prted)
+  set(link "${PROJECT_BINARY_DIR}/${name}")
+  if(LOCKSTEP_CONDA_PREFIX AND MPIEXEC_EXECUTABLE STREQUAL "${LOCKSTEP_CONDA_PREFIX}/bin/mpiexec" AND EXISTS "${LOCKSTEP_CONDA_PREFIX}/bin/${name}")
+    file(CREATE_LINK "${LOCKSTEP_CONDA_PREFIX}/bin/${name}" "${link}" SYMBOLIC)
+  else()
+    file(REMOVE "${link}")
+  endif()
+endforeach()
+
 # Libraries outside of the system's folders, as modules of a cluster provide them, are found again.
 set_target_properties(lockstep lockstep_shared PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
 install(TARGETS lockstep RUNTIME DESTINATION bin)
@@ -28,6 +38,19 @@ if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
   install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_ONLY)
 endif()
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/include/lockstep" DESTINATION include)
+
+# A Python from outside the conda environment would load the system's older versions of these first (python/lockstep/_library.py).
+set(preload_list "${PROJECT_BINARY_DIR}/lib/lockstep-preload.txt")
+file(REMOVE "${preload_list}")
+if(LOCKSTEP_CONDA_PREFIX)
+  foreach(name gcc_s stdc++ crypto ssl)
+    file(GLOB libraries "${LOCKSTEP_CONDA_PREFIX}/lib/lib${name}.so.[0-9]")
+    foreach(library IN LISTS libraries)
+      file(APPEND "${preload_list}" "${library}\n")
+    endforeach()
+  endforeach()
+  install(FILES "${preload_list}" DESTINATION lib OPTIONAL)
+endif()
 
 include(CMakePackageConfigHelpers)
 set(package "${PROJECT_BINARY_DIR}/package/LockstepConfig")

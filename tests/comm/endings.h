@@ -17,7 +17,11 @@ struct Ending {
   double seconds = 0;
   std::string output;
   /// After a rank was killed: by mpirun or by a rank that missed it, whichever saw it first.
-  [[nodiscard]] bool ended_by_lost_rank() const { return exit_code == 137 || exit_code == 4; }
+  [[nodiscard]] bool ended_by_lost_rank() const {
+    return exit_code == 137 || exit_code == 4 || ended_by_hydra();
+  }
+  /// MPICH's launcher kills the other ranks at once, and reports a process ID instead of a rank.
+  [[nodiscard]] bool ended_by_hydra() const { return exit_code != 0 && says("Killed (signal 9)"); }
   [[nodiscard]] bool says(const std::string& text) const { return output.find(text) != std::string::npos; }
   [[nodiscard]] int count(const std::string& text) const {
     int found = 0;
@@ -33,11 +37,10 @@ inline Ending run_ranks(const std::string& program, int ranks, const std::string
                         const std::string& settings = "") {
   const ScratchDirectory scratch;
   const std::string command =
-      "OMPI_MCA_orte_tmpdir_base=" + scratch.path() +
-      " OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 "
-      "OMPI_MCA_mpi_yield_when_idle=1 OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct " +
-      settings + " timeout -k 5 60 " LOCKSTEP_MPIEXEC " --oversubscribe --bind-to none -n " +
-      std::to_string(ranks) + " " + program + " " + arguments + " 2>&1";
+      ". '" LOCKSTEP_SOURCE "/cmake/mpi_environment.sh'; OMPI_MCA_orte_tmpdir_base=" + scratch.path() +
+      " OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct " + settings +
+      " timeout -k 5 60 " LOCKSTEP_MPIEXEC " --bind-to none -n " + std::to_string(ranks) + " " + program +
+      " " + arguments + " 2>&1";
   const auto begin = std::chrono::steady_clock::now();
   Ending ending;
   std::FILE* pipe = popen(command.c_str(), "r");
