@@ -24,6 +24,8 @@ const char* fault_name(Fault fault) noexcept {
       return "internal";
     case Fault::busy:
       return "busy";
+    case Fault::unfit:
+      return "hardware";
   }
   return "internal";
 }

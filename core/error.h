@@ -18,6 +18,7 @@ enum class Fault {
   diverged = 7,       ///< non-finite numbers after the policy was applied
   internal = 70,      ///< a broken invariant: our own mistake
   busy = 73,          ///< another job holds what this one needs: the same command may work later
+  unfit = 77,         ///< a hardware fault of this node: the job may continue on other nodes
 };
 
 /// An error that tells its cure. `what()` is one sentence without a full stop that names the offending thing

@@ -89,7 +89,7 @@ bool write_failure(const std::string& directory, const Standing& at, const std::
     }
     Json outcome = outcome_json(directory, "failed", code, reason, at);
     outcome["launch"] = launch;
-    outcome["failed_host"] = code == 77 ? this_host() : lost_host;
+    outcome["failed_host"] = code == static_cast<int>(Fault::unfit) ? this_host() : lost_host;
     write(directory, outcome);
   } catch (const std::exception& error) {
     log::warn("cannot record the outcome of the run: {}", error.what());
