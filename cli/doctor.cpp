@@ -178,7 +178,8 @@ int examine(comm::World& world, const Config& config, const cxxopts::ParseResult
                     .signals = beginning.signals,
                     .run_directory = path_word(words, "run-dir"),
                     .scratch = scratch_of(words),
-                    .places = places};
+                    .places = places,
+                    .time_limit_s = limit_of(words)};
     for (const doctor::Check& check : doctor::checks()) {
       watchdog.expect(at = check.name);
       report.add(std::string(at), check.run(job));

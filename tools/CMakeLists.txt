@@ -9,6 +9,7 @@ lockstep_library(
           bench/bench_step.cpp
           bench/bench_step_report.cpp
           bench/bench_tables.cpp
+          doctor/allreduce.cpp
           doctor/disks.cpp
           doctor/gpus.cpp
           doctor/input.cpp
@@ -18,6 +19,7 @@ lockstep_library(
           doctor/registry.cpp
           doctor/report.cpp
           doctor/speed.cpp
+          doctor/step.cpp
           doctor/time_left.cpp
           forecast/exchange_times.cpp
           forecast/forecast.cpp

@@ -70,6 +70,7 @@ struct Job {
   Signals signals;
   std::string run_directory, scratch;
   Places places;
+  double time_limit_s = kDoctorTimeLimit_s;
 };
 
 struct Check {

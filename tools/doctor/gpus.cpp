@@ -42,6 +42,16 @@ std::string complaint(const std::string& identity, const std::vector<GpuHealth>&
   return known->throttled ? "throttled by a thermal or power limit" : "";
 }
 
+/// The driver's lines about GPUs with a problem. A healthy node sends nothing to the other ranks.
+std::string unhealthy_gpus() {
+  std::istringstream lines(ask_driver());
+  std::string kept;
+  for (std::string line; std::getline(lines, line);)
+    for (const GpuHealth& gpu : read_gpu_health(line))
+      if (gpu.throttled || !gpu.errors.empty()) kept += line + "\n";
+  return kept;
+}
+
 /// The first rank before this one that has the same GPU of the same node, or -1.
 int sharing_rank(int rank, const std::vector<std::string>& identities, const Places& places) {
   for (const int other : places.nodes.ranks_of(places.nodes.node_of(rank))) {
@@ -86,6 +96,7 @@ Finding assess_gpus(const std::vector<std::string>& identities,
                     const std::vector<std::vector<GpuHealth>>& health, const Places& places, bool share) {
   Finding found{.value = "every rank has its own GPU",
                 .limit = "one rank per GPU, no ECC errors, no throttling"};
+  const bool any_gpu = !std::ranges::all_of(identities, &std::string::empty);
   const auto refuse = [&](const std::string& value, const std::string& cure) {
     if (found.state != State::bad) found.value = value, found.cure = cure;
     found.state = State::bad;
@@ -96,6 +107,7 @@ Finding assess_gpus(const std::vector<std::string>& identities,
     if (own.empty()) {
       refuse(places.name(rank) + " sees no GPU",
              "check --gpus-per-node, CUDA_VISIBLE_DEVICES and nvidia-smi on that node");
+      if (any_gpu) found.avoid.push_back(places.host(rank));
       continue;
     }
     if (const int other = share ? -1 : sharing_rank(rank, identities, places); other >= 0)
@@ -123,7 +135,7 @@ Finding check_gpus(Job& job) {
   if (std::ranges::all_of(identities, &std::string::empty) && named != "cuda")
     return {.value = "none: ranks compute on CPUs (" + why + ")"};
   const bool is_node_leader = job.places.is_node_leader(job.world.rank());
-  const auto told = job.control.gather(is_node_leader ? ask_driver() : "");
+  const auto told = job.control.gather(is_node_leader ? unhealthy_gpus() : "");
   std::vector<std::vector<GpuHealth>> health;
   for (int node = 0; node < job.places.nodes.nodes(); ++node)
     health.push_back(

@@ -24,6 +24,14 @@ inline constexpr double kSlowLink = 0.5;
 /// 1 Gbit/s: below it the exchange of gradients takes longer than most steps.
 inline constexpr double kLinkMbPerS = 100;
 
+/// Partners of a node in the bandwidth test: all others in a job of up to 16 nodes.
+inline constexpr int kLinkPartners = 15;
+
+// Relative error of a weight update, compared with the reference backend.
+inline constexpr double kStepErrorF32 = 1e-3;
+/// bf16 rounds every activation by up to 0.4 %.
+inline constexpr double kStepErrorMixed = 0.05;
+
 // Space.
 /// Per rank: Open MPI's segments in /dev/shm, 4 MiB each, plus shared gradient buffers.
 inline constexpr std::int64_t kSharedMemoryPerRank = 16 << 20;

@@ -20,7 +20,7 @@ constexpr int kTries = 3;      ///< the fastest counts: others' messages only sl
 constexpr int kMessages = 20;  ///< whose time is the latency
 /// What is slow is measured again: another job's burst is over by then, a broken cable is not.
 constexpr int kPasses = 3;
-/// Where there are hundreds of nodes and the network is slow, some pairs are left out.
+/// On a slow network, some pairs are left out.
 constexpr double kBudget_s = 12;
 
 /// Messages between this rank and a partner, both ways at once.
@@ -104,10 +104,10 @@ std::vector<Link> meet(Job& job, Exchange& exchange, int round) {
   return links;
 }
 
-/// Collective. Every pair once, as far as the time goes; always in the same order.
+/// Collective. Every measured pair once, as far as the time goes; always in the same order.
 std::vector<Link> meet_all(Job& job, Exchange& exchange, Clock::time_point start) {
   std::vector<Link> links;
-  for (int round = 0; round < rounds_of(job.places.nodes.nodes()); ++round) {
+  for (const int round : measured_rounds(job.places.nodes.nodes())) {
     std::ranges::copy(meet(job, exchange, round), std::back_inserter(links));
     const double spent = std::chrono::duration<double>(Clock::now() - start).count();
     if (job.control.maximum(spent) > kBudget_s) break;
@@ -126,6 +126,13 @@ void keep_best(const std::vector<Link>& newer, std::vector<Link>& links) {
 }  // namespace
 
 int rounds_of(int nodes) { return nodes < 2 ? 0 : nodes - 1 + nodes % 2; }
+
+std::vector<int> measured_rounds(int nodes) {
+  const int all = rounds_of(nodes), count = std::min(all, kLinkPartners);
+  std::vector<int> rounds(static_cast<std::size_t>(count));
+  for (int i = 0; i < count; ++i) rounds[static_cast<std::size_t>(i)] = i * all / count;
+  return rounds;
+}
 
 // The circle method of tournaments: seats are numbers modulo the rounds, but for the last, which sits in the
 // middle and meets whoever would meet itself. With an odd number of nodes nobody sits there.

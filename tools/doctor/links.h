@@ -1,4 +1,4 @@
-// Measures latency and bandwidth between each pair of nodes. In each round a node has at most one partner, so
+// Measures latency and bandwidth between pairs of nodes. In each round a node has at most one partner, so
 // that pairs do not interfere.
 #pragma once
 
@@ -11,6 +11,8 @@ namespace lockstep::doctor {
 /// The node's partner in `round`, or -1. rounds_of(nodes) rounds cover every pair once.
 [[nodiscard]] int partner_of(int node, int round, int nodes);
 [[nodiscard]] int rounds_of(int nodes);
+/// The rounds that are measured: at most kLinkPartners, evenly spaced to include near and distant nodes.
+[[nodiscard]] std::vector<int> measured_rounds(int nodes);
 
 /// The result of a bidirectional exchange between two nodes.
 struct Link {

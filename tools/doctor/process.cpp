@@ -1,12 +1,14 @@
 #include "tools/doctor/process.h"
 
 #include <sched.h>
+#include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
 #include <csignal>
 #include <cstddef>
 #include <string>
 
+#include "trainer/external/torch_model.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::doctor {
@@ -70,6 +72,27 @@ NodeCores cores_of(const std::vector<Answer<Cores>>& cores, const Places& places
   return all;
 }
 
+/// Too few cores for the helper threads only slow a GPU down, so this is a note.
+Finding assess_helpers(Finding found, const std::vector<Answer<Cores>>& cores, const Places& places) {
+  for (int node = 0; node < places.nodes.nodes(); ++node) {
+    const int share = comm::count(cores_of(cores, places, node).used) / places.nodes.size_of(node);
+    for (const int rank : places.nodes.ranks_of(node)) {
+      const Cores& mine = cores[static_cast<std::size_t>(rank)].facts;
+      const int available = std::min(share, comm::count(mine.own)), needed = mine.threads + mine.helpers;
+      if (mine.helpers == 0) continue;
+      found.limit =
+          fmt::format("{} cores per GPU, for kernel launches, data loading and communication", needed);
+      if (available >= needed) continue;
+      found.state = State::note;
+      found.value = fmt::format("{} has {} core(s) for {} threads", places.name(rank), available, needed);
+      found.cure = fmt::format(
+          "use srun --cpus-per-task={0}, or mpirun --map-by slot:PE={0} or --bind-to none", needed);
+      return found;
+    }
+  }
+  return found;
+}
+
 }  // namespace
 
 Signals own_signals() {
@@ -122,7 +145,12 @@ Finding assess_cores(const std::vector<Answer<Cores>>& cores, const Places& plac
                         "--cpu-bind=cores"
                       : "start fewer ranks, or lower device.cpu.threads";
   }
-  return found;
+  return found.state == State::ok ? assess_helpers(found, cores, places) : found;
+}
+
+int gpu_helper_threads(const Config& config, int ranks) {
+  const std::int64_t workers = trainer::is_torch_model(config) ? config.part("model").integer("workers") : 0;
+  return static_cast<int>(std::max(workers, config.section("data").integer("threads"))) + (ranks > 1 ? 1 : 0);
 }
 
 Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places& places) {
@@ -152,12 +180,12 @@ Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places
 Finding check_ranks(Job& job) { return assess_ranks(job.launch, job.places); }
 
 Finding check_cores(Job& job) {
-  const int threads = trainer::wants_gpu(job.config)
-                          ? 1
-                          : static_cast<int>(trainer::device_settings(job.config, {}).integer("threads"));
+  const bool gpu = trainer::wants_gpu(job.config);
+  const int helpers = gpu ? gpu_helper_threads(job.config, job.world.size()) : 0;
+  const int threads = gpu ? 1 : static_cast<int>(trainer::device_settings(job.config, {}).integer("threads"));
   const comm::ProcessorSet own = comm::own_processors();
   const auto cores = ask(job, CheckScope::ranks, [=] {
-    return Cores{.own = own, .usable = usable_processors(), .threads = threads};
+    return Cores{.own = own, .usable = usable_processors(), .threads = threads, .helpers = helpers};
   });
   return assess_cores(cores, job.places);
 }

@@ -18,7 +18,10 @@ struct Cores {
   comm::ProcessorSet own = {};     ///< its affinity mask
   comm::ProcessorSet usable = {};  ///< cores that it could have been bound to
   int threads = 1;                 ///< compute threads
+  int helpers = 0;                 ///< see gpu_helper_threads()
 };
+/// The busy threads of a GPU rank other than the one that launches kernels: data loading and communication.
+[[nodiscard]] int gpu_helper_threads(const Config& config, int ranks);
 [[nodiscard]] Finding assess_cores(const std::vector<Answer<Cores>>& cores, const Places& places);
 
 [[nodiscard]] Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places& places);

@@ -1,3 +1,4 @@
+#include "tools/doctor/allreduce.h"
 #include "tools/doctor/check.h"
 #include "tools/doctor/disks.h"
 #include "tools/doctor/gpus.h"
@@ -6,6 +7,7 @@
 #include "tools/doctor/links.h"
 #include "tools/doctor/process.h"
 #include "tools/doctor/speed.h"
+#include "tools/doctor/step.h"
 #include "tools/doctor/time_left.h"
 
 namespace lockstep::doctor {
@@ -24,8 +26,10 @@ std::span<const Check> checks() {
       {"/dev/shm", check_shared_memory},
       {"run folder", check_run_directory},
       {"scratch", check_scratch},
+      {"step", check_step},
       {"speed", check_speed},
       {"loader", check_loader},
+      {"all-reduce", check_allreduce},  // last, because a failure can leave the GPU blocked
   };
   return kChecks;
 }

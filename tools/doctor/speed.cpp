@@ -112,6 +112,10 @@ Finding assess_speed(const std::vector<Answer<Speed>>& speeds, const Places& pla
     found.state = State::bad;
     found.avoid.push_back(places.host(rank));
   }
+  if (std::ranges::none_of(speeds, [](const auto& each) { return each.error.empty(); })) {
+    found.avoid.clear();
+    found.cure = "it fails on every rank: check the config and the installation";
+  }
   return found;
 }
 

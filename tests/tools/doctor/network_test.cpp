@@ -76,6 +76,21 @@ TEST(Rounds, every_pair_meets_once_and_nobody_meets_two) {
   }
 }
 
+TEST(Rounds, a_large_job_measures_few_pairs_and_still_finds_the_slow_node) {
+  EXPECT_EQ(std::ssize(measured_rounds(16)), rounds_of(16));
+  constexpr int kNodes = 1025, kSlow = 700;
+  std::vector<std::string> hosts;
+  std::vector<Link> links;
+  for (int a = 0; a < kNodes; ++a) {
+    hosts.push_back(std::to_string(a));
+    for (const int round : measured_rounds(kNodes))
+      if (const int b = partner_of(a, round, kNodes); b > a)
+        links.push_back({a, b, 1e-5, a == kSlow || b == kSlow ? 1e8 : 1e9});
+  }
+  EXPECT_LE(std::ssize(links), kNodes * kLinkPartners / 2);
+  EXPECT_EQ(assess_links(links, places_of(hosts)).avoid, std::vector<std::string>{"700"});
+}
+
 /// All pairs of four nodes at 110 MB/s, but for those given.
 std::vector<Link> links_of_four(const std::set<std::pair<int, int>>& slow) {
   std::vector<Link> links;

@@ -3,6 +3,7 @@
 
 #include <csignal>
 
+#include "tests/support/tiny_run.h"
 #include "tests/tools/doctor/places.h"
 #include "tools/doctor/gpus.h"
 #include "tools/doctor/process.h"
@@ -51,6 +52,17 @@ TEST(JudgeCores, ranks_bound_to_one_core_while_others_idle_are_bad) {
   EXPECT_EQ(starved.state, State::bad);
   EXPECT_PRED2(holds, starved.value, "1 core(s) for 4 threads");
   EXPECT_PRED2(holds, starved.cure, "slot:PE");
+}
+
+TEST(JudgeCores, a_gpu_rank_also_needs_cores_for_loading_and_communication) {
+  const int helpers = gpu_helper_threads(trainer::tiny_config(".", "images", {"data.threads=4"}), 2);
+  const auto with = [&](std::uint64_t own) {
+    return assess_cores(answers_of<Cores>({{.own = {own}, .usable = {0xff}, .helpers = helpers}}),
+                        places_of({"n1"}));
+  };
+  EXPECT_EQ(with(0b11111).state, State::note);
+  EXPECT_PRED2(holds, with(1).cure, "--cpus-per-task=6");
+  EXPECT_EQ(with(0b111111).state, State::ok);
 }
 
 TEST(JudgeCores, more_ranks_than_cores_is_a_note) {
@@ -160,6 +172,16 @@ TEST(JudgeSpeed, a_rank_that_cannot_compute_is_bad) {
   const Finding found = assess_speed(speeds, places_of({"n1", "n2"}), false);
   EXPECT_EQ(found.state, State::bad);
   EXPECT_PRED2(holds, found.value, "rank 1 on n2: no GPU");
+}
+
+TEST(JudgeNodes, a_failure_on_all_ranks_excludes_no_node) {
+  const Places two = places_of({"n1", "n2"});
+  const std::vector<std::string> second{"n2"};
+  const Answer<Speed> failed{.error = "no bf16"};
+  EXPECT_TRUE(assess_speed({failed, failed}, two, false).avoid.empty());
+  EXPECT_EQ(assess_speed({{.facts = {1e9}}, failed}, two, false).avoid, second);
+  EXPECT_TRUE(assess_gpus({"", ""}, {{}, {}}, two).avoid.empty());
+  EXPECT_EQ(assess_gpus({"GPU-a", ""}, {{}, {}}, two).avoid, second);
 }
 
 TEST(JudgeSpeed, more_ranks_than_cores_blame_nobody) {
