@@ -2,17 +2,28 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "core/cuda/cuda.h"
 #include "core/error.h"
 
 namespace lockstep::comm {
 
 namespace {
 
+constexpr int kMostCtas = 64;  // NCCL's MAXCHANNELS
+
 ncclConfig_t config_of(const CommunicatorOptions& options) {
   ncclConfig_t config = NCCL_CONFIG_INITIALIZER;
   config.blocking = 1;
-  if (options.min_ctas > 0) config.minCTAs = options.min_ctas;
+  if (options.min_ctas > 0) {
+    config.minCTAs = options.min_ctas;
+    config.maxCTAs = kMostCtas;  // NCCL compares the two before it fills in its defaults
+  }
   if (options.max_ctas > 0) config.maxCTAs = options.max_ctas;
+  if (config.minCTAs > config.maxCTAs)
+    throw Error(Fault::config,
+                fmt::format("the transport's min_ctas ({}) exceeds its max_ctas ({})", options.min_ctas,
+                            options.max_ctas),
+                "lower min_ctas, or set max_ctas to 0");
   return config;
 }
 
@@ -21,10 +32,11 @@ ncclConfig_t config_of(const CommunicatorOptions& options) {
 void check_nccl(ncclResult_t result, const char* call, ncclComm_t comm) {
   if (result == ncclSuccess || result == ncclInProgress) return;
   const char* more = ncclGetLastError(comm);
-  throw Error(Fault::communication,
-              fmt::format("{} failed: {}{}{}", call, ncclGetErrorString(result),
-                          more != nullptr && *more != 0 ? ": " : "", more != nullptr ? more : ""),
-              "rerun with NCCL_DEBUG=INFO for details; NCCL does not support two ranks on one GPU");
+  const Error error(Fault::communication,
+                    fmt::format("{} failed: {}{}{}", call, ncclGetErrorString(result),
+                                more != nullptr && *more != 0 ? ": " : "", more != nullptr ? more : ""),
+                    "rerun with NCCL_DEBUG=INFO for details; NCCL does not support two ranks on one GPU");
+  throw cuda::library_error(error);
 }
 
 Communicator::Communicator(const ncclUniqueId& id, int rank, int ranks, const CommunicatorOptions& options) {
@@ -32,16 +44,16 @@ Communicator::Communicator(const ncclUniqueId& id, int rank, int ranks, const Co
   check_nccl(ncclCommInitRankConfig(&comm_, ranks, id, rank, &config), "ncclCommInitRank");
 }
 
-Communicator::Communicator(const Communicator& parent, const CommunicatorOptions& options) {
+Communicator::Communicator(ncclComm_t parent, const CommunicatorOptions& options) {
   ncclConfig_t config = config_of(options);
   int rank = 0;
-  check_nccl(ncclCommUserRank(parent.comm_, &rank), "ncclCommUserRank");
-  check_nccl(ncclCommSplit(parent.comm_, 0, rank, &comm_, &config), "ncclCommSplit", parent.comm_);
+  check_nccl(ncclCommUserRank(parent, &rank), "ncclCommUserRank");
+  check_nccl(ncclCommSplit(parent, 0, rank, &comm_, &config), "ncclCommSplit", parent);
 }
 
 Communicator::~Communicator() {
   const std::lock_guard lock(mutex_);
-  if (!aborted_ && comm_ != nullptr) ncclCommDestroy(comm_);
+  if (!aborted_ && !abandoned_ && comm_ != nullptr) ncclCommDestroy(comm_);
 }
 
 ncclComm_t Communicator::get() const {
@@ -51,7 +63,7 @@ ncclComm_t Communicator::get() const {
 }
 
 void Communicator::deregister(ncclWindow_t window) noexcept {
-  if (!aborted_) static_cast<void>(ncclCommWindowDeregister(comm_, window));
+  if (!aborted_ && !abandoned_) static_cast<void>(ncclCommWindowDeregister(comm_, window));
 }
 
 void Communicator::abort() noexcept {

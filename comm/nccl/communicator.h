@@ -11,7 +11,8 @@
 
 namespace lockstep::comm {
 
-/// Throws Fault::communication naming `call` and what NCCL last said of it.
+/// Throws Fault::communication naming `call` and what NCCL last said of it; Fault::unfit if the cause is a
+/// hardware fault.
 void check_nccl(ncclResult_t result, const char* call, ncclComm_t comm = nullptr);
 
 struct CommunicatorOptions {
@@ -26,7 +27,7 @@ class Communicator {
   /// Collective: `id` is the same on every rank.
   Communicator(const ncclUniqueId& id, int rank, int ranks, const CommunicatorOptions& options);
   /// Collective: the same ranks again.
-  Communicator(const Communicator& parent, const CommunicatorOptions& options);
+  Communicator(ncclComm_t parent, const CommunicatorOptions& options);
   Communicator(const Communicator&) = delete;
   Communicator& operator=(const Communicator&) = delete;
   ~Communicator();
@@ -36,6 +37,8 @@ class Communicator {
   [[nodiscard]] bool aborted() const noexcept { return aborted_; }
   /// Ends kernels that wait for peers. May block until graphs that use it are gone: nobody else waits for it.
   void abort() noexcept;
+  /// The destructor will leak the communicator, because a call into NCCL has not returned.
+  void abandon() noexcept { abandoned_ = true; }
   /// Takes memory out of its windows; aborting has done so.
   void deregister(ncclWindow_t window) noexcept;
   /// What went wrong behind the calls' backs, or ncclSuccess.
@@ -44,7 +47,7 @@ class Communicator {
  private:
   ncclComm_t comm_ = nullptr;
   mutable std::mutex mutex_;
-  std::atomic<bool> aborted_ = false;
+  std::atomic<bool> aborted_ = false, abandoned_ = false;
 };
 
 }  // namespace lockstep::comm

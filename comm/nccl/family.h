@@ -2,10 +2,13 @@
 // is given up all are.
 #pragma once
 
+#include <functional>
 #include <mutex>
 #include <vector>
 
 #include "comm/nccl/communicator.h"
+#include "comm/transport/report.h"
+#include "core/cuda/failure.h"
 
 namespace lockstep::comm {
 
@@ -14,11 +17,23 @@ class CommunicatorFamily {
   /// What is added must be removed before it goes.
   void add(Communicator& communicator);
   void remove(Communicator& communicator);
-  /// Blocks until all have ended. All at once: NCCL waits in each for the graphs that use it, and they may be
-  /// stuck in another.
-  void abort();
+  /// Sets failure(), then blocks until all have ended. All at once: NCCL waits in each for the graphs that
+  /// use it, and they may be stuck in another.
+  void abort(const Error& error);
+  /// Must propagate to every stream that uses a communicator, so that none takes the output of an aborted
+  /// kernel for a result.
+  [[nodiscard]] cuda::Failure& failure() noexcept { return failure_; }
+
+  /// Runs a call in which NCCL connects to other ranks, which has no timeout of its own. After the deadline,
+  /// or when `post` (may be null) knows of a lost rank, fails the family and throws. The call then keeps
+  /// running on its thread, so it must own its data.
+  void connect(const Operation& operation, const TransportSite& site, Watchpost* post,
+               std::function<void()> call);
 
  private:
+  [[noreturn]] void abandon(const Error& error);
+
+  cuda::Failure failure_;
   std::mutex mutex_;
   std::vector<Communicator*> all_;
 };

@@ -2,7 +2,10 @@
 // the library's own all-reduce is ncclAllReduce. Memory that this transport lends is allocated by NCCL and
 // registered as a symmetric window, which lets ncclAllReduce read peers directly.
 #include <atomic>
+#include <bit>
 #include <optional>
+#include <set>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -48,17 +51,18 @@ bool worth_symmetric(std::size_t bytes) {
 
 class NcclTransport final : public Transport {
  public:
-  /// Collective.
-  NcclTransport(std::unique_ptr<Communicator> communicator, std::shared_ptr<CommunicatorFamily> family,
-                World& world, const Topology& topology, const TransportSite& site,
-                const CommunicatorOptions& options)
-      : communicator_(std::move(communicator)),
-        family_(std::move(family)),
+  /// Collective. `origin` is the arguments of a Communicator, without its options.
+  template <class... Origin>
+  NcclTransport(std::shared_ptr<CommunicatorFamily> family, World& world, const Topology& topology,
+                const TransportSite& site, const CommunicatorOptions& options, Origin... origin)
+      : family_(std::move(family)),
         world_(world),
         site_(site),
         options_(options),
         topology_(topology),
-        watch_(*communicator_, family_, world.watchpost(), world.rank(), site.deadline_s) {}
+        post_(world.watchpost()),
+        communicator_(make_communicator(origin...)),
+        watch_(*communicator_, family_, post_, world.rank(), site.deadline_s) {}
 
   [[nodiscard]] int rank() const noexcept override { return world_.rank(); }
   [[nodiscard]] int size() const noexcept override { return world_.size(); }
@@ -68,21 +72,31 @@ class NcclTransport final : public Transport {
 
   void transfer(std::span<const Send> sends, std::span<const Recv> receives, const Operation& operation,
                 Stream& stream) override {
-    watched(operation, stream, [&](cudaStream_t on) {
-      check(ncclGroupStart(), "ncclGroupStart");
-      for (const Send& send : sends) {
-        if (send.data.count == 0) continue;
-        check(ncclSend(send.data.data, send.data.bytes(), ncclUint8, send.to, comm(), on), "ncclSend");
-        ++messages_;
-        bytes_ += static_cast<std::int64_t>(send.data.bytes());
-      }
-      for (const Recv& receive : receives) {
-        if (receive.data.count == 0) continue;
-        check(ncclRecv(receive.data.data, receive.data.bytes(), ncclUint8, receive.from, comm(), on),
-              "ncclRecv");
-      }
-      check(ncclGroupEnd(), "ncclGroupEnd");
-    });
+    std::vector<Send> outgoing;
+    std::vector<Recv> incoming;
+    bool first = false;
+    for (const Send& send : sends) {
+      if (send.data.count == 0) continue;
+      outgoing.push_back(send);
+      first |= first_use(Use::send, send.to, send.data);
+      ++messages_;
+      bytes_ += static_cast<std::int64_t>(send.data.bytes());
+    }
+    for (const Recv& receive : receives) {
+      if (receive.data.count == 0) continue;
+      incoming.push_back(receive);
+      first |= first_use(Use::receive, receive.from, receive.data);
+    }
+    watched(
+        operation, stream, *communicator_, first,
+        [outgoing = std::move(outgoing), incoming = std::move(incoming)](ncclComm_t comm, cudaStream_t on) {
+          check_nccl(ncclGroupStart(), "ncclGroupStart");
+          for (const auto& [to, data] : outgoing)
+            check_nccl(ncclSend(data.data, data.bytes(), ncclUint8, to, comm, on), "ncclSend");
+          for (const auto& [from, data] : incoming)
+            check_nccl(ncclRecv(data.data, data.bytes(), ncclUint8, from, comm, on), "ncclRecv");
+          check_nccl(ncclGroupEnd(), "ncclGroupEnd");
+        });
   }
 
   bool library_sum(FlatSpan data, const Operation& operation, Stream& stream) override {
@@ -90,12 +104,13 @@ class NcclTransport final : public Transport {
     if (!type) return false;
     // NCCL reads registered memory directly wherever its communicator knows it, also where rings are faster.
     const bool ring = plain_ != nullptr && !worth_symmetric(data.bytes());
-    const ncclComm_t sums = ring ? plain_->get() : comm();
-    watched(operation, stream, [&](cudaStream_t on) {
-      check_nccl(
-          ncclAllReduce(data.data, data.data, static_cast<std::size_t>(data.count), *type, ncclSum, sums, on),
-          "ncclAllReduce", sums);
-    });
+    const bool first = first_use(ring ? Use::plain_sum : Use::sum, 0, data);
+    watched(operation, stream, ring ? *plain_ : *communicator_, first,
+            [data, type](ncclComm_t sums, cudaStream_t on) {
+              check_nccl(ncclAllReduce(data.data, data.data, static_cast<std::size_t>(data.count), *type,
+                                       ncclSum, sums, on),
+                         "ncclAllReduce", sums);
+            });
     return true;
   }
 
@@ -106,34 +121,57 @@ class NcclTransport final : public Transport {
   [[nodiscard]] Memory shared_memory(std::size_t bytes) override;
 
   [[nodiscard]] std::unique_ptr<Transport> duplicate() override {
-    return std::make_unique<NcclTransport>(std::make_unique<Communicator>(*communicator_, options_), family_,
-                                           world_, topology_, site_, options_);
+    return std::make_unique<NcclTransport>(family_, world_, topology_, site_, options_, communicator_->get());
   }
 
  private:
-  [[nodiscard]] ncclComm_t comm() const { return communicator_->get(); }
-  void check(ncclResult_t result, const char* call) const { check_nccl(result, call, comm()); }
+  enum class Use : std::uint8_t { send, receive, sum, plain_sum };
+
+  /// NCCL connects lazily, in the first call that needs a peer or an algorithm. It selects the latter by
+  /// dtype and size.
+  bool first_use(Use use, int peer, const FlatSpan& data) {
+    const bool message = use == Use::send || use == Use::receive;  // their sizes may vary in every step
+    return used_.emplace(use, peer, data.dtype, message ? std::bit_ceil(data.bytes()) : data.bytes()).second;
+  }
+
+  template <class... Origin>
+  std::unique_ptr<Communicator> make_communicator(Origin... origin) {
+    const auto made = std::make_shared<std::unique_ptr<Communicator>>();
+    family_->connect({.name = "initialisation"}, site_, post_.get(), [made, origin..., options = options_] {
+      *made = std::make_unique<Communicator>(origin..., options);
+    });
+    return std::move(*made);
+  }
 
   /// Captured work has no events of its own: whoever launches the graph tells watch() of the whole.
   template <class Enqueue>
-  void watched(const Operation& operation, Stream& stream, Enqueue enqueue) {
+  void watched(const Operation& operation, Stream& stream, const Communicator& communicator, bool connects,
+               const Enqueue& enqueue) {
+    family_->failure().propagate_to(cuda::stream_failure(stream));
+    if (const auto error = family_->failure().get()) throw Error(*error);
+    const ncclComm_t comm = communicator.get();
     const cudaStream_t on = native(stream);
     cudaStreamCaptureStatus capturing = cudaStreamCaptureStatusNone;
     cuda::check(cudaStreamIsCapturing(on, &capturing), "cudaStreamIsCapturing");
-    if (capturing != cudaStreamCaptureStatusNone) return enqueue(on);
-    if (communicator_->aborted()) stream.synchronize();  // throws the watch's report
-    Event begin = stream.record();
-    enqueue(on);
-    watch_.add(operation, std::move(begin), stream.record(), stream);
+    const bool eager = capturing == cudaStreamCaptureStatusNone;
+    Event begin = eager ? stream.record() : Event();
+    if (connects) {
+      family_->connect(operation, site_, post_.get(), [enqueue, comm, on] { enqueue(comm, on); });
+    } else {
+      enqueue(comm, on);
+    }
+    if (eager) watch_.add(operation, std::move(begin), stream.record(), stream);
   }
 
-  std::unique_ptr<Communicator> communicator_;
   std::shared_ptr<CommunicatorFamily> family_;
-  std::unique_ptr<Communicator> plain_;  ///< knows no registered memory; null until some was lent
   World& world_;
   TransportSite site_;
   CommunicatorOptions options_;
   Topology topology_;
+  std::shared_ptr<Watchpost> post_;
+  std::unique_ptr<Communicator> communicator_;
+  std::unique_ptr<Communicator> plain_;  ///< knows no registered memory; null until some was lent
+  std::set<std::tuple<Use, int, Dtype, std::size_t>> used_;
   std::atomic<std::int64_t> messages_{0};
   std::atomic<std::int64_t> bytes_{0};
   NcclWatch watch_;  // dies first: it looks at the communicators
@@ -142,18 +180,23 @@ class NcclTransport final : public Transport {
 Memory NcclTransport::shared_memory(std::size_t bytes) {
   if (!options_.register_memory || bytes == 0) return {};
   if (plain_ == nullptr && size() > 1) {
-    plain_ = std::make_unique<Communicator>(*communicator_, options_);
+    plain_ = make_communicator(communicator_->get());
     watch_.add(*plain_);
   }
   constexpr std::size_t kWindow = 4096;  // windows are whole pages
   const std::size_t whole = (bytes + kWindow - 1) / kWindow * kWindow;
   void* data = nullptr;
-  check(ncclMemAlloc(&data, whole), "ncclMemAlloc");
+  check_nccl(ncclMemAlloc(&data, whole), "ncclMemAlloc");
   cuda::check(cudaMemset(data, 0, whole), "cudaMemset");
   cuda::check(cudaDeviceSynchronize(), "cudaMemset");
-  ncclWindow_t window = nullptr;
-  check(ncclCommWindowRegister(comm(), data, whole, &window, NCCL_WIN_COLL_SYMMETRIC),
-        "ncclCommWindowRegister");
+  const auto registered = std::make_shared<ncclWindow_t>();
+  family_->connect({.name = "buffer registration"}, site_, post_.get(),
+                   [comm = communicator_->get(), data, whole, registered] {
+                     check_nccl(
+                         ncclCommWindowRegister(comm, data, whole, registered.get(), NCCL_WIN_COLL_SYMMETRIC),
+                         "ncclCommWindowRegister");
+                   });
+  const ncclWindow_t window = *registered;
   return Memory(data, bytes, site_.device, [communicator = communicator_.get(), window](void* block) {
     if (window != nullptr) communicator->deregister(window);
     static_cast<void>(ncclMemFree(block));
@@ -184,10 +227,8 @@ std::unique_ptr<Transport> make_nccl_transport(const Options& options, World& wo
                                    options.boolean("register")};
   std::unique_ptr<Transport> host = world.transport(site.deadline_s);
   const Topology topology = host->topology();
-  auto communicator =
-      std::make_unique<Communicator>(shared_id(std::move(host)), world.rank(), world.size(), wanted);
-  return std::make_unique<NcclTransport>(std::move(communicator), std::make_shared<CommunicatorFamily>(),
-                                         world, topology, site, wanted);
+  return std::make_unique<NcclTransport>(std::make_shared<CommunicatorFamily>(), world, topology, site,
+                                         wanted, shared_id(std::move(host)), world.rank(), world.size());
 }
 
 }  // namespace lockstep::comm

@@ -2,6 +2,7 @@
 
 #include <utility>
 
+#include "core/cuda/cuda.h"
 #include "core/error.h"
 
 namespace lockstep::comm {
@@ -12,6 +13,19 @@ constexpr auto kLookEvery = std::chrono::milliseconds(20);  // deadlines are sec
 
 double seconds_since(std::chrono::steady_clock::time_point start) {
   return std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
+}
+
+Error asynchronous_failure(ncclResult_t result, const Operation& operation, Device device) {
+  try {
+    if (device.kind == DeviceKind::cuda) cuda::use(device);
+  } catch (const Error& error) {
+    return error;
+  }
+  const std::string detail = ncclGetLastError(nullptr);
+  return cuda::library_error({Fault::communication,
+                              std::string(operation.name) + ": NCCL failed: " + ncclGetErrorString(result) +
+                                  (detail.empty() ? "" : ": " + detail),
+                              "check the other ranks' logs for a failed rank or network link"});
 }
 
 }  // namespace
@@ -67,10 +81,7 @@ void NcclWatch::serve() {
       give_up(watched, post_ ? Error(post_->report(watched.operation, waited))
                              : Error(DeadlineExpired({rank_, watched.operation, waited, {}, {}})));
     } else {
-      give_up(watched,
-              Error(Fault::communication,
-                    std::string(watched.operation.name) + ": NCCL failed: " + ncclGetErrorString(error),
-                    "check the other ranks' logs for a failed rank or network link"));
+      give_up(watched, asynchronous_failure(error, watched.operation, watched.stream->device()));
     }
     return;
   }
@@ -95,7 +106,7 @@ const NcclWatch::Watched* NcclWatch::look() {
 /// lock: who holds the graphs that NCCL waits for may come to add().
 void NcclWatch::give_up(const Watched& watched, const Error& error) {
   watched.stream->fail(error);
-  family_->abort();
+  family_->abort(error);
 }
 
 }  // namespace lockstep::comm

@@ -38,14 +38,13 @@ __device__ __forceinline__ std::uint64_t now_ns() {
 
 /// A thread that polls. Now and then it looks at the clock and at the host's page, which takes a microsecond.
 /// When the deadline has passed it tells the host, which first fails the stream and then lets it go, so that
-/// nobody takes what is there for a result; a host that does not answer is given up too.
+/// nobody takes what is there for a result.
 class Patience {
  public:
   __device__ explicit Patience(const Call& call) : call_(call) {}
   /// True when there is nothing to wait for any more.
   __device__ bool lost(int peer) {
     constexpr int kPolls = 512;
-    constexpr std::uint64_t kHost_ns = 10'000'000'000;  // the report waits up to 7 s for answers
     if (++polls_ < kPolls) return false;
     polls_ = 0;
     const std::uint64_t now = now_ns();
@@ -56,7 +55,7 @@ class Patience {
       notes->waiting_for = peer;
       notes->waited_ns = waited;
     }
-    return notes->abort != 0 || waited > call_.deadline_ns + kHost_ns;
+    return notes->abort != 0;
   }
 
  private:
@@ -65,24 +64,26 @@ class Patience {
   int polls_ = 0;
 };
 
-/// Until a flag that `peer` sets has come to `epoch`.
-__device__ __forceinline__ void wait_for(const Call& call, const std::uint32_t* flag, std::uint32_t epoch,
+/// Until a flag that `peer` sets has come to `epoch`. False if the wait was aborted.
+__device__ __forceinline__ bool wait_for(const Call& call, const std::uint32_t* flag, std::uint32_t epoch,
                                          int peer) {
   Patience patience(call);
-  while (static_cast<std::int32_t>(load_acquire(flag) - epoch) < 0 && !patience.lost(peer)) {
-  }
+  while (static_cast<std::int32_t>(load_acquire(flag) - epoch) < 0)
+    if (patience.lost(peer)) return false;
+  return true;
 }
 
 /// Thread `peer` of the block tells that rank of `epoch`, and waits until it has been told. `flags` picks the
-/// row of a board.
+/// row of a board. False in all threads if a wait was aborted.
 template <class Flags>
-__device__ __forceinline__ void meet(const Call& call, std::uint32_t epoch, Flags flags) {
+__device__ __forceinline__ bool meet(const Call& call, std::uint32_t epoch, Flags flags) {
   const int peer = static_cast<int>(threadIdx.x);
+  bool lost = false;
   if (peer < call.ranks && peer != call.rank) {
     store_release(flags(*call.boards[peer]) + call.rank, epoch);
-    wait_for(call, flags(*call.boards[call.rank]) + peer, epoch, peer);
+    lost = !wait_for(call, flags(*call.boards[call.rank]) + peer, epoch, peer);
   }
-  __syncthreads();
+  return __syncthreads_or(lost) == 0;
 }
 
 /// For the watch; by one thread of the grid.

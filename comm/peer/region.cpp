@@ -23,6 +23,9 @@ void together(Control& control, const std::function<void()>& work) {
   std::string trouble;
   try {
     work();
+  } catch (const Error& error) {
+    if (error.fault() == Fault::unfit) throw;
+    trouble = error.what();
   } catch (const std::exception& error) {
     trouble = error.what();
   }

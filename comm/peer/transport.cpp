@@ -77,6 +77,9 @@ class PeerTransport final : public Transport, private MappedMemory {
   bool library_sum(FlatSpan data, const Operation& operation, Stream& stream) override {
     return messages_->library_sum(data, operation, stream);
   }
+  void watch(const Operation& operation, const Event& from, const Event& to, Stream& stream) override {
+    messages_->watch(operation, from, to, stream);
+  }
 
   bool shared_sum(const Plan& plan, FlatSpan data, const Operation& operation, Stream& stream) override {
     const bool one_shot = plan.rounds.size() == 1;

@@ -75,7 +75,8 @@ __global__ void __launch_bounds__(kThreads)
   const std::uint32_t epoch = own.epochs[block] + 1;
   const bool notes = block == 0 && threadIdx.x == kThreads - 1;
   if (notes) note_begin(call);
-  meet(call, epoch, [&](Board& board) { return board.begin[block]; });
+  // A rank that has not arrived may still be reading its array for the previous update.
+  if (!meet(call, epoch, [&](Board& board) { return board.begin[block]; })) return;
 
   const auto write = [&](std::int64_t pack, const Pack<T>& sum) {
     for (int step = 0; step < call.ranks; ++step) {

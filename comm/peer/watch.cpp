@@ -12,6 +12,8 @@ namespace lockstep::comm {
 namespace {
 
 constexpr auto kLookEvery = std::chrono::milliseconds(20);  // deadlines are seconds
+/// Copies that are enqueued after the wait write to the peers' gradients once it is aborted.
+constexpr auto kLetPeersUpdate = std::chrono::seconds(1);
 
 /// The GPU writes while we read; a field that is a moment old does no harm.
 Notes read(const Notes* from) {
@@ -59,10 +61,9 @@ void PeerWatch::look() {
     told_done_ = seen.done;
   }
   const bool hopeless = post_ && seen.begun != seen.done && post_->hopeless();
-  if (failed_ || (seen.waited_ns == 0 && !hopeless)) return;
-  failed_ = true;
-  const Error error = report(seen);
-  if (Stream* stream = stream_.load()) stream->fail(error);
+  if (failure_.get() || (seen.waited_ns == 0 && !hopeless)) return;
+  failure_.set(report(seen));
+  std::this_thread::sleep_for(kLetPeersUpdate);
   abort();
 }
 

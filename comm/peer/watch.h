@@ -10,6 +10,7 @@
 
 #include "comm/peer/board.h"
 #include "comm/transport/report.h"
+#include "core/cuda/failure.h"
 #include "core/device/memory.h"
 #include "core/device/stream.h"
 
@@ -25,8 +26,8 @@ class PeerWatch {
 
   /// Where kernels write.
   [[nodiscard]] Notes* notes() const noexcept { return static_cast<Notes*>(memory_.data()); }
-  /// The stream that fails if a wait expires from now on; it must live until its work has run.
-  void guard(Stream& stream) noexcept { stream_ = &stream; }
+  /// `stream` fails if a wait expires or has expired.
+  void guard(Stream& stream) { failure_.propagate_to(cuda::stream_failure(stream)); }
   /// Ends all waits of kernels, now and later.
   void abort() noexcept;
 
@@ -38,9 +39,8 @@ class PeerWatch {
   Memory memory_;
   std::shared_ptr<Watchpost> post_;
   int rank_;
-  std::atomic<Stream*> stream_{nullptr};
+  cuda::Failure failure_;
   std::uint32_t told_begun_ = 0, told_done_ = 0;
-  bool failed_ = false;
   std::mutex mutex_;
   std::condition_variable stopping_;
   bool stop_ = false;

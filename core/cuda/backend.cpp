@@ -38,7 +38,11 @@ Memory allocate_on_gpu(Device device, std::size_t bytes) {
   cuda::check(cudaMemset(data, 0, whole), "cudaMemset");
   cuda::check(cudaDeviceSynchronize(), "cudaMemset");  // before any stream touches it
   return Memory(data, bytes, device, [device](void* block) {
-    cuda::use(device);
+    try {
+      cuda::use(device);
+    } catch (const Error&) {
+      return;  // the GPU is lost, and its memory with it
+    }
     static_cast<void>(cudaFree(block));
   });
 }

@@ -1,4 +1,5 @@
 // Checked calls, the calling thread's device, and what a failure means to the user.
+#include <algorithm>
 #include <array>
 #include <string>
 
@@ -8,6 +9,16 @@
 namespace lockstep::cuda {
 
 namespace {
+
+/// The driver reports a GPU that fell off the bus as an unknown error. Launch failures and illegal addresses
+/// are not listed: a wrong kernel would cause them on every node.
+constexpr std::array kHardwareFaults = {cudaErrorECCUncorrectable,
+                                        cudaErrorNvlinkUncorrectable,
+                                        cudaErrorDevicesUnavailable,
+                                        cudaErrorDeviceNotLicensed,
+                                        cudaErrorSystemNotReady,
+                                        cudaErrorSystemDriverMismatch,
+                                        cudaErrorUnknown};
 
 std::string cure_of(cudaError_t status) {
   switch (status) {
@@ -29,10 +40,30 @@ std::string cure_of(cudaError_t status) {
 
 }  // namespace
 
+bool is_hardware_fault(cudaError_t status) { return std::ranges::count(kHardwareFaults, status) > 0; }
+
+Error error_of(cudaError_t status, const char* call) {
+  const std::string what = std::string(call) + ": " + cudaGetErrorString(status);
+  if (!is_hardware_fault(status)) return {Fault::device, what, cure_of(status)};
+  return {Fault::unfit, what,
+          "the GPU is faulty or unavailable: check nvidia-smi and the Xid messages in dmesg, or exclude this "
+          "node"};
+}
+
+Error library_error(const Error& error) {
+  const cudaError_t sticky = cudaStreamQuery(cudaStreamPerThread);
+  static_cast<void>(cudaGetLastError());
+  const std::string what = error.what();
+  for (const cudaError_t fault : kHardwareFaults)
+    if (fault == sticky || what.find(std::string("'") + cudaGetErrorString(fault) + "'") != std::string::npos)
+      return error_of(fault, error.what());
+  return error;
+}
+
 void check(cudaError_t status, const char* call) {
   if (status == cudaSuccess) return;
   static_cast<void>(cudaGetLastError());  // a failed call must not be reported again by the next one
-  throw Error(Fault::device, std::string(call) + ": " + cudaGetErrorString(status), cure_of(status));
+  throw error_of(status, call);
 }
 
 void check_launch(const char* kernel) { check(cudaGetLastError(), kernel); }
@@ -56,6 +87,15 @@ int multiprocessors(Device device) {
     check(cudaDeviceGetAttribute(&count, cudaDevAttrMultiProcessorCount, device.index),
           "cudaDeviceGetAttribute");
   return count;
+}
+
+int compute_capability(Device device) {
+  int major = 0, minor = 0;
+  check(cudaDeviceGetAttribute(&major, cudaDevAttrComputeCapabilityMajor, device.index),
+        "cudaDeviceGetAttribute");
+  check(cudaDeviceGetAttribute(&minor, cudaDevAttrComputeCapabilityMinor, device.index),
+        "cudaDeviceGetAttribute");
+  return major * 10 + minor;
 }
 
 }  // namespace lockstep::cuda

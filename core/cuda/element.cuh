@@ -110,6 +110,17 @@ __device__ __forceinline__ T warp_sum(T value) {
   return value;
 }
 
+/// Maximum over the lanes of a warp, in all lanes.
+__device__ __forceinline__ std::uint32_t warp_maximum(std::uint32_t value) {
+#if __CUDA_ARCH__ >= 800
+  return __reduce_max_sync(0xffffffffU, value);
+#else
+  for (int distance = 16; distance > 0; distance /= 2)
+    value = max(value, __shfl_xor_sync(0xffffffffU, value, distance));
+  return value;
+#endif
+}
+
 /// Sum over a block of at most 1024 threads, whole warps, in a fixed order; the result is in every thread.
 /// `room` holds 32 elements of shared memory and is free again afterwards.
 template <class T>

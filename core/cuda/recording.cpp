@@ -2,6 +2,7 @@
 #include "core/cuda/recording.h"
 
 #include "core/cuda/cuda.h"
+#include "core/cuda/failure.h"
 #include "core/error.h"
 
 namespace lockstep::cuda {
@@ -20,6 +21,8 @@ class Graph final : public Recording {
     static_cast<void>(cudaGraphDestroy(graph_));
   }
   void run(Stream& stream) override {
+    // The graph may use a communicator that was aborted.
+    if (const auto error = stream_failure(stream)->get()) throw Error(*error);
     check(cudaGraphLaunch(executable_, native(stream)), "cudaGraphLaunch");
   }
 

@@ -1,10 +1,8 @@
 #include "core/cuda/stream.h"
 
-#include <algorithm>
-#include <mutex>
 #include <utility>
-#include <vector>
 
+#include "core/cuda/failure.h"
 #include "core/cuda/owned.h"
 #include "core/device/event_state.h"
 #include "core/error.h"
@@ -12,44 +10,6 @@
 namespace lockstep::cuda {
 
 namespace {
-
-/// The first failure of a stream or of a stream it has waited for; shared with its events. A neighbour's own
-/// failure counts, not what the neighbour heard of: streams wait for each other, so there are circles.
-class FailureCell {
- public:
-  void set(std::shared_ptr<const Error> error) {
-    const std::lock_guard lock(mutex_);
-    if (!error_) error_ = std::move(error);
-  }
-  void hear(const std::shared_ptr<FailureCell>& other) {
-    const std::lock_guard lock(mutex_);
-    if (other.get() != this && std::find(heard_.begin(), heard_.end(), other) == heard_.end())
-      heard_.push_back(other);
-  }
-  [[nodiscard]] std::shared_ptr<const Error> get() const {
-    std::vector<std::shared_ptr<FailureCell>> others;
-    {
-      const std::lock_guard lock(mutex_);
-      if (error_) return error_;
-      others = heard_;
-    }
-    for (const auto& other : others) {
-      const std::lock_guard lock(other->mutex_);
-      if (other->error_) return other->error_;
-    }
-    return nullptr;
-  }
-  /// Breaks circles when the stream goes.
-  void forget() {
-    const std::lock_guard lock(mutex_);
-    heard_.clear();
-  }
-
- private:
-  mutable std::mutex mutex_;
-  std::shared_ptr<const Error> error_;
-  std::vector<std::shared_ptr<FailureCell>> heard_;
-};
 
 /// Asks without leaving "not ready" behind as the thread's last error.
 cudaError_t query(const OwnEvent& event) {
@@ -59,7 +19,7 @@ cudaError_t query(const OwnEvent& event) {
 }
 
 struct CudaEventState final : Event::State {
-  CudaEventState(Device where, std::shared_ptr<FailureCell> cell)
+  CudaEventState(Device where, std::shared_ptr<Failure> cell)
       : device(where), event(cudaEventDisableTiming | cudaEventBlockingSync), failures(std::move(cell)) {}
 
   [[nodiscard]] bool complete() const override { return captured || query(event) != cudaErrorNotReady; }
@@ -69,28 +29,29 @@ struct CudaEventState final : Event::State {
     const cudaError_t status = cudaEventSynchronize(event.get());
     if (status == cudaSuccess) return;
     static_cast<void>(cudaGetLastError());
-    failures->set(std::make_shared<Error>(
-        Fault::device, std::string("a CUDA stream failed: ") + cudaGetErrorString(status)));
+    failures->set(error_of(status, "a CUDA stream failed"));
   }
   [[nodiscard]] std::shared_ptr<const Error> failure() const override { return failures->get(); }
 
   Device device;
   OwnEvent event;
-  std::shared_ptr<FailureCell> failures;
+  std::shared_ptr<Failure> failures;
   bool captured = false;  ///< recorded into a graph: an edge of it, no point in time
 };
 
 class CudaStream final : public Stream {
  public:
-  explicit CudaStream(Device device) : device_(device), failures_(std::make_shared<FailureCell>()) {
+  explicit CudaStream(Device device) : device_(device), failures_(std::make_shared<Failure>()) {
     use(device);
     check(cudaStreamCreateWithFlags(&stream_, cudaStreamNonBlocking), "cudaStreamCreate");
     scratch_ = allocate(device, kScratchBytes);
+    flag_ = allocate_pinned(sizeof(std::uint32_t));
+    failures_->attach(flag());
   }
   ~CudaStream() override {
     static_cast<void>(cudaStreamSynchronize(stream_));
     if (!exported_) static_cast<void>(cudaStreamDestroy(stream_));
-    failures_->forget();
+    failures_->attach(nullptr);
   }
 
   [[nodiscard]] Device device() const noexcept override { return device_; }
@@ -101,6 +62,8 @@ class CudaStream final : public Stream {
   }
   [[nodiscard]] cudaStream_t get() const noexcept { return stream_; }
   [[nodiscard]] void* scratch() const noexcept { return scratch_.data(); }
+  [[nodiscard]] std::uint32_t* flag() const noexcept { return static_cast<std::uint32_t*>(flag_.data()); }
+  [[nodiscard]] const std::shared_ptr<Failure>& failure() const noexcept { return failures_; }
 
   void host(std::function<void()> work) override {
     use(device_);
@@ -127,23 +90,24 @@ class CudaStream final : public Stream {
     }
     // A host stream's event: driver callbacks may not block, so the caller waits before it enqueues more.
     event.wait();
-    if (auto error = event.state()->failure()) failures_->set(std::move(error));
+    if (auto error = event.state()->failure()) failures_->set(*error);
   }
 
   void synchronize() override {
     use(device_);
     if (capturing()) throw Error(Fault::internal, "cannot synchronise a stream during CUDA graph capture");
     const cudaError_t status = cudaStreamSynchronize(stream_);
-    if (const auto error = failures_->get()) throw Error(*error);
+    // A hardware fault is the likely cause of any earlier error.
+    if (const auto error = failures_->get(); error && !is_hardware_fault(status)) throw Error(*error);
     check(status, "cudaStreamSynchronize");
   }
 
-  void fail(const Error& error) override { failures_->set(std::make_shared<Error>(error)); }
+  void fail(const Error& error) override { failures_->set(error); }
 
  private:
   struct Task {
     std::function<void()> work;
-    std::shared_ptr<FailureCell> failures;
+    std::shared_ptr<Failure> failures;
   };
 
   static void CUDART_CB run_task(void* data) {
@@ -152,9 +116,9 @@ class CudaStream final : public Stream {
     try {
       task->work();
     } catch (const Error& error) {
-      task->failures->set(std::make_shared<Error>(error));
+      task->failures->set(error);
     } catch (const std::exception& error) {
-      task->failures->set(std::make_shared<Error>(Fault::internal, error.what()));
+      task->failures->set(Error(Fault::internal, error.what()));
     }
   }
 
@@ -166,15 +130,15 @@ class CudaStream final : public Stream {
 
   void wait_on_device(const CudaEventState& other) {
     use(device_);
-    failures_->hear(other.failures);
+    other.failures->propagate_to(failures_);
     check(cudaStreamWaitEvent(stream_, other.event.get(), 0), "cudaStreamWaitEvent");
   }
 
   Device device_;
   cudaStream_t stream_ = nullptr;
   bool exported_ = false;  ///< PyTorch's allocators may use the handle until the process exits
-  Memory scratch_;
-  std::shared_ptr<FailureCell> failures_;
+  Memory scratch_, flag_;
+  std::shared_ptr<Failure> failures_;
 };
 
 }  // namespace
@@ -197,5 +161,9 @@ CudaStream& cuda_stream(Stream& stream) {
 cudaStream_t native(Stream& stream) { return cuda_stream(stream).get(); }
 
 void* scratch(Stream& stream) { return cuda_stream(stream).scratch(); }
+
+const std::shared_ptr<Failure>& stream_failure(Stream& stream) { return cuda_stream(stream).failure(); }
+
+const volatile std::uint32_t* failure_flag(Stream& stream) { return cuda_stream(stream).flag(); }
 
 }  // namespace lockstep::cuda

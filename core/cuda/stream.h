@@ -1,6 +1,6 @@
 // A CUDA stream as a Stream: work is kernels and copies enqueued on the cudaStream_t, and host tasks that the
 // driver calls in stream order (they may not call CUDA). A host task that throws fails the stream as stream.h
-// says; kernels already enqueued still run, on whatever data there is.
+// says; kernels already enqueued still run, unless they check failure_flag().
 #pragma once
 
 #include <memory>

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import traceback
 from collections.abc import Callable, Iterable
 from typing import Any
 
 import torch
 
-from ._library import CONFIG, DEVICE, LockstepError, library
+from ._library import CONFIG, DEVICE, UNFIT, LockstepError, library
+
+# The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose the error code.
+HARDWARE_FAULT = re.compile(
+    r"CUDA error: (uncorrectable (ECC|NVLink)|.*busy or unavailable|.*valid Grid license"
+    r"|system not yet initialized|system has unsupported display driver|unknown error)"
+)
 
 notes: list[str] = []
 
@@ -37,6 +44,8 @@ def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> L
     hint = ""
     if isinstance(error, (MemoryError, torch.cuda.OutOfMemoryError)) or "can't allocate memory" in summary:
         status, hint = DEVICE, "lower batch.microbatch, or set model.recompute=blocks"
+    elif HARDWARE_FAULT.search(summary):
+        status, hint = UNFIT, "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node"
     return LockstepError(f"{context}{summary}\n{text}", hint, status)
 
 

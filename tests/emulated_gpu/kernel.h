@@ -36,10 +36,10 @@ class Launch {
   template <class Kernel, class... Given>
   void run(const Kernel& kernel, const Given&... given) const {
     constexpr unsigned kMostThreads = 1024, kMostBlocks = 65535;
-    constexpr std::size_t kMostShared = 227 << 10;
     const auto empty = [](dim3 size) { return size.x == 0 || size.y == 0 || size.z == 0; };
     if (empty(grid_) || empty(block_) || grid_.y > kMostBlocks || grid_.z > kMostBlocks ||
-        block_.x * block_.y * block_.z > kMostThreads || shared_bytes_ > kMostShared)
+        block_.x * block_.y * block_.z > kMostThreads ||
+        shared_bytes_ > static_cast<std::size_t>(hardware.shared_bytes))
       return refuse(cudaErrorInvalidConfiguration);
     enqueue(stream_, [=, *this] { run_grid(grid_, block_, shared_bytes_, [&] { kernel(given...); }); });
   }
@@ -105,13 +105,6 @@ inline unsigned __ballot_sync(unsigned mask, int mine) {
   for (unsigned i = 0; i < all.size(); ++i) votes |= static_cast<unsigned>(all[i]) << i;
   return votes & mask;
 }
-inline unsigned __reduce_max_sync(unsigned mask, unsigned value) {
-  const emulated_gpu::Brought& all = emulated_gpu::meet_warp(mask, value);
-  std::uint64_t most = 0;
-  for (unsigned i = 0; i < all.size(); ++i)
-    if ((mask >> i & 1U) != 0) most = std::max(most, all[i]);
-  return static_cast<unsigned>(most);
-}
 
 // Atomic functions: nobody is beside the thread.
 template <class T>
@@ -159,8 +152,8 @@ inline unsigned __byte_perm(unsigned a, unsigned b, unsigned selector) {
 }
 
 template <class Kernel>
-cudaError_t cudaFuncSetAttribute(Kernel* /*kernel*/, cudaFuncAttribute /*attribute*/, int /*value*/) {
-  return cudaSuccess;
+cudaError_t cudaFuncSetAttribute(Kernel* /*kernel*/, cudaFuncAttribute /*attribute*/, int bytes) {
+  return bytes <= emulated_gpu::hardware.shared_bytes ? cudaSuccess : cudaErrorInvalidValue;
 }
 
 // Loads that pass caches by.

@@ -8,6 +8,14 @@
 
 namespace emulated_gpu {
 
+/// Tests may change it while no work is running. The default is a healthy H100.
+struct Hardware {
+  int capability = 90;
+  int shared_bytes = 227 << 10;     ///< per block
+  cudaError_t fault = cudaSuccess;  ///< a sticky error, which queries and synchronisation return
+};
+inline Hardware hardware;
+
 /// Runs `work`, or keeps it for the graph that the stream is captured into.
 void enqueue(cudaStream_t stream, std::function<void()> work);
 /// What the calling thread's next cudaGetLastError() says.

@@ -51,6 +51,7 @@ BAD_FILES = [
     ("FileNotFoundError", 3, "def dataset(split): open('missing')"),
     ("define collate", 3, "def dataset(split): return [(torch.ones(i), 1) for i in range(20)]"),
     ("lower batch.microbatch", 5, "def loss(model, b): b[0].new_empty(2**55)"),
+    ("GPU is faulty", 77, "def loss(model, b): raise RuntimeError('CUDA error: uncorrectable ECC error encountered')"),
 ]
 BAD_SETTINGS = [
     ("train.precision=fp8", "fp8"),

@@ -32,10 +32,13 @@ struct StepKernels {
   /// Take the time before and after a wait for communication; on the device, so that recordings take it too.
   void (*begin_wait)(StepScalars* scalars, Stream& stream);
   void (*end_wait)(StepScalars* scalars, Stream& stream);
+  /// Starts a round with this rank's vote, which is NaN after a failure. Null on CPUs.
+  void (*vote)(Confirmation* confirmation, int ranks, const StepScalars* scalars, Stream& stream) = nullptr;
   /// Norm, loss, the decision to skip, the clip factor, the next loss scale, from sums over all ranks.
-  /// `squares`: two doubles that add up to the gradients' squares.
-  void (*finish)(StepScalars* scalars, const double* squares, const StepTail* tail, const StepRule& rule,
-                 Stream& stream);
+  /// `squares`: two doubles that add up to the gradients' squares. On a GPU, sets kSkipFailed if the stream
+  /// has failed or a vote is missing.
+  void (*finish)(StepScalars* scalars, const double* squares, const StepTail* tail,
+                 const Confirmation* confirmation, const StepRule& rule, Stream& stream);
   /// state = (1 - share) state + share * mean of statistics, element by element, unless skipped.
   void (*update_state)(FlatSpan state, FlatSpan statistics, FlatSpan shares, const StepScalars* scalars,
                        Stream& stream);

@@ -8,6 +8,17 @@
 
 namespace lockstep::trainer {
 
+/// A value of StepScalars::skip on GPUs: communication has failed on some rank. It is never cleared.
+inline constexpr std::int32_t kSkipFailed = 3;
+
+/// The state of StepReduction::confirm(). A vote is the number of its round, so stale data cannot pass for
+/// one.
+struct Confirmation {
+  double votes = 0;  ///< all-reduced
+  double round = 0;
+  double expected = 0;
+};
+
 /// What ranks ask of each other is one number, exact in f32 for a million of them: every rank that was asked
 /// to stop adds the first, rank 0 the second when a checkpoint is due. A number more would cut the sum into
 /// other chunks, and so change bits.
@@ -143,7 +154,8 @@ constexpr void report_skip(StepTail& tail, const StepScalars& scalars) {
 constexpr void agree_step(StepScalars& scalars, const StepTail& tail, float mean) {
   scalars.loss = tail.loss * mean;
   scalars.asked = tail.asked;
-  if (!is_finite(static_cast<double>(scalars.loss))) scalars.skip = kSkipNonfinite;
+  if (scalars.skip != kSkipFailed && !is_finite(static_cast<double>(scalars.loss)))
+    scalars.skip = kSkipNonfinite;
 }
 
 }  // namespace lockstep::trainer

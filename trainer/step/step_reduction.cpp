@@ -20,7 +20,8 @@ StepReduction::StepReduction(const StepContext& site, const StepRule& rule)
       statistics_(make_array(site.replica.device(), Dtype::f32,
                              site.replica.spec().statistics_count() + kTailElements)),
       scalars_(make_array(site.replica.device(), Dtype::u8, sizeof(StepScalars))),
-      squares_(make_array(site.replica.device(), Dtype::f64, 2)) {
+      squares_(make_array(site.replica.device(), Dtype::f64, 2)),
+      confirmation_(make_array(site.replica.device(), Dtype::f64, sizeof(Confirmation) / sizeof(double))) {
   StepScalars start;
   if (rule_.scaling.dynamic) start.loss_scale = rule_.scaling.first;
   copy_from_host(&start, scalars_.span);
@@ -91,10 +92,20 @@ void StepReduction::add_first_squares(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(0, 1), site_.compute);
 }
 
+void StepReduction::confirm(Stream& stream) {
+  comm::Collectives& ranks = site_.collectives;
+  // Where the host sends the messages, it stops at the first failure.
+  if (site_.kernels.vote == nullptr || ranks.size() == 1 || !ranks.capturable()) return;
+  site_.kernels.vote(static_cast<Confirmation*>(confirmation_.span.data), ranks.size(), scalars(), stream);
+  ranks.sum(confirmation_.span.part(0, 1), stream);
+  confirmed_ = stream.record();
+}
+
 void StepReduction::decide(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(1, 1), site_.compute);
+  site_.compute.wait(std::exchange(confirmed_, {}));
   site_.kernels.finish(scalars(), static_cast<const double*>(squares_.span.data), tail_of(statistics_.span),
-                       rule_, site_.compute);
+                       static_cast<const Confirmation*>(confirmation_.span.data), rule_, site_.compute);
 }
 
 void StepReduction::read(StepScalars* host) { site_.kernels.read(scalars(), host, site_.compute); }

@@ -60,6 +60,11 @@ class StepReduction {
   void end_wait();
   /// Enqueues the sum of squares of the gradients that are ready first. Call once in every step, or never.
   void add_first_squares(FlatSpan gradients);
+  /// Collective, after the step's last all-reduce on `stream`. An aborted NCCL or peer-memory kernel passes
+  /// on invalid data, with which another rank's all-reduce can complete without an error. So these transports
+  /// all-reduce one more number, and decide() sets kSkipFailed unless every rank got this far without a
+  /// failure.
+  void confirm(Stream& stream);
   /// Enqueues the step's decision, based on all reduced values and the remaining `gradients`.
   void decide(FlatSpan gradients);
 
@@ -82,6 +87,8 @@ class StepReduction {
   FlatArray statistics_;
   FlatArray scalars_;                ///< one StepScalars as bytes
   FlatArray squares_;                ///< sums of squares: early gradients, remaining gradients
+  FlatArray confirmation_;           ///< one Confirmation
+  Event confirmed_;                  ///< between confirm() and decide()
   std::function<bool()> asks_late_;  ///< of the step that is being enqueued
 };
 

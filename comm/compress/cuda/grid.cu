@@ -27,7 +27,7 @@ __global__ void largest_kernel(const float* values, RunTable table, float* out) 
     std::uint32_t most = 0;
     for (std::int64_t at = lane(); at < run.count; at += 32)
       most = max(most, magnitude_bits(values[run.first + at]));
-    most = __reduce_max_sync(kWholeWarp, most);
+    most = lockstep::cuda::warp_maximum(most);
     if (lane() == 0) out[i] = std::bit_cast<float>(most);
   }
 }

@@ -171,6 +171,13 @@ std::unique_ptr<Backend> make_cuda_backend(const BackendOptions& given) {
   if (options.fp8 && options.compute != Dtype::bf16)
     throw Error(Fault::config, "fp8 GEMMs require bf16 for all other operations, not " +
                                    std::string(name_of(options.compute)));
+  if (lockstep::cuda::compute_capability(options.device) < lockstep::cuda::kAmpere) {
+    if (options.compute == Dtype::bf16)
+      throw Error(Fault::device,
+                  "this GPU does not support bf16 or fp8: its compute capability is below 8.0 (Ampere)",
+                  "set train.precision to f16 or f32");
+    options.tf32 = false;  // as in PyTorch, it is only a permission to round
+  }
   if (options.fp8 && !has_fp8(options.device))
     throw Error(Fault::device,
                 "this GPU does not support fp8: compute capability 8.9 or higher (Ada, Hopper) is required",

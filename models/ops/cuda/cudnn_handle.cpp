@@ -27,15 +27,17 @@ Handle::Handle(Device device) {
   check_version();
   lockstep::cuda::use(device);
   if (const cudnnStatus_t status = cudnnCreate(&handle_); status != CUDNN_STATUS_SUCCESS)
-    throw Error(Fault::device, fmt::format("cudnnCreate: {}", cudnnGetErrorString(status)),
-                fmt::format("install cuDNN {}.{} or newer of major version {}", CUDNN_MAJOR, CUDNN_MINOR,
-                            CUDNN_MAJOR));
+    throw lockstep::cuda::library_error({Fault::device,
+                                         fmt::format("cudnnCreate: {}", cudnnGetErrorString(status)),
+                                         fmt::format("install cuDNN {}.{} or newer of major version {}",
+                                                     CUDNN_MAJOR, CUDNN_MINOR, CUDNN_MAJOR)});
 }
 
 cudnnHandle_t Handle::on(cudaStream_t stream) {
   if (stream == stream_) return handle_;
   if (const cudnnStatus_t status = cudnnSetStream(handle_, stream); status != CUDNN_STATUS_SUCCESS)
-    throw Error(Fault::device, fmt::format("cudnnSetStream: {}", cudnnGetErrorString(status)));
+    throw lockstep::cuda::library_error(
+        {Fault::device, fmt::format("cudnnSetStream: {}", cudnnGetErrorString(status))});
   stream_ = stream;
   return handle_;
 }

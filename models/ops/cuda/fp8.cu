@@ -59,10 +59,10 @@ __device__ __forceinline__ std::uint32_t most_of(const Fp8Copy& copy, std::int64
 /// The largest over a block, in every thread.
 __device__ __forceinline__ std::uint32_t block_most(std::uint32_t most) {
   __shared__ std::uint32_t room[32];
-  most = __reduce_max_sync(0xffffffffU, most);
+  most = lockstep::cuda::warp_maximum(most);
   if (threadIdx.x % 32 == 0) room[threadIdx.x / 32] = most;
   __syncthreads();
-  most = __reduce_max_sync(0xffffffffU, room[threadIdx.x % 32]);
+  most = lockstep::cuda::warp_maximum(room[threadIdx.x % 32]);
   __syncthreads();
   return most;
 }
@@ -247,12 +247,7 @@ void launch(const Pair& pair, unsigned matrices, const On& on) {
 
 }  // namespace
 
-bool has_fp8(Device device) {
-  int major = 0, minor = 0;
-  check(cudaDeviceGetAttribute(&major, cudaDevAttrComputeCapabilityMajor, device.index), "device");
-  check(cudaDeviceGetAttribute(&minor, cudaDevAttrComputeCapabilityMinor, device.index), "device");
-  return major * 10 + minor >= 89;
-}
+bool has_fp8(Device device) { return lockstep::cuda::compute_capability(device) >= 89; }
 
 std::int64_t fp8_tiles(const Rows& rows) { return (rows.count + kTileRows - 1) / kTileRows; }
 

@@ -141,7 +141,8 @@ Choices& choices() {
 
 void check_lt(cublasStatus_t status, const char* call) {
   if (status == CUBLAS_STATUS_SUCCESS) return;
-  throw Error(Fault::device, fmt::format("{}: {}", call, cublasLtGetStatusString(status)));
+  throw lockstep::cuda::library_error(
+      {Fault::device, fmt::format("{}: {}", call, cublasLtGetStatusString(status))});
 }
 
 cublasLtHandle_t lt_handle(Device device) {

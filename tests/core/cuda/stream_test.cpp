@@ -10,6 +10,8 @@
 #include <thread>
 #include <vector>
 
+#include "core/cuda/cuda.h"
+#include "core/cuda/failure.h"
 #include "core/device/memory.h"
 #include "core/device/recording.h"
 #include "core/error.h"
@@ -93,6 +95,29 @@ TEST_F(GpuStream, a_failure_skips_later_tasks_and_reaches_who_waits) {
   EXPECT_EQ(error_of(*one_), "lost");
   EXPECT_EQ(error_of(*one_), "lost");
   EXPECT_FALSE(ran);
+}
+
+TEST_F(GpuStream, a_failure_raises_the_flags_of_all_that_depend_on_it) {
+  const auto indirect = make_stream(kGpu), later = make_stream(kGpu);
+  two_->wait(one_->record());
+  one_->wait(two_->record());
+  indirect->wait(two_->record());
+  const auto raised = [](Stream& stream) { return *cuda::failure_flag(stream) != 0; };
+  one_->fail(Error(Fault::communication, "lost"));
+  EXPECT_TRUE(raised(*indirect));
+  EXPECT_FALSE(raised(*later));
+  later->wait(indirect->record());
+  EXPECT_TRUE(raised(*later));
+  EXPECT_EQ(error_of(*later), "lost");
+}
+
+TEST(GpuError, only_hardware_faults_blame_the_node) {
+  for (const auto status : {cudaErrorECCUncorrectable, cudaErrorNvlinkUncorrectable,
+                            cudaErrorDevicesUnavailable, cudaErrorUnknown})
+    EXPECT_EQ(cuda::error_of(status, "call").exit_code(), 77) << status;
+  for (const auto status :
+       {cudaErrorMemoryAllocation, cudaErrorIllegalAddress, cudaErrorAssert, cudaErrorNoDevice})
+    EXPECT_EQ(cuda::error_of(status, "call").exit_code(), 5) << status;
 }
 
 TEST_F(GpuStream, events_of_an_idle_stream_are_complete) {

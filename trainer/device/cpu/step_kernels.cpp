@@ -56,8 +56,8 @@ void end_wait(StepScalars* scalars, Stream& stream) {
   stream.host([=] { add_wait(*scalars, now_ns()); });
 }
 
-void finish(StepScalars* scalars, const double* squares, const StepTail* tail, const StepRule& rule,
-            Stream& stream) {
+void finish(StepScalars* scalars, const double* squares, const StepTail* tail,
+            const Confirmation* /*confirmation*/, const StepRule& rule, Stream& stream) {
   stream.host([=] { finish_step(*scalars, std::sqrt(squares[0] + squares[1]), *tail, rule); });
 }
 

@@ -127,7 +127,9 @@ std::vector<MuonMatrix> matrices_of(const SlotLayout& layout, const RateFactors&
 
 MuonMatrices::MuonMatrices(const SlotLayout& layout, Device device, const RateFactors& factors,
                            const MuonRule& rule, bool single)
-    : device_(device), dtype_(single ? Dtype::f32 : Dtype::bf16) {
+    : device_(device),
+      dtype_(single || lockstep::cuda::compute_capability(device) < lockstep::cuda::kAmpere ? Dtype::f32
+                                                                                            : Dtype::bf16) {
   std::vector<MuonMatrix> matrices = matrices_of(layout, factors, rule);
   if (matrices.empty()) return;
   iteration_.emplace(place(matrices), dtype_, device_);

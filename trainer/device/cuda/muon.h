@@ -1,5 +1,5 @@
 // Muon's matrix updates on the GPU. The Newton-Schulz iteration runs in the model's compute dtype, except
-// that bf16 replaces f16, whose range is too small.
+// that bf16 replaces f16, whose range is too small. GPUs without bf16 use f32.
 #pragma once
 
 #include <optional>

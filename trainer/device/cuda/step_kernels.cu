@@ -1,5 +1,6 @@
 // The step's small work on the GPU: nothing here waits for the host.
 #include "core/cuda/element.cuh"
+#include "core/cuda/failure.h"
 #include "trainer/device/cuda/kernels.h"
 
 namespace lockstep::trainer {
@@ -43,8 +44,18 @@ __device__ __forceinline__ std::int64_t now_ns() {
 __global__ void begin_wait_kernel(StepScalars* scalars) { scalars->wait_began_ns = now_ns(); }
 __global__ void end_wait_kernel(StepScalars* scalars) { add_wait(*scalars, now_ns()); }
 
+__global__ void vote_kernel(Confirmation* confirmation, int ranks, const StepScalars* scalars,
+                            const volatile std::uint32_t* failed) {
+  const double round = confirmation->round + 1;
+  const bool healthy = *failed == 0 && scalars->skip != kSkipFailed;
+  *confirmation = {healthy ? round : std::numeric_limits<double>::quiet_NaN(), round, round * ranks};
+}
+
+/// The kernels of the update read only `skip`, so a later failure cannot interrupt it.
 __global__ void finish_kernel(StepScalars* scalars, const double* squares, const StepTail* tail,
-                              StepRule rule) {
+                              const Confirmation* confirmation, StepRule rule,
+                              const volatile std::uint32_t* failed) {
+  if (*failed != 0 || confirmation->votes != confirmation->expected) scalars->skip = kSkipFailed;
   finish_step(*scalars, sqrt(squares[0] + squares[1]), *tail, rule);
 }
 
@@ -73,18 +84,22 @@ __global__ void average_kernel(float4* average, const float4* values, std::int64
 
 __global__ void report_kernel(StepTail* tail, const StepScalars* scalars) { report_skip(*tail, *scalars); }
 
-__global__ void agree_kernel(StepScalars* scalars, const StepTail* tail, float mean) {
+__global__ void agree_kernel(StepScalars* scalars, const StepTail* tail, float mean,
+                             const volatile std::uint32_t* failed) {
+  if (*failed != 0) scalars->skip = kSkipFailed;
   agree_step(*scalars, *tail, mean);
 }
 
 __global__ void mix_kernel(float* values, const float* mixed, std::int64_t count, float keep,
                            const StepScalars* scalars) {
-  if (scalars->skip == kSkipNonfinite) return;
+  if (scalars->skip == kSkipNonfinite || scalars->skip == kSkipFailed) return;
   for (std::int64_t i = first_item(); i < count; i += stride())
     values[i] = keep == 0 ? mixed[i] : values[i] + (1.0F - keep) * (mixed[i] - values[i]);
 }
 
-__global__ void acknowledge_kernel(StepScalars* scalars) { scalars->skip = kSkipNone; }
+__global__ void acknowledge_kernel(StepScalars* scalars) {
+  if (scalars->skip != kSkipFailed) scalars->skip = kSkipNone;
+}
 
 void open(StepScalars* scalars, const StepOpening& opening, Stream& stream) {
   open_kernel<<<1, 1, 0, native(stream)>>>(scalars, opening);
@@ -133,9 +148,15 @@ void end_wait(StepScalars* scalars, Stream& stream) {
   check_launch("end_wait");
 }
 
-void finish(StepScalars* scalars, const double* squares, const StepTail* tail, const StepRule& rule,
-            Stream& stream) {
-  finish_kernel<<<1, 1, 0, native(stream)>>>(scalars, squares, tail, rule);
+void vote(Confirmation* confirmation, int ranks, const StepScalars* scalars, Stream& stream) {
+  vote_kernel<<<1, 1, 0, native(stream)>>>(confirmation, ranks, scalars, failure_flag(stream));
+  check_launch("vote");
+}
+
+void finish(StepScalars* scalars, const double* squares, const StepTail* tail,
+            const Confirmation* confirmation, const StepRule& rule, Stream& stream) {
+  finish_kernel<<<1, 1, 0, native(stream)>>>(scalars, squares, tail, confirmation, rule,
+                                             failure_flag(stream));
   check_launch("finish_step");
 }
 
@@ -163,7 +184,7 @@ void report(StepTail* tail, const StepScalars* scalars, Stream& stream) {
 }
 
 void agree(StepScalars* scalars, const StepTail* tail, float mean, Stream& stream) {
-  agree_kernel<<<1, 1, 0, native(stream)>>>(scalars, tail, mean);
+  agree_kernel<<<1, 1, 0, native(stream)>>>(scalars, tail, mean, failure_flag(stream));
   check_launch("agree_step");
 }
 
@@ -199,6 +220,7 @@ const StepKernels cuda_step_kernels = {
     .poison = poison,
     .begin_wait = begin_wait,
     .end_wait = end_wait,
+    .vote = vote,
     .finish = finish,
     .update_state = update_state,
     .update_average = update_average,

@@ -11,6 +11,7 @@
 #include <map>
 #include <tuple>
 
+#include "core/cuda/cuda.h"
 #include "core/error.h"
 #include "models/ops/cuda/cudnn_handle.h"
 
@@ -24,7 +25,8 @@ using Uid = AttentionTensor;
 
 void check_good(fe::error_t status, const char* what) {
   if (status.is_good()) return;
-  throw Error(Fault::device, fmt::format("cuDNN attention, {}: {}", what, status.get_message()));
+  throw lockstep::cuda::library_error(
+      {Fault::device, fmt::format("cuDNN attention, {}: {}", what, status.get_message())});
 }
 
 auto key(const AttentionPlanSpec& spec) {

@@ -89,8 +89,9 @@ class CudnnPlan final : public ConvolutionPlan {
     try {
       execute(arrays, workspace, stream);
     } catch (const Refused& refused) {
-      throw Error(Fault::device, fmt::format("a convolution failed: {}: {}", refused.what,
-                                             cudnnGetErrorString(refused.status)));
+      throw lockstep::cuda::library_error(
+          {Fault::device,
+           fmt::format("a convolution failed: {}: {}", refused.what, cudnnGetErrorString(refused.status))});
     }
   }
   /// As run(), throwing Refused.

@@ -48,13 +48,14 @@ class LayerNormKernel final : public CudaKernel {
     const cudaStream_t on = native(stream);
     const float* w = master(pass, 0);
     auto* partial = workspace<float>();
-    const bool held = with_packs([&](auto packs) {
-      constexpr int kPacks = decltype(packs)::value;
-      rows_backward<T, kPacks>
-          <<<static_cast<unsigned>(blocks()), kNormThreads, backward_room<T, kPacks>(stages_), on>>>(
-              in<T>(), out_gradient<T>(), w, saved<Moments>(), in_gradient<T>(), adds(), partial, rows_.count,
-              rows_.width, stages_);
-    });
+    const bool held =
+        stages_ > 0 && with_packs([&](auto packs) {
+          constexpr int kPacks = decltype(packs)::value;
+          rows_backward<T, kPacks>
+              <<<static_cast<unsigned>(blocks()), kNormThreads, backward_room<T, kPacks>(stages_), on>>>(
+                  in<T>(), out_gradient<T>(), w, saved<Moments>(), in_gradient<T>(), adds(), partial,
+                  rows_.count, rows_.width, stages_);
+        });
     if (!held) {
       wide_parameters<T><<<static_cast<unsigned>(blocks()), kNormThreads, 0, on>>>(
           in<T>(), out_gradient<T>(), saved<Moments>(), partial, rows_.count, rows_.width);
@@ -95,6 +96,7 @@ class LayerNormKernel final : public CudaKernel {
       constexpr int kPacks = decltype(packs)::value;
       int most = 0;
       check(cudaDeviceGetAttribute(&most, cudaDevAttrMaxSharedMemoryPerBlockOptin, device().index), "device");
+      if (backward_room<T, kPacks>(1) > static_cast<std::size_t>(most)) return;
       stages_ = backward_room<T, kPacks>(2) <= static_cast<std::size_t>(most) ? 2 : 1;
       check(cudaFuncSetAttribute(rows_backward<T, kPacks>, cudaFuncAttributeMaxDynamicSharedMemorySize,
                                  static_cast<int>(backward_room<T, kPacks>(stages_))),
@@ -104,7 +106,7 @@ class LayerNormKernel final : public CudaKernel {
 
   float epsilon_;
   Rows rows_;
-  int stages_ = 1;
+  int stages_ = 0;  ///< 0: the rows do not fit in shared memory, so backward uses the wide kernels
 };
 
 }  // namespace

@@ -3,8 +3,12 @@
 
 #include <gtest/gtest.h>
 
+#include <future>
+
+#include "comm/nccl/family.h"
 #include "core/error.h"
 #include "tests/comm/cuda/fake_nccl/fake_nccl.h"
+#include "tests/support/refusal.h"
 
 namespace lockstep::comm::communicator_test {
 namespace {
@@ -26,6 +30,31 @@ TEST_F(CommunicatorTest, is_used_until_it_goes) {
   EXPECT_EQ(calls.deregistered, 1);
   EXPECT_EQ(calls.destroyed, 1);
   EXPECT_EQ(calls.aborted, 0);
+}
+
+TEST_F(CommunicatorTest, accepts_either_cta_limit_alone) {
+  EXPECT_NO_THROW(Communicator({}, 0, 1, {.min_ctas = 64}));
+  EXPECT_NO_THROW(Communicator({}, 0, 1, {.max_ctas = 2}));
+  expect_error(Fault::config, {"min_ctas (4)"},
+               [] { Communicator({}, 0, 1, {.min_ctas = 4, .max_ctas = 2}); });
+}
+
+TEST_F(CommunicatorTest, connecting_has_a_deadline) {
+  std::promise<void> never;
+  {
+    Communicator communicator({}, 0, 1, {});
+    CommunicatorFamily family;
+    family.add(communicator);
+    family.connect({}, {}, nullptr, [] {});
+    expect_error(Fault::communication, {"init failed"},
+                 [&] { family.connect({}, {}, nullptr, [] { check_nccl(ncclSystemError, "init"); }); });
+    EXPECT_FALSE(family.failure().get());
+    expect_error(Fault::communication, {"did not connect", "0.01 s"}, [&] {
+      family.connect({}, {.deadline_s = 0.01}, nullptr, [hang = never.get_future().share()] { hang.wait(); });
+    });
+    EXPECT_TRUE(family.failure().get());
+  }
+  EXPECT_EQ(calls.destroyed, 0) << "the call may still use it";
 }
 
 TEST_F(CommunicatorTest, that_was_aborted_is_used_no_more) {

@@ -2,7 +2,8 @@
 
 using lockstep::comm::fake_nccl;
 
-ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int, ncclUniqueId, int, ncclConfig_t*) {
+ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int, ncclUniqueId, int, ncclConfig_t* config) {
+  if (config->minCTAs > config->maxCTAs) return ncclInvalidArgument;  // also if the latter is unset
   static int stands_for_all = 0;
   *comm = reinterpret_cast<ncclComm_t>(&stands_for_all);
   return ncclSuccess;
@@ -19,8 +20,8 @@ ncclResult_t ncclCommWindowDeregister(ncclComm_t, ncclWindow_t) {
   return ++fake_nccl->deregistered, ncclSuccess;
 }
 ncclResult_t ncclCommGetAsyncError(ncclComm_t, ncclResult_t* error) {
-  return *error = ncclSuccess, ncclSuccess;
+  return *error = fake_nccl->asynchronous_error, ncclSuccess;
 }
 ncclResult_t ncclGetVersion(int* version) { return *version = 0, ncclSuccess; }
 const char* ncclGetErrorString(ncclResult_t) { return ""; }
-const char* ncclGetLastError(ncclComm_t) { return ""; }
+const char* ncclGetLastError(ncclComm_t) { return fake_nccl->last_error.c_str(); }

@@ -8,6 +8,7 @@
 #include <string>
 #include <thread>
 
+#include "core/cuda/cuda.h"
 #include "core/error.h"
 #include "tests/comm/cuda/fake_nccl/fake_nccl.h"
 
@@ -20,21 +21,24 @@ class NcclWatchTest : public testing::Test {
   NcclWatchTest() { fake_nccl = &calls; }
 
   /// Stands still, and is told to the first watch. What then becomes of the stream.
-  std::string stand_still() {
+  std::string stand_still() { return stand_still(first_watch); }
+  std::string stand_still(NcclWatch& watch) {
     const Event begin = stream->record();
     stream->host([this] { released.get_future().wait(); });
     const Event end = stream->record();
-    first_watch.add(operation, begin, end, *stream);
+    watch.add(operation, begin, end, *stream);
     end.wait();
     try {
       stream->synchronize();
     } catch (const Error& error) {
+      exit_code = error.exit_code();
       return error.what();
     }
     return "nothing was thrown";
   }
 
   FakeNccl calls;
+  int exit_code = 0;
   std::promise<void> released;  ///< as the kernels that wait are by an abort
   std::unique_ptr<Stream> stream = make_stream(Device{});
   std::shared_ptr<CommunicatorFamily> family = std::make_shared<CommunicatorFamily>();
@@ -48,6 +52,7 @@ class NcclWatchTest : public testing::Test {
 /// A recorded step may be stuck in any of them, and NCCL waits in each abort for the graph.
 TEST_F(NcclWatchTest, an_expired_wait_ends_all_of_the_family_at_once) {
   calls.in_abort = [&] {
+    EXPECT_TRUE(family->failure().get()) << "streams must fail before kernels are released";
     if (calls.aborted == 2) released.set_value();
     while (calls.aborted < 2) std::this_thread::yield();
   };
@@ -55,6 +60,16 @@ TEST_F(NcclWatchTest, an_expired_wait_ends_all_of_the_family_at_once) {
   EXPECT_EQ(told.find("recorded work (sequence 7, 96 bytes) waited "), 0U) << told;
   EXPECT_TRUE(first.aborted());
   EXPECT_TRUE(second.aborted());
+}
+
+TEST_F(NcclWatchTest, an_asynchronous_ecc_error_is_a_node_fault) {
+  calls.last_error = std::string("Cuda failure '") + cudaGetErrorString(cudaErrorECCUncorrectable) + "'";
+  calls.asynchronous_error = ncclUnhandledCudaError;
+  calls.in_abort = [&] { released.set_value(); };
+  Communicator own({}, 0, 2, {});
+  NcclWatch patient(own, std::make_shared<CommunicatorFamily>(), nullptr, 0, 300);
+  EXPECT_NE(stand_still(patient).find("NCCL failed"), std::string::npos);
+  EXPECT_EQ(exit_code, 77);
 }
 
 TEST_F(NcclWatchTest, more_may_be_enqueued_while_it_ends_them) {

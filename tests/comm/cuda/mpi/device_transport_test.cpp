@@ -13,7 +13,7 @@ class DeviceTransport : public ::testing::TestWithParam<std::string> {
  protected:
   void SetUp() override {
     if (gpus() == 0) GTEST_SKIP() << "no GPU is visible";
-    if (GetParam() == "nccl" && gpus() < world().local_size())
+    if (GetParam().starts_with("nccl") && gpus() < world().local_size())
       GTEST_SKIP() << "NCCL needs a GPU a rank, but there are " << gpus();
     if (GetParam() == kDirect && !world().takes_gpu_memory())
       GTEST_SKIP() << world().description() << " takes no GPU memory";
@@ -43,7 +43,8 @@ TEST_P(DeviceTransport, library_sums_in_memory_that_the_transport_lends) {
 }
 
 INSTANTIATE_TEST_SUITE_P(transports, DeviceTransport,
-                         ::testing::Values(kDirect, "mpi:gpu_messages=staged", "nccl"), [](const auto& each) {
+                         ::testing::Values(kDirect, "mpi:gpu_messages=staged", "nccl", "nccl:min_ctas=4"),
+                         [](const auto& each) {
                            std::string name = each.param;
                            std::replace_if(
                                name.begin(), name.end(), [](unsigned char c) { return std::isalnum(c) == 0; },

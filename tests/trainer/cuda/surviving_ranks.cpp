@@ -1,0 +1,66 @@
+// surviving_ranks DIRECTORY SETTING...: the last rank stalls until the others have timed out and aborted,
+// then continues with whatever they left in its buffers. Every rank must still hold the last complete step.
+#include <chrono>
+#include <cstdio>
+#include <cstdlib>
+#include <filesystem>
+#include <fstream>
+#include <thread>
+
+#include "comm/worlds.h"
+#include "tests/trainer/cuda/gpu_steps.h"
+
+namespace lockstep::trainer {
+namespace {
+
+namespace fs = std::filesystem;
+constexpr int kGood = 4;
+
+/// Ranks signal through files, because their transports have failed.
+void await_ranks(const fs::path& directory, int ranks) {
+  for (int rank = 0; rank < ranks; ++rank)
+    while (!fs::exists(directory / std::to_string(rank)))
+      std::this_thread::sleep_for(std::chrono::milliseconds(20));
+}
+
+bool survives(comm::World& world, const fs::path& directory, const Overrides& overrides) {
+  const ScratchDirectory scratch;
+  const Config config = gpu_steps_config(scratch, overrides);
+  const Memory starts_cuda = allocate(kGpu, 1);
+  // Never destroyed: the last rank may still use this rank's memory.
+  comm::Collectives& ranks = *connect(config, world, kGpu, make_schedule(config, kGpu, true)).release();
+  const GpuSteps good = run_gpu_steps(config, ranks, kGood);
+  if (good.error) throw Error(*good.error);
+  const GpuSteps failed = run_gpu_steps(config, ranks, kGood + 3, [&](int step) {
+    if (step == kGood && world.rank() == world.size() - 1) await_ranks(directory, world.size() - 1);
+  });
+  std::fprintf(stderr, "rank %d, %d steps: %s\n", world.rank(), failed.collected,
+               failed.error ? failed.error->what() : "no error");
+  return failed.collected == kGood && failed.state == good.state &&
+         failed.error->fault() == Fault::communication;
+}
+
+}  // namespace
+}  // namespace lockstep::trainer
+
+int main(int argc, char** argv) {
+  using namespace lockstep;
+  const auto world = comm::make_mpi_world(&argc, &argv);
+  if (std::string why; visible_devices(DeviceKind::cuda, why) == 0) {
+    std::printf("skipped: %s\n", why.c_str());
+    return 0;
+  }
+  // NCCL accepts several ranks on one GPU if it takes them for different hosts.
+  const std::string rank = std::to_string(world->rank());
+  setenv("NCCL_HOSTID", rank.c_str(), 1);
+  setenv("NCCL_NET", "Socket", 1);
+  setenv("NCCL_SOCKET_IFNAME", "lo", 1);
+  const std::filesystem::path directory = argv[1];
+  std::filesystem::create_directories(directory);
+  std::filesystem::remove(directory / rank);
+  if (!trainer::survives(*world, directory, {argv + 2, argv + argc})) comm::abort_job(1);
+  std::ofstream(directory / rank).put('\n');
+  trainer::await_ranks(directory, world->size());
+  std::puts("all ranks kept the last complete step");
+  comm::abort_job(0);
+}
