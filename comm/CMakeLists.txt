@@ -19,6 +19,7 @@ lockstep_library(
           compress/rules.cpp
           compress/trial.cpp
           diagnosis/lifeline.cpp
+          diagnosis/peer_loss.cpp
           diagnosis/pmix_keeper.cpp
           diagnosis/recorder.cpp
           diagnosis/stacks.cpp

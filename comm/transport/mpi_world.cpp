@@ -14,7 +14,7 @@
 #include <utility>
 #include <vector>
 
-#include "comm/diagnosis/pmix_keeper.h"
+#include "comm/diagnosis/peer_loss.h"
 #include "comm/transport/isolated_world.h"
 #include "comm/transport/mpi_job.h"
 #include "comm/transport/mpi_options.h"
@@ -190,7 +190,7 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
     MPI_Finalize();  // all ranks come here together
     throw;
   }
-  if (ranks > 1) keep_pmix_connection();
+  if (ranks > 1) tolerate_peer_loss();
   return std::make_unique<MpiWorld>(options, MPI_COMM_WORLD);
 }
 

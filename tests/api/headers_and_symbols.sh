@@ -13,5 +13,5 @@ done
 "$cxx" -std=c++17 "${flags[@]}" "$root/examples/cpp/fit_line.cpp"
 
 declared=$(sed 's|//.*||' "$root"/include/lockstep/*.h | grep -oE 'lockstep_[a-z0-9_]+\(' | tr -d '(' | sort -u)
-exported=$(nm -D --defined-only "$library" | awk '$2 != "A" && $3 !~ /^lockstep_private_/ { sub(/@.*/, "", $3); print $3 }' | sort -u)
+exported=$(nm -D --defined-only "$library" | awk '$2 != "A" && $3 !~ /^lockstep_private_|@LOCKSTEP_PRIVATE$/ { sub(/@.*/, "", $3); print $3 }' | sort -u)
 diff <(echo "$declared") <(echo "$exported")

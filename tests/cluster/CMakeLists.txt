@@ -25,7 +25,9 @@ set_tests_properties(cluster.doctor PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TI
 # A lost rank, launcher, host and link and a damaged checkpoint on emulated hosts; `chaos.py LOCKSTEP` alone lets fifty faults happen.
 if(Python3_FOUND)
   add_test(NAME cluster.chaos COMMAND ${Python3_EXECUTABLE} ${CMAKE_CURRENT_SOURCE_DIR}/chaos.py $<TARGET_FILE:lockstep> --faults 5)
-  set_tests_properties(cluster.chaos PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 300 RUN_SERIAL TRUE)
+  add_test(NAME cluster.survivors COMMAND ${slow_link} --hosts 2 --ranks-per-host 2 --mbit 0 -- ${Python3_EXECUTABLE}
+                                          ${CMAKE_CURRENT_SOURCE_DIR}/survivors.py $<TARGET_FILE:lockstep>)
+  set_tests_properties(cluster.chaos cluster.survivors PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 300 RUN_SERIAL TRUE)
 endif()
 # A slow link that `lockstep scale` names as the cause.
 add_test(NAME cluster.scale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/scale_test.sh ${slow_link} $<TARGET_FILE:lockstep>)

@@ -46,6 +46,9 @@ TEST_F(Planned, reproducible_mode_notes_what_depends_on_the_ranks) {
   run("r", 1, {"train.reproducible=true", "model.layers.synchronised_norm=true", "data.sharding=files"});
   EXPECT_TRUE(noted("synchronised_norm results are reproducible only on the same number of ranks"));
   EXPECT_TRUE(noted("data.sharding=files results are reproducible only"));
+  EXPECT_FALSE(noted("microbatches on"));
+  run("odd", 3, {"train.reproducible=true", "batch.global=12", "batch.microbatch=2"});
+  EXPECT_TRUE(noted("6 microbatches on 3 ranks results are reproducible only"));
 }
 
 TEST_F(Planned, what_a_cuda_graph_can_capture_is_known_without_a_gpu) {

@@ -157,21 +157,15 @@ Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places
   Finding found{.value = "SIGTERM, SIGUSR1 and SIGUSR2 reach every rank", .limit = "unblocked signals"};
   for (int rank = 0; rank < places.ranks(); ++rank) {
     const Signals& own = signals[static_cast<std::size_t>(rank)].facts;
-    if (own.blocked != 0) {
-      return {.state = State::bad,
-              .value = places.name(rank) + " was started with " + names_of(own.blocked) + " blocked",
-              .limit = found.limit,
-              .cure =
-                  "unblock the signals in the wrapper or scheduler prolog that starts the job; otherwise no "
-                  "checkpoint is saved at the time limit"};
-    }
-    // Training listens nevertheless; a shell between it and the launcher does not.
-    if (own.ignored != 0 && found.state == State::ok) {
+    // Training unblocks and handles them; a shell between it and the launcher does not.
+    if ((own.blocked | own.ignored) != 0 && found.state == State::ok) {
       found.state = State::note;
-      found.value = places.name(rank) + " was started with " + names_of(own.ignored) + " ignored";
+      found.value =
+          places.name(rank) + " was started with " +
+          (own.blocked != 0 ? names_of(own.blocked) + " blocked" : names_of(own.ignored) + " ignored");
       found.cure =
           "training still handles these signals; if the job script should receive them too, remove `trap '' "
-          "...` or nohup from it";
+          "...`, `env --block-signal` or nohup from it";
     }
   }
   return found;

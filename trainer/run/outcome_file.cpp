@@ -13,6 +13,7 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/step/shared_error.h"
 
 namespace lockstep::trainer {
 
@@ -61,6 +62,16 @@ std::pair<int, std::string> current_failure() {
   }
 }
 
+std::string host_of_current_failure() {
+  try {
+    throw;
+  } catch (const SharedError& error) {
+    return error.origin().substr(error.origin().rfind(' ') + 1);
+  } catch (const Error&) {
+    return this_host();
+  }
+}
+
 }  // namespace
 
 void open_outcome(const std::string& directory, const std::string& launch) {
@@ -89,7 +100,7 @@ bool write_failure(const std::string& directory, const Standing& at, const std::
     }
     Json outcome = outcome_json(directory, "failed", code, reason, at);
     outcome["launch"] = launch;
-    outcome["failed_host"] = code == static_cast<int>(Fault::unfit) ? this_host() : lost_host;
+    outcome["failed_host"] = code == static_cast<int>(Fault::unfit) ? host_of_current_failure() : lost_host;
     write(directory, outcome);
   } catch (const std::exception& error) {
     log::warn("cannot record the outcome of the run: {}", error.what());

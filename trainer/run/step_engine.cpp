@@ -166,13 +166,16 @@ StepResult StepEngine::collect() {
   Flight flight = std::move(flights_.front());
   flights_.pop_front();
   flight.done.wait();
-  if (!flight.record->finished || flight.done.state()->failure()) {
-    site_.compute.synchronize();
-    throw Error(Fault::internal, "step " + std::to_string(flight.record->result.step) + " did not finish",
-                "");
-  }
   StepResult& result = flight.record->result;
   const auto& scalars = *static_cast<const StepScalars*>(flight.record->scalars.data());
+  // On a GPU the event also carries the failures of later steps, so the scalars decide.
+  const auto failure = flight.done.state()->failure();
+  const bool intact = !failure || (saves_alone() && failure->fault() == Fault::communication);
+  if (!flight.record->finished || !intact || scalars.step != result.step || scalars.skip == kSkipFailed) {
+    site_.compute.synchronize();
+    throw Error(Fault::communication, "step " + std::to_string(result.step) + " failed on another rank",
+                "check the other ranks' logs for a failed rank or network link");
+  }
   result.loss = scalars.loss;
   if (own_norm_) {
     const double unscaled = static_cast<double>(scalars.gradient_scale) / static_cast<double>(scalars.mean);

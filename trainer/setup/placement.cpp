@@ -39,6 +39,12 @@ Device place(const Config& config, int rank, int ranks, const std::string& host)
   std::string why;
   const int visible = visible_devices(DeviceKind::cuda, why);
   if (visible == 0) {
+    try {
+      const Device first{DeviceKind::cuda, 0};
+      backend_of(first).enter(first);
+    } catch (const Error& error) {
+      if (error.fault() == Fault::unfit) throw;
+    }
     throw Error(Fault::device, "device cuda was requested on " + host + ", but " + why,
                 is_built(DeviceKind::cuda) ? "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu"
                                            : "set device: cpu, or build with the preset 'cuda'");

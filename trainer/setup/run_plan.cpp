@@ -3,6 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <bit>
 #include <functional>
 #include <set>
 #include <string_view>
@@ -210,6 +211,8 @@ void RunPlanner::check_reproducible() {
   };
   if (!norm_key().empty()) warn(norm_key());
   if (!workload_.rank_dependent_order.empty()) warn(workload_.rank_dependent_order);
+  if (site_.ranks && (!std::has_single_bit(static_cast<unsigned>(ranks_)) || microbatches() % ranks_ != 0))
+    warn(fmt::format("{} microbatches on {} ranks", microbatches(), ranks_));
 }
 
 void RunPlanner::check_compression() {

@@ -33,6 +33,7 @@ class Bulk final : public Synchroniser {
 
   void update() override {
     const std::int64_t squared = await_sums();
+    site_.agreement.confirm(site_.exchange.stream());
     const Trace::Span span(site_.step.trace, "compute", "update", site_.step.compute);
     site_.agreement.decide(gradients().part(squared, gradients().count - squared));
     compression().accept_unless(&site_.agreement.scalars()->skip, site_.step.compute);

@@ -73,12 +73,12 @@ TEST(JudgeCores, more_ranks_than_cores_is_a_note) {
   EXPECT_PRED2(holds, many.cure, "fewer ranks");
 }
 
-TEST(JudgeSignals, a_blocked_warning_is_bad_and_an_ignored_one_a_note) {
+TEST(JudgeSignals, a_blocked_or_ignored_warning_is_a_note) {
   const Places two = places_of({"n1", "n2"});
   EXPECT_EQ(assess_signals(answers_of<Signals>({{}, {}}), two).state, State::ok);
   const std::uint64_t usr1 = std::uint64_t{1} << (SIGUSR1 - 1);
   const Finding blocked = assess_signals(answers_of<Signals>({{}, {.blocked = usr1}}), two);
-  EXPECT_EQ(blocked.state, State::bad);
+  EXPECT_EQ(blocked.state, State::note);
   EXPECT_PRED2(holds, blocked.value, "rank 1 on n2 was started with SIGUSR1 blocked");
   EXPECT_EQ(assess_signals(answers_of<Signals>({{.ignored = usr1}, {}}), two).state, State::note);
 }

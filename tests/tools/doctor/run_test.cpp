@@ -49,8 +49,10 @@ TEST_F(Doctor, a_time_limit_too_short_to_save_is_bad) {
   EXPECT_EQ(alarms(file("found.json")), Names{});
 }
 
-TEST_F(Doctor, a_blocked_warning_signal_is_bad) {
-  expect_refused(shell("env --block-signal=USR1 $L doctor"), 77, {"bad   signals", "SIGUSR1 blocked"});
+TEST_F(Doctor, a_blocked_warning_signal_is_a_note) {
+  const auto ran = shell("env --block-signal=USR1 $L doctor");
+  EXPECT_NE(ran.output.find("note  signals"), std::string::npos) << ran.output;
+  EXPECT_NE(ran.output.find("SIGUSR1 blocked"), std::string::npos) << ran.output;
 }
 
 TEST_F(Doctor, data_that_cannot_be_read_is_bad) {

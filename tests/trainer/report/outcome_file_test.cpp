@@ -11,6 +11,7 @@
 #include "core/error.h"
 #include "core/json_text.h"
 #include "tests/support/scratch_directory.h"
+#include "trainer/step/shared_error.h"
 
 namespace lockstep::trainer::outcome_file_test {
 namespace {
@@ -72,6 +73,16 @@ TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
   open_outcome(directory());
   fail_with(std::runtime_error("a broken invariant"));
   EXPECT_EQ(now().at("exit_code"), 70);
+}
+
+TEST_F(OutcomeFile, names_the_host_of_a_hardware_fault) {
+  open_outcome(directory());
+  fail_with(Error(Fault::unfit, "ECC"));
+  EXPECT_EQ(now().at("failed_host"), now().at("host"));
+  open_outcome(directory());
+  fail_with(SharedError({Fault::unfit, "ECC"}, "rank 9 on node07"));
+  EXPECT_EQ(now().at("failed_host"), "node07");
+  EXPECT_EQ(now().at("exit_code"), 77);
 }
 
 TEST_F(OutcomeFile, ignores_an_earlier_launch_and_adds_the_checkpoint_of_a_survivor) {
