@@ -4,8 +4,9 @@
 #include <cstdio>
 #include <cstring>
 
-#include <jerror.h>
 #include <jpeglib.h>
+// The message codes depend on JPEG_LIB_VERSION, so this must follow jpeglib.h.
+#include <jerror.h>
 
 #include "core/error.h"
 #include "data/codec/codec.h"
