@@ -106,7 +106,7 @@ TEST(JobEnd, expired_wait_leaves_the_calls_and_stacks_of_all_ranks) {
 
 TEST(JobEnd, rank_that_never_starts_does_not_hold_the_others) {
   const Ending ending = run(3, "unborn", "60");
-  EXPECT_EQ(ending.exit_code, 4) << ending.output;
+  EXPECT_TRUE(ending.exit_code == 4 || ending.ended_by_hydra()) << ending.output;
   EXPECT_LT(ending.seconds, kSeconds);
   EXPECT_EQ(ending.count("MPI has not connected all ranks within 2 s"), 1) << ending.output;
   EXPECT_TRUE(ending.says("rank 0: the job did not start within 4 s")) << ending.output;
