@@ -5,6 +5,11 @@ cd "$(dirname "$0")/.." || exit
 source cmake/toolchain.sh
 log=build/$1/tests.log cases=build/$1/Testing/Temporary/LastTest.log
 
+# Some tests use fixed file names, which another user of a login node may own in /tmp.
+TEST_TMPDIR=$(mktemp -d)/ || exit
+export TEST_TMPDIR
+trap 'rm -rf "$TEST_TMPDIR"' EXIT
+
 rm -f "$cases"
 # One more job than cores, because some tests wait for deadlines.
 ctest --parallel $(($(nproc) + 1)) --preset "$@" 2>&1 | tee "$log" | while IFS= read -r line; do
