@@ -22,14 +22,17 @@ import marshal, os, signal, socket, sys
 blocked = list(map(int, signal.pthread_sigmask(signal.SIG_SETMASK, [])))
 server = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 server.connect(os.path.dirname(__file__) + "/socket")
-socket.send_fds(server, [marshal.dumps((sys.argv[1:], dict(os.environ), os.getcwd(), blocked))], [0, 1, 2])
+launcher = [int(os.environ["PMI_FD"])] if "PMI_FD" in os.environ else []
+socket.send_fds(server, [marshal.dumps((sys.argv[1:], dict(os.environ), os.getcwd(), blocked))], [0, 1, 2, *launcher])
 sys.exit(server.recv(1)[0])
 """
 
 
 def run_script(client):
-    request, streams, _, _ = socket.recv_fds(client, 1 << 20, 3)
+    request, streams, _, _ = socket.recv_fds(client, 1 << 20, 4)
     sys.argv, environment, directory, blocked = marshal.loads(request)
+    if "PMI_FD" in environment:  # MPICH inherits its connection to the launcher
+        environment["PMI_FD"] = str(streams.pop())
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
