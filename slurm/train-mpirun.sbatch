@@ -278,7 +278,7 @@ requeue() {
 check_nodes() {
   local report=$run/doctor.json known=${#unfit[@]} node
   rm -f -- "$report"
-  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" "${settings[@]}"
+  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" --time-limit 300 "${settings[@]}"
   if [ ! -s "$report" ]; then
     ((code != 0)) || code=4
   elif grep -q '^  "fit": true' "$report"; then

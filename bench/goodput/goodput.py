@@ -55,7 +55,8 @@ def kill(name: str, rank: int) -> None:
     marks = {f"TRAINER={name}", f"PMIX_RANK={rank}" if name in RECIPES else f"RANK={rank}"}
     for process in sorted(int(each.name) for each in Path("/proc").glob("[0-9]*")):
         try:
-            if marks <= set(Path(f"/proc/{process}/environ").read_text().split("\0")):
+            wrapper = Path(f"/proc/{process}/comm").read_text() == "sh\n"
+            if not wrapper and marks <= set(Path(f"/proc/{process}/environ").read_text().split("\0")):
                 return os.kill(process, signal.SIGKILL)
         except OSError:
             continue

@@ -96,7 +96,11 @@ Finding assess_gpus(const std::vector<std::string>& identities,
                     const std::vector<std::vector<GpuHealth>>& health, const Places& places, bool share) {
   Finding found{.value = "every rank has its own GPU",
                 .limit = "one rank per GPU, no ECC errors, no throttling"};
-  const bool any_gpu = !std::ranges::all_of(identities, &std::string::empty);
+  bool any_complete_node = false;  // otherwise the launch command is at fault
+  for (int node = 0; node < places.nodes.nodes(); ++node)
+    any_complete_node |= std::ranges::none_of(places.nodes.ranks_of(node), [&](int rank) {
+      return identities[static_cast<std::size_t>(rank)].empty();
+    });
   const auto refuse = [&](const std::string& value, const std::string& cure) {
     if (found.state != State::bad) found.value = value, found.cure = cure;
     found.state = State::bad;
@@ -107,7 +111,7 @@ Finding assess_gpus(const std::vector<std::string>& identities,
     if (own.empty()) {
       refuse(places.name(rank) + " sees no GPU",
              "check --gpus-per-node, CUDA_VISIBLE_DEVICES and nvidia-smi on that node");
-      if (any_gpu) found.avoid.push_back(places.host(rank));
+      if (any_complete_node) found.avoid.push_back(places.host(rank));
       continue;
     }
     if (const int other = share ? -1 : sharing_rank(rank, identities, places); other >= 0)

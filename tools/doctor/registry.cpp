@@ -26,9 +26,9 @@ std::span<const Check> checks() {
       {"/dev/shm", check_shared_memory},
       {"run folder", check_run_directory},
       {"scratch", check_scratch},
-      {"step", check_step},
       {"speed", check_speed},
       {"loader", check_loader},
+      {"step", check_step},             // after the timed checks, because it keeps running if it is late
       {"all-reduce", check_allreduce},  // last, because a failure can leave the GPU blocked
   };
   return kChecks;

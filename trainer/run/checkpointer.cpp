@@ -55,7 +55,7 @@ double checkpoint_interval_s(double every_s, double save_s, bool adaptive) {
 Checkpointer::Checkpointer(const Subject& run)
     : run_(run),
       every_s_(60 * run.config.section("checkpoint").real("every_minutes")),
-      adaptive_(run.control.size() > 1 && !run.engine.saves_alone() &&
+      adaptive_(run.control.size() > 1 && !run.survivors_save &&
                 !run.config.section("checkpoint").given("every_minutes")),
       background_(run.config.section("checkpoint").boolean("background")) {}
 

@@ -45,6 +45,7 @@ class Checkpointer {
     Progress& at;
     const StateMap& constants;  ///< stored in every checkpoint of this run
     std::int64_t parameters;
+    bool survivors_save;
   };
   explicit Checkpointer(const Subject& run);
 

@@ -124,12 +124,15 @@ class Training final : public PreparedRun {
   std::string schedule_choice_;    ///< of `allreduce.name: auto`
   std::string criterion_;          ///< what selects the best checkpoint
   int saved_ranks_ = 0;            ///< that wrote the checkpoint; 0: there is none
+  /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update.
+  bool peers_write_gradients_ = false;
   /// What was made of init.weights; none while that waits for the search for a checkpoint.
   std::optional<std::vector<std::string>> weight_notes_;
 };
 
 /// Connects the ranks. The gradients move to the memory that the collectives lend, where they do.
 void Training::join(std::shared_ptr<const comm::Schedule> schedule) {
+  peers_write_gradients_ = schedule->name().starts_with("peer");
   collectives_ = connect(config_, world_, device_, std::move(schedule));
   batch_norm_sum_ = collectives_->duplicate();
   ParameterStore& store = replica_.store();
@@ -276,7 +279,8 @@ Outcome Training::run(RunLog& log, const TrainingOptions& options) {
                        .engine = *engine_,
                        .compute = *compute_,
                        .rate = rate_,
-                       .constants = stated},
+                       .constants = stated,
+                       .survivors_save = engine_->saves_alone() && !peers_write_gradients_},
                       from)
       .run();
 }

@@ -27,7 +27,7 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
     : run_(run),
       at_(from),
       saver_({run.config, run.options.run_directory, run.log, run.saving, run.compute, run.engine, at_,
-              run.constants, run.replica.store().all_parameters().canonical_count()}),
+              run.constants, run.replica.store().all_parameters().canonical_count(), run.survivors_save}),
       token_(run.engine.saves_alone() ? RescueToken(run.options.run_directory, run.control) : RescueToken()),
       trace_(run.config.section("run"), run.plan.steps),
       exchanges_(run.engine.exchange_interval()),

@@ -48,6 +48,7 @@ class TrainingLoop {
     Stream& compute;
     const RateSchedule& rate;
     const StateMap& constants;  ///< stored in every checkpoint of this run
+    bool survivors_save;        ///< a replica is a whole and valid checkpoint after a failed all-reduce
   };
   TrainingLoop(const Parts& run, const Progress& from);
 

@@ -15,11 +15,13 @@ constexpr double kRescueSlack_s = 10;
 
 enum class Rescuer { this_rank, other_rank, nobody };
 
-Rescuer rescuer_after(Fault fault, Device device) {
+Rescuer rescuer_after(Fault fault, Device device, bool survivors_save) {
   if (fault == Fault::checkpoint || fault == Fault::busy) return Rescuer::nobody;
   const bool intact = fault == Fault::data || fault == Fault::config || fault == Fault::diverged ||
-                      fault == Fault::communication || (fault == Fault::internal && device == Device{});
-  return intact ? Rescuer::this_rank : Rescuer::other_rank;
+                      (fault == Fault::internal && device == Device{});
+  if (intact) return Rescuer::this_rank;
+  if (!survivors_save) return Rescuer::nobody;
+  return fault == Fault::communication ? Rescuer::this_rank : Rescuer::other_rank;
 }
 
 }  // namespace
@@ -60,8 +62,9 @@ void TrainingLoop::collect_applied_steps() noexcept {
 }
 
 void TrainingLoop::rescue(Fault fault) noexcept {
-  const Rescuer rescuer =
-      unsent_.replicas_differ() ? Rescuer::nobody : rescuer_after(fault, run_.replica.device());
+  const Rescuer rescuer = unsent_.replicas_differ()
+                              ? Rescuer::nobody
+                              : rescuer_after(fault, run_.replica.device(), run_.survivors_save);
   try {
     if (urgent_saver_) urgent_saver_->end();
     saver_.finish_writing();

@@ -103,7 +103,11 @@ void StepReduction::confirm(Stream& stream) {
 
 void StepReduction::decide(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(1, 1), site_.compute);
-  site_.compute.wait(std::exchange(confirmed_, {}));
+  if (confirmed_.state()) {
+    begin_wait();
+    site_.compute.wait(std::exchange(confirmed_, {}));
+    end_wait();
+  }
   site_.kernels.finish(scalars(), static_cast<const double*>(squares_.span.data), tail_of(statistics_.span),
                        static_cast<const Confirmation*>(confirmation_.span.data), rule_, site_.compute);
 }
