@@ -18,6 +18,7 @@
 #include "cli/command.h"
 #include "cli/recipe.h"
 #include "cli/version.h"
+#include "comm/transport/rank_loss.h"
 #include "comm/worlds.h"
 #include "core/device/memory.h"
 #include "core/error.h"
@@ -83,6 +84,8 @@ void print_error(const char* kind, const std::string& origin, const std::string&
   if (context.rank() != 0 && (world == nullptr || !world->speaks())) {
     std::signal(SIGTERM, SIG_DFL);  // by which a launcher ends those that have nothing to add
     std::this_thread::sleep_for(world == nullptr ? kLetLauncherSee : kLetRankZeroSpeak);
+    // A launcher that tolerates failures has not ended this rank.
+    if (world != nullptr && comm::peer_has_failed(*world)) comm::abort_job(exit_code);
   }
   const bool several = world != nullptr && world->size() > 1;
   print_error(kind, several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "", what,

@@ -228,6 +228,12 @@ std::string lost_host(World& world) {
   return loss ? mpi->watch().heartbeat().host_of(loss->rank) : "";
 }
 
+bool peer_has_failed(const World& world) {
+  const auto* mpi = dynamic_cast<const MpiWorld*>(&world);
+  const auto loss = mpi != nullptr ? mpi->watch().loss() : std::nullopt;
+  return loss && loss->kind == RankFailure::Kind::failed && loss->rank != world.rank();
+}
+
 void announce_failure(World& world) {
   if (const auto* mpi = dynamic_cast<MpiWorld*>(&world)) mpi->watch().announce_failure();
 }

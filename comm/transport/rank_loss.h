@@ -13,4 +13,7 @@ namespace lockstep::comm {
 /// Makes the collectives of all ranks fail without ending their processes. Does not block.
 void announce_failure(World& world);
 
+/// Whether another rank has left the job with an error, which it reports itself.
+[[nodiscard]] bool peer_has_failed(const World& world);
+
 }  // namespace lockstep::comm

@@ -6,6 +6,7 @@
 #include <cstdio>
 #include <filesystem>
 #include <fstream>
+#include <future>
 #include <random>
 #include <thread>
 
@@ -16,18 +17,38 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr auto kRescuePrefix = ".rescue-";
+/// As long as the batch script waits for a rescue.
+constexpr double kLongestRescue_s = 900;
 
-/// Opens the file, because network file systems cache the result of stat().
-/// After `limit_s`, removes it and returns false.
+/// If the file does not grow for `limit_s`, removes it and returns false. Opens it, because network file
+/// systems cache the result of stat().
 bool await_removal(const std::string& file, double limit_s, int ranks) {
   const std::chrono::milliseconds pause(std::max(10, ranks));  // at most 1,000 requests per second in all
-  for (const double end = now_s() + limit_s; std::ifstream(file) || errno != ENOENT;
-       std::this_thread::sleep_for(pause)) {
-    if (now_s() < end) continue;
-    std::remove(file.c_str());
-    return false;
+  std::streamoff size = 0;
+  for (double end = now_s() + limit_s; now_s() < end; std::this_thread::sleep_for(pause)) {
+    std::ifstream opened(file, std::ios::ate);
+    if (!opened && errno == ENOENT) return true;
+    if (opened.tellg() <= size) continue;
+    size = opened.tellg();
+    end = now_s() + limit_s;
   }
-  return true;
+  std::remove(file.c_str());
+  return false;
+}
+
+/// Appends to the token meanwhile, so that a slow save is not taken for a dead rank.
+bool save_as_holder(const RescueOffer& offer, const std::string& token) {
+  std::promise<void> finished;
+  const auto beating =
+      std::async(std::launch::async | std::launch::deferred, [&, done = finished.get_future()] {
+        const std::chrono::duration<double> pause(offer.save_s / 10);
+        const double end = now_s() + kLongestRescue_s;
+        while (done.wait_for(pause) == std::future_status::timeout && now_s() < end)
+          std::ofstream(token, std::ios::in | std::ios::ate).put('.');
+      });
+  const bool saved = offer.save();
+  finished.set_value();
+  return saved;
 }
 
 }  // namespace
@@ -47,7 +68,7 @@ void RescueToken::rescue(RescueOffer offer) const {
   for (const std::string& open : attempts_) {
     const std::string claimed = open + "-saving";
     if (offer.save && std::rename(open.c_str(), claimed.c_str()) == 0) {
-      const bool saved = offer.save();
+      const bool saved = save_as_holder(offer, claimed);
       if (saved) withdraw();
       std::remove(claimed.c_str());
       if (saved) return;

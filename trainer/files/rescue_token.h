@@ -1,4 +1,4 @@
-// Elects one rank to save a checkpoint when the ranks can no longer communicate. The token is an empty file
+// Elects one rank to save a checkpoint when the ranks can no longer communicate. The token is a file
 // in the run directory, and the rank whose rename succeeds holds it. Other ranks and the batch script end the
 // job only when the file is gone. A new launch removes old tokens, so a rank that was cut off cannot save
 // later.
@@ -17,7 +17,7 @@ struct RescueOffer {
   std::function<bool()> save;       ///< returns whether it succeeded; null if this rank cannot save
   std::function<void()> hand_over;  ///< brings the other ranks into the rescue; null if that is impossible
   double claim_s = 0;               ///< how long they may take to arrive
-  double save_s = 0;                ///< how long the holder of the token may take
+  double save_s = 0;                ///< how long the holder of the token may be silent
 };
 
 class RescueToken {

@@ -164,6 +164,20 @@ TEST_F(Rescue, one_rank_saves_a_second_after_a_failure_and_none_of_an_earlier_la
   }
 }
 
+TEST_F(Rescue, a_slow_save_is_not_repeated) {
+  const ScratchDirectory run;
+  std::atomic<int> saves = 0;
+  const auto save = [&] {
+    std::this_thread::sleep_for(std::chrono::seconds(3));
+    return ++saves > 0;
+  };
+  comm::run_ranks_as_threads(2, [&](comm::World& world) {
+    comm::Control control(host_collectives(config(), world));
+    RescueToken(run.path(), control).rescue({save, nullptr, 2, 2});
+    EXPECT_EQ(saves, 1);
+  });
+}
+
 TEST(CheckpointInterval, follows_the_save_time_where_no_survivor_can_save) {
   EXPECT_DOUBLE_EQ(checkpoint_interval_s(600, 0.01, true), 30);
   EXPECT_DOUBLE_EQ(checkpoint_interval_s(600, 2, true), 200);
