@@ -71,7 +71,7 @@ TEST_F(Predict, a_network_fine_tuned_on_pictures_names_the_classes_of_new_ones) 
   run("$L data import images --input " + file("photos") + " --size 16 --output " + file("photos.h5"));
   const std::string output = train("cifar_resnet20", "--set init.weights=" + file("base") +
                                                          " --set data.files=" + file("photos.h5") + quick +
-                                                         "30 --set batch.global=12 --set rate.peak=0.05");
+                                                         "30 --set batch.global=12 --set rate.peak=0.005");
   EXPECT_PRED2(holds, output, "linear.weight") << "the last layer is new";
   const auto rows = rows_of(answers(file("new")));
   ASSERT_EQ(rows.size(), 3U);

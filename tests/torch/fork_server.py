@@ -5,6 +5,7 @@ It does not forward signals, so tests of signals use the real interpreter.
 """
 
 import contextlib
+import ctypes
 import fcntl
 import marshal
 import multiprocessing
@@ -46,6 +47,8 @@ def run_script(client):
     try:
         runpy.run_path(sys.argv[0], run_name="__main__")
     except SystemExit as ending:
+        if "PMI_FD" in environment:  # MPICH disconnects from the launcher in an exit handler
+            ctypes.PyDLL(None).exit(ending.code)
         os._exit(ending.code)
     except Exception:
         traceback.print_exc()

@@ -17,7 +17,10 @@ if [[ ${LOCKSTEP_DEVICE:-cpu} == cuda ]]; then
 fi
 # The tests import PyTorch before lockstep, which is then too late to load the C++ runtime of a conda build.
 preload=$(dirname "${LOCKSTEP_PROGRAM:-build/release/lockstep}")/lib/lockstep-preload.txt
-if [[ -f $preload ]]; then LD_PRELOAD=$(paste -sd: "$preload") && export LD_PRELOAD; fi
+if [[ -f $preload ]]; then
+  LD_PRELOAD=$(paste -sd: "$preload")
+  export LD_PRELOAD MPI4PY_LIBMPI=${LD_PRELOAD%%/libgcc_s*}/libmpi.so # mpi4py would load the system's MPI
+fi
 python3 -m pytest "$@"
 status=$?
 ((status != 5)) || skip "pytest collected no tests"
