@@ -22,6 +22,7 @@
 #include "core/device/memory.h"
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/system/hydra.h"
 #include "trainer/step/shared_error.h"
 
 namespace lockstep::programs {
@@ -88,6 +89,7 @@ void print_error(const char* kind, const std::string& origin, const std::string&
   print_error(kind, several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "", what,
               hint);
   if (world != nullptr) comm::abort_job(exit_code);
+  abort_hydra_job(exit_code);
   std::exit(exit_code);
 }
 

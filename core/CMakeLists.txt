@@ -16,6 +16,7 @@ lockstep_library(
           system/command_output.cpp
           system/host_name.cpp
           system/input_file.cpp
+          system/hydra.cpp
           system/launcher.cpp
           system/log.cpp
           system/output.cpp

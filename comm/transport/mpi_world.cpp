@@ -1,9 +1,6 @@
 // The job as MPI sees it: start, end, and the ranks of a node.
 #include <dlfcn.h>
 #include <spdlog/fmt/fmt.h>
-#include <sys/ioctl.h>
-#include <sys/stat.h>
-#include <unistd.h>
 
 #include <array>
 #include <atomic>
@@ -25,6 +22,7 @@
 #include "comm/transport/start_guard.h"
 #include "comm/worlds.h"
 #include "core/system/host_name.h"
+#include "core/system/hydra.h"
 #include "core/system/launcher.h"
 #include "core/system/log.h"
 
@@ -49,15 +47,6 @@ MPI_Comm duplicate_communicator(MPI_Comm ranks) {
   check_mpi(MPI_Comm_dup(ranks, &copy), "MPI_Comm_dup");
   MPI_Comm_set_errhandler(copy, MPI_ERRORS_RETURN);
   return copy;
-}
-
-/// Waits up to a second for the launcher to read a pipe. Hydra drops unread output when a rank aborts.
-void drain_output(int descriptor) {
-  struct stat status {};
-  if (::fstat(descriptor, &status) != 0 || !S_ISFIFO(status.st_mode)) return;
-  int unread = 0;
-  for (int i = 0; i < 200 && ::ioctl(descriptor, FIONREAD, &unread) == 0 && unread > 0; ++i)
-    std::this_thread::sleep_for(std::chrono::milliseconds(5));
 }
 
 /// An exit handler. If a rank exits with 0 without MPI_Finalize, Hydra kills the others and reports success.
@@ -254,8 +243,7 @@ void abort_job(int exit_code) {
       MPI_Finalize();  // nobody to end; without the banner of MPI_Abort
     } else {
       if (MpiWatch* watch = watch_of_process) watch->stop(true);
-      drain_output(STDOUT_FILENO);
-      drain_output(STDERR_FILENO);
+      drain_output();
       MPI_Abort(MPI_COMM_WORLD, exit_code);
     }
   }
