@@ -17,6 +17,7 @@
 #include "models/ops/kernel.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
+#include "slurm/site.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/workload.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
@@ -65,6 +66,27 @@ class JobChecker {
     if (!std::filesystem::is_directory(effective_value(job, "chdir") / directory, unknown))
       warn("the directory '" + directory.string() + "' of --" + option +
            " does not exist: create it before the job starts");
+  }
+  void check_mpi_plugin(const std::string& mpi) {
+    const auto types = srun_mpi_types();
+    if (types && std::ranges::count(*types, mpi) == 0)
+      reject(Fault::config, "slurm.mpi: srun has no plugin '" + mpi + "'",
+             "choose one from `srun --mpi=list`");
+  }
+  void check_container(const Job& job) {
+    std::string image = job.apptainer.empty() ? job.pyxis : job.apptainer;
+    if (image.empty() && !job.mounts.empty())
+      reject(Fault::config, "slurm.mounts needs a container",
+             "add --apptainer or --pyxis, or remove the mounts");
+    try {
+      image = expand_path(image);
+    } catch (const Error& error) {
+      return warn(std::string("the container image was not checked: ") + error.what());
+    }
+    std::error_code unknown;
+    if (image.starts_with('/') && !std::filesystem::exists(image, unknown))  // others are in a registry
+      reject(Fault::data, "the container image '" + image + "' does not exist",
+             "check the path of the image");
   }
   [[nodiscard]] const JobFindings& findings() const noexcept { return findings_; }
 
@@ -253,6 +275,8 @@ JobFindings check_job(const SlurmRequest& request) {
   JobChecker checker(request.job);
   for (const RequestedRun& run : request.runs) checker.check(run);
   for (const char* option : {"output", "error"}) checker.check_log(request.job, option);
+  if (request.mpi != "auto" && request.launcher != "mpirun") checker.check_mpi_plugin(request.mpi);
+  checker.check_container(request.job);
   return checker.findings();
 }
 

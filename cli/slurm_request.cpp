@@ -78,6 +78,44 @@ Strings typed_job_settings(const cxxopts::ParseResult& words) {
   return overrides;
 }
 
+/// The job itself expands `~` and variables.
+std::string absolute_container_path(const std::string& path) {
+  return path.empty() || path.find_first_of("/~$") == 0
+             ? path
+             : (fs::path(trainer::working_directory()) / path).string();
+}
+
+/// A text setting of the job. Image files become absolute, so that the run can be resubmitted from any
+/// directory.
+std::string job_text(const Options& job, std::string_view key) {
+  if (key != "apptainer" && key != "pyxis") return job.text(key);
+  const std::string& text = job.text(key);
+  std::error_code unknown;
+  const bool is_file =
+      fs::is_regular_file(text, unknown) || text.starts_with('.') ||
+      (text.find(':') == std::string::npos && (key == "apptainer" || text.ends_with(".sqsh")));
+  return is_file ? absolute_container_path(text) : text;
+}
+
+Strings job_mounts(const Options& job) {
+  Strings mounts = job.texts("mounts");
+  std::ranges::transform(mounts, mounts.begin(), absolute_container_path);
+  return mounts;
+}
+
+/// The options of `job` as the user would type them: sbatch's node count includes the spares.
+std::string typed_options_of(Job job) {
+  std::string text =
+      " --nodes=" + (job.fewer_nodes.empty() ? "" : std::to_string(job.fewer_nodes.back()) + "-") +
+      std::to_string(job.nodes);
+  if (job.spare_nodes > 0) text += " --spare-nodes=" + std::to_string(job.spare_nodes);
+  job.spare_nodes = 0;
+  job.fewer_nodes.clear();
+  for (const std::string& option : requested_options(job))
+    if (option != "--nodes=" + std::to_string(job.nodes)) text += " " + option;
+  return text;
+}
+
 /// A recipe that reproduces `config` and its job. The run directory is left out because runs can be moved.
 std::string snapshot_of(const Config& config) {
   const Options job = config.section("slurm");
@@ -86,7 +124,7 @@ std::string snapshot_of(const Config& config) {
     if (!job.given(setting.key) || setting.key == "run_dir") continue;
     text += "slurm." + std::string(setting.key) + ": ";
     if (setting.type == SettingType::texts) {
-      Strings items = job.texts(setting.key);
+      Strings items = setting.key == "mounts" ? job_mounts(job) : job.texts(setting.key);
       if (setting.key == "options") {
         items = single_options(items);
         std::erase_if(items, applies_once);
@@ -95,7 +133,7 @@ std::string snapshot_of(const Config& config) {
     } else if (setting.type == SettingType::boolean) {
       text += job.boolean(setting.key) ? "true" : "false";
     } else {
-      text += setting.type == SettingType::text ? to_text(YamlScalar{job.text(setting.key), true})
+      text += setting.type == SettingType::text ? to_text(YamlScalar{job_text(job, setting.key), true})
                                                 : std::to_string(job.integer(setting.key));
     }
     text += job.where(setting.key).ends_with("(--set)") ? "  # --set\n" : "\n";
@@ -252,12 +290,13 @@ class RequestReader {
             .options = single_options(options.texts("options")),
             .lead_s = number("lead_s"),
             .setup = options.texts("setup"),
-            .apptainer = options.text("apptainer"),
-            .pyxis = options.text("pyxis"),
-            .mounts = options.texts("mounts"),
+            .apptainer = job_text(options, "apptainer"),
+            .pyxis = job_text(options, "pyxis"),
+            .mounts = job_mounts(options),
             .doctor = options.boolean("doctor")};
     set_nodes(job, options.text("nodes"));
     if (job.ranks_per_node == 0) job.ranks_per_node = default_ranks_per_node(job);
+    translate_per_gpu_options(job);
     if (job.cpus_per_rank == 0)
       job.cpus_per_rank = allocation_of(job).gpus_per_node > 0 ? gpu_rank_cores(config) : 1;
     return job;
@@ -280,9 +319,7 @@ class RequestReader {
   }
 
   [[nodiscard]] Strings resubmission_notes(const Job& job) const {
-    std::string options;
-    for (const std::string& option : requested_options(job)) options += " " + option;
-    Strings notes{"resubmitting " + run_ + " with" + options};
+    Strings notes{"resubmitting " + run_ + " with" + typed_options_of(job)};
     if (!submission_)
       notes.emplace_back("the run has no record of an earlier job: check its nodes and time limit");
     if (!recipe_) return notes;

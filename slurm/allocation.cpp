@@ -48,6 +48,18 @@ std::int64_t job_gpus(const Job& job) {
                   training_nodes(job) * std::max(gpus_in(job, "gpus-per-node"), gpus_in(job, "gres")));
 }
 
+/// Removes an option from `job` and returns its count; 0 if it is absent.
+std::int64_t take_count(Job& job, const std::string& name) {
+  const auto value = sbatch_value(job.options, name);
+  if (!value) return 0;
+  const int count = count_in(*value, 0);
+  if (count == 0)
+    throw Error(Fault::config, "--" + name + " '" + excerpt(*value) + "' is not a valid count",
+                "give a positive integer");
+  std::erase_if(job.options, [&](const std::string& option) { return sbatch_name(option) == name; });
+  return count;
+}
+
 }  // namespace
 
 Allocation allocation_of(const Job& job) {
@@ -90,6 +102,23 @@ int default_ranks_per_node(const Job& job) {
   if (const int tasks = count_in(effective_value(job, "ntasks"), 0); tasks > 0) return per_node(tasks, nodes);
   const std::int64_t gpus_per_rank = std::max<std::int64_t>(1, gpus_in(job, "gpus-per-task"));
   return std::max(1, saturated(job_gpus(job) / nodes / gpus_per_rank));
+}
+
+void translate_per_gpu_options(Job& job) {
+  const std::int64_t ranks = take_count(job, "ntasks-per-gpu"), cpus = take_count(job, "cpus-per-gpu");
+  if (ranks == 0 && cpus == 0) return;
+  const int tasks = count_in(effective_value(job, "ntasks"), 0);
+  if (ranks > 0 && tasks > 0 && allocation_of(job).gpus_per_node == 0)
+    job.options.push_back("--gpus=" + std::to_string((tasks + ranks - 1) / ranks));
+  const int gpus = allocation_of(job).gpus_per_node;
+  if (gpus == 0)
+    throw Error(Fault::config, "--ntasks-per-gpu and --cpus-per-gpu need a number of GPUs",
+                "add --gpus-per-node");
+  if (ranks > 0) job.ranks_per_node = saturated(ranks * gpus);
+  if (ranks > 0 && tasks == 0 && job_gpus(job) % training_nodes(job) != 0)
+    job.options.push_back("--ntasks=" + std::to_string(ranks * job_gpus(job)));
+  if (cpus > 0)
+    job.cpus_per_rank = std::max(1, saturated(cpus * gpus / std::max(1, allocation_of(job).ranks_per_node)));
 }
 
 }  // namespace lockstep

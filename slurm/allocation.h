@@ -23,4 +23,9 @@ void set_nodes(Job& job, const std::string& range);
 /// For a job that does not set its ranks per node: enough for --ntasks, else one per GPU, else 1.
 [[nodiscard]] int default_ranks_per_node(const Job& job);
 
+/// Converts --ntasks-per-gpu and --cpus-per-gpu into ranks per node and cores per rank, which sbatch does not
+/// accept together with them. Needs `ranks_per_node`. Throws Fault::config for an invalid count or a job
+/// without GPUs.
+void translate_per_gpu_options(Job& job);
+
 }  // namespace lockstep

@@ -57,6 +57,8 @@ std::string variable_of(std::string name) {
 std::string resource_of(const std::string& option) {
   const std::string name = sbatch_name(option);
   if (is_one_of(name, {"mem-per-cpu", "mem-per-gpu"})) return "mem";
+  if (name == "cpus-per-gpu") return "cpus-per-task";
+  if (name == "ntasks-per-gpu") return "ntasks-per-node";
   const bool gpu_gres = name == "gres" && option.find("gpu") != std::string::npos;
   return gpu_gres || name == "gpus-per-node" ? "gpus" : name;
 }

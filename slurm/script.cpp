@@ -76,10 +76,13 @@ std::string setting_words(const std::vector<std::string>& settings) {
 
 void add_setup(const Job& job, Script& script) {
   if (!job.folder.empty()) script.line("cd " + shell_quote(job.folder) + " || exit 2");
+  script.line("lockstep_shell_options=$(set +o | grep -v xtrace; shopt -p)");
   script.line("# Load modules and activate environments here (slurm.setup).");
   for (const std::string& command : job.setup)
     script.line("eval " + shell_quote(command) + " || { echo " +
                 shell_quote("slurm.setup failed: " + command) + "; exit 2; }");
+  script.line(R"(trap - ERR; eval "$lockstep_shell_options"; IFS=$' \t\n')",
+              "undo `set -euo pipefail` and the like");
   script.line("");
 }
 
@@ -102,12 +105,16 @@ void add_program(const Job& job, Script& script) {
     return script.line("program=(" + shell_quote(job.program) + ")");
   script.line(R"(mounts=$(realpath -ms -- "$run"))");
   script.line("mounts=$PWD:$PWD,$mounts:$mounts");
-  for (const std::string& mount : job.mounts)
-    script.line("mounts+=," + shell_quote(mount) +
-                (mount.find(':') == std::string::npos ? shell_quote(":" + mount) : ""));
-  if (job.apptainer.empty()) return script.line("program=(lockstep)");
-  script.line(R"(program=(apptainer exec --nv --bind "$mounts" )" + shell_quote(job.apptainer) +
-              " lockstep)");
+  for (const std::string& mount : job.mounts) {
+    const std::size_t colon = mount.find(':');
+    script.line("mounts+=,$(realpath -ms -- " + shell_path(mount.substr(0, colon)) +
+                ") && mounts+=:$(realpath -ms -- " +
+                shell_path(colon == std::string::npos ? mount : mount.substr(colon + 1)) + ") || exit 2");
+  }
+  script.line("image=$(printf %s " + shell_path(job.apptainer + job.pyxis) + ") || exit 2");
+  script.line(R"([ ! -f "$image" ] || image=$(realpath -s -- "$image"))");
+  script.line(job.apptainer.empty() ? "program=(lockstep)"
+                                    : R"(program=(apptainer exec --nv --bind "$mounts" "$image" lockstep))");
 }
 
 void add_launcher(const Job& job, Script& script) {
@@ -124,7 +131,7 @@ void add_launcher(const Job& job, Script& script) {
   script.line("srun_options=(--job-name=lockstep)");
   if (!job.pyxis.empty())  // a named container is reused by a relaunch
     script.line(
-        "srun_options+=(--container-image=" + shell_quote(job.pyxis) +
+        R"(srun_options+=(--container-image="$image")"
         R"( --container-name="lockstep-$SLURM_JOB_ID" --container-mounts="$mounts" --container-workdir="$PWD"))");
   script.raw(script_parts::kSrun);
 }

@@ -43,6 +43,23 @@ std::string shell_quote(const std::string& text) {
   return word + "'";
 }
 
+std::string shell_path(const std::string& path) {
+  constexpr auto kName = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_";
+  const std::string text = path == "~" || path.starts_with("~/") ? "$HOME" + path.substr(1) : path;
+  std::string word;
+  std::size_t done = 0;
+  for (std::size_t at = text.find('$'); at != std::string::npos; at = text.find('$', at + 1)) {
+    const std::size_t braces = text[at + 1] == '{' ? 1 : 0, first = at + 1 + braces;
+    const std::size_t end = std::min(text.find_first_not_of(kName, first), text.size());
+    if (end == first || (text[first] >= '0' && text[first] <= '9') || (braces > 0 && text[end] != '}'))
+      continue;
+    if (at > done) word += shell_quote(text.substr(done, at - done));
+    word += "\"${" + text.substr(first, end - first) + ":?}\"";
+    done = end + braces;
+  }
+  return done > 0 && done == text.size() ? word : word + shell_quote(text.substr(done));
+}
+
 std::string sbatch_quote(const std::string& text) {
   if (is_plain(text)) return text;
   if (text.find('\n') != std::string::npos)

@@ -68,8 +68,9 @@ class ScriptFile {
 }  // namespace
 
 std::optional<std::vector<std::string>> srun_mpi_types() {
-  const CommandOutput answer = ask({"srun", "--mpi=list"});
+  CommandOutput answer = ask({"srun", "--mpi=list"});
   if (answer.exit_code != 0) return std::nullopt;
+  std::ranges::replace(answer.text, ',', ' ');  // "pmix_v3,pmix_v4"
   std::istringstream text(answer.text);
   std::vector<std::string> types;
   for (std::string type; text >> type;) types.push_back(type);

@@ -19,7 +19,9 @@ trap 'terminated=1' TERM # cancelled, preempted or timed out: Slurm signals the 
 export SLURM_EXPORT_ENV=ALL PATH # the ranks inherit this script's environment, even after sbatch --export=NONE
 export SLURM_OVERLAP=1 # a job step with a dead node holds its cores and GPUs for minutes
 
+lockstep_shell_options=$(set +o | grep -v xtrace; shopt -p)
 # Load modules and activate environments here (slurm.setup).
+trap - ERR; eval "$lockstep_shell_options"; IFS=$' \t\n' # undo `set -euo pipefail` and the like
 
 node_counts=("$SLURM_JOB_NUM_NODES") # to train on, largest first; further nodes are spares
 doctor=''                           # 1: run `lockstep doctor` before training
@@ -56,14 +58,28 @@ prepare_launch() {
 for ((i = 0; i < ${SLURM_RESTART_COUNT:-0} % 10; i++)); do srun --mpi=none true; done
 
 # ---- Nodes. The ranks run on the `active` nodes; the others are spares. `lost` nodes failed in the last launch, and
-# `unfit` nodes are never used again.
+# `unfit` nodes are never used again. `dead` nodes missed a long probe at startup, or a short one after the ranks reported them.
+# `flaky` nodes are unfit only until the job is requeued.
 say() { echo "$(date '+%F %T') $*"; }
 commas() { local IFS=,; echo "$*"; }
+scontrol() { # retries while the controller is busy or unreachable, but not if it refuses
+  local pause error
+  for pause in 1 2 4 8 0; do
+    { error=$(command scontrol "$@" 2>&1 >&3); } 3>&1 && return 0
+    echo "$error" >&2
+    grep -qiE 'timed out|unable to contact|zero bytes|communication|standby|try again|temporarily' <<<"$error" || break
+    sleep "$pause"
+  done
+  return 1
+}
 job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
 job=${job:-$SLURM_JOB_ID}
 job_field() { scontrol show job "$job" | sed -n "s/^\(.* \)\?$1=\([^ ]*\).*/\2/p" | grep -m 1 -vx '(null)'; }
+job_nodes() { scontrol show hostnames "$(job_field NodeList || echo "$SLURM_JOB_NODELIST")"; } # Slurm removes nodes that are down
 per_node=$SLURM_NTASKS_PER_NODE probe_s=${LOCKSTEP_PROBE_S:-4}
-active=() lost=() unfit=()
+[[ $probe_s =~ ^[1-9][0-9]{0,3}$ ]] || { say "LOCKSTEP_PROBE_S must be a whole number of seconds from 1 to 9999, got '$probe_s'" && exit 2; }
+long_probe_s=$((5 * probe_s))
+active=() lost=() unfit=() dead=() flaky=() suspect=''
 declare -A node_of=() # by host name
 
 # without "A B" NODE...: prints the nodes other than A and B.
@@ -95,6 +111,12 @@ probe() {
   done
 }
 
+short_probe() { probe "$probe_s" "$@"; }
+long_probe() { # for nodes that missed a short probe; if one responds, that probe is too short for this site
+  probe "$long_probe_s" "$@"
+  ((${#silent[@]} == $#)) || probe_s=$((2 * probe_s < long_probe_s ? 2 * probe_s : long_probe_s))
+}
+
 drop_silent() {
   ((${#silent[@]} == 0)) || say "no response from $(commas "${silent[@]}")"
   mapfile -t active < <(without "${silent[*]}" "${active[@]}")
@@ -115,22 +137,30 @@ fit_nodes() {
   return 1
 }
 
-# Refills `active` from the job's other nodes, including lost ones that respond again. Waits longer before it gives up.
+# add_nodes COUNT PROBE "A B": if fewer than COUNT nodes are active, adds all others that respond, except A and B.
+add_nodes() {
+  local others
+  ((${#active[@]} < $1)) || return 0
+  mapfile -t others < <(job_nodes)
+  mapfile -t others < <(without "${active[*]} ${unfit[*]} $3" "${others[@]}")
+  "$2" "${others[@]}"
+  active+=("${others[@]}")
+  drop_silent
+  mapfile -t lost < <(without "${active[*]}" "${lost[@]}")
+  mapfile -t dead < <(without "${active[*]}" "${dead[@]}")
+}
+
+refill() { # to $1 nodes: with spares, else with nodes that are only slow
+  add_nodes "$1" short_probe "${lost[*]}"
+  add_nodes "$1" long_probe "${dead[*]}"
+}
+
+# Chooses the nodes of the next launch. Waits for dead nodes only if the job would be requeued without them.
 replace_nodes() {
-  local seconds others
   mapfile -t active < <(without "${unfit[*]}" "${active[@]}")
-  for seconds in "$probe_s" $((5 * probe_s)); do
-    if ((${#active[@]} < node_counts[0])); then
-      mapfile -t others < <(scontrol show hostnames "$(job_field NodeList)")
-      mapfile -t others < <(without "${active[*]} ${unfit[*]} ${lost[*]}" "${others[@]}")
-      probe "$seconds" "${others[@]}"
-      active+=("${others[@]}")
-      drop_silent
-    fi
-    if fit_nodes; then return 0; fi
-    lost=()
-  done
-  return 1
+  refill "${node_counts[0]}"
+  ((${#dead[@]} == 0)) || add_nodes "${node_counts[-1]}" long_probe ''
+  fit_nodes
 }
 
 # With --no-kill, Slurm 22.05 leaves a job idle until its time limit if this host dies. A task on another node then requeues it.
@@ -138,7 +168,7 @@ start_sentinel() {
   local node nodes
   ((SLURM_JOB_NUM_NODES > node_counts[-1] || ${#node_counts[@]} > 1)) || return 0
   [ -z "${sentinel:-}" ] || kill -KILL "$sentinel" 2>/dev/null
-  mapfile -t nodes < <(scontrol show hostnames "$(job_field NodeList)")
+  mapfile -t nodes < <(job_nodes)
   node=$(without "$SLURMD_NODENAME ${lost[*]}" "${nodes[@]}" "${active[@]}" | tail -n 1) sentinel=''
   [ -n "$node" ] || return 0
   # shellcheck disable=SC2016
@@ -151,10 +181,9 @@ start_sentinel() {
   disown
 }
 
-# Retires the node with this host name, and lists it for `lockstep slurm` to exclude from later jobs.
+# Retires a node, and lists it for `lockstep slurm` to exclude from later jobs.
 record_gpu_fault() {
-  local node=${node_of[$1]:-} state=${XDG_STATE_HOME:-$HOME/.local/state}/lockstep
-  [ -n "$node" ] || return 0
+  local node=$1 state=${XDG_STATE_HOME:-$HOME/.local/state}/lockstep
   say "GPU hardware fault on $node"
   unfit+=("$node")
   mkdir -p "$state" && echo "$node $(date +%s) GPU hardware fault in job $job" >>"$state/bad-nodes"
@@ -181,10 +210,10 @@ kill_tree() { # spares the helper process of srun, which then cancels the job st
 
 # The ranks cannot detect a lost node until they have connected. If no node responds, the controller is busy.
 lost_at_startup() {
-  probe "$probe_s" "${active[@]}"
+  short_probe "${active[@]}"
   ((${#silent[@]} < ${#active[@]})) || return 1
-  probe "$probe_s" "${silent[@]}"
-  ((${#silent[@]} > 0)) && [ -z "$(outcome status)" ] && lost=("${silent[@]}") && drop_silent
+  long_probe "${silent[@]}"
+  ((${#silent[@]} > 0)) && [ -z "$(outcome status)" ] && lost=("${silent[@]}") dead+=("${silent[@]}") && drop_silent
 }
 
 # Returns when the launcher has exited or should be killed. Polls, because bash can lose the exit code if a signal interrupts `wait`.
@@ -256,6 +285,7 @@ require_progress() {
 # Requeues the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
 requeue() {
   require_progress
+  mapfile -t unfit < <(without "${flaky[*]}" "${unfit[@]}")
   if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit' && (
     trap '' TERM
     scontrol requeue "$job" || exit
@@ -272,7 +302,7 @@ requeue() {
 check_nodes() {
   local report=$run/doctor.json known=${#unfit[@]} node
   rm -f -- "$report"
-  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" "${settings[@]}"
+  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" --time-limit 300 "${settings[@]}"
   if [ ! -s "$report" ]; then
     ((code != 0)) || code=4
   elif grep -q '^  "fit": true' "$report"; then
@@ -280,7 +310,8 @@ check_nodes() {
   else
     code=77
     while read -r node; do unfit+=("$node"); done < <(sed -n '/^  "exclude": \[$/,/]/s/^    "\(.*\)".*/\1/p' "$report")
-    ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup || exit 77
+    ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup ||
+      { say "exited with code 77: lockstep doctor found a problem that other nodes would not fix; see above, or $report" && exit 77; }
   fi
 }
 
@@ -288,6 +319,23 @@ train() {
   run_ranks train "$recipe" --run-dir "$run" --resume "${settings[@]}"
   # mpirun may return 0 after losing a node. summary.json is no proof either: it may be from an earlier, shorter run.
   if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
+}
+
+# Classifies the host that the ranks reported, if any, after the nodes were probed.
+handle_failed_host() {
+  local previous=$suspect count=${#active[@]}
+  suspect=${1:+${node_of[$1]:-${1%%.*}}}
+  [ -n "$suspect" ] || return 0
+  if ((code == 77)) && [ -n "${node_of[$1]:-}" ]; then
+    record_gpu_fault "$suspect"
+  elif [[ " ${active[*]} " != *" $suspect "* ]]; then
+    dead+=("$suspect")
+  elif ((${#lost[@]} == 0)) && [ "$suspect" = "$previous" ] && [ "$(newest)" = "$before" ]; then
+    refill $((count + 1))
+    ((${#active[@]} > count)) || return 0
+    say "$suspect failed twice without a new checkpoint: replacing it with a spare"
+    unfit+=("$suspect") flaky+=("$suspect")
+  fi
 }
 
 mkdir -p -- "$run" || exit 2
@@ -313,11 +361,10 @@ while [ -z "$warned$terminated" ] && ((starts <= 3)); do
   [ -z "$warned$terminated" ] || break
 
   # A rank, node or link failed. Probe all nodes, because the rank that reported it may be the one that was cut off.
-  probe "$probe_s" "${active[@]}"
+  short_probe "${active[@]}"
   lost+=("${silent[@]}")
   drop_silent
-  host=$(outcome failed_host)
-  if ((code == 77)) && [ -n "$host" ]; then record_gpu_fault "$host"; fi
+  handle_failed_host "$(outcome failed_host)"
   ((${#unfit[@]} > retired)) || require_progress # retiring a node is progress too
   replace_nodes || { say "too few healthy nodes: ${#active[@]} of at least ${node_counts[-1]}" && break; }
   rm -f -- "$run"/.rescue-*

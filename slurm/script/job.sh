@@ -27,6 +27,7 @@ require_progress() {
 # Requeues the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
 requeue() {
   require_progress
+  mapfile -t unfit < <(without "${flaky[*]}" "${unfit[@]}")
   if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit' && (
     trap '' TERM
     scontrol requeue "$job" || exit
@@ -43,7 +44,7 @@ requeue() {
 check_nodes() {
   local report=$run/doctor.json known=${#unfit[@]} node
   rm -f -- "$report"
-  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" "${settings[@]}"
+  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" --time-limit 300 "${settings[@]}"
   if [ ! -s "$report" ]; then
     ((code != 0)) || code=4
   elif grep -q '^  "fit": true' "$report"; then
@@ -51,7 +52,8 @@ check_nodes() {
   else
     code=77
     while read -r node; do unfit+=("$node"); done < <(sed -n '/^  "exclude": \[$/,/]/s/^    "\(.*\)".*/\1/p' "$report")
-    ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup || exit 77
+    ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup ||
+      { say "exited with code 77: lockstep doctor found a problem that other nodes would not fix; see above, or $report" && exit 77; }
   fi
 }
 
@@ -59,6 +61,23 @@ train() {
   run_ranks train "$recipe" --run-dir "$run" --resume "${settings[@]}"
   # mpirun may return 0 after losing a node. summary.json is no proof either: it may be from an earlier, shorter run.
   if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
+}
+
+# Classifies the host that the ranks reported, if any, after the nodes were probed.
+handle_failed_host() {
+  local previous=$suspect count=${#active[@]}
+  suspect=${1:+${node_of[$1]:-${1%%.*}}}
+  [ -n "$suspect" ] || return 0
+  if ((code == 77)) && [ -n "${node_of[$1]:-}" ]; then
+    record_gpu_fault "$suspect"
+  elif [[ " ${active[*]} " != *" $suspect "* ]]; then
+    dead+=("$suspect")
+  elif ((${#lost[@]} == 0)) && [ "$suspect" = "$previous" ] && [ "$(newest)" = "$before" ]; then
+    refill $((count + 1))
+    ((${#active[@]} > count)) || return 0
+    say "$suspect failed twice without a new checkpoint: replacing it with a spare"
+    unfit+=("$suspect") flaky+=("$suspect")
+  fi
 }
 
 mkdir -p -- "$run" || exit 2
@@ -84,11 +103,10 @@ while [ -z "$warned$terminated" ] && ((starts <= 3)); do
   [ -z "$warned$terminated" ] || break
 
   # A rank, node or link failed. Probe all nodes, because the rank that reported it may be the one that was cut off.
-  probe "$probe_s" "${active[@]}"
+  short_probe "${active[@]}"
   lost+=("${silent[@]}")
   drop_silent
-  host=$(outcome failed_host)
-  if ((code == 77)) && [ -n "$host" ]; then record_gpu_fault "$host"; fi
+  handle_failed_host "$(outcome failed_host)"
   ((${#unfit[@]} > retired)) || require_progress # retiring a node is progress too
   replace_nodes || { say "too few healthy nodes: ${#active[@]} of at least ${node_counts[-1]}" && break; }
   rm -f -- "$run"/.rescue-*

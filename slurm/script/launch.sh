@@ -22,10 +22,10 @@ kill_tree() { # spares the helper process of srun, which then cancels the job st
 
 # The ranks cannot detect a lost node until they have connected. If no node responds, the controller is busy.
 lost_at_startup() {
-  probe "$probe_s" "${active[@]}"
+  short_probe "${active[@]}"
   ((${#silent[@]} < ${#active[@]})) || return 1
-  probe "$probe_s" "${silent[@]}"
-  ((${#silent[@]} > 0)) && [ -z "$(outcome status)" ] && lost=("${silent[@]}") && drop_silent
+  long_probe "${silent[@]}"
+  ((${#silent[@]} > 0)) && [ -z "$(outcome status)" ] && lost=("${silent[@]}") dead+=("${silent[@]}") && drop_silent
 }
 
 # Returns when the launcher has exited or should be killed. Polls, because bash can lose the exit code if a signal interrupts `wait`.

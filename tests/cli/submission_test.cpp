@@ -167,6 +167,36 @@ TEST_F(Submission, there_is_one_rank_per_gpu_and_idle_gpus_are_reported) {
                "6 GPU(s) would be idle");
 }
 
+TEST_F(Submission, options_per_gpu_become_options_per_node_and_rank) {
+  for (const std::string size :
+       {"--gpus-per-node 2", "--ntasks-per-gpu=1 --gpus 2", "--ntasks-per-gpu=1 -n2"}) {
+    succeed("$L slurm q.yaml --submit --cpus-per-gpu 7 " + size);
+    EXPECT_TRUE(sbatch_got("--ntasks-per-node=2") && sbatch_got("--cpus-per-task=7")) << size;
+    EXPECT_FALSE(holds(text_of(file("arguments")), "-per-gpu"));
+  }
+  succeed("$L slurm --run-dir runs/q-7 --cpus-per-rank 3 --submit");
+  EXPECT_TRUE(sbatch_got("--cpus-per-task=3"));
+  expect_refused(attempt("$L slurm q.yaml --cpus-per-gpu 4"), 2, {"--gpus-per-node"});
+}
+
+TEST_F(Submission, the_mpi_plugin_and_the_container_are_checked) {
+  const std::string slurm = "$L slurm q.yaml --submit ";
+  expect_refused(attempt(slurm + "--mpi bogus --mounts /data"), 2, {"bogus", "needs a container", "--force"});
+  expect_refused(attempt(slurm + "--apptainer nope.sif"), 3, {"nope.sif"});
+  for (const char* accepted : {"--mpi bogus --apptainer nope.sif --force", "--mpi pmix --pyxis team/image",
+                               "--apptainer docker://image", "--apptainer '$SET_BY_JOB/a.sif'"})
+    succeed(slurm + accepted);
+}
+
+TEST_F(Submission, resubmitting_elsewhere_keeps_container_paths_and_prints_the_typed_size) {
+  write_text(file("project/a.sif"), "");
+  succeed("$L slurm q.yaml -N1-2 --spare-nodes 1 --apptainer a.sif --mounts d:/d --submit");
+  const std::string output = succeed("$L slurm --run-dir ../project/runs/q-7", "other");
+  for (const char* text :
+       {"with --nodes=1-2 --spare-nodes=1 --ntasks-per-node=1 ", "/project/a.sif)", "/project/d)"})
+    EXPECT_PRED2(holds, output, text);
+}
+
 TEST_F(Submission, doctor_accepts_data_that_will_be_generated) {
   const std::string output =
       attempt("$L doctor q.yaml --set data.files=w.h5 --set data.generate=weather").output;

@@ -18,12 +18,14 @@ namespace lockstep {
 class BatchScript : public testing::Test {
  protected:
   /// A launch evaluates $MEANWHILE and exits with $CODE. A probe that includes a node of the file `dead`
-  /// fails as a whole. scontrol refuses to requeue, so that the script exits by itself.
+  /// fails as a whole, as does a short one with the node $SLOW. Each scontrol request times out $BUSY times.
+  /// scontrol refuses to requeue, so that the script exits by itself.
   BatchScript() {
     tool("srun", R"sh([[ $2 != true && $1 != *sentinel ]] || exit 0
 if [ "$1" = --job-name=probe ]; then
-  echo >>../probes
   nodes=,${3#*=},
+  echo "$LIMIT$nodes" >>../probes
+  [[ $nodes != *,$SLOW,* ]] || ((LIMIT > 30)) || exit 1
   for node in $(<../dead); do [[ $nodes != *,$node,* ]] || exit 1; done
   for node in ${nodes//,/ }; do echo "$node $node.example"; done
   exit 0
@@ -33,12 +35,17 @@ save() { mkdir -p runs/q-7/checkpoints/step-$LOCKSTEP_RELAUNCH; }
 printf '%s\0' "$@" >../words; eval "$MEANWHILE"; exit $CODE)sh");
     tool("mpirun", R"sh([ "$1" != --version ] || exec echo "mpirun (Open MPI) ${VERSION:-4.1.4}"
 printf '%s ' "$@" >../words; eval "$MEANWHILE"; exit $CODE)sh");
-    tool("scontrol", R"sh(case $2 in
-  hostnames) seq -f n%g "$SLURM_JOB_NUM_NODES" ;;
+    tool("scontrol",
+         R"sh(if [[ $BUSY && $2 != host* ]] && echo >>"../busy-$1" && (($(wc -l <"../busy-$1") <= BUSY)); then
+  echo 'Socket timed out on send/recv operation' >&2; exit 1
+fi
+case $2 in
+  hostnames) [ -n "$3" ] && seq -f n%g "$SLURM_JOB_NUM_NODES" ;;
   hostlist) echo "$3" ;;
   job) echo "JobState=${STATE:-RUNNING} NodeList=all" ;;
   *) echo "$*" >>../calls; exit 1 ;;
 esac)sh");
+    tool("timeout", R"sh(LIMIT=$4 exec "${@:5}")sh");
     tool("sleep", "exec /bin/sleep 0.02");
     std::filesystem::create_directories(place("work/runs/q-7"));
     std::ofstream(place("dead")) << "";

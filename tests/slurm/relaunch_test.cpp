@@ -1,4 +1,6 @@
 // The batch script after a failure: which nodes it relaunches on, and when it gives up.
+#include <algorithm>
+
 #include "tests/slurm/batch_script.h"
 
 namespace lockstep::relaunch_test {
@@ -37,7 +39,7 @@ TEST_F(Relaunch, finds_one_dead_node_of_a_thousand_with_few_job_steps) {
             0);
   EXPECT_TRUE(has("words", ",n499,n501,"));
   EXPECT_TRUE(has("words", std::string(",n1001") + '\0'));
-  EXPECT_LT(read_all(place("probes")).size(), 100U);
+  EXPECT_LT(std::ranges::count(read_all(place("probes")), '\n'), 100);
 }
 
 TEST_F(Relaunch, only_a_gpu_fault_retires_a_node_that_responds) {
@@ -70,6 +72,63 @@ TEST_F(Relaunch, doctor_replaces_unfit_nodes_and_ends_the_job_for_other_problems
   EXPECT_EQ(run(job, R"(CODE=0 BAD='\n    "n2"\n  ')", doctor), 0);
   EXPECT_TRUE(has("words", "--nodelist=n1,n3"));
   EXPECT_EQ(run(job, "CODE=0", doctor), 77);
+  EXPECT_TRUE(has("log", "exited with code 77: lockstep doctor"));
+}
+
+TEST_F(Relaunch, a_slow_node_is_not_lost_at_startup_and_lengthens_the_probe) {
+  const Job job{.name = "q", .nodes = 2, .spare_nodes = 1};
+  EXPECT_EQ(run(job, "CODE=0 SLOW=n2", "until grep -qs ^60,n2 ../probes; do sleep 1; done; record done 0"),
+            0);
+  EXPECT_FALSE(has("log", "relaunch 1"));
+  EXPECT_EQ(run(job, "CODE=0", in_turn({losing("n2") + "; /bin/sleep 100"})), 0);
+  EXPECT_TRUE(has("log", "1 on n1,n3:"));
+}
+
+TEST_F(Relaunch, only_shrinking_by_an_unreported_node_needs_a_long_probe) {
+  const Job job{.name = "q", .nodes = 3, .fewer_nodes = {2, 1}};
+  EXPECT_EQ(run({.name = "q", .nodes = 2, .spare_nodes = 1}, "CODE=4",
+                in_turn({"record failed 4; " + losing("n2")})),
+            0);
+  EXPECT_EQ(run(job, "CODE=4",
+                in_turn({"record failed 4 n2.example", losing("n2 n3") + "; record failed 4 n3.example"})),
+            0);
+  EXPECT_TRUE(has("log", "2 on n1:"));
+  EXPECT_FALSE(has("probes", "150,"));
+  EXPECT_EQ(run(job, "CODE=4 SLOW=n2", in_turn({losing("")})), 0);
+  EXPECT_TRUE(has("log", "1 on n1,n3,n2:"));
+  EXPECT_TRUE(has("probes", "150,n2"));
+}
+
+TEST_F(Relaunch, a_node_that_fails_twice_without_progress_is_replaced_by_a_spare) {
+  const Job job{.name = "q", .nodes = 2, .spare_nodes = 1};
+  const std::string fails = "record failed 4 n2.example";
+  EXPECT_EQ(run(job, "CODE=4", in_turn({fails, "save; " + fails, fails})), 0);
+  for (const char* line : {"2 on n1,n2:", "3 on n1,n3:"}) EXPECT_TRUE(has("log", line));
+  EXPECT_EQ(run(job, "CODE=4", fails), 78);
+  EXPECT_EQ(run({.name = "q", .nodes = 2}, "CODE=4", fails), 78);
+}
+
+TEST_F(Relaunch, a_busy_controller_neither_prevents_a_requeue_nor_hides_spares) {
+  EXPECT_EQ(run({.name = "q"}, "CODE=75 BUSY=2"), 75);
+  EXPECT_EQ(calls(), "requeue 7\n") << "the refusal is not retried";
+  EXPECT_EQ(run({.name = "q", .nodes = 2, .spare_nodes = 1}, "CODE=4 BUSY=99", in_turn({losing("n2")})), 0);
+  EXPECT_TRUE(has("log", "1 on n1,n3:"));
+}
+
+TEST_F(Relaunch, strict_mode_in_setup_does_not_affect_the_script) {
+  const Job job{.name = "q",
+                .nodes = 2,
+                .spare_nodes = 1,
+                .setup = {R"(set -Ceuo pipefail; shopt -s failglob; IFS=$'\n\t'; trap 'exit 9' ERR)"}};
+  EXPECT_EQ(run(job, "CODE=4", in_turn({losing("n2")})), 0);
+  EXPECT_TRUE(has("log", "1 on n1,n3:"));
+}
+
+TEST_F(Relaunch, an_invalid_probe_time_is_rejected) {
+  for (const std::string value : {"20s", "0", "08", "1.5"}) {
+    EXPECT_EQ(run({.name = "q"}, "CODE=3 LOCKSTEP_PROBE_S=" + value), 2);
+    EXPECT_TRUE(has("log", "LOCKSTEP_PROBE_S must be"));
+  }
 }
 
 }  // namespace

@@ -91,6 +91,16 @@ TEST_F(BatchScript, containers_mount_the_run_directory) {
   EXPECT_TRUE(has("log", mounts + "--container-workdir"));
 }
 
+TEST_F(BatchScript, container_paths_expand_variables_but_not_commands) {
+  const Job job{.name = "q", .pyxis = "${IMAGE}.sqsh", .mounts = {"~/d", "$DATA/$(id)$:/y:ro"}};
+  std::ofstream(place("work/a.sqsh")) << "";
+  EXPECT_EQ(run(job, "CODE=3 HOME=/h IMAGE=a DATA='/b c'"), 3);
+  EXPECT_TRUE(has("words", "/work/a.sqsh"));
+  EXPECT_TRUE(has("words", ",/h/d:/h/d,/b c/$(id)$:/y:ro"));
+  for (const std::string unset : {"IMAGE= DATA=a", "IMAGE=a DATA="})
+    EXPECT_EQ(run(job, "CODE=3 HOME=/h " + unset), 2);
+}
+
 TEST_F(BatchScript, each_mpirun_gets_its_own_options) {
   Job job{.name = "q", .nodes = 2, .spare_nodes = 1, .launcher = {.kind = JobLauncher::Kind::open_mpi}};
   EXPECT_EQ(run(job, "CODE=3", "echo $OMPI_MCA_orte_launch_agent"), 3);
