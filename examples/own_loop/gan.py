@@ -2,11 +2,10 @@
 
 import argparse
 
+import lockstep  # first, so that a conda build can load its runtime libraries
 import torch
 from torch import nn
 from torch.nn.functional import softplus
-
-import lockstep
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--steps", type=int, default=400)

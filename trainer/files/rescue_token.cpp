@@ -48,6 +48,7 @@ bool save_as_holder(const RescueOffer& offer, const std::string& token) {
       });
   const bool saved = offer.save();
   finished.set_value();
+  beating.wait();
   return saved;
 }
 
