@@ -22,8 +22,12 @@ def dataset(split: str) -> TensorDataset:
 
 
 def loss(model: nn.Module, batch: list[torch.Tensor]) -> torch.Tensor:
-    time.sleep(STEP_S)  # stands in for a GPU
-    return nn.functional.cross_entropy(model(batch[0]), batch[1])
+    # The sleeps stand in for a GPU, on which the backward pass takes about twice as long as the forward pass.
+    time.sleep(STEP_S / 3)
+    value = nn.functional.cross_entropy(model(batch[0]), batch[1])
+    if value.requires_grad:
+        value.register_hook(lambda _: time.sleep(2 * STEP_S / 3))
+    return value
 
 
 def main(checkpoint: str, every: int) -> None:
