@@ -22,7 +22,8 @@ PrefetchingLoader::PrefetchingLoader(std::span<const Feature> features, const Sa
     : options_(options),
       sampler_(sampler),
       keep_(std::max(1, options.keep)),
-      buffers_(static_cast<std::size_t>(keep_ + std::max(1, options.prefetch))) {
+      buffers_(static_cast<std::size_t>(keep_ + std::max(1, options.prefetch))),
+      order_(options.shard) {
   for (Buffer& buffer : buffers_)
     for (const Feature& feature : features) add_tensor(buffer, feature);
   for (const BatchReader& reader : readers) workers_.emplace_back([this, reader] { work(reader); });
@@ -70,10 +71,24 @@ const Microbatch* PrefetchingLoader::peek(std::int64_t ahead) {
 }
 
 void PrefetchingLoader::seek(std::int64_t step) {
+  restart([&] { order_.seek(step); });
+}
+
+void PrefetchingLoader::clear() {
+  restart([&] { order_.clear(); });
+}
+
+void PrefetchingLoader::append(std::int64_t first, std::int64_t count) {
+  const std::scoped_lock hold(lock_);
+  order_.append(first, count);
+  changed_.notify_all();
+}
+
+void PrefetchingLoader::restart(const std::function<void()>& change) {
   std::unique_lock hold(lock_);
   paused_ = true;
   changed_.wait(hold, [&] { return busy_ == 0; });
-  first_step_ = step;
+  change();
   turn_ = claimed_ = 0;
   paused_ = false;
   for (Buffer& buffer : buffers_) buffer.turn = kUnclaimed;
@@ -88,6 +103,8 @@ double PrefetchingLoader::waited_s() const {
 
 const PrefetchingLoader::Buffer& PrefetchingLoader::await(std::uint64_t turn,
                                                           std::unique_lock<std::mutex>& hold) {
+  if (turn >= claimed_ && !order_.has(static_cast<std::int64_t>(turn - claimed_)))
+    throw Error(Fault::internal, "read beyond the queued microbatches");
   const auto start = std::chrono::steady_clock::now();
   const Buffer& buffer = buffers_[turn % buffers_.size()];
   changed_.wait(hold, [&] { return buffer.turn == turn && buffer.state != State::filling; });
@@ -97,7 +114,7 @@ const PrefetchingLoader::Buffer& PrefetchingLoader::await(std::uint64_t turn,
 
 /// The oldest microbatch that must stay valid was handed out `keep` calls ago.
 bool PrefetchingLoader::may_claim() const {
-  return !paused_ && claimed_ + static_cast<std::uint64_t>(keep_) < turn_ + buffers_.size();
+  return !paused_ && order_.has() && claimed_ + static_cast<std::uint64_t>(keep_) < turn_ + buffers_.size();
 }
 
 void PrefetchingLoader::work(const BatchReader& read) {
@@ -111,9 +128,9 @@ void PrefetchingLoader::work(const BatchReader& read) {
     buffer.state = State::filling;
     buffer.failure = nullptr;
     ++busy_;
-    const std::int64_t first_step = first_step_;
+    const std::int64_t index = order_.take();
     hold.unlock();
-    const bool good = fill(buffer, first_step, turn, read);
+    const bool good = fill(buffer, index, read);
     hold.lock();
     --busy_;
     buffer.state = good ? State::ready : State::failed;
@@ -122,12 +139,9 @@ void PrefetchingLoader::work(const BatchReader& read) {
 }
 
 /// Fills a buffer that nobody else touches; keeps what it throws for next().
-bool PrefetchingLoader::fill(Buffer& buffer, std::int64_t first_step, std::uint64_t turn,
-                             const BatchReader& read) {
+bool PrefetchingLoader::fill(Buffer& buffer, std::int64_t index, const BatchReader& read) {
   try {
-    const auto count = options_.shard.count;
-    const auto number = static_cast<std::int64_t>(turn);
-    const auto pick = sampler_.pick(first_step + number / count, options_.shard.first + number % count);
+    const auto pick = sampler_.pick(index / options_.shard.per_step, index % options_.shard.per_step);
     read(pick, buffer.tensors);
     Microbatch& microbatch = buffer.microbatch;
     microbatch.first_position = pick.first_position;

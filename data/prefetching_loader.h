@@ -7,6 +7,7 @@
 #include <mutex>
 #include <thread>
 
+#include "data/read_order.h"
 #include "data/source.h"
 
 namespace lockstep::data {
@@ -29,6 +30,8 @@ class PrefetchingLoader : public Loader {
   const Microbatch& next() final;
   const Microbatch* peek(std::int64_t ahead) final;
   void seek(std::int64_t step) final;
+  void clear() final;
+  void append(std::int64_t first, std::int64_t count) final;
   [[nodiscard]] double waited_s() const final;
   [[nodiscard]] std::string tail_note() const final { return sampler_.tail_note(); }
 
@@ -50,7 +53,9 @@ class PrefetchingLoader : public Loader {
   const Buffer& await(std::uint64_t turn, std::unique_lock<std::mutex>& hold);
   [[nodiscard]] bool may_claim() const;
   void work(const BatchReader& read);
-  bool fill(Buffer& buffer, std::int64_t first_step, std::uint64_t turn, const BatchReader& read);
+  bool fill(Buffer& buffer, std::int64_t index, const BatchReader& read);
+  /// Discards all buffers and applies `change` to the order.
+  void restart(const std::function<void()>& change);
 
   LoaderOptions options_;
   Sampler sampler_;
@@ -61,7 +66,7 @@ class PrefetchingLoader : public Loader {
   std::vector<Buffer> buffers_;
   std::uint64_t turn_ = 0;     ///< the microbatch that next() returns
   std::uint64_t claimed_ = 0;  ///< the microbatch that the next free worker fills
-  std::int64_t first_step_ = 0;
+  ReadOrder order_;
   int busy_ = 0;         ///< workers that are filling a buffer
   bool paused_ = false;  ///< seek() is waiting for them
   bool stop_ = false;

@@ -59,6 +59,10 @@ class Loader {
   [[nodiscard]] virtual const Microbatch* peek(std::int64_t ahead) = 0;
   /// Moves to the shard's first microbatch of `step` without reading earlier ones.
   virtual void seek(std::int64_t step) = 0;
+  /// Like seek(), but from now on until the next seek() only the microbatches given to append() are read.
+  virtual void clear() = 0;
+  /// After clear(): queues `count` microbatches from index `first`, which is t * G + j, and prefetches them.
+  virtual void append(std::int64_t first, std::int64_t count) = 0;
   /// The total time spent waiting for data.
   [[nodiscard]] virtual double waited_s() const = 0;
   /// A log message about the last partial batch of an epoch, or empty.

@@ -121,7 +121,9 @@ lockstep_library(
           sync/diloco.cpp
           sync/easgd.cpp
           sync/gossip.cpp
+          sync/group_steps.cpp
           sync/hybrid.cpp
+          sync/hybrid_settings.cpp
           sync/links.cpp
           sync/local_sgd.cpp
           sync/local_steps.cpp

@@ -54,7 +54,7 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
       exchange_(replica.store().layout(), collectives, options.exchange),
       agreement_(site_, options.rule),
       model_(site_, beside(exchange_.compression(), optimizer), agreement_, options),
-      synchroniser_(make_synchroniser(options, site_, exchange_, agreement_, model_)),
+      synchroniser_(make_synchroniser(options_, site_, exchange_, agreement_, model_)),
       labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(site_, options_, *synchroniser_)
                                            : nullptr),
       own_norm_(options.own_norm ? std::make_unique<LocalNorm>(site_) : nullptr),

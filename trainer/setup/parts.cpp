@@ -147,6 +147,13 @@ StepOptions step_options(const Config& config, const BatchPlan& plan, Device dev
   options.exchange.device = device;
   options.exchange.compression.steps = plan.steps;
   options.sync = sync_options(config, plan.shard.ranks, resumed);
+  if (const SyncTraits& rule = options.sync.traits; rule.local()) {
+    const int workers = plan.shard.ranks - rule.server_ranks;
+    options.replica_microbatches = 0;
+    for (const int rank : rule.replica_of(plan.shard.rank))
+      if (rank < workers)
+        options.replica_microbatches += data::shard_of(rank, workers, plan.shard.per_step).count;
+  }
   options.rule.scaling.unscale_early =
       options.rule.scaling.dynamic && options.sync.traits.bulk() && options.exchange.compression.any();
   return options;

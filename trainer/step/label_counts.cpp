@@ -1,7 +1,6 @@
 #include "trainer/step/label_counts.h"
 
 #include <algorithm>
-#include <numeric>
 #include <span>
 
 #include "core/device/event_state.h"
@@ -17,15 +16,13 @@ float label_weight(double own, double total, std::int64_t microbatches) {
 
 LabelCounts::LabelCounts(const StepContext& site, const StepOptions& options, const Synchroniser& rule)
     : site_(site), options_(options), rule_(rule), stream_(make_stream(Device{}, {.name = "label counts"})) {
-  const int members = options.sync.traits.replica_ranks;
-  if (members < 2) return;
-  std::vector<int> ranks(static_cast<std::size_t>(members));
-  std::iota(ranks.begin(), ranks.end(), options.mask.host->rank() / members * members);
-  group_ = options.mask.host->among(ranks);
+  const SyncTraits& traits = options.sync.traits;
+  if (traits.replica_ranks > 1)
+    group_ = options.mask.host->among(traits.replica_of(options.mask.host->rank()));
 }
 
 bool LabelCounts::reports_globally(std::int64_t step) const {
-  return options_.sync.traits.local() && rule_.agrees_in(step);
+  return options_.sync.traits.local() && !options_.sync.traits.asynchronous && rule_.agrees_in(step);
 }
 
 void LabelCounts::start(std::int64_t step, data::Loader& loader) {

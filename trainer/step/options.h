@@ -32,8 +32,9 @@ struct MaskOptions {
 };
 
 struct StepOptions {
-  std::int64_t microbatches = 1;         ///< of this rank
-  std::int64_t global_microbatches = 1;  ///< of all ranks
+  std::int64_t microbatches = 1;          ///< of this rank
+  std::int64_t replica_microbatches = 1;  ///< of the ranks of its replica, under a local rule
+  std::int64_t global_microbatches = 1;   ///< of all ranks
   bool reproducible = false;
   bool overlap = true;
   StepRule rule;

@@ -3,8 +3,10 @@
 // name.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <functional>
+#include <numeric>
 #include <optional>
 #include <string>
 #include <vector>
@@ -39,8 +41,13 @@ struct SyncTraits {
   /// Ranks that compute one gradient together where replicas update themselves; 0: all replicas stay
   /// identical.
   int replica_ranks = 0;
-  std::int64_t delay = 0;         ///< steps between a gradient and its update
-  std::int64_t lead = 0;          ///< steps that a rank may run ahead of the slowest
+  /// If replicas differ in size: the rank after the last one of each. `replica_ranks` is then the largest
+  /// size.
+  std::vector<int> replica_ends = {};
+  int server_ranks = 0;       ///< the last ranks of the job, which take no steps
+  bool asynchronous = false;  ///< replicas take different numbers of steps, so no step may involve all ranks
+  std::int64_t delay = 0;     ///< steps between a gradient and its update
+  std::int64_t lead = 0;      ///< steps that a rank may run ahead of the slowest
   std::int64_t warmup_steps = 0;  ///< first steps without delay
   std::int64_t fragments = 1;     ///< groups of buckets exchanged in turn within a period
   float residual_decay = 1;       ///< of compressed deltas
@@ -57,6 +64,19 @@ struct SyncTraits {
 
   [[nodiscard]] bool local() const noexcept { return replica_ranks > 0; }
   [[nodiscard]] bool bulk() const noexcept { return !local() && delay == 0; }
+  /// Under a local rule: the consecutive ranks that share a replica with `rank`.
+  [[nodiscard]] std::vector<int> replica_of(int rank) const {
+    int first = rank / replica_ranks * replica_ranks, end = first + replica_ranks;
+    if (!replica_ends.empty()) {
+      const auto found = std::ranges::upper_bound(replica_ends, rank);
+      if (found == replica_ends.end()) return {rank};
+      first = found == replica_ends.begin() ? 0 : *(found - 1);
+      end = *found;
+    }
+    std::vector<int> ranks(static_cast<std::size_t>(end - first));
+    std::iota(ranks.begin(), ranks.end(), first);
+    return ranks;
+  }
 };
 
 }  // namespace lockstep::trainer

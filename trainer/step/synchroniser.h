@@ -24,11 +24,8 @@ struct SyncContext {
   comm::BucketExchange& exchange;
   StepReduction& agreement;
   ModelUpdate& model;
-  bool reproducible = false;             ///< results must not depend on the bucket size
-  std::int64_t microbatches = 1;         ///< of this rank in a step
-  std::int64_t global_microbatches = 1;  ///< of all ranks
-  std::int64_t period = 1;               ///< steps between exchanges
-  int replica_ranks = 0;                 ///< see SyncTraits
+  /// Read the microbatch counts when they are needed: load balancing changes them between steps.
+  const StepOptions& options;
 };
 
 /// Calls come in the order below, the last four while the last microbatch of a step is enqueued. They enqueue

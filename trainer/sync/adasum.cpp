@@ -32,7 +32,7 @@ namespace {
 class Adasum final : public LocalSteps {
  public:
   Adasum(const Options& /*options*/, const SyncContext& site)
-      : LocalSteps(site, site.period), start_(site, "start"), heard_(make_values(site)) {}
+      : LocalSteps(site, site.options.sync.period), start_(site, "start"), heard_(make_values(site)) {}
 
   void begin(const comm::StepNumbers& numbers) override {
     LocalSteps::begin(numbers);

@@ -18,7 +18,7 @@ class Bulk final : public Synchroniser {
   }
 
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override {
-    return site_.global_microbatches;
+    return site_.options.global_microbatches;
   }
 
   void begin(const comm::StepNumbers& numbers) override { site_.exchange.begin(gradients(), numbers); }
@@ -62,7 +62,7 @@ class Bulk final : public Synchroniser {
   std::int64_t square_first() {
     const std::span<const comm::Bucket> buckets = site_.exchange.buckets();
     const bool alone = site_.step.collectives.size() == 1;
-    if (site_.reproducible || alone || site_.step.replica.device().kind == DeviceKind::cpu) return 0;
+    if (site_.options.reproducible || alone || site_.step.replica.device().kind == DeviceKind::cpu) return 0;
     if (buckets.size() < 2) return 0;
     const std::int64_t first = buckets.back().range.first;
     site_.step.compute.wait(site_.exchange.summed(buckets[buckets.size() - 2].index));

@@ -111,7 +111,7 @@ void DelayedGradients::save_usage(StateWriter unused, FlatSpan used) const {
 }
 
 void DelayedGradients::save(StateWriter& writer) const {
-  writer.integer("microbatches", site_.global_microbatches);
+  writer.integer("microbatches", site_.options.global_microbatches);
   writer.integer("sums", std::ssize(sums_));
   for (std::size_t i = 0; i < sums_.size(); ++i) {
     sums_[i].summed.wait();
@@ -126,7 +126,7 @@ DelayedGradients::Saved DelayedGradients::saved_in(const StateReader& reader) co
   const std::int64_t count = reader.integer("sums");
   return {.first = std::max<std::int64_t>(count - delay_, 0),
           .end = count,
-          .share = static_cast<float>(site_.global_microbatches) /
+          .share = static_cast<float>(site_.options.global_microbatches) /
                    static_cast<float>(reader.integer("microbatches"))};
 }
 

@@ -23,7 +23,7 @@ class DelayedGradients : public Synchroniser {
   /// A CUDA graph cannot wait for work that an earlier graph started.
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept final { return false; }
   [[nodiscard]] std::int64_t averaged_microbatches() const noexcept final {
-    return site_.global_microbatches;
+    return site_.options.global_microbatches;
   }
   [[nodiscard]] std::int64_t delay() const noexcept final { return delay_; }
   [[nodiscard]] std::int64_t staleness() const noexcept final { return staleness_; }

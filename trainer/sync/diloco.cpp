@@ -64,7 +64,7 @@ std::vector<Error> fragment_conflicts(const Options& options, std::int64_t perio
 class Diloco final : public LocalSteps {
  public:
   Diloco(const Options& options, const SyncContext& site)
-      : LocalSteps(site, site.period / options.integer("fragments")),
+      : LocalSteps(site, site.options.sync.period / options.integer("fragments")),
         rule_(outer_rule(options)),
         fragments_(options.integer("fragments")),
         delay_(options.integer("delay")),

@@ -20,7 +20,7 @@ constexpr Setting kEasgdSettings[] = {
 class Easgd final : public LocalSteps {
  public:
   Easgd(const Options& options, const SyncContext& site)
-      : LocalSteps(site, site.period),
+      : LocalSteps(site, site.options.sync.period),
         beta_(static_cast<float>(options.real("beta"))),
         centre_(site, "centre"),
         mean_(make_values(site)) {}

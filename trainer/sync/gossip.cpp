@@ -46,11 +46,9 @@ std::vector<int> distances(const std::string& graph, int ranks, std::int64_t exc
 class Gossip final : public LocalSteps {
  public:
   Gossip(const Options& options, const SyncContext& site)
-      : LocalSteps(site, kAgreeEvery), graph_(options.text("graph")), every_(site.period) {
+      : LocalSteps(site, kAgreeEvery), graph_(options.text("graph")), every_(site.options.sync.period) {
     if (graph_ == "directed") follow(read_links(options, "links", site.step.collectives.size()));
     const auto ranks = static_cast<float>(site.step.collectives.size());
-    pace_ = ranks * static_cast<float>(site.microbatches) / static_cast<float>(site.global_microbatches) /
-            weight_;
     mean().set_share(weight_ / ranks);
   }
   ~Gossip() override { mixed_by_.wait(); }
@@ -75,6 +73,13 @@ class Gossip final : public LocalSteps {
   /// Of this step, in device memory.
   [[nodiscard]] FlatSpan rate() const {
     return {&site().agreement.scalars()->rate, 1, Dtype::f32, site().step.replica.device()};
+  }
+
+  /// The factor of the learning rate that gives all samples the same weight.
+  [[nodiscard]] float pace() const {
+    const StepOptions& options = site().options;
+    return static_cast<float>(site().step.collectives.size()) * static_cast<float>(options.microbatches) /
+           static_cast<float>(options.global_microbatches) / weight_;
   }
 
   void follow(const Links& links) {
@@ -105,7 +110,7 @@ class Gossip final : public LocalSteps {
 
   void decide(bool agrees) override {
     LocalSteps::decide(agrees);
-    if (pace_ != 1) vector::scale(pace_, rate(), site().step.compute);
+    if (pace() != 1) vector::scale(pace(), rate(), site().step.compute);
     if (!mixes_) return;
     site().agreement.begin_wait();
     site().step.compute.wait(mixed_by_);
@@ -126,7 +131,6 @@ class Gossip final : public LocalSteps {
   bool mixes_ = false;  ///< in the step that is being enqueued
   Neighbours neighbours_;
   float weight_ = 1;              ///< of this rank
-  float pace_ = 1;                ///< factor of the rate, so that all samples count alike
   std::vector<FlatArray> heard_;  ///< what neighbours sent
   FlatArray mixed_;               ///< the weighted mean, once `mixed_by_` is complete
   Event mixed_by_;

@@ -9,33 +9,22 @@
 //
 // Words: member (a rank in its group: members with the same number talk to each other across groups), owner
 // (the rank that keeps the newest values of some slots), turn (groups whose movements are applied as one).
-#include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
-#include <cstdlib>
 #include <string>
 #include <vector>
 
 #include "comm/collective_plans.h"
 #include "core/vector/vector.h"
 #include "trainer/optim/state_range.h"
-#include "trainer/sync/local_steps.h"
+#include "trainer/sync/group_steps.h"
+#include "trainer/sync/hybrid.h"
 #include "trainer/sync/outer_step.h"
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {
 
 namespace {
-
-constexpr Setting kHybridSettings[] = {
-    {"groups", SettingType::integer, "2", "number of equally sized groups of consecutive ranks", "[1,inf)"},
-    {"staleness", SettingType::integer, "4",
-     "maximum number of updates that the parameter servers apply between a group's read and its own update; "
-     "0: apply the deltas of all groups as one update",
-     "[0,inf)"},
-    {"rate", SettingType::real, "1", "learning rate of the parameter servers", "(0,inf)"},
-    {"momentum", SettingType::real, "0", "Nesterov momentum of the parameter servers", "[0,1)"},
-};
 
 int divide_up(int a, int b) { return (a + b - 1) / b; }
 
@@ -44,11 +33,6 @@ struct Places {
   int groups = 1, members = 1;
   int group = 0, member = 0;  ///< of this rank
 
-  [[nodiscard]] std::vector<int> group_ranks() const {
-    std::vector<int> ranks;
-    for (int i = 0; i < members; ++i) ranks.push_back(group * members + i);
-    return ranks;
-  }
   [[nodiscard]] std::vector<int> ranks_across() const {
     std::vector<int> ranks;
     for (int i = 0; i < groups; ++i) ranks.push_back(i * members + member);
@@ -60,23 +44,16 @@ Places places_of(int members, const comm::Collectives& ranks) {
   return {ranks.size() / members, members, ranks.rank() / members, ranks.rank() % members};
 }
 
-OuterRule owner_rule(const Options& options) {
-  return {static_cast<float>(options.real("rate")), static_cast<float>(options.real("momentum"))};
-}
-
-class Hybrid final : public LocalSteps {
+class Hybrid final : public GroupSteps {
  public:
   Hybrid(const Options& options, const SyncContext& site);
 
-  [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override { return microbatches_; }
   [[nodiscard]] bool blocks_on_exchange() const noexcept override {
     return agrees_every() > 1 || places_.members == 1;
   }
   [[nodiscard]] std::int64_t sent_bytes() const noexcept override {
-    return group_->traffic().bytes + across_->traffic().bytes;
+    return GroupSteps::sent_bytes() + across_->traffic().bytes;
   }
-  void losses_ready() override { site().agreement.sum(site().exchange.stream(), {}, group_.get()); }
-  void gradients_ready(int slots, const Event& ready) override;
   [[nodiscard]] std::string text() const override;
   void save(StateWriter& writer) const override;
   void load(const StateReader& reader) override;
@@ -97,8 +74,11 @@ class Hybrid final : public LocalSteps {
   }
   [[nodiscard]] int turns() const { return divide_up(places_.groups, together_); }
   void start_here();
-  void count_microbatches();
-  void decide(bool agrees) override;
+  void decide(bool agrees) override {
+    GroupSteps::decide(agrees);
+    if (agrees)
+      site().agreement.agree(site().exchange.stream(), site().options.global_microbatches, across_.get());
+  }
   bool meet(const comm::StepNumbers& numbers) override;
   void find_movements();
   void post(bool back);
@@ -108,9 +88,7 @@ class Hybrid final : public LocalSteps {
   Places places_;
   OuterRule rule_;
   int together_;  ///< groups of a turn
-  std::unique_ptr<comm::Collectives> group_, across_;
-  std::int64_t microbatches_ = 0;  ///< of the group in a step
-  std::size_t summed_ = 0;         ///< buckets of this step
+  std::unique_ptr<comm::Collectives> across_;
   std::vector<StateRange> parts_;  ///< by member, then by group
   FlatArray anchor_;               ///< what the group took from the owners
   FlatArray movement_;             ///< then what comes back from them
@@ -119,12 +97,11 @@ class Hybrid final : public LocalSteps {
 };
 
 Hybrid::Hybrid(const Options& options, const SyncContext& site)
-    : LocalSteps(site, site.period),
-      places_(places_of(site.replica_ranks, site.step.collectives)),
+    : GroupSteps(site, site.options.sync.period),
+      places_(places_of(site.options.sync.traits.replica_ranks, site.step.collectives)),
       rule_(owner_rule(options)),
       together_(divide_up(places_.groups, static_cast<int>(std::min<std::int64_t>(
                                               options.integer("staleness") + 1, places_.groups)))),
-      group_(site.step.collectives.among(places_.group_ranks())),
       across_(site.step.collectives.among(places_.ranks_across())),
       parts_(cut_parts(layout(), site.step.collectives.size())),
       anchor_(make_floats(values().count)),
@@ -132,7 +109,6 @@ Hybrid::Hybrid(const Options& options, const SyncContext& site)
       mail_(make_floats(owned_by(places_.group).count * places_.groups)),
       newest_(make_floats(owned_by(places_.group).count)),
       momentum_(make_floats(owned_by(places_.group).count)) {
-  count_microbatches();
   start_here();
   site.step.compute.synchronize();
 }
@@ -143,41 +119,6 @@ void Hybrid::start_here() {
   vector::cast(values(), anchor_.span, compute);
   vector::cast(values().part(own.first, own.count), newest_.span, compute);
   vector::fill(momentum_.span, 0, compute);
-}
-
-/// Ranks may differ by a microbatch.
-void Hybrid::count_microbatches() {
-  Stream& stream = site().exchange.stream();
-  const FlatArray count = make_floats(1);
-  vector::fill(count.span, static_cast<float>(site().microbatches), stream);
-  group_->sum(count.span, stream);
-  stream.synchronize();
-  float sum = 0;
-  copy_to_host(count.span, &sum);
-  microbatches_ = static_cast<std::int64_t>(sum);
-}
-
-void Hybrid::gradients_ready(int slots, const Event& ready) {
-  const auto buckets = site().exchange.buckets();
-  const FlatSpan gradients = site().step.replica.store().gradients();
-  Stream& stream = site().exchange.stream();
-  for (; summed_ < buckets.size() && buckets[summed_].last_slot <= slots; ++summed_) {
-    const comm::Bucket& bucket = buckets[summed_];
-    const Trace::Span span(site().step.trace, "communication", "bucket " + std::to_string(bucket.index),
-                           stream);
-    stream.wait(ready);
-    group_->sum(gradients.part(bucket.range.first, bucket.range.count), stream, bucket.index);
-  }
-}
-
-void Hybrid::decide(bool agrees) {
-  StepReduction& agreement = site().agreement;
-  agreement.begin_wait();
-  site().step.compute.wait(site().exchange.stream().record());
-  agreement.end_wait();
-  summed_ = 0;
-  agreement.decide(site().step.replica.store().gradients());
-  if (agrees) agreement.agree(site().exchange.stream(), site().global_microbatches, across_.get());
 }
 
 bool Hybrid::meet(const comm::StepNumbers& /*numbers*/) {
@@ -198,8 +139,9 @@ void Hybrid::find_movements() {
   Stream& compute = site().step.compute;
   vector::cast(anchor_.span, movement_.span, compute);
   vector::axpy(-1, values(), movement_.span, compute);
-  vector::scale(static_cast<float>(microbatches_) / static_cast<float>(site().global_microbatches),
-                movement_.span, compute);
+  vector::scale(
+      static_cast<float>(averaged_microbatches()) / static_cast<float>(site().options.global_microbatches),
+      movement_.span, compute);
 }
 
 /// Movements go to the owners, `back` new values to the groups.
@@ -244,7 +186,7 @@ void Hybrid::share_in_group() {
   for (int member = 0; member < places_.members && places_.members > 1; ++member) {
     const StateRange &first = owned_by(0, member), &last = owned_by(places_.groups - 1, member);
     const FlatSpan part = movement_.span.part(first.first, last.first + last.count - first.first);
-    if (part.count > 0) group_->broadcast(part, member, stream);
+    if (part.count > 0) group().broadcast(part, member, stream);
   }
   site().step.compute.wait(stream.record());
 }
@@ -286,15 +228,12 @@ void Hybrid::load(const StateReader& reader) {
   load_saved_slots(reader.scope("momentum"), own, momentum_.span);
 }
 
-/// Of two that are as near, the larger.
-int nearest_divisor(int number, std::int64_t wanted) {
-  int best = 1;
-  for (int divisor = 2; divisor <= number; ++divisor)
-    if (number % divisor == 0 && std::abs(divisor - wanted) <= std::abs(best - wanted)) best = divisor;
-  return best;
+}  // namespace
+
+std::unique_ptr<Synchroniser> make_synchronous_hybrid(const Options& options, const SyncContext& site) {
+  return std::make_unique<Hybrid>(options, site);
 }
 
-/// What rank 0 sends when the groups synchronise.
 std::int64_t bytes_across(const WireCosts& wire, int groups, int members) {
   const std::vector<StateRange> parts = cut_parts(wire.layout(), groups * members);
   std::vector<std::int64_t> of_member(static_cast<std::size_t>(members));
@@ -307,42 +246,5 @@ std::int64_t bytes_across(const WireCosts& wire, int groups, int members) {
         comm::broadcast_plan(0, members, member, of_member[static_cast<std::size_t>(member)]).cost().elements;
   return wire.loss(groups) + wire.state_mean() + elements * std::int64_t{sizeof(float)};
 }
-
-SyncTraits describe_hybrid(const SyncRequest& request) {
-  const Options& options = request.settings;
-  const int ranks = request.ranks;
-  const std::int64_t asked = ranks == 1 ? 1 : options.integer("groups");
-  const int groups = nearest_divisor(ranks, asked);
-  SyncTraits traits;
-  if (groups != asked) {
-    const std::string what = fmt::format("{}: {} ranks cannot be split into {} equal groups",
-                                         options.where("groups"), ranks, asked);
-    if (request.resumed)
-      traits.note = fmt::format("{}; resuming with {} group(s)", what, groups);
-    else
-      traits.misfit.emplace(Fault::config, what,
-                            "set sync.hybrid.groups to a divisor of the number of ranks");
-  }
-  if (groups == 1 && owner_rule(options).neutral() && !traits.misfit) return traits;
-  traits.payload = SyncTraits::Payload::parameters;
-  traits.replica_ranks = ranks / groups;
-  traits.capturable = false;
-  traits.rhythm.reset();
-  traits.bytes = [=, period = request.period](const WireCosts& wire, std::int64_t step) {
-    return wire.group_step(ranks / groups) +
-           ((step + 1) % period == 0 ? bytes_across(wire, groups, ranks / groups) : 0);
-  };
-  return traits;
-}
-
-}  // namespace
-
-const SyncRegistry::Row kHybrid{
-    "hybrid",
-    "all-reduce within groups of ranks; sharded parameter servers apply the groups' deltas in turn",
-    kHybridSettings,
-    make_rule<Hybrid>,
-    nullptr,
-    {.describe = describe_hybrid}};
 
 }  // namespace lockstep::trainer

@@ -22,7 +22,7 @@ constexpr Setting kSettings[] = {
 class LocalSgd final : public LocalSteps {
  public:
   LocalSgd(const Options& options, const SyncContext& site)
-      : LocalSteps(site, site.period), momentum_(options.text("momentum")) {}
+      : LocalSteps(site, site.options.sync.period), momentum_(options.text("momentum")) {}
 
  private:
   bool meet(const comm::StepNumbers& /*numbers*/) override {

@@ -11,7 +11,7 @@ void LocalSteps::decide(bool agrees) {
   agreement.begin_wait();  // for nothing: a step's time ends here
   agreement.end_wait();
   agreement.decide(site_.step.replica.store().gradients());
-  if (agrees) agreement.agree(site_.exchange.stream(), site_.global_microbatches);
+  if (agrees) agreement.agree(site_.exchange.stream(), site_.options.global_microbatches);
 }
 
 void LocalSteps::update() {

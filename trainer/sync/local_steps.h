@@ -15,7 +15,9 @@ class LocalSteps : public Synchroniser {
   LocalSteps(const SyncContext& site, std::int64_t period) : site_(site), mean_(site), period_(period) {}
 
   [[nodiscard]] bool recordable_in(std::int64_t step) const noexcept override { return !agrees_in(step); }
-  [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override { return site_.microbatches; }
+  [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override {
+    return site_.options.replica_microbatches;
+  }
   [[nodiscard]] std::int64_t agrees_every() const noexcept final { return period_; }
   [[nodiscard]] bool blocks_on_exchange() const noexcept override { return true; }
   [[nodiscard]] bool out_of_sync() const noexcept final { return apart_; }

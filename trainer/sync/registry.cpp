@@ -19,15 +19,8 @@ std::unique_ptr<Synchroniser> make_synchroniser(const StepOptions& options, cons
                                                 comm::BucketExchange& exchange, StepReduction& agreement,
                                                 ModelUpdate& model) {
   const SyncOptions& sync = options.sync;
-  const SyncContext site{.step = step,
-                         .exchange = exchange,
-                         .agreement = agreement,
-                         .model = model,
-                         .reproducible = options.reproducible,
-                         .microbatches = options.microbatches,
-                         .global_microbatches = options.global_microbatches,
-                         .period = sync.period,
-                         .replica_ranks = sync.traits.replica_ranks};
+  const SyncContext site{
+      .step = step, .exchange = exchange, .agreement = agreement, .model = model, .options = options};
   if (sync.traits.bulk()) return kBulk.make({}, site);
   return synchronisers().create(sync.name, sync.traits.adapted.value_or(sync.settings), site);
 }

@@ -23,9 +23,12 @@ void take_bits_from_rank_zero(FlatSpan state, FlatSpan contribution, const SyncC
 
 }  // namespace
 
-ReplicaMean::ReplicaMean(const SyncContext& site)
-    : site_(site),
-      share_(static_cast<float>(site.microbatches) / static_cast<float>(site.global_microbatches)) {}
+ReplicaMean::ReplicaMean(const SyncContext& site) : site_(site) {}
+
+float ReplicaMean::share() const noexcept {
+  return share_.value_or(static_cast<float>(site_.options.microbatches) /
+                         static_cast<float>(site_.options.global_microbatches));
+}
 
 FlatSpan ReplicaMean::work_space(std::int64_t count, std::int64_t first) {
   const FlatSpan gradients = site_.step.replica.store().gradients();
@@ -50,7 +53,7 @@ void ReplicaMean::sum(FlatSpan array) {
 
 void ReplicaMean::weigh(FlatSpan array, FlatSpan place) {
   vector::cast(array, place, site_.step.compute);
-  vector::scale(share_, place, site_.step.compute);
+  vector::scale(share(), place, site_.step.compute);
 }
 
 void ReplicaMean::mix(FlatSpan array, FlatSpan place, float keep) {

@@ -2,6 +2,8 @@
 // averaging after one local step equals one step on the global batch.
 #pragma once
 
+#include <optional>
+
 #include "core/device/memory.h"
 #include "trainer/step/synchroniser.h"
 
@@ -25,7 +27,7 @@ class ReplicaMean {
   void average_optimizer();
 
   /// This rank's weight in the mean; by default its fraction of a step's microbatches.
-  [[nodiscard]] float share() const noexcept { return share_; }
+  [[nodiscard]] float share() const noexcept;
   /// Overrides the weight. The weights of all ranks must add up to 1.
   void set_share(float share) noexcept { share_ = share; }
   /// f32 device scratch, valid between the update and the next backward pass; reuses the gradients if
@@ -41,7 +43,7 @@ class ReplicaMean {
   void sum(FlatSpan array);
 
   SyncContext site_;
-  float share_;
+  std::optional<float> share_;
   FlatArray own_;     ///< used if the gradient array cannot be reused
   FlatArray state_;   ///< for the mean of running statistics
   FlatArray counts_;  ///< for the mean of update counts

@@ -18,7 +18,7 @@ constexpr Setting kSlowMoSettings[] = {
 class SlowMo final : public LocalSteps {
  public:
   SlowMo(const Options& options, const SyncContext& site)
-      : LocalSteps(site, site.period),
+      : LocalSteps(site, site.options.sync.period),
         beta_(static_cast<float>(options.real("beta"))),
         alpha_(static_cast<float>(options.real("alpha"))),
         start_(site, "start"),

@@ -1,0 +1,34 @@
+#include "trainer/sync/group_steps.h"
+
+#include <string>
+
+namespace lockstep::trainer {
+
+GroupSteps::GroupSteps(const SyncContext& site, std::int64_t period)
+    : LocalSteps(site, period),
+      group_(site.step.collectives.among(site.options.sync.traits.replica_of(site.step.collectives.rank()))) {
+}
+
+void GroupSteps::gradients_ready(int slots, const Event& ready) {
+  const auto buckets = site().exchange.buckets();
+  const FlatSpan gradients = site().step.replica.store().gradients();
+  Stream& stream = site().exchange.stream();
+  for (; summed_ < buckets.size() && buckets[summed_].last_slot <= slots; ++summed_) {
+    const comm::Bucket& bucket = buckets[summed_];
+    const Trace::Span span(site().step.trace, "communication", "bucket " + std::to_string(bucket.index),
+                           stream);
+    stream.wait(ready);
+    group_->sum(gradients.part(bucket.range.first, bucket.range.count), stream, bucket.index);
+  }
+}
+
+void GroupSteps::decide(bool /*agrees*/) {
+  StepReduction& agreement = site().agreement;
+  agreement.begin_wait();
+  site().step.compute.wait(site().exchange.stream().record());
+  agreement.end_wait();
+  summed_ = 0;
+  agreement.decide(site().step.replica.store().gradients());
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,17 @@
+// What the registry entry of `hybrid` needs from its implementation.
+#pragma once
+
+#include "trainer/sync/outer_step.h"
+#include "trainer/sync/rows.h"
+
+namespace lockstep::trainer {
+
+/// The optimizer of the parameter servers.
+[[nodiscard]] OuterRule owner_rule(const Options& options);
+
+[[nodiscard]] std::unique_ptr<Synchroniser> make_synchronous_hybrid(const Options& options,
+                                                                    const SyncContext& site);
+/// What rank 0 sends when the groups synchronise.
+[[nodiscard]] std::int64_t bytes_across(const WireCosts& wire, int groups, int members);
+
+}  // namespace lockstep::trainer
