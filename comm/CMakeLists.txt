@@ -29,10 +29,12 @@ lockstep_library(
           forecast/measured_link.cpp
           forecast/registry.cpp
           forecast/wire_shares.cpp
+          mailbox.cpp
           transport/mpi_alarm.cpp
           transport/mpi_baselines.cpp
           transport/mpi_heartbeat.cpp
           transport/mpi_isolated.cpp
+          transport/mpi_mailbox.cpp
           transport/mpi_watch.cpp
           transport/mpi_watchpost.cpp
           transport/mpi_world.cpp

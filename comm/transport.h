@@ -111,6 +111,7 @@ class Transport {
   [[nodiscard]] virtual MappedMemory* mapped_memory() noexcept { return nullptr; }
 };
 
+class Mailbox;
 class Watchpost;
 
 /// The ranks of a job, where they run, and their transports. Outlives its transports.
@@ -127,6 +128,8 @@ class World {
   [[nodiscard]] virtual std::string host() const = 0;
   /// Collective. A fresh transport over all ranks; waits longer than `deadline_s` fail.
   [[nodiscard]] virtual std::unique_ptr<Transport> transport(double deadline_s) = 0;
+  /// Collective; waits at most `deadline_s` for the other ranks. The default supports only one rank.
+  [[nodiscard]] virtual std::unique_ptr<Mailbox> mailbox(double deadline_s);
   /// Whether messages of its transports may lie in GPU memory: CUDA-aware MPI.
   [[nodiscard]] virtual bool takes_gpu_memory() const { return false; }
   /// The library's own all-reduce as its users call it, for benchmarks. Collective.

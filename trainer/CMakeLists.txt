@@ -88,6 +88,7 @@ lockstep_library(
           run/time_limit.cpp
           run/trace_window.cpp
           run/training.cpp
+          run/training_async.cpp
           run/training_job.cpp
           run/training_loop.cpp
           run/training_rescue.cpp
@@ -114,6 +115,13 @@ lockstep_library(
           step/replica.cpp
           step/shared_error.cpp
           step/step_reduction.cpp
+          sync/async/arrival_log.cpp
+          sync/async/async_hybrid.cpp
+          sync/async/async_plan.cpp
+          sync/async/coordinator.cpp
+          sync/async/parameter_server.cpp
+          sync/async/server_client.cpp
+          sync/async/service_thread.cpp
           sync/bounded_staleness.cpp
           sync/bulk.cpp
           sync/delayed.cpp

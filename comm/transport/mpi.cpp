@@ -150,22 +150,27 @@ class MpiTransport final : public HostTransport {
 
 }  // namespace
 
-std::unique_ptr<Transport> make_mpi_transport(std::shared_ptr<MpiJob> job, MPI_Comm comm, double deadline_s,
-                                              std::int64_t piece_bytes) {
-  const Deadline deadline(deadline_s);
+MPI_Comm duplicate_by(MpiJob& job, MPI_Comm comm, const Deadline& deadline) {
   const auto require = [&](MPI_Request& request) {
-    if (!complete_by(request, deadline, false, [&] { return job->watch.hopeless(0); }))
-      throw not_all_came(*job, deadline);
+    if (!complete_by(request, deadline, false, [&] { return job.watch.hopeless(0); }))
+      throw not_all_came(job, deadline);
   };
   MPI_Comm own = MPI_COMM_NULL;
   MPI_Request request = MPI_REQUEST_NULL;
-  if (job->isolated) {  // in Open MPI, an abandoned MPI_Comm_idup blocks the creation of other communicators
+  if (job.isolated) {  // in Open MPI, an abandoned MPI_Comm_idup blocks the creation of other communicators
     check_mpi(MPI_Ibarrier(comm, &request), "MPI_Ibarrier");
     require(request);
   }
   check_mpi(MPI_Comm_idup(comm, &own, &request), "MPI_Comm_idup");
   require(request);
   MPI_Comm_set_errhandler(own, MPI_ERRORS_RETURN);
+  return own;
+}
+
+std::unique_ptr<Transport> make_mpi_transport(std::shared_ptr<MpiJob> job, MPI_Comm comm, double deadline_s,
+                                              std::int64_t piece_bytes) {
+  const Deadline deadline(deadline_s);
+  MPI_Comm own = duplicate_by(*job, comm, deadline);
   int rank = 0;
   MPI_Comm_rank(own, &rank);
   const int id = number_transport(*job, own, deadline);

@@ -145,7 +145,7 @@ struct MpiJob {
   MpiWatch watch;
   std::atomic<int> transports{0};   ///< rank 0's count names them
   std::vector<MPI_Win> windows;     ///< shared memory: lives until the end of the job
-  std::vector<MPI_Comm> retired;    ///< of destroyed transports, if `isolated`
+  std::vector<MPI_Comm> retired;    ///< of mailboxes, and of destroyed transports if `isolated`
   std::mutex windows_mutex;         ///< guards both
   std::vector<MPI_Comm> measured;   ///< communicators of mpi_baselines()
   std::atomic<bool> failed{false};  ///< a transport gave up: MPI cannot be finalised any more
@@ -162,6 +162,12 @@ struct MpiJob {
 
 /// The MPI type of a dtype that MPI can sum; none for 16-bit floats.
 [[nodiscard]] std::optional<MPI_Datatype> mpi_datatype(Dtype dtype);
+
+/// Collective. MPI_Comm_dup with a deadline.
+[[nodiscard]] MPI_Comm duplicate_by(MpiJob& job, MPI_Comm comm, const Deadline& deadline);
+/// Collective.
+[[nodiscard]] std::unique_ptr<Mailbox> make_mpi_mailbox(const std::shared_ptr<MpiJob>& job, int rank,
+                                                        double deadline_s);
 
 /// Collective. A transport over a duplicate of `comm`.
 [[nodiscard]] std::unique_ptr<Transport> make_mpi_transport(std::shared_ptr<MpiJob> job, MPI_Comm comm,

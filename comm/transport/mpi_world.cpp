@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "comm/diagnosis/peer_loss.h"
+#include "comm/mailbox.h"
 #include "comm/transport/isolated_world.h"
 #include "comm/transport/mpi_job.h"
 #include "comm/transport/mpi_options.h"
@@ -123,6 +124,9 @@ class MpiWorld final : public World {
   [[nodiscard]] std::unique_ptr<Transport> transport(double deadline_s) override {
     if (job_->isolated) deadline_s_ = deadline_s;
     return make_mpi_transport(job_, job_->world, deadline_s, options_.piece_bytes);
+  }
+  [[nodiscard]] std::unique_ptr<Mailbox> mailbox(double deadline_s) override {
+    return make_mpi_mailbox(job_, rank_, deadline_s);
   }
   [[nodiscard]] bool takes_gpu_memory() const override { return job_->cuda_aware; }
   [[nodiscard]] std::vector<Baseline> baselines() override { return mpi_baselines(*job_); }

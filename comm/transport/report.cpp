@@ -51,6 +51,7 @@ bool out_of_step(const Position& theirs, const Position& mine) {
 
 std::string where(int rank, const std::optional<Position>& position, const Position& mine) {
   if (!position) return fmt::format("rank {} did not respond", rank);
+  if (mine.sequence == 0) return fmt::format("rank {} is running", rank);
   if (position->sequence == 0) return fmt::format("rank {} has not started any operation", rank);
   if (position->sequence == mine.sequence && !same_operation(*position, mine)) {
     return fmt::format("rank {} calls another operation at this sequence: {}", rank, call_text(*position));
@@ -84,8 +85,10 @@ std::string what_of(const Expired& expired) {
   std::string text = fmt::format("{} (sequence {}, ", operation.name, operation.sequence);
   if (operation.bucket >= 0) text += fmt::format("bucket {}, ", operation.bucket);
   const std::vector<int> missing = missing_ranks(expired);
-  text += fmt::format("{} bytes) waited {:.1f} s on rank {} for {}", operation.bytes, expired.waited_s,
-                      expired.rank, rank_list(missing));
+  text += fmt::format("{} bytes)", operation.bytes);
+  if (operation.sequence == 0) text = operation.name;  // not a collective
+  text +=
+      fmt::format(" waited {:.1f} s on rank {} for {}", expired.waited_s, expired.rank, rank_list(missing));
   const Position mine = mine_of(expired);
   for (std::size_t i = 0; i < std::min(missing.size(), kDescribedRanks); ++i) {
     const int rank = missing[i];

@@ -14,6 +14,31 @@ namespace lockstep::comm {
 
 namespace {
 
+class ThreadMailbox final : public Mailbox {
+ public:
+  ThreadMailbox(std::shared_ptr<ThreadJob> job, int rank)
+      : Mailbox(rank), job_(std::move(job)), channel_(job_->duplicate(job_->root, rank)) {}
+
+ private:
+  Inbox& inbox_of(int owner) {
+    const std::scoped_lock lock(job_->mutex);
+    return channel_->inboxes[owner];
+  }
+  Inbox& inbox() override { return inbox_of(rank()); }
+  void post(int to, int port, std::vector<std::int64_t>&& words) override {
+    inbox_of(to).put(port, {rank(), std::move(words)});
+  }
+  void check(const Operation& operation, const Deadline& deadline, const std::vector<int>& peers) override {
+    const std::scoped_lock lock(job_->mutex);
+    // A peer may have ended just after sending.
+    job_->stop_if_hopeless(*channel_, operation, rank(), deadline,
+                           deadline.expired() ? peers : std::vector<int>());
+  }
+
+  std::shared_ptr<ThreadJob> job_;
+  std::shared_ptr<Channel> channel_;
+};
+
 class ThreadWorld final : public World {
  public:
   ThreadWorld(std::shared_ptr<ThreadJob> job, int rank) : job_(std::move(job)), rank_(rank) {
@@ -29,6 +54,9 @@ class ThreadWorld final : public World {
   [[nodiscard]] std::string host() const override { return this_host(); }
   [[nodiscard]] std::unique_ptr<Transport> transport(double deadline_s) override {
     return make_thread_transport(job_, job_->duplicate(job_->root, rank_), rank_, deadline_s);
+  }
+  [[nodiscard]] std::unique_ptr<Mailbox> mailbox(double /*deadline_s*/) override {
+    return std::make_unique<ThreadMailbox>(job_, rank_);
   }
   [[nodiscard]] std::string description() const override { return "threads"; }
 

@@ -12,6 +12,7 @@
 #include <utility>
 #include <vector>
 
+#include "comm/mailbox.h"
 #include "comm/transport/host_transport.h"
 #include "comm/transport/processors.h"
 #include "core/device/memory.h"
@@ -44,6 +45,7 @@ struct Channel {
   std::vector<std::vector<Memory>> shared;  ///< by share(): one block per rank
   std::vector<int> shares;                  ///< by rank: how often it has called share()
   std::vector<int> duplicates;              ///< by rank: how many duplicates it has asked for
+  std::map<int, Inbox> inboxes;             ///< by rank, if the channel belongs to a Mailbox
   int size;
 };
 

@@ -70,6 +70,9 @@ std::vector<std::string> all_rules() {
 
 INSTANTIATE_TEST_SUITE_P(EveryRule, LostRank, testing::ValuesIn(all_rules()),
                          [](const auto& row) { return row.param; });
+INSTANTIATE_TEST_SUITE_P(Asynchronous, LostRank,
+                         testing::Values("hybrid, hybrid: {asynchronous: true, groups: 3, servers: 1}"),
+                         [](const auto&) { return "server"; });
 
 }  // namespace
 }  // namespace lockstep::programs::lost_rank_test

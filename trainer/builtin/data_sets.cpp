@@ -11,6 +11,7 @@
 #include "trainer/builtin/data_sets.h"
 #include "trainer/metric/target.h"
 #include "trainer/metric/test_time_augmentation.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer {
 
@@ -214,7 +215,8 @@ data::DatasetSource training_source(const Config& config, const data::Dataset& d
 }
 
 BatchPlan plan_of(const Config& config, const data::Dataset& dataset, int rank, int ranks) {
-  const BatchSize size = batch_size(config.section("batch"), config.section("train"), ranks);
+  const BatchSize size = batch_size(config.section("batch"), config.section("train"),
+                                    ranks - sync_options(config, ranks).traits.server_ranks);
   return plan_of(config, training_source(config, dataset), rank, ranks, size);
 }
 

@@ -7,7 +7,9 @@
 #include <cmath>
 #include <cstdio>
 #include <fstream>
+#include <numeric>
 #include <optional>
+#include <utility>
 
 #include "core/hash.h"
 #include "core/system/log.h"
@@ -34,6 +36,19 @@ Json latecomers_json(const StragglerStatistics& late) {
   for (const StragglerCost& each : late.worst(16))
     all.push_back({{"rank", each.rank}, {"last_in", late.share(each)}, {"cost_ms", late.cost_ms(each)}});
   return all;
+}
+
+/// "by staleness: 0: 1, 1: 4, 2-3: 310, 4-7: 85; maximum 6".
+std::string staleness_text(const std::vector<std::int64_t>& histogram) {
+  std::string text;
+  for (std::int64_t from = 0, to = 1; from < std::ssize(histogram); from = std::exchange(to, 2 * to)) {
+    const std::int64_t count =
+        std::reduce(histogram.begin() + from, histogram.begin() + std::min(to, std::ssize(histogram)));
+    if (count > 0)
+      text += fmt::format("{}{}{}: {}", text.empty() ? "" : ", ", from,
+                          to > from + 1 ? fmt::format("-{}", to - 1) : "", count);
+  }
+  return fmt::format("by staleness: {}; maximum {}", text, histogram.size() - 1);
 }
 
 class TerminalLog final : public RunLog {
@@ -115,6 +130,7 @@ class TerminalLog final : public RunLog {
       print(fmt::format("goodput  {:.1f} % with {} restart(s) and {} lost step(s)", 100 * goodput.fraction,
                         goodput.restarts, goodput.lost_steps));
     if (end.target) print("target   " + target_text(*end.target));
+    if (!end.staleness.empty()) print("updates  " + staleness_text(end.staleness));
     if (end.energy_j >= 0) print(energy_text(end.energy_j, here_s));
     for (const StragglerCost& late : end.late.worst(1))
       if (end.late.share(late) >= kPersistentStraggler)
@@ -186,6 +202,7 @@ class TerminalLog final : public RunLog {
                  {"parameter_hash", hash_text(end.parameter_hash)},
                  {"state_hash", hash_text(end.state_hash)},
                  {"checkpoint", end.checkpoint}};
+    if (!end.staleness.empty()) summary["staleness_histogram"] = end.staleness;
     if (end.energy_j >= 0) summary["energy_j"] = end.energy_j;
     if (end.target) summary["target"] = target_json(*end.target, end.steps);
     if (noise_) summary["noise_scale"] = json_number(noise_->samples());

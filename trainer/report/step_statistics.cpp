@@ -31,7 +31,7 @@ void StepStatistics::note(const StepResult& result, double seconds, bool first) 
   if (first) return;
   milliseconds_.push_back(1e3 * seconds);
   exposed_.push_back(1e3 * result.exposed_comm_s);
-  if (result.agreed) ++meetings_;
+  if (result.agreed && !result.uneven) ++meetings_;
 }
 
 double StepStatistics::median_ms() const { return quantile(milliseconds_, 0.5); }

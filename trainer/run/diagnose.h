@@ -15,11 +15,11 @@
 
 namespace lockstep::trainer {
 
-/// Collective. Looks at steps [first, last]; the parameters must be those that the last one began with. Names
+/// Collective. Looks at the loader's next `microbatches`, with the current parameters. Names
 /// rank, slot and samples, the same text on every rank. Leaves the loader anywhere and the gradients
 /// undefined.
-[[nodiscard]] std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, const BatchPlan& plan,
-                                             std::int64_t first, std::int64_t last, comm::Control& control,
+[[nodiscard]] std::string diagnose_nonfinite(Replica& replica, data::Loader& loader,
+                                             std::int64_t microbatches, comm::Control& control,
                                              Stream& compute);
 
 /// What ends a run at a step that `culprit` made non-finite. `skips`: such steps are skipped, but too many

@@ -4,6 +4,7 @@
 
 #include "core/device/event_state.h"
 #include "trainer/device/backends.h"
+#include "trainer/sync/async/asynchronous_rule.h"
 #include "trainer/sync/registry.h"
 
 namespace lockstep::trainer {
@@ -124,11 +125,12 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
   // A launcher that ends a job leaves a second: what is asked while the step runs must not wait for the next.
   const bool asks_late = site_.replica.device() == Device{};
   const bool stop = !asks_late && asks.stop && asks.stop();
+  const std::int64_t not_taken = asynchronous() != nullptr ? step - asynchronous()->local_steps() : 0;
   const StepOpening opening{.step = step,
                             .rate = rate,
                             .mean = 1.0f / static_cast<float>(synchroniser_->averaged_microbatches()),
                             .asks = (stop ? kAskStop : 0) + (asks.save ? kAskSave : 0),
-                            .idle_steps = model_.idle_steps()};
+                            .idle_steps = model_.idle_steps() + not_taken};
   if (site_.trace != nullptr) site_.trace->enter(step);
   if (enqueued_ == 0)  // what began the run belongs to no step
     site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });

@@ -62,6 +62,8 @@ class StepEngine {
   [[nodiscard]] std::int64_t exchange_interval() const noexcept {
     return synchroniser_->blocks_on_exchange() ? synchroniser_->agrees_every() : 0;
   }
+  /// Null unless the rule drives the steps itself.
+  [[nodiscard]] AsynchronousRule* asynchronous() const noexcept { return synchroniser_->asynchronous(); }
   /// A log note on what the synchronisation rule sends and how often; may be empty.
   [[nodiscard]] std::string sync_text() const { return synchroniser_->text(); }
   /// Whether replicas may differ after the steps enqueued so far; the same on every rank.

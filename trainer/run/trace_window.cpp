@@ -64,7 +64,7 @@ void TraceWindow::before(std::int64_t step, StepEngine& engine, Stream& compute,
   if (trace_ && step >= to_) engine.set_trace(nullptr);
   if (trace_ || step < from_ || step >= to_) return;
   compute.synchronize();
-  control.barrier();
+  if (engine.asynchronous() == nullptr) control.barrier();
   engine.set_trace(&trace_.emplace(compute));
 }
 

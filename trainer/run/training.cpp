@@ -160,6 +160,7 @@ void Training::make_engine(const StateReader& saved, std::int64_t step) {
   StepOptions options = step_options(config_, plan_, device_, saved_.point.has_value());
   options.mask.host = label_counts_.get();
   options.ema.first_step = step;
+  options.sync.world = &world_;
   if (chooses_schedule(config_)) choose_then_join(saved, options);
   fit_buckets(options, replica_.store().layout());
   choice_ = choose_compressor(saved, options.exchange, replica_.store().layout(), *collectives_, control_);

@@ -167,6 +167,7 @@ void TrainingLoop::advance(std::int64_t boundary) {
   const auto asked = [options = &run_.options, limit = limit_] {
     return (options->asked_to_stop && !options->asked_to_stop().empty()) || !limit->reached().empty();
   };
+  if (run_.engine.asynchronous() != nullptr) return advance_asynchronously(boundary, asked);
   const int in_flight = run_.replica.spec().synchronous ? 1 : kInFlight;
   while (at_.done < boundary) {
     while (at_.next < boundary && !stop_ && !guard_due_ && run_.engine.in_flight() < in_flight) {
@@ -225,16 +226,22 @@ void TrainingLoop::handle_nonfinite(std::int64_t step) {
   while (run_.engine.in_flight() > 0) at_.wire_bytes += run_.engine.collect().wire_bytes;
   end_if_module_failed(step);
   const std::int64_t mine = bad_step_.value_or(step);
-  const auto first = static_cast<std::int64_t>(-run_.control.maximum(-static_cast<double>(mine)));
-  const std::string culprit = diagnose_nonfinite(run_.replica, run_.loader, run_.plan,
-                                                 std::max(std::int64_t{0}, mine - run_.engine.delay()), mine,
-                                                 run_.control, run_.compute);
+  const std::int64_t from = std::max(std::int64_t{0}, mine - run_.engine.delay());
+  run_.loader.seek(from);
+  count_skips(1, mine, run_.plan.shard.count * (mine + 1 - from));
+  skip_through(step);
+}
+
+/// Collective. `step`: the first that this rank skipped. The suspects are the loader's next `microbatches`.
+void TrainingLoop::count_skips(std::int64_t skips, std::int64_t step, std::int64_t microbatches) {
+  const auto first = static_cast<std::int64_t>(-run_.control.maximum(-static_cast<double>(step)));
+  const std::string culprit =
+      diagnose_nonfinite(run_.replica, run_.loader, microbatches, run_.control, run_.compute);
   const bool stop = run_.config.section("train").text("on_nonfinite") == "stop";
-  ++at_.skips;
+  at_.skips += skips;
   if (stop || at_.skips > run_.config.section("train").integer("max_skips"))
     throw diverged(first, culprit, !stop);
   run_.log.note("skipped step " + std::to_string(first) + ": " + culprit);
-  skip_through(step);
 }
 
 /// Collective, with no step in flight. `step` is the last one that ran. Under a relaxed rule other ranks have
@@ -307,6 +314,8 @@ Outcome TrainingLoop::close(const std::string& status) {
                  latecomers_.so_far(),
                  ending_.target(at_),
                  energy_.joules(run_.control)};
+  if (const AsynchronousRule* rule = run_.engine.asynchronous())
+    outcome.end.staleness = rule->staleness_histogram();
   outcome.reason = why_stopped_;
   outcome.last_loss = last_loss_;
   outcome.evaluation = evaluation_;

@@ -28,6 +28,7 @@
 #include "trainer/setup/batch_plan.h"
 #include "trainer/step/clock.h"
 #include "trainer/step/replica.h"
+#include "trainer/sync/async/asynchronous_rule.h"
 
 namespace lockstep::trainer {
 
@@ -65,6 +66,10 @@ class TrainingLoop {
   void run_periodic_tasks();
   [[nodiscard]] std::int64_t next_boundary() const;
   void advance(std::int64_t boundary);
+  void advance_asynchronously(std::int64_t boundary, const std::function<bool()>& asked);
+  [[nodiscard]] StepResult local_step(std::int64_t step, const std::function<bool()>& asked);
+  void log_steps(const std::vector<AsyncStep>& steps, const StepResult& costs);
+  void count_skips(std::int64_t skips, std::int64_t step, std::int64_t microbatches);
   void finish_step();
   void handle_nonfinite(std::int64_t step);
   void skip_through(std::int64_t step);

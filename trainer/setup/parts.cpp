@@ -82,10 +82,15 @@ std::uint64_t seed_of(const Config& config) {
 
 BatchPlan plan_of(const Config& config, const data::DataSource& source, int rank, int ranks,
                   const BatchSize& size) {
-  return plan_batches(size, config.section("train"), source.spec().samples, rank, ranks, source.spec().tail,
-                      [&](const data::Shard& shard, std::int64_t microbatch) {
-                        return source.steps_per_epoch(shard, microbatch);
-                      });
+  // A dedicated parameter server gets some worker's shard, and never trains on it.
+  const int workers = ranks - sync_options(config, ranks).traits.server_ranks;
+  BatchPlan plan = plan_batches(size, config.section("train"), source.spec().samples, rank % workers, workers,
+                                source.spec().tail, [&](const data::Shard& shard, std::int64_t microbatch) {
+                                  return source.steps_per_epoch(shard, microbatch);
+                                });
+  plan.shard.rank = rank;
+  plan.shard.ranks = ranks;
+  return plan;
 }
 
 std::unique_ptr<data::Loader> open_training_loader(const Config& config, const data::DataSource& source,

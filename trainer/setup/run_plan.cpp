@@ -73,6 +73,8 @@ class RunPlanner {
   [[nodiscard]] bool compressed() const { return exchange_.compression.any(); }
   [[nodiscard]] bool half_gradients() const { return train_.text("gradients") == "bf16"; }
   [[nodiscard]] const std::string& norm_key() const { return workload_.synchronised_norm; }
+  /// The ranks that share the batch.
+  [[nodiscard]] int workers() const { return ranks_ - plan_.sync.traits.server_ranks; }
   /// Of a step over all ranks; 0: unknown.
   [[nodiscard]] std::int64_t microbatches() const {
     return plan_.batch.global == 0 ? 0 : plan_.batch.global / plan_.batch.microbatch;
@@ -106,13 +108,13 @@ void RunPlanner::plan_batch() {
   const bool synchronised = !norm_key().empty();
   const auto kept =
       site_.resumed
-          ? kept_batch_size(batch, train_, ranks_, *site_.resumed,
+          ? kept_batch_size(batch, train_, workers(), *site_.resumed,
                             {synchronised || half_gradients(), config_.section("run").boolean("noise_scale")})
           : std::nullopt;
-  attempt([&] { plan_.batch = kept ? *kept : batch_size(batch, train_, ranks_); });
+  attempt([&] { plan_.batch = kept ? *kept : batch_size(batch, train_, workers()); });
   attempt([&] { check_length(train_); });
   if (microbatches() == 0) {
-    reject_if(synchronised && batch.integer("global") % ranks_ != 0,
+    reject_if(synchronised && batch.integer("global") % workers() != 0,
               norm_key() + " needs the same number of samples on every rank",
               "set batch.global to a multiple of the number of ranks, or turn synchronised batch norm off");
     return;
@@ -121,14 +123,14 @@ void RunPlanner::plan_batch() {
     plan_.notes.push_back(
         fmt::format("{} ranks cannot share the global batch of {} under these settings: resuming with the "
                     "nearest batch size that they can share",
-                    ranks_, site_.resumed->size.global));
+                    workers(), site_.resumed->size.global));
   if (site_.resumed) note_resumed_batch(site_.resumed->size);
-  reject_if(synchronised && microbatches() % ranks_ != 0,
+  reject_if(synchronised && microbatches() % workers() != 0,
             fmt::format("{} is on, but {} ranks cannot share {} microbatches per step equally", norm_key(),
-                        ranks_, microbatches()),
+                        workers(), microbatches()),
             "choose batch.global and batch.microbatch so that all ranks get the same number of microbatches, "
             "or turn synchronised batch norm off");
-  reject_if(half_gradients() && microbatches() > ranks_,
+  reject_if(half_gradients() && microbatches() > workers(),
             "train.gradients bf16 does not support gradient accumulation over several microbatches",
             "set batch.microbatch to the per-rank batch size, or train.gradients to f32");
 }
@@ -136,17 +138,17 @@ void RunPlanner::plan_batch() {
 void RunPlanner::note_resumed_batch(const BatchSize& before) {
   const BatchSize& now = plan_.batch;
   const std::int64_t per_rank = config_.section("batch").integer("per_rank");
-  const bool uneven = microbatches() % ranks_ != 0;
+  const bool uneven = microbatches() % workers() != 0;
   if (before.global != now.global) {
     plan_.notes.push_back(
         fmt::format("the global batch changes from {} to {} samples; epochs are counted as if all steps had "
                     "used the new size",
                     before.global, now.global));
   } else if (uneven || before.microbatch != now.microbatch ||
-             (per_rank > 0 && per_rank * ranks_ != now.global)) {
+             (per_rank > 0 && per_rank * workers() != now.global)) {
     plan_.notes.push_back(fmt::format(
         "keeping the global batch of {}: {} microbatch(es) of {} on {} rank(s){}", now.global, microbatches(),
-        now.microbatch, ranks_, uneven ? "; a smaller batch.microbatch balances the ranks better" : ""));
+        now.microbatch, workers(), uneven ? "; a smaller batch.microbatch balances the ranks better" : ""));
   }
 }
 
@@ -249,6 +251,10 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
   exclude(decoupled && !norm_key().empty(),
           "does not synchronise ranks in every step, which synchronised batch norm needs",
           "set " + norm_key() + " to false");
+  exclude(rule.asynchronous && !workload_.rank_dependent_order.empty(),
+          "with asynchronous groups needs every rank to read every sample, unlike " +
+              workload_.rank_dependent_order,
+          "set sync.hybrid.asynchronous to false");
   exclude(rule.cpu_only && site_.device == DeviceKind::cuda,
           "runs on the CPU only, but the model is on a GPU", "set device to cpu");
   return conflicts;

@@ -7,23 +7,17 @@
 
 namespace lockstep::trainer {
 
-namespace {
-
-int optimizer_buffers(const Config& config) {
+SyncOptions sync_options(const Config& config, int ranks, bool resumed) {
+  SyncOptions sync{.name = config.part_name("sync"), .settings = config.part("sync")};
+  sync.period = period_of(sync.name, config.section("sync").integer("period"));
   const SlotLayout no_slots;
   const auto optimizer =
       optimizers().create(config.part_name("optimizer"), config.part("optimizer"), no_slots, Device{});
   optimizer->allocate_state({});
-  return static_cast<int>(optimizer->state_buffers().size());
-}
-
-}  // namespace
-
-SyncOptions sync_options(const Config& config, int ranks, bool resumed) {
-  SyncOptions sync{.name = config.part_name("sync"), .settings = config.part("sync")};
-  sync.period = period_of(sync.name, config.section("sync").integer("period"));
+  sync.optimizer_momentum = optimizer->momentum();
+  sync.deadline_s = config.section("run").real("deadline_s");
   sync.traits = synchronisers().row(sync.name).traits.describe(
-      {sync.settings, ranks, sync.period, optimizer_buffers(config), resumed});
+      {sync.settings, ranks, sync.period, static_cast<int>(optimizer->state_buffers().size()), resumed});
   return sync;
 }
 
@@ -47,7 +41,7 @@ std::string warmup_text(const SyncOptions& sync, std::int64_t steps) {
 
 std::string period_text(const SyncOptions& sync, std::int64_t steps) {
   const std::int64_t period = sync.interval();
-  if (period <= steps) return "";
+  if (period <= steps || sync.traits.asynchronous) return "";
   return "sync.period synchronises replicas every " + std::to_string(period) +
          " steps, but training has only " + std::to_string(steps) +
          ": no parameters are exchanged until training ends";

@@ -19,6 +19,9 @@ struct SyncOptions {
   Options settings = {};
   std::int64_t period = 1;  ///< steps between exchanges of a parameter
   SyncTraits traits = {};
+  comm::Momentum optimizer_momentum = {};
+  comm::World* world = nullptr;  ///< for rules that make host connections of their own
+  double deadline_s = 0;         ///< of those
 
   /// Steps between any two exchanges.
   [[nodiscard]] std::int64_t interval() const noexcept {
@@ -60,6 +63,7 @@ struct StepResult {
   double own_square = 0;    ///< squared gradient norm of this rank's first microbatch, if enabled
   bool sent = true;         ///< false: the all-reduce was disabled for a measurement
   bool agreed = true;       ///< flags were all-reduced; otherwise the fields below are local
+  bool uneven = false;      ///< step times vary by design, so throughput must use their mean
   bool skipped = false;
   bool overflowed = false;      ///< nothing was updated because the loss scale was too large; it was halved
   float loss_scale = 1;         ///< of the next step

@@ -17,6 +17,8 @@
 
 namespace lockstep::trainer {
 
+class AsynchronousRule;
+
 /// The components that a rule uses; all of them outlive it.
 struct SyncContext {
   const StepContext& step;
@@ -58,6 +60,9 @@ class Synchroniser {
   virtual void update() = 0;
   /// Called instead of the functions above when their CUDA graph was replayed.
   virtual void replayed() {}
+
+  /// Not null with SyncTraits::asynchronous.
+  [[nodiscard]] virtual AsynchronousRule* asynchronous() noexcept { return nullptr; }
 
   /// A note for the start of the log on what the rule sends and how often; may be empty.
   [[nodiscard]] virtual std::string text() const { return ""; }

@@ -1,0 +1,174 @@
+// Whole runs of asynchronous groups. Their results depend on timing, so they are compared with their replays.
+#include <gtest/gtest.h>
+
+#include <atomic>
+#include <filesystem>
+#include <fstream>
+#include <map>
+#include <mutex>
+#include <numeric>
+
+#include "tests/trainer/custom/two_heads.h"
+#include "tests/trainer/recorded_run.h"
+#include "tests/trainer/sync/rule_runs.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::trainer::async_hybrid_test {
+namespace {
+
+Overrides with(Overrides settings, const Overrides& more = {}) {
+  settings.insert(settings.begin(), {"sync.name=hybrid", "sync.hybrid.asynchronous=true"});
+  settings.insert(settings.end(), more.begin(), more.end());
+  return settings;
+}
+
+class AsyncGroups : public testing::TestWithParam<Overrides> {
+ protected:
+  AsyncGroups() { write_tiny_images(scratch_.file("images.h5")); }
+  Outcome run(const char* name, int ranks, const Overrides& settings, int stop_after = 0) {
+    return run_part(scratch_.path(), scratch_.file(name), with(settings), stop_after, true, ranks);
+  }
+  void expect_error(int ranks, const Overrides& settings, Fault fault, const char* words) {
+    try {
+      std::filesystem::remove_all(scratch_.file("failed"));
+      run("failed", ranks, settings);
+      ADD_FAILURE() << words;
+    } catch (const Error& error) {
+      EXPECT_EQ(error.fault(), fault);
+      EXPECT_NE(std::string(error.what()).find(words), std::string::npos) << error.what();
+    }
+  }
+
+  ScratchDirectory scratch_;
+  std::string replay_ = "sync.hybrid.replay=" + scratch_.file("run");
+};
+
+TEST_P(AsyncGroups, learn_and_after_a_resume_equal_their_uninterrupted_replay) {
+  const Overrides settings =
+      with({"train.steps=60", "eval.every_steps=25", "compress.min_elements=0", "compress.exact_steps=0"},
+           GetParam());
+  const Outcome stopped = run("run", 4, settings, 3);
+  EXPECT_EQ(stopped.exit_code, 75);
+  EXPECT_LT(stopped.end.steps, 25);
+  const Outcome whole = run("run", 4, with(settings, {"debug.straggler_rank=1", "debug.straggler_factor=3"}));
+  EXPECT_GT(whole.evaluation.values.front().second, 0.7);
+  const Outcome replay = run("replay", 4, with(settings, {replay_}));
+  EXPECT_EQ(replay.end.parameter_hash, whole.end.parameter_hash);
+  EXPECT_EQ(replay.end.state_hash, whole.end.state_hash);
+  EXPECT_EQ(replay.end.staleness, whole.end.staleness);
+  EXPECT_EQ(replay.evaluation.values, whole.evaluation.values);
+}
+
+INSTANTIATE_TEST_SUITE_P(Settings, AsyncGroups,
+                         testing::Values(Overrides{"sync.hybrid.groups=4", "compress.name=bf16",
+                                                   "sync.hybrid.momentum=0.8", "optimizer.sgd.momentum=0"},
+                                         Overrides{"sync.hybrid.groups=3", "compress.name=int8",
+                                                   "optimizer.name=adamw", "train.ema=0.5"},
+                                         Overrides{"sync.hybrid.servers=1", "compress.name=topk",
+                                                   "sync.period=2"},
+                                         Overrides{"sync.hybrid.sizes=[1,3]", "optimizer.shard=true",
+                                                   "optimizer.name=adamw", "sync.period=3"}));
+
+TEST_F(AsyncGroups, one_group_is_bulk_synchronous_training) {
+  EXPECT_EQ(train_once("images", with({"sync.hybrid.groups=1"}), 3), train_once("images", {}, 3));
+  EXPECT_LT(distance(with({"sync.hybrid.groups=1", "sync.hybrid.servers=2"}), {}, 5), 1e-6);
+  EXPECT_GT(distance(with({"sync.hybrid.groups=2", "sync.hybrid.servers=2"}), {}, 5), 1e-4);
+}
+
+TEST_F(AsyncGroups, the_histogram_counts_every_update_within_the_bound) {
+  const auto histogram =
+      run("run", 4, {"sync.hybrid={groups: 4, staleness: 3}", "train.steps=20"}).end.staleness;
+  EXPECT_EQ(histogram.size(), 4U);
+  EXPECT_EQ(std::reduce(histogram.begin(), histogram.end()), 4 * 20);
+}
+
+/// Counts how often training reads each sample in each epoch.
+class CountingSource final : public data::IndexedSource {
+ public:
+  CountingSource() : IndexedSource(TwoInputs(42).spec()) {}
+  void read(const data::Pick& pick, const data::LoaderOptions& options,
+            std::span<std::byte* const> tensors) const override {
+    TwoInputs(42).read(pick, options, tensors);
+    const std::scoped_lock lock(mutex);
+    for (const std::int64_t sample : pick.samples) ++reads[{pick.epoch, sample}];
+  }
+  mutable std::mutex mutex;
+  mutable std::map<std::pair<std::int64_t, std::int64_t>, int> reads;
+};
+
+TEST_F(AsyncGroups, unequal_groups_read_each_sample_once_per_epoch) {
+  const Config config = Config::parse(
+      "{device: reference, batch: {global: 14, microbatch: 2}, train: {epochs: 9}, eval: {every_steps: 7}}",
+      "test", with({"sync.period=2"}), trainer_schema());
+  const CountingSource training;
+  const TwoInputs evaluation(4);
+  comm::run_ranks_as_threads(3, [&](comm::World& world) {
+    const auto module = [](const models::ModuleOptions& options) {
+      return std::make_unique<TwoHeads>(options);
+    };
+    EXPECT_EQ(train(config, world, make_workload(module, training, evaluation), *make_silent_log(),
+                    {.run_directory = scratch_.path()})
+                  .end.steps,
+              27);
+  });
+  for (std::int64_t epoch = 2; epoch < 9;
+       ++epoch)  // loaders prefetch from the first ones before training starts
+    for (std::int64_t sample = 0; sample < 42; ++sample) EXPECT_EQ((training.reads[{epoch, sample}]), 1);
+}
+
+TEST_F(AsyncGroups, resume_with_other_ranks_groups_and_rules) {
+  int steps = 0;
+  for (const auto& [ranks, setting] :
+       std::vector<std::pair<int, std::string>>{{4, "sync.hybrid.servers=2"},
+                                                {4, "sync.hybrid.groups=2"},
+                                                {4, "sync.hybrid.asynchronous=false"},
+                                                {4, "sync.hybrid.groups=3"},
+                                                {3, "sync.hybrid.sizes=[2,2]"},
+                                                {1, "sync.hybrid.servers=1"},
+                                                {2, "sync.name=bulk"},
+                                                {5, "optimizer.rates=[\"*1*=0\"]"}}) {
+    const Outcome outcome =
+        run("run", ranks, {setting, "optimizer.name=adamw", "train.steps=" + std::to_string(steps += 5)});
+    EXPECT_EQ(outcome.end.steps, steps) << setting;
+    EXPECT_LT(outcome.last_loss, 3) << setting;
+  }
+}
+
+TEST_F(AsyncGroups, a_signal_to_a_group_member_or_a_server_stops_all_ranks) {
+  for (const char* layout : {"sync.hybrid.sizes=[1,2]", "sync.hybrid.servers=1"}) {
+    const ScratchDirectory directory;
+    expect_all_stop_with_one(tiny_config(scratch_.path(), "images", with({layout, "train.steps=500"})),
+                             directory.path(), 3);
+  }
+}
+
+TEST_F(AsyncGroups, nan_is_reported_or_skipped) {
+  write_tiny_images(scratch_.file("images.h5"), 13);
+  expect_error(3, {"data.shuffle=false"}, Fault::diverged, "samples 12, 13");
+  const Outcome skipped = run("run", 3, {"train.on_nonfinite=skip", "train.steps=12"});
+  EXPECT_EQ(run("replay", 3, {"train.on_nonfinite=skip", "train.steps=12", replay_}).end.parameter_hash,
+            skipped.end.parameter_hash);
+}
+
+TEST_F(AsyncGroups, a_replay_that_does_not_fit_says_so) {
+  expect_error(2, {replay_}, Fault::config, "cannot open");
+  run("run", 2, {});
+  expect_error(3, {replay_}, Fault::config, "its groups have [4,4] microbatches");
+  expect_error(2, {replay_, "eval.every_steps=2"}, Fault::config, "cannot pause at step 2");
+  Recorded record;
+  run_recorded(scratch_.path(), with({replay_, "rate.peak=0.01", "train.steps=8"}), 2,
+               {.run_directory = scratch_.path()}, record);
+  EXPECT_TRUE(record.noted("the replay differs from the original at step 6"));
+  EXPECT_TRUE(record.noted("no barrier after step 6"));
+}
+
+TEST_F(AsyncGroups, impossible_settings_are_rejected) {
+  expect_error(4, {"sync.hybrid={groups: 4, staleness: 2}"}, Fault::config, "at least 3");
+  expect_error(2, {"sync.hybrid.servers=2"}, Fault::config, "would train");
+  expect_error(3, {"sync.hybrid.sizes=[2,2]"}, Fault::config, "cannot form");
+  expect_error(2, {"sync.hybrid.asynchronous=false", "sync.hybrid.servers=1"}, Fault::config,
+               "need asynchronous");
+}
+
+}  // namespace
+}  // namespace lockstep::trainer::async_hybrid_test

@@ -1,0 +1,56 @@
+// arrivals.jsonl: everything about an asynchronous run that depends on timing (docs/asynchronous.md).
+#pragma once
+
+#include <fstream>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "trainer/files/line_file.h"
+#include "trainer/sync/async/protocol.h"
+
+namespace lockstep::trainer {
+
+/// The log of a run directory; any other path is returned unchanged.
+[[nodiscard]] std::string arrival_log_path(const std::string& path);
+
+class ArrivalWriter {
+ public:
+  /// Continues the log at `step`, discarding what follows the last barrier up to that step.
+  ArrivalWriter(const std::string& path, std::int64_t step);
+  void update(const Ticket& ticket, std::int64_t staleness, double seconds);
+  void barrier(const AsyncPlan& plan, std::int64_t from, std::int64_t step, const std::string& hash);
+
+ private:
+  void put(const std::string& line);
+
+  LineFile file_;
+  bool warned_ = false;
+};
+
+/// The updates between two barriers.
+struct LoggedUpdates {
+  std::vector<Ticket> tickets;  ///< in the order of their data
+  std::int64_t barrier = 0;
+  std::string hash;  ///< of the parameters there
+};
+
+class ArrivalReader {
+ public:
+  /// Throws Fault::config if the file cannot be opened.
+  explicit ArrivalReader(std::string path);
+  /// The updates from `step` to the next barrier, or none if the log ends before one. `cursor` is the first
+  /// unused microbatch. Throws Fault::config if they are malformed or do not fit the plan.
+  [[nodiscard]] std::optional<LoggedUpdates> next(const AsyncPlan& plan, std::int64_t step,
+                                                  std::int64_t cursor);
+
+ private:
+  void require(bool holds, const std::string& what) const;
+  void check(const LoggedUpdates& updates, const AsyncPlan& plan, std::int64_t cursor) const;
+
+  std::string path_;
+  std::ifstream file_;
+  std::int64_t line_ = 0;
+};
+
+}  // namespace lockstep::trainer
