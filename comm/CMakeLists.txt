@@ -29,6 +29,8 @@ lockstep_library(
           forecast/measured_link.cpp
           forecast/registry.cpp
           forecast/wire_shares.cpp
+          message/message_codec.cpp
+          message/tensor_codec.cpp
           transport/mpi_alarm.cpp
           transport/mpi_baselines.cpp
           transport/mpi_heartbeat.cpp

@@ -9,13 +9,6 @@
 #include "core/vector/vector.h"
 
 namespace lockstep::comm {
-namespace {
-
-// A fifth of a training is exact: the authors of 1-bit Adam use 15-20 %, and docs/benchmarks-communication.md
-// tells what fewer steps cost.
-constexpr std::int64_t kExactPart = 5;
-
-}  // namespace
 
 Compression::Compression(const SlotLayout& layout, std::span<const Bucket> buckets, Collectives& collectives,
                          Device device, const CompressionOptions& options)

@@ -4,6 +4,7 @@
 #include <cstring>
 #include <string>
 
+#include "comm/compress/sparse.h"
 #include "core/error.h"
 #include "core/random.h"
 #include "core/round_up.h"
@@ -30,19 +31,6 @@ Slot packed_slot(const Piece& piece) {
   Slot slot = *piece.slot;
   slot.offset = piece.first;
   return slot;
-}
-
-/// Everything in the packed array that is no element of a slot.
-std::vector<std::int32_t> voids_of(const Group& group) {
-  std::vector<std::int32_t> voids;
-  for (std::size_t i = 0; i < group.pieces.size(); ++i) {
-    const Piece& piece = group.pieces[i];
-    for (std::int64_t place : piece.padding) voids.push_back(static_cast<std::int32_t>(piece.first + place));
-    const std::int64_t end = i + 1 < group.pieces.size() ? group.pieces[i + 1].first : group.count;
-    for (std::int64_t place = piece.first + piece.slot->stored_count; place < end; ++place)
-      voids.push_back(static_cast<std::int32_t>(place));
-  }
-  return voids;
 }
 
 }  // namespace

@@ -7,9 +7,10 @@
 // 4 r (rows + columns) bytes in two all-reduces. The residual is M_i - P Q_i^T with this rank's own Q_i: it
 // stays bounded, while with the mean's Q it would walk at random. Slots that would not shrink at least
 // min_ratio times travel whole in the first all-reduce.
-#include <numeric>
+#include <algorithm>
 
 #include "comm/compress/rows.h"
+#include "comm/compress/sparse.h"
 #include "core/random.h"
 #include "core/vector/vector.h"
 
@@ -30,35 +31,6 @@ struct Factored {
   Matrix matrix;
   std::int64_t p_first = 0, q_first = 0;
 };
-
-/// The place in the packed array of each canonical element, then of a slot's padding; the identity where
-/// storage is canonical.
-std::vector<std::int32_t> canonical_places(const Group& group) {
-  std::vector<std::int32_t> places(static_cast<std::size_t>(group.count));
-  std::iota(places.begin(), places.end(), 0);
-  for (const Piece& piece : group.pieces) {
-    if (!piece.slot->storage) continue;
-    // Storage orders move floats, which count exactly to 2^24 only: so move both halves of the places.
-    const auto stored = static_cast<std::size_t>(piece.slot->stored_count);
-    const auto count = static_cast<std::size_t>(piece.slot->shape.count());
-    std::vector<float> low(stored), high(stored), low_moved(count), high_moved(count);
-    for (std::size_t i = 0; i < stored; ++i) {
-      low[i] = static_cast<float>(i & 0xffff);
-      high[i] = static_cast<float>(i >> 16);
-    }
-    piece.slot->storage->to_canonical(low, low_moved);
-    piece.slot->storage->to_canonical(high, high_moved);
-    for (std::size_t i = 0; i < count; ++i) {
-      const auto place =
-          (static_cast<std::int64_t>(high_moved[i]) << 16) + static_cast<std::int64_t>(low_moved[i]);
-      places[static_cast<std::size_t>(piece.first) + i] = static_cast<std::int32_t>(piece.first + place);
-    }
-    for (std::size_t i = 0; i < piece.padding.size(); ++i)
-      places[static_cast<std::size_t>(piece.first) + count + i] =
-          static_cast<std::int32_t>(piece.first + piece.padding[i]);
-  }
-  return places;
-}
 
 class PowerSgd final : public Compressor {
  public:

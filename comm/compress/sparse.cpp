@@ -34,6 +34,45 @@ std::int64_t kept(const std::vector<Selection>& runs) {
                          [](std::int64_t sum, const Selection& run) { return sum + run.keep; });
 }
 
+std::vector<std::int32_t> voids_of(const Group& group) {
+  std::vector<std::int32_t> voids;
+  for (std::size_t i = 0; i < group.pieces.size(); ++i) {
+    const Piece& piece = group.pieces[i];
+    for (std::int64_t place : piece.padding) voids.push_back(static_cast<std::int32_t>(piece.first + place));
+    const std::int64_t end = i + 1 < group.pieces.size() ? group.pieces[i + 1].first : group.count;
+    for (std::int64_t place = piece.first + piece.slot->stored_count; place < end; ++place)
+      voids.push_back(static_cast<std::int32_t>(place));
+  }
+  return voids;
+}
+
+std::vector<std::int32_t> canonical_places(const Group& group) {
+  std::vector<std::int32_t> places(static_cast<std::size_t>(group.count));
+  std::iota(places.begin(), places.end(), 0);
+  for (const Piece& piece : group.pieces) {
+    if (!piece.slot->storage) continue;
+    // Storage orders move floats, which count exactly to 2^24 only: so move both halves of the places.
+    const auto stored = static_cast<std::size_t>(piece.slot->stored_count);
+    const auto count = static_cast<std::size_t>(piece.slot->shape.count());
+    std::vector<float> low(stored), high(stored), low_moved(count), high_moved(count);
+    for (std::size_t i = 0; i < stored; ++i) {
+      low[i] = static_cast<float>(i & 0xffff);
+      high[i] = static_cast<float>(i >> 16);
+    }
+    piece.slot->storage->to_canonical(low, low_moved);
+    piece.slot->storage->to_canonical(high, high_moved);
+    for (std::size_t i = 0; i < count; ++i) {
+      const auto place =
+          (static_cast<std::int64_t>(high_moved[i]) << 16) + static_cast<std::int64_t>(low_moved[i]);
+      places[static_cast<std::size_t>(piece.first) + i] = static_cast<std::int32_t>(piece.first + place);
+    }
+    for (std::size_t i = 0; i < piece.padding.size(); ++i)
+      places[static_cast<std::size_t>(piece.first) + count + i] =
+          static_cast<std::int32_t>(piece.first + piece.padding[i]);
+  }
+  return places;
+}
+
 IndexPart::IndexPart(const CompressorContext& context, Runs runs)
     : bitmap_((context.group.count + 31) / 32), count_(kept(runs->list)), runs_(std::move(runs)) {
   if (is_bitmap()) indices_ = make_array(context.device, Dtype::i32, count_);
@@ -53,6 +92,12 @@ FlatSpan IndexPart::indices(FlatSpan words) const {
 void IndexPart::select(FlatSpan values, FlatSpan words, Stream& stream) const {
   const Kernels& kernels = compress_kernels(stream.device());
   kernels.select(values, runs_, indices(words), stream);
+  if (is_bitmap()) kernels.to_bitmap(indices(words), words, stream);
+}
+
+void IndexPart::draw(std::uint32_t key, FlatSpan words, Stream& stream) const {
+  const Kernels& kernels = compress_kernels(stream.device());
+  kernels.draw(runs_, key, indices(words), stream);
   if (is_bitmap()) kernels.to_bitmap(indices(words), words, stream);
 }
 

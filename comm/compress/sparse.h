@@ -14,6 +14,11 @@ namespace lockstep::comm {
 /// Every element, in runs of at most `length` that end with their slot.
 [[nodiscard]] std::vector<Selection> blocks(const Group& group, std::int64_t length);
 [[nodiscard]] std::int64_t kept(const std::vector<Selection>& runs);
+/// Everything in the packed array that is no element of a slot.
+[[nodiscard]] std::vector<std::int32_t> voids_of(const Group& group);
+/// The place in the packed array of each canonical element, then of a slot's padding; the identity where
+/// storage is canonical.
+[[nodiscard]] std::vector<std::int32_t> canonical_places(const Group& group);
 
 /// The part of a message that tells which elements of a group are kept: i32 words that are their indices, or
 /// a bitmap of the group where that is shorter (more than one element of 32 is kept). The form follows from
@@ -33,6 +38,8 @@ class IndexPart {
   [[nodiscard]] FlatSpan indices(FlatSpan words) const;
   /// Enqueues: `words` tell the largest of `values`.
   void select(FlatSpan values, FlatSpan words, Stream& stream) const;
+  /// The same for random elements.
+  void draw(std::uint32_t key, FlatSpan words, Stream& stream) const;
   /// Enqueues: indices(words) are those that `words` tell.
   void read(FlatSpan words, Stream& stream) const;
 
