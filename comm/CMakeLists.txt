@@ -30,6 +30,8 @@ lockstep_library(
           forecast/registry.cpp
           forecast/wire_shares.cpp
           mailbox.cpp
+          message/message_codec.cpp
+          message/tensor_codec.cpp
           transport/mpi_alarm.cpp
           transport/mpi_baselines.cpp
           transport/mpi_heartbeat.cpp
