@@ -3,11 +3,13 @@
 # communication dominates. Each host is a network namespace with its own name and its own /dev/shm; a token-bucket filter limits
 # what it sends and what it receives. Needs root (or the right to make namespaces), iproute2 and Open MPI.
 #
-#   slow_link.sh [--hosts N] [--ranks-per-host N] [--mbit N] [--check] -- COMMAND...
+#   slow_link.sh [--hosts N] [--ranks-per-host N] [--mbit N] [--latency-ms X] [--check] -- COMMAND...
 #
 #   --hosts N           how many hosts (2)
 #   --ranks-per-host N  slots that mpirun finds on each (1)
 #   --mbit N            rate of each host's link, both ways, in Mbit/s (1000); 0: not limited
+#   --latency-ms X      one-way latency between any two hosts (0). delay_switch.py then carries the frames and limits the rate; it
+#                       needs Python and /dev/net/tun, and its CPU time grows with the traffic. round_trip.py measures the result
 #   --check             only say whether this machine allows it: exit code 0 or 77, the reason on standard error
 #
 # COMMAND runs on a login host that reaches the others; mpirun there needs no host file:
@@ -17,7 +19,7 @@
 # All of it lives in one process namespace: when COMMAND ends or this script is killed, nothing is left.
 set -euo pipefail
 
-hosts=2 slots=1 mbit=1000 check=
+hosts=2 slots=1 mbit=1000 latency_ms=0 check=
 readonly network=10.77.0 login=10.77.0.254
 
 fail() { echo "slow_link.sh: $1" >&2; exit "${2:-2}"; }
@@ -28,6 +30,9 @@ parse() {
       --hosts) hosts=${2:?} ;;
       --ranks-per-host) slots=${2:?} ;;
       --mbit) mbit=${2:?} ;;
+      --latency-ms)
+        latency_ms=${2:-}
+        [[ $latency_ms =~ ^[0-9]+(\.[0-9]+)?$ ]] || fail "--latency-ms needs a number such as 0.5, not '$latency_ms'" ;;
       --check) check=1; shift; continue ;;
       --) shift; command=("$@"); return ;;
       *) fail "unknown option '$1'; see the head of $0" ;;
@@ -47,6 +52,9 @@ require() {
     mount --make-rprivate / && mount -t tmpfs tmpfs /dev/shm && ip link add switch type bridge &&
     ip link add port1 type veth peer name eth0 && tc qdisc add dev port1 root tbf rate 1mbit burst 128k latency 100ms' 2>/dev/null ||
     fail "this machine does not allow network namespaces with a token-bucket filter (run as root, outside a locked-down container)" 77
+  [ "$latency_ms" != 0 ] || return 0
+  command -v python3 >/dev/null || fail "--latency-ms needs python3" 77
+  unshare --net ip tuntap add port1 mode tap 2>/dev/null || fail "--latency-ms needs tap devices (/dev/net/tun)" 77
 }
 
 # Both directions: the host's own queue, and the bridge's queue toward it, each 100 ms long so that TCP fills the link. The bucket holds
@@ -60,6 +68,31 @@ limit() { # host device
   tc qdisc add dev "$2" "${filter[@]}"
 }
 
+# The device `switch` is the login host's interface.
+start_switch() {
+  if [ "$latency_ms" = 0 ]; then
+    ip link add switch type bridge
+  else
+    local ports
+    mapfile -t ports < <(seq -f port%g "$hosts")
+    python3 "$(dirname "$0")/delay_switch.py" "$latency_ms" "$mbit" switch "${ports[@]}" </dev/null >/dev/null
+  fi
+  ip link set switch up
+  ip addr add "$login/24" dev switch
+}
+
+connect_host() { # host port
+  if [ "$latency_ms" = 0 ]; then
+    ip link add "$2" type veth peer name eth0 netns "$1"
+    ip link set "$2" master switch up
+    limit "$1" "$2"
+  else
+    ip link set "$2" netns "$1" name eth0 mtu 9000 # jumbo frames cost the switch less CPU time
+    # Every kernel has Reno, whereas the default differs between machines.
+    ip netns exec "$1" sh -c 'echo reno >/proc/sys/net/ipv4/tcp_congestion_control'
+  fi
+}
+
 # A process that owns the host's namespaces; it dies with this script's process namespace.
 start_host() { # number
   local name=n$1
@@ -68,18 +101,17 @@ start_host() { # number
   echo $! >"$work/$name.pid"
   until [ -e "$work/$name.up" ]; do sleep 0.01; done
   ip netns attach "$name" "$(cat "$work/$name.pid")"
-  ip link add "port$1" type veth peer name eth0 netns "$name"
-  ip link set "port$1" master switch up
+  connect_host "$name" "port$1"
   ip -n "$name" addr add "$network.$1/24" dev eth0
   ip -n "$name" link set eth0 up
-  limit "$name" "port$1"
 }
 
 # Open MPI's acknowledgements wait behind data that is on its way to the same host. On fast networks that takes microseconds; here a
 # full socket buffer would take seconds. So buffers and pieces of messages are as much smaller as the link is slower than 10 Gbit/s,
 # down to what TCP needs. Without this, exchanges that go both ways take up to twice as long as their bytes.
+# With latency the defaults stay, because small buffers and pieces would add round trips.
 scale_buffers() {
-  [ "$mbit" != 0 ] || return 0
+  [[ $mbit != 0 && $latency_ms = 0 ]] || return 0
   local buffer=$((mbit * 400)) piece=$((mbit * 160))
   [ "$buffer" -ge 16384 ] || buffer=16384
   [ "$piece" -ge 16384 ] || piece=16384
@@ -120,9 +152,7 @@ inside() {
   mount -t tmpfs tmpfs /dev/shm
   ip link set lo up
   name_hosts
-  ip link add switch type bridge
-  ip link set switch up
-  ip addr add "$login/24" dev switch
+  start_switch
   for i in $(seq "$hosts"); do start_host "$i"; done
   make_agent
   scale_buffers
