@@ -1,68 +1,98 @@
 #!/usr/bin/env python3
-"""How fast rules of synchronisation train beside a slow rank, as a table in Markdown: four ranks whose steps take 50 ms, as if other
-devices computed, so that they need no cores of their own. Once the same rank is slow in every step, once another by turns.
+"""Training on four ranks with a straggler: throughput, time to a target accuracy, and the effect of a paused group.
 
-  bench/slow_rank.py --program build/release/lockstep --folder DIR fashion.h5
+  bench/slow_rank.py --program build/release/lockstep --folder DIR build/data/fashion.h5
+
+The parts `throughput` and `target` need an idle machine. docs/benchmarks-communication.md describes the method.
 """
-import argparse
-import os
-import pathlib
-import statistics
-import subprocess
 
-from trainings import lines_of, sets, share_cores
+from sync_study import ASYNCHRONOUS, BATCH, RANKS, Run, Study, argument_parser, print_table, ratio, spread
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-RANKS, STEP_MS, WARM_UP, STEPS = 4, 50, 16, 96
-RULES = {
+WINDOW = 64  # steps per throughput measurement
+MICROBATCH = f"batch.microbatch={BATCH // 28}"  # 7 per rank, or 8, 4, 8 and 8 when balanced
+PAUSE_S, PAUSE_STEP, SLOW_RANK = 10, 16, 1
+BOUNDS = (4 * RANKS, 10000)  # the default, and more updates than a run has
+MAIN_RULES = {
     "`bulk`": [],
+    "`bulk`, `batch.balance`": ["batch.balance=true"],
+    "asynchronous `hybrid`": [*ASYNCHRONOUS, "sync.period=1"],
+}
+RULES = {
+    **MAIN_RULES,
     "`delayed`": ["sync.name=delayed", "sync.delayed.warmup_steps=0"],
     "`bounded_staleness`": ["sync.name=bounded_staleness", "sync.bounded_staleness.warmup_steps=0"],
     "`local_sgd`, period 8": ["sync.name=local_sgd", "sync.period=8"],
     "`hybrid`, 2 groups, period 8": ["sync.name=hybrid", "sync.hybrid.groups=2", "sync.period=8"],
     "`gossip`": ["sync.name=gossip"],
 }
-# What is slow: nothing; rank 1, by 1 to 3 times; a rank drawn in every step, by twice.
-SLOW = {
-    "no straggler": [],
-    "fixed straggler, 1x to 3x step time": ["debug.straggler_rank=1", "debug.straggler_jitter=1"],
-    "rotating straggler, 2x step time": ["debug.straggler_rank=-2"],
-}
+FIXED, RANDOM = [f"debug.straggler_rank={SLOW_RANK}"], ["debug.straggler_rank=-2"]
+STRAGGLERS = {"equal ranks": [], "fixed straggler": FIXED, "random straggler": RANDOM}
 
 
-def samples_per_s(words: argparse.Namespace, name: str, settings: list[str]) -> float:
-    """Of one short training, after its first steps."""
-    run = pathlib.Path(words.folder).resolve() / name
-    given = [f"data.files={os.path.abspath(words.data)}", f"debug.step_ms={STEP_MS}", "device=cpu", "batch.global=64",
-             "batch.microbatch=16", "train.epochs=0", f"train.steps={WARM_UP + STEPS}", "rate.warmup_steps=5", "run.log_every=1",
-             "eval.every_steps=0", "eval.microbatches=1", "checkpoint.best=false", *settings]
-    command = ["mpirun", "-n", str(RANKS), "--bind-to", "none", os.path.abspath(words.program), "train",
-               str(ROOT / "configs/fashion_mlp.yaml"), "--run-dir", str(run), *sets(given)]
-    with run.with_suffix(".log").open("wb") as log:
-        subprocess.run(command, stdout=log, stderr=subprocess.STDOUT, check=True)
-    return 64e3 / statistics.fmean([line["step_ms"] for line in lines_of(run, "step")][WARM_UP:])
+def samples_per_s(run: Run) -> list[float]:
+    """For each window between two evaluations, where all ranks meet under every rule."""
+    rates = []
+    for first, last in zip(run.evaluations, run.evaluations[1:]):
+        saving_s = next((line["seconds"] for line in run.checkpoints if line["step"] == last["step"]), 0)
+        seconds = last["elapsed_s"] - last["seconds"] - saving_s - first["elapsed_s"]
+        rates.append((last["step"] - first["step"]) * BATCH / seconds)
+    return rates
+
+
+def throughput(study: Study, compute: list[str], main_windows: int) -> None:
+    """The first window is warm-up. With a random straggler all rules run the same steps, and so get the same draws."""
+    cells: dict[str, list[str]] = {rule: [] for rule in RULES}
+    for column, straggler in STRAGGLERS.items():
+        rates = {}
+        for rule, settings in RULES.items():
+            windows = main_windows if rule in MAIN_RULES and straggler != RANDOM else 1
+            length = [f"train.steps={(1 + windows) * WINDOW}", f"eval.every_steps={WINDOW}", "eval.microbatches=4"]
+            run = study.run("throughput", f"{rule}: {column}", settings + compute + straggler + length)
+            rates[rule] = samples_per_s(run) if run else []
+            cells[rule] += [spread(rates[rule], 0), ratio(rates[rule], rates["`bulk`"], 3)]
+    header = " | ".join(["rule", *(f"{column} (samples/s) | speed-up" for column in STRAGGLERS)])
+    print_table(header, [[rule, *row] for rule, row in cells.items() if set(row) != {"-"}])
+
+
+def pause_cells(run: Run) -> list[str]:
+    """The pause is the longest interval between two updates of the paused group."""
+    updates = [line for line in run.arrivals if "group" in line]
+    times = [[0.0, *sorted(line["seconds"] for line in updates if line["group"] == group)] for group in range(RANKS)]
+    paused = times.pop(SLOW_RANK)
+    length, start, end = max((end - start, start, end) for start, end in zip(paused, paused[1:]))
+    during = [[time for time in own if start < time < end] for own in times]
+    longest = max(after - before for own in during for before, after in zip([start, *own], [*own, end]))
+    staleness = max(line["staleness"] for line in updates)
+    return [f"{length:.2f}", f"{sum(map(len, during)):,}", f"{longest:.2f}", f"{staleness:,}"]
+
+
+def pause(study: Study, compute: list[str], step_ms: float) -> None:
+    """The run has no barrier, and is long enough that the other groups have work throughout the pause."""
+    steps = 3 * PAUSE_STEP + round(PAUSE_S * 1e3 / step_ms * (RANKS - 1) / RANKS)
+    settings = [*MAIN_RULES["asynchronous `hybrid`"], *compute, *FIXED, "debug.straggler_factor=1"]
+    settings += [f"debug.pause_s={PAUSE_S}", f"debug.pause_step={PAUSE_STEP}"]
+    settings += [f"train.steps={steps}", "eval.every_steps=0"]
+    rows = []
+    for bound in BOUNDS:
+        if run := study.run("pause", f"asynchronous, bound {bound}", [*settings, f"sync.hybrid.staleness={bound}"]):
+            rows.append([f"{bound:,}", *pause_cells(run)])
+    header = "staleness bound | pause (s) | updates by other groups | their longest interval (s) | maximum staleness"
+    print_table(header, rows)
 
 
 def main() -> None:
-    """Rules by turns, so that a drift of the machine meets all."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--program", required=True)
-    parser.add_argument("--folder", required=True, help="directory for the runs; must be empty")
-    parser.add_argument("--repeat", type=int, default=2)
-    parser.add_argument("data", help="Fashion-MNIST as Lockstep imports it")
-    words = parser.parse_args()
-    pathlib.Path(words.folder).mkdir(parents=True, exist_ok=True)
-    share_cores()
-    found: dict[tuple[str, str], list[float]] = {}
-    for turn in range(words.repeat):
-        for number, (rule, own) in enumerate(RULES.items()):
-            for column, (slow, settings) in enumerate(SLOW.items()):
-                rate = samples_per_s(words, f"run-{turn}-{number}-{column}", own + settings)
-                found.setdefault((rule, slow), []).append(rate)
-    print(f"| samples per second | {' | '.join(SLOW)} |\n|---|{'---|' * len(SLOW)}")
-    for rule in RULES:
-        cells = [" to ".join(f"{rate:.0f}" for rate in sorted({min(found[rule, slow]), max(found[rule, slow])})) for slow in SLOW]
-        print(f"| {rule} | {' | '.join(cells)} |")
+    """Measures what is missing and prints the tables."""
+    parser = argument_parser(__doc__, ["throughput", "tune", "target", "pause"])
+    parser.add_argument("--step-ms", type=float, default=28.0, help="emulated compute time per step")
+    parser.add_argument("--windows", type=int, default=5, help="throughput measurements for the first three rules")
+    parser.set_defaults(rates="0.025,0.05,0.1,0.2")
+    options = parser.parse_args()
+    study = Study(options)
+    compute = [MICROBATCH, f"debug.step_ms={options.step_ms}"]
+    throughput(study, compute, options.windows)
+    study.time_to_target(MAIN_RULES, compute + FIXED)
+    pause(study, compute, options.step_ms)
+    study.finish()
 
 
 if __name__ == "__main__":
