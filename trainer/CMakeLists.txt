@@ -116,8 +116,11 @@ lockstep_library(
           step/step_reduction.cpp
           sync/bounded_staleness.cpp
           sync/bulk.cpp
+          sync/choco.cpp
           sync/delayed.cpp
           sync/delayed_gradients.cpp
+          sync/delta_channel.cpp
+          sync/delta_mean.cpp
           sync/diloco.cpp
           sync/easgd.cpp
           sync/gossip.cpp

@@ -27,6 +27,7 @@ Compression::Compression(const SlotLayout& layout, std::span<const Bucket> bucke
 }
 
 void Compression::add_buckets(std::span<const Bucket> buckets, Device device) {
+  if (options_.point_to_point) find_message_start();
   if (!any()) return;
   accepted_ = std::make_shared<FlatArray>(make_array(device, Dtype::i32, 1));
   nonfinite_ = make_array(device, Dtype::i64, 1);
@@ -77,10 +78,25 @@ void Compression::find_start() {
   for (const auto& entry : entries_) {
     for (const auto& group : entry->groups) exact_steps_ = std::max(exact_steps_, wanted(group->start()));
   }
+  options_.exact_steps = exact_steps_;
   exact_steps_ += exact_from();
   for (const auto& entry : entries_) {
     for (const auto& group : entry->groups) group->begin_with(exact_steps_);
   }
+}
+
+/// Creates each compressor for a small matrix and a single sender, which also checks its settings.
+void Compression::find_message_start() {
+  const SlotLayout matrix({{"matrix", Shape{kSlotAlignment, kSlotAlignment}}});
+  collectives_ = nullptr;
+  rank_ = 0;
+  ranks_ = 1;
+  accepted_ = std::make_shared<FlatArray>(make_array(Device{}, Dtype::i32, 1));
+  Entry& entry = *entries_.emplace_back(std::make_shared<Entry>());
+  for (const std::string& name : SlotRules(options_).names())
+    add_group(entry, {}, name, {matrix.slots().data()}, Device{});
+  find_start();
+  entries_.clear();
 }
 
 /// Slots that one compressor sends, or exact ones.

@@ -26,7 +26,9 @@ class Compression {
               const CompressionOptions& options);
 
   /// Whether anything may be compressed.
-  [[nodiscard]] bool any() const noexcept { return options_.any(); }
+  [[nodiscard]] bool any() const noexcept { return options_.any() && !options_.point_to_point; }
+  /// The options, with the length of the warm-up resolved.
+  [[nodiscard]] const CompressionOptions& options() const noexcept { return options_; }
 
   /// Enqueues the start of a step.
   void begin(const StepNumbers& numbers, Stream& stream);
@@ -85,6 +87,7 @@ class Compression {
   void give_momentum(Entry& entry, Stream& stream);
   void find_momentum();
   void find_start();
+  void find_message_start();
   void finish_report(Entry& entry) const;
   void sum_exact(Entry& entry, int bucket, FlatSpan gradients, Stream& stream);
   static void judge_sample(Entry& entry, FlatSpan gradients, Stream& stream);

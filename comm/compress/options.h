@@ -40,6 +40,8 @@ struct CompressionOptions {
   std::int64_t period = 1;        ///< steps between two exchanges of a bucket
   std::int64_t steps = 0;         ///< of the training
   std::int64_t sample_every = 0;  ///< steps between comparisons with the true sum; 0: never
+  /// Compression applies to messages (comm/message/) instead: the all-reduce is exact and has no state.
+  bool point_to_point = false;
 
   [[nodiscard]] bool any() const noexcept { return name != "none" || !rules.empty(); }
 };

@@ -28,6 +28,7 @@ Trial try_one(const std::string& name, const SlotLayout& layout, Collectives& co
               ExchangeOptions options) {
   options.compression.name = name;
   options.compression.exact_steps = 0;  // what is timed is compressed
+  options.compression.point_to_point = false;
   if (name == "none") options.compression.rules.clear();
   const FlatArray gradients = make_array(options.device, Dtype::f32, layout.stored_count());
   const auto compute = make_stream(options.device, {.name = "trial"});

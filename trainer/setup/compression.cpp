@@ -1,5 +1,7 @@
 #include "trainer/setup/compression.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <set>
 #include <string>
 
@@ -52,20 +54,31 @@ std::vector<std::string> idle_rules(const Config& config, const SlotLayout& layo
 }
 
 /// Movements have the momentum of no optimizer in them, and an optimizer sees none of them.
-std::vector<Error> delta_conflicts(const Config& config, const std::set<std::string>& compressors) {
+std::vector<Error> delta_conflicts(const Config& config, const SyncOptions& sync,
+                                   const std::set<std::string>& compressors) {
   std::vector<Error> conflicts;
-  const std::string rule = config.part_name("sync"), optimizer = config.part_name("optimizer");
+  const std::string rule = sync.name, optimizer = config.part_name("optimizer");
   if (momentum_of(optimizer, config.part("optimizer")).kind == comm::MomentumKind::frozen)
     conflicts.emplace_back(
         Fault::config,
         "optimizer '" + optimizer + "' needs an all-reduce in every step, unlike sync.name '" + rule + "'",
         "set optimizer.name to adamw, or sync.name to bulk");
+  const bool unit_votes = config.part("compress", "sign_vote").text("magnitude") == "unit";
   for (const std::string& name : compressors) {
-    if (comm::fits(name, {})) continue;
-    conflicts.emplace_back(Fault::config,
-                           "compressor '" + name + "' works on the optimizer's momentum, which sync.name '" +
-                               rule + "' does not send",
-                           "set compress.name to " + compressor_for({}) + ", or sync.name to bulk");
+    if (!comm::fits(name, {}))
+      conflicts.emplace_back(
+          Fault::config,
+          fmt::format("compressor '{}' replaces the optimizer's momentum with one that all ranks exchange in "
+                      "every step, but under sync.name '{}' each replica has already applied its own",
+                      name, rule),
+          "set compress.name to topk or ef_sign, or sync.name to bulk");
+    if (name == "sign_vote" && unit_votes && !sync.traits.scales_deltas)
+      conflicts.emplace_back(
+          Fault::config,
+          fmt::format(
+              "compress.sign_vote.magnitude 'unit' would move every parameter by 1 under sync.name '{}'",
+              rule),
+          "set compress.sign_vote.magnitude to mean");
   }
   return conflicts;
 }
@@ -73,12 +86,16 @@ std::vector<Error> delta_conflicts(const Config& config, const std::set<std::str
 }  // namespace
 
 comm::ExchangeOptions exchange_options(const Config& config) {
-  const SyncOptions sync = sync_options(config, kSeveralRanks);
-  const bool movements = sync.traits.payload == SyncTraits::Payload::deltas;
+  return exchange_options(config, sync_options(config, kSeveralRanks));
+}
+
+comm::ExchangeOptions exchange_options(const Config& config, const SyncOptions& sync) {
+  const bool movements = sync.traits.payload != SyncTraits::Payload::gradients;
   comm::ExchangeOptions options = comm::exchange_options(
       config,
       movements ? comm::Momentum{} : momentum_of(config.part_name("optimizer"), config.part("optimizer")));
   options.compression.residual_decay = sync.traits.residual_decay;
+  options.compression.point_to_point = sync.traits.payload == SyncTraits::Payload::parameters;
   if (movements) options.compression.period = sync.period;
   options.compression.seed = static_cast<std::uint64_t>(config.section("run").integer("seed"));
   return options;
@@ -132,8 +149,7 @@ std::vector<std::string> compression_notes(const Config& config, const comm::Com
                     (compression.momentum() == comm::MomentumKind::refreshed
                          ? ", as are later steps at growing intervals"
                          : ""));
-  if (!exchange_options(config).compression.momentum.second_moment ||
-      compression.momentum() != comm::MomentumKind::none)
+  if (!compression.options().momentum.second_moment || compression.momentum() != comm::MomentumKind::none)
     return notes;
   for (const std::string& name : compression.bursting())
     notes.push_back(
@@ -143,11 +159,14 @@ std::vector<std::string> compression_notes(const Config& config, const comm::Com
 }
 
 std::vector<Error> momentum_conflicts(const Config& config) {
-  const comm::CompressionOptions options = exchange_options(config).compression;
+  return momentum_conflicts(config, sync_options(config, 1));
+}
+
+std::vector<Error> momentum_conflicts(const Config& config, const SyncOptions& sync) {
+  const comm::CompressionOptions options = exchange_options(config, sync).compression;
   std::set<std::string> names = comm::SlotRules(options).names();
   if (names.empty()) names.insert("none");
-  if (sync_options(config, kSeveralRanks).traits.payload == SyncTraits::Payload::deltas)
-    return delta_conflicts(config, names);
+  if (sync.traits.payload != SyncTraits::Payload::gradients) return delta_conflicts(config, sync, names);
   std::vector<Error> conflicts;
   for (const std::string& name : names) {
     if (comm::fits(name, options.momentum)) continue;

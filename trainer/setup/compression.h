@@ -10,10 +10,13 @@
 #include "comm/compress/trial.h"
 #include "core/config/options.h"
 #include "core/tensor/parameters.h"
+#include "trainer/step/options.h"
 
 namespace lockstep::trainer {
 
 /// How gradients are exchanged beside the optimizer that the config names.
+[[nodiscard]] comm::ExchangeOptions exchange_options(const Config& config, const SyncOptions& sync);
+/// The same on several ranks.
 [[nodiscard]] comm::ExchangeOptions exchange_options(const Config& config);
 
 /// Collective, blocking. The compressor to use. `auto` becomes what a checkpoint (`saved`, its shared part)
@@ -39,6 +42,8 @@ void save_start(StateWriter& shared, const std::string& compressor, const comm::
 [[nodiscard]] std::string compression_text(const Config& config, const std::string& compressor);
 
 /// The compressors that do not fit the optimizer, or what the rule sends.
+[[nodiscard]] std::vector<Error> momentum_conflicts(const Config& config, const SyncOptions& sync);
+/// The same on one rank.
 [[nodiscard]] std::vector<Error> momentum_conflicts(const Config& config);
 
 /// Throws Fault::config unless the compressors `names` accept their settings and work together on `ranks`.

@@ -1,12 +1,19 @@
 // Adasum as a rule: replicas take sync.period steps by themselves and go on from where they started plus the
 // adaptive sum of their ways, slot by slot. Pairs of ranks at distance 1, 2, 4, ... add up; ranks beyond the
 // last power of two give theirs to a partner before and hear the result after.
+//
+// With compression, each round has its own residual, and a sender continues with what its message decodes to.
+// Ranks that hold the same partial sum encode it identically, so all end with the same bits.
 #include "trainer/sync/adasum.h"
 
 #include <bit>
 #include <cstddef>
+#include <memory>
+#include <string>
+#include <vector>
 
 #include "core/vector/vector.h"
+#include "trainer/sync/delta_channel.h"
 #include "trainer/sync/local_steps.h"
 #include "trainer/sync/model_copy.h"
 #include "trainer/sync/rows.h"
@@ -29,20 +36,48 @@ void add_adaptively(std::span<const float> a, std::span<const float> b, std::spa
 
 namespace {
 
+/// The rounds in which rank 0 sends.
+int adasum_rounds(int ranks) { return static_cast<int>(std::bit_width(static_cast<unsigned>(ranks - 1))); }
+
 class Adasum final : public LocalSteps {
  public:
   Adasum(const Options& /*options*/, const SyncContext& site)
-      : LocalSteps(site, site.options.sync.period), start_(site, "start"), heard_(make_values(site)) {}
+      : LocalSteps(site, site.options.sync.period), start_(site, "start"), heard_(make_values(site)) {
+    if (!site.options.exchange.compression.any()) return;
+    channel_ = std::make_unique<DeltaChannel>(site, layout(), site.exchange.stream());
+    while (std::ssize(residuals_) < adasum_rounds(site.step.collectives.size()))
+      residuals_.push_back(make_values(site));
+  }
 
   void begin(const comm::StepNumbers& numbers) override {
     LocalSteps::begin(numbers);
     start_.begin();
   }
-  void save(StateWriter& writer) const override { start_.save(writer); }
-  void load(const StateReader& reader) override { start_.load(reader); }
+  [[nodiscard]] std::string text() const override { return message_text(site()); }
+  void save(StateWriter& writer) const override {
+    start_.save(writer);
+    for (std::size_t round = 0; round < residuals_.size(); ++round) {
+      StateWriter slots = writer.scope(residual_scope(round));
+      save_slots(slots, layout(), residuals_[round].span);
+    }
+  }
+  void load(const StateReader& reader) override {
+    start_.load(reader);
+    for (std::size_t round = 0; round < residuals_.size(); ++round)
+      load_saved_slots(reader.scope(residual_scope(round)), layout(), residuals_[round].span);
+  }
 
  private:
-  bool meet(const comm::StepNumbers& /*numbers*/) override {
+  [[nodiscard]] const SlotLayout& layout() const { return site().step.replica.store().layout(); }
+  /// Other numbers of ranks form other partial sums, whose residuals start at zero.
+  [[nodiscard]] std::string residual_scope(std::size_t round) const {
+    const comm::Collectives& ranks = site().step.collectives;
+    return "residual " + std::to_string(round) + " of rank " + std::to_string(ranks.rank()) + " of " +
+           std::to_string(ranks.size());
+  }
+
+  bool meet(const comm::StepNumbers& numbers) override {
+    if (channel_) channel_->begin(numbers.step);
     Stream &compute = site().step.compute, &communication = site().exchange.stream();
     const FlatSpan way = mean().work_space(values().count);
     vector::cast(start_.span(), way, compute);
@@ -65,39 +100,56 @@ class Adasum final : public LocalSteps {
     const unsigned paired = std::bit_floor(ranks);
     const bool extra = rank >= paired, has_extra = rank + paired < ranks;
     const unsigned partner = extra ? rank - paired : rank + paired;
+    unsigned round = 0;
+    if (extra) compress(way, round, rank);
     if (ranks > paired) swap(partner, extra ? way : FlatSpan{}, has_extra ? heard_.span : FlatSpan{}, stream);
     if (has_extra) add_heard(way, stream);
     for (unsigned distance = 1; distance < paired; distance *= 2) {
+      if (!extra) compress(way, round++, rank / distance);
       swap(rank ^ distance, extra ? FlatSpan{} : way, extra ? FlatSpan{} : heard_.span, stream);
       if (!extra) add_heard(way, stream);
     }
-    if (ranks > paired) swap(partner, has_extra ? way : FlatSpan{}, extra ? way : FlatSpan{}, stream);
+    if (ranks == paired) return;
+    if (!extra) compress(way, round, 0);
+    swap(partner, has_extra ? way : FlatSpan{}, extra ? way : FlatSpan{}, stream);
+  }
+
+  /// Prepares the message of the next swap(). `holder` is equal for the ranks that hold the same `way`.
+  void compress(FlatSpan way, unsigned round, unsigned holder) {
+    if (!channel_) return;
+    const auto key = static_cast<int>(holder * residuals_.size() + round);
+    channel_->encode_delta(way, residuals_[round].span, channel_->wire(0), key);
+    channel_->decode(channel_->wire(0), {}, way);
   }
 
   void swap(unsigned peer, FlatSpan mine, FlatSpan theirs, Stream& stream) {
-    const comm::Send send{static_cast<int>(peer), mine};
-    const comm::Recv receive{static_cast<int>(peer), theirs};
+    const comm::Send send{static_cast<int>(peer), channel_ ? channel_->wire(0) : mine};
+    const comm::Recv receive{static_cast<int>(peer), channel_ ? channel_->wire(1) : theirs};
     site().step.collectives.exchange({&send, mine.count > 0 ? 1u : 0u},
                                      {&receive, theirs.count > 0 ? 1u : 0u}, stream);
+    if (channel_ && theirs.count > 0) channel_->decode(receive.data, {}, theirs);
   }
 
   void add_heard(FlatSpan way, Stream& stream) {
     stream.host([this, way] {
-      for (const Slot& slot : site().step.replica.store().layout().slots()) {
+      for (const Slot& slot : layout().slots()) {
         const std::span<float> mine = way.part(slot.offset, slot.stored_count).as<float>();
         add_adaptively(mine, heard_.span.part(slot.offset, slot.stored_count).as<float>(), mine);
       }
     });
   }
 
-  ModelCopy start_;  ///< the model after the last meeting
-  FlatArray heard_;  ///< another rank's way
+  ModelCopy start_;                        ///< the model after the last meeting
+  FlatArray heard_;                        ///< another rank's way
+  std::unique_ptr<DeltaChannel> channel_;  ///< null without compression
+  std::vector<FlatArray> residuals_;       ///< by round
 };
 
 SyncTraits describe_adasum(const SyncRequest& request) {
-  const int rounds = static_cast<int>(std::bit_width(static_cast<unsigned>(request.ranks - 1)));
-  SyncTraits traits =
-      periodic_traits(request, [rounds](const WireCosts& wire) { return rounds * wire.parameters(); });
+  const int rounds = adasum_rounds(request.ranks);
+  SyncTraits traits = periodic_traits(request, [rounds](const WireCosts& wire, std::int64_t step) {
+    return rounds * message_bytes(wire, wire.layout(), step);
+  });
   traits.cpu_only = traits.local();
   return traits;
 }

@@ -5,13 +5,23 @@
 #include <utility>
 #include <vector>
 
+#include "comm/note.h"
 #include "core/vector/vector.h"
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {
 
 DelayedGradients::DelayedGradients(const SyncContext& site, std::int64_t delay, std::int64_t warmup)
-    : site_(site), undelayed_(kBulk.make({}, site)), delay_(delay), warmup_(warmup) {}
+    : site_(site), undelayed_(kBulk.make({}, site)), delay_(delay), warmup_(warmup) {
+  const comm::Compression& compression = site.exchange.compression();
+  if (!compression.any()) return;
+  zero_tail_ = make_array(site.step.replica.device(), Dtype::f32, kTailElements);
+  nonfinite_ = make_array(site.step.replica.device(), Dtype::i64, 1);
+  // 1-bit Adam must apply an exact gradient before it freezes its second moment.
+  if (compression.options().momentum.kind == comm::MomentumKind::frozen &&
+      compression.exact_steps() - compression.exact_from() <= delay)
+    warmup_ = std::max(warmup, compression.exact_steps());
+}
 
 DelayedGradients::~DelayedGradients() { DelayedGradients::drop(); }
 
@@ -20,6 +30,7 @@ DelayedGradients::Sum DelayedGradients::make_sum() const {
   Sum sum{.gradients = make_array(device, gradients().dtype, gradients().count)};
   if (const std::int64_t flags = site_.agreement.usage().count; flags > 0)
     sum.used = make_array(device, Dtype::f32, flags);
+  if (site_.exchange.compression().any()) sum.verdict = make_array(device, Dtype::f32, kTailElements);
   return sum;
 }
 
@@ -37,6 +48,7 @@ void DelayedGradients::await(const Event& event) {
 void DelayedGradients::begin(const comm::StepNumbers& numbers) {
   numbers_ = numbers;
   staleness_ = 0;
+  applied_reports_ = warms_up() ? nullptr : std::make_shared<std::vector<comm::BucketReport>>();
   if (loaded_) std::ranges::for_each(sums_, [&](Sum& sum) { sum.step += numbers.step; });
   loaded_ = false;
   if (!warms_up()) return;
@@ -85,6 +97,7 @@ DelayedGradients::Sum DelayedGradients::apply_oldest() {
   receive_losses(true);
   Sum oldest = std::move(sums_.front());
   sums_.pop_front();
+  if (oldest.reports) applied_reports_ = oldest.reports;
   decide(oldest.gradients.span);
   site_.model.run(oldest.gradients.span, oldest.used.span, site_.exchange.stream());
   return oldest;
@@ -94,11 +107,48 @@ DelayedGradients::Sum DelayedGradients::apply_oldest() {
 void DelayedGradients::send(Sum sum) {
   if (sum.used.span.count > 0) copy_usage(sum.used.span);
   vector::cast(gradients(), sum.gradients.span, site_.step.compute);
-  site_.exchange.begin(sum.gradients.span, numbers_);
+  const bool compressed = site_.exchange.compression().any();
+  if (compressed) open_verdict(sum);
+  site_.exchange.begin(sum.gradients.span, {numbers_.step + delay_, numbers_.rate, numbers_.scale});
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, site_.step.compute.record());
+  if (compressed) commit_compression(sum);
   sum.step = numbers_.step;
   sum.summed = site_.exchange.stream().record();
   sums_.push_back(std::move(sum));
+}
+
+/// The gradients of a skipped step are invalid, as are those of the steps that were enqueued after it.
+void DelayedGradients::open_verdict(const Sum& sum) {
+  vector::fill(sum.verdict.span, kUnsentGradients, site_.step.compute);
+  site_.step.kernels.mix(sum.verdict.span, zero_tail_.span, 0, site_.agreement.scalars(), site_.step.compute);
+}
+
+/// The next all-reduce may need the residuals before this one is applied, so the exchange stream commits
+/// them. Compressors send zeros for NaN and Inf. The verdict then puts an Inf into every rank's result, which
+/// reverts the residuals and skips the step that would apply it.
+void DelayedGradients::commit_compression(Sum& sum) {
+  Stream& stream = site_.exchange.stream();
+  comm::Compression& compression = site_.exchange.compression();
+  auto* tail = static_cast<StepTail*>(sum.verdict.span.data);
+  site_.step.kernels.poison(tail, static_cast<const std::int64_t*>(compression.nonfinite().data), stream);
+  site_.step.collectives.sum(sum.verdict.span, stream);
+  vector::add({&tail->loss, 1, Dtype::f32, stream.device()}, sum.gradients.span.part(0, 1), stream);
+  vector::count_nonfinite(sum.gradients.span, nonfinite_.span, stream);
+  compression.accept_unless(static_cast<const std::int32_t*>(nonfinite_.span.data), stream);  // the low half
+  const auto reports = std::make_shared<std::vector<comm::BucketReport>>();
+  comm::note(stream, [reports, &compression, step = numbers_.step + delay_] {
+    *reports = compression.reports(step);
+    for (comm::BucketReport& report : *reports) report.exposed_s = 0;  // measured for the step only
+  });
+  sum.reports = reports;
+}
+
+/// Empty if the results are gradients. Otherwise they include momentum, and only a run with the same
+/// signature can apply them.
+std::vector<std::int64_t> DelayedGradients::momentum_signature() const {
+  const comm::Compression& compression = site_.exchange.compression();
+  if (compression.momentum() == comm::MomentumKind::none) return {};
+  return {static_cast<std::int64_t>(compression.momentum()), compression.exact_steps(), delay_};
 }
 
 /// By name, because a resumed run may freeze other parameters.
@@ -113,6 +163,7 @@ void DelayedGradients::save_usage(StateWriter unused, FlatSpan used) const {
 void DelayedGradients::save(StateWriter& writer) const {
   writer.integer("microbatches", site_.options.global_microbatches);
   writer.integer("sums", std::ssize(sums_));
+  if (const auto signature = momentum_signature(); !signature.empty()) writer.integers("momentum", signature);
   for (std::size_t i = 0; i < sums_.size(); ++i) {
     sums_[i].summed.wait();
     StateWriter slots = writer.scope("sum " + std::to_string(i));
@@ -122,7 +173,8 @@ void DelayedGradients::save(StateWriter& writer) const {
 }
 
 DelayedGradients::Saved DelayedGradients::saved_in(const StateReader& reader) const {
-  if (!reader.has("sums")) return {};
+  const auto signature = reader.has("momentum") ? reader.integers("momentum") : std::vector<std::int64_t>();
+  if (!reader.has("sums") || signature != momentum_signature()) return {};
   const std::int64_t count = reader.integer("sums");
   return {.first = std::max<std::int64_t>(count - delay_, 0),
           .end = count,
@@ -149,6 +201,18 @@ void DelayedGradients::load(const StateReader& reader) {
     if (sum.used.span.count > 0) copy_from_host(used.data(), sum.used.span);
   }
   loaded_ = true;
+}
+
+SyncTraits delayed_traits(const SyncRequest& request, SyncTraits traits) {
+  traits.bytes = [ranks = request.ranks, delay = traits.delay, warmup = traits.warmup_steps](
+                     const WireCosts& wire, std::int64_t step) {
+    std::int64_t bytes = wire.gradient_step(step);
+    if (step < warmup || !wire.compression().any()) return bytes;
+    for (const comm::Bucket& bucket : wire.buckets())
+      bytes += wire.exchange(bucket, step + delay) - wire.exchange(bucket, step);
+    return bytes + wire.loss(ranks);
+  };
+  return traits;
 }
 
 }  // namespace lockstep::trainer

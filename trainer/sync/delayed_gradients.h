@@ -3,11 +3,15 @@
 // Replicas stay bitwise identical. The pending results are shared run state, the same on all ranks.
 //
 // The first steps of a run have no delay, because gradients change fast there.
+//
+// A compressed all-reduce is numbered by the step that applies it, so that the compressor and the optimizer
+// agree on whether it holds a gradient or Adam's first moment.
 #pragma once
 
 #include <cstddef>
 #include <deque>
 #include <memory>
+#include <vector>
 
 #include "core/device/memory.h"
 #include "trainer/step/synchroniser.h"
@@ -27,6 +31,7 @@ class DelayedGradients : public Synchroniser {
   }
   [[nodiscard]] std::int64_t delay() const noexcept final { return delay_; }
   [[nodiscard]] std::int64_t staleness() const noexcept final { return staleness_; }
+  [[nodiscard]] BucketReports delayed_reports() const final { return applied_reports_; }
 
   void begin(const comm::StepNumbers& numbers) final;
   void losses_ready() final;
@@ -65,7 +70,9 @@ class DelayedGradients : public Synchroniser {
   struct Sum {
     std::int64_t step = 0;  ///< the step that started it; relative to the next step while `loaded_`
     FlatArray gradients;
-    FlatArray used;  ///< the usage flags of that step, if the module reports them
+    FlatArray used;     ///< the usage flags of that step, if the module reports them
+    FlatArray verdict;  ///< with compression: a StepTail, whose loss is 0 unless the gradients are invalid
+    BucketReports reports;
     Event summed;
   };
 
@@ -77,6 +84,9 @@ class DelayedGradients : public Synchroniser {
   void check_oldest();
   [[nodiscard]] Sum apply_oldest();
   void send(Sum sum);
+  void open_verdict(const Sum& sum);
+  void commit_compression(Sum& sum);
+  [[nodiscard]] std::vector<std::int64_t> momentum_signature() const;
   void save_usage(StateWriter unused, FlatSpan used) const;
 
   SyncContext site_;
@@ -87,6 +97,12 @@ class DelayedGradients : public Synchroniser {
   comm::StepNumbers numbers_;  ///< of the step that is being enqueued
   std::deque<Sum> sums_;       ///< the oldest first; at most `delay_`
   bool loaded_ = false;        ///< no step has been enqueued since load()
+  FlatArray zero_tail_;
+  FlatArray nonfinite_;  ///< one i64
+  BucketReports applied_reports_;
 };
+
+/// Adds the bytes per step to the traits of such a rule.
+[[nodiscard]] SyncTraits delayed_traits(const SyncRequest& request, SyncTraits traits);
 
 }  // namespace lockstep::trainer

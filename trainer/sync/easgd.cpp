@@ -1,7 +1,11 @@
 // Elastic averaging: replicas are tied to a common centre z by a spring. When they meet, each goes a share of
 // the way to it, x = x - a (x - z), and it goes as much to them, z = z + a * sum of (x - z): their total
 // stays what it was. Zhang et al., "Deep Learning with Elastic Averaging SGD", NeurIPS 2015.
+//
+// With compression, ranks track the replica mean from the deltas of their local steps. Error feedback on
+// x - z itself would accumulate the same distance in every synchronisation, and the centre would overshoot.
 #include "core/vector/vector.h"
+#include "trainer/sync/delta_mean.h"
 #include "trainer/sync/local_steps.h"
 #include "trainer/sync/model_copy.h"
 #include "trainer/sync/rows.h"
@@ -22,31 +26,67 @@ class Easgd final : public LocalSteps {
   Easgd(const Options& options, const SyncContext& site)
       : LocalSteps(site, site.options.sync.period),
         beta_(static_cast<float>(options.real("beta"))),
+        deltas_(site, mean()),
         centre_(site, "centre"),
-        mean_(make_values(site)) {}
+        mean_(site, "mean"),
+        start_(site, "start") {}
 
   void begin(const comm::StepNumbers& numbers) override {
     LocalSteps::begin(numbers);
     centre_.begin();
+    mean_.begin();
+    if (deltas_.compressed()) start_.begin();
   }
-  void save(StateWriter& writer) const override { centre_.save(writer); }
-  void load(const StateReader& reader) override { centre_.load(reader); }
+  void average_replicas() override {
+    LocalSteps::average_replicas();
+    mean().average(start_.span());
+  }
+  void save(StateWriter& writer) const override {
+    centre_.save(writer);
+    if (!deltas_.compressed()) return;
+    mean_.save(writer);
+    start_.save(writer);
+  }
+  void load(const StateReader& reader) override {
+    centre_.load(reader);
+    if (!deltas_.compressed()) return;
+    mean_.load_or_begin(reader);
+    start_.load_or_begin(reader);
+  }
 
  private:
-  bool meet(const comm::StepNumbers& /*numbers*/) override {
+  bool meet(const comm::StepNumbers& numbers) override {
     Stream& compute = site().step.compute;
     const float a = beta_ / static_cast<float>(site().step.collectives.size());
-    vector::cast(values(), mean_.span, compute);
-    mean().average(mean_.span);
-    site().step.kernels.mix(values(), centre_.span(), 1 - a, site().agreement.scalars(), compute);
-    site().step.kernels.mix(centre_.span(), mean_.span, 1 - beta_, site().agreement.scalars(), compute);
+    if (deltas_.compressed()) {
+      deltas_.advance(start_.span(), mean_.span(), mean_.span(), numbers.step);
+      const FlatSpan centre = mean().work_space(values().count);
+      vector::cast(centre_.span(), centre, compute);
+      pull_together(a);
+      mix(mean_.span(), centre, 1 - a);
+      mix(start_.span(), values(), 0);
+    } else {
+      vector::cast(values(), mean_.span(), compute);
+      mean().average(mean_.span());
+      pull_together(a);
+    }
     site().step.replica.refresh_working(values(), compute);
     return false;
   }
 
+  void pull_together(float a) {
+    mix(values(), centre_.span(), 1 - a);
+    mix(centre_.span(), mean_.span(), 1 - beta_);
+  }
+  void mix(FlatSpan array, FlatSpan other, float keep) {
+    site().step.kernels.mix(array, other, keep, site().agreement.scalars(), site().step.compute);
+  }
+
   float beta_;
+  DeltaMean deltas_;
   ModelCopy centre_;
-  FlatArray mean_;
+  ModelCopy mean_;   ///< of the replicas; scratch unless deltas are compressed
+  ModelCopy start_;  ///< with compression: this replica after the last synchronisation
 };
 
 SyncTraits describe_easgd(const SyncRequest& request) { return averaging_traits(request, 1, false); }

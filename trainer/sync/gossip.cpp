@@ -8,10 +8,12 @@
 // weights can be from the start what they settle at, and nobody sends them.
 //
 // Mixing counts replicas, not samples: a rank with more microbatches than others learns at a larger rate.
+#include <memory>
 #include <string>
 #include <vector>
 
 #include "core/vector/vector.h"
+#include "trainer/sync/choco.h"
 #include "trainer/sync/links.h"
 #include "trainer/sync/local_steps.h"
 #include "trainer/sync/model_copy.h"
@@ -32,22 +34,32 @@ constexpr Setting kGossipSettings[] = {
      "one_peer|exponential|ring|directed"},
     {"links", SettingType::integers, "[]",
      "edges of the directed graph as (sender, receiver) pairs of ranks, such as [0,1, 1,2, 2,0]"},
+    {"consensus_rate", SettingType::real, "0",
+     "with compression: step size of the averaging (gamma of CHOCO-SGD); 0: derived from the compressor and "
+     "the graph",
+     "[0,1]"},
 };
 
-/// How far the ranks are that a rank hears in the exchange of this number.
-std::vector<int> distances(const std::string& graph, int ranks, std::int64_t exchange) {
-  if (graph == "ring" && ranks > 2) return {1, ranks - 1};
-  std::vector<int> powers;
-  for (int distance = 1; distance < ranks; distance *= 2) powers.push_back(distance);
-  if (graph != "one_peer") return powers;
-  return {powers[static_cast<std::size_t>(exchange) % powers.size()]};
+/// By phase: the distances of the ranks that a rank receives from.
+std::vector<std::vector<int>> distances(const std::string& graph, int ranks) {
+  if (graph == "ring" && ranks > 2) return {{1, ranks - 1}};
+  std::vector<std::vector<int>> phases;
+  for (int distance = 1; distance < ranks; distance *= 2) {
+    if (phases.empty() || graph == "one_peer") phases.emplace_back();
+    phases.back().push_back(distance);
+  }
+  return phases;
 }
 
 class Gossip final : public LocalSteps {
  public:
   Gossip(const Options& options, const SyncContext& site)
-      : LocalSteps(site, kAgreeEvery), graph_(options.text("graph")), every_(site.options.sync.period) {
-    if (graph_ == "directed") follow(read_links(options, "links", site.step.collectives.size()));
+      : LocalSteps(site, kAgreeEvery), every_(site.options.sync.period) {
+    if (options.text("graph") == "directed")
+      follow(read_links(options, "links", site.step.collectives.size()));
+    else
+      choose_neighbours(options.text("graph"));
+    if (site.options.exchange.compression.any()) choco_ = std::make_unique<Choco>(options, site, phases_);
     const auto ranks = static_cast<float>(site.step.collectives.size());
     mean().set_share(weight_ / ranks);
   }
@@ -57,15 +69,28 @@ class Gossip final : public LocalSteps {
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept override { return false; }
   [[nodiscard]] bool blocks_on_exchange() const noexcept override { return false; }
 
+  [[nodiscard]] std::string text() const override { return choco_ ? choco_->text() : ""; }
+  void save(StateWriter& writer) const override {
+    if (choco_) choco_->save(writer);
+  }
+  void load(const StateReader& reader) override {
+    if (choco_) choco_->load(reader);
+  }
+
   /// The values stay as they are until the update.
   void begin(const comm::StepNumbers& numbers) override {
     LocalSteps::begin(numbers);
+    if (choco_) choco_->begin();
     mixes_ = (numbers.step + 1) % every_ == 0;
     if (!mixes_) return;
     Stream& communication = site().exchange.stream();
     communication.wait(site().step.compute.record());
-    if (graph_ != "directed") choose_neighbours(numbers.step / every_);
-    mix(communication);
+    if (mixed_.span.count == 0) mixed_ = make_values(site());
+    const std::size_t phase = static_cast<std::size_t>(numbers.step / every_) % phases_.size();
+    if (choco_)
+      choco_->mix(phase, numbers.step, mixed_.span);
+    else
+      mix(phases_[phase], communication);
     mixed_by_ = communication.record();
   }
 
@@ -85,27 +110,27 @@ class Gossip final : public LocalSteps {
   void follow(const Links& links) {
     const comm::Collectives& ranks = site().step.collectives;
     const std::vector<double> weights = push_sum_weights(links);
-    neighbours_ = neighbours_in(links, weights, ranks.rank());
+    phases_ = {neighbours_in(links, weights, ranks.rank())};
     weight_ = static_cast<float>(weights[static_cast<std::size_t>(ranks.rank())]);
   }
-  void choose_neighbours(std::int64_t exchange) {
+  void choose_neighbours(const std::string& graph) {
     const comm::Collectives& ranks = site().step.collectives;
-    neighbours_ = neighbours_at(distances(graph_, ranks.size(), exchange), ranks.rank(), ranks.size());
+    for (const std::vector<int>& phase : distances(graph, ranks.size()))
+      phases_.push_back(neighbours_at(phase, ranks.rank(), ranks.size()));
   }
 
   /// All messages at once, so that nobody waits for a neighbour's neighbour.
-  void mix(Stream& communication) {
-    while (heard_.size() < neighbours_.receives_from.size()) heard_.push_back(make_values(site()));
-    if (mixed_.span.count == 0) mixed_ = make_values(site());
+  void mix(const Neighbours& neighbours, Stream& communication) {
+    while (heard_.size() < neighbours.receives_from.size()) heard_.push_back(make_values(site()));
     std::vector<comm::Send> sends;
     std::vector<comm::Recv> receives;
-    for (const int rank : neighbours_.sends_to) sends.push_back({rank, values()});
-    for (const int rank : neighbours_.receives_from) receives.push_back({rank, heard_[receives.size()].span});
+    for (const int rank : neighbours.sends_to) sends.push_back({rank, values()});
+    for (const int rank : neighbours.receives_from) receives.push_back({rank, heard_[receives.size()].span});
     site().step.collectives.exchange(sends, receives, communication);
     vector::cast(values(), mixed_.span, communication);
-    vector::scale(neighbours_.own, mixed_.span, communication);
+    vector::scale(neighbours.own, mixed_.span, communication);
     for (std::size_t i = 0; i < receives.size(); ++i)
-      vector::axpy(neighbours_.weights[i], receives[i].data, mixed_.span, communication);
+      vector::axpy(neighbours.weights[i], receives[i].data, mixed_.span, communication);
   }
 
   void decide(bool agrees) override {
@@ -126,13 +151,13 @@ class Gossip final : public LocalSteps {
 
   bool meet(const comm::StepNumbers& /*numbers*/) override { return false; }
 
-  std::string graph_;
   std::int64_t every_;
-  bool mixes_ = false;  ///< in the step that is being enqueued
-  Neighbours neighbours_;
-  float weight_ = 1;              ///< of this rank
-  std::vector<FlatArray> heard_;  ///< what neighbours sent
-  FlatArray mixed_;               ///< the weighted mean, once `mixed_by_` is complete
+  bool mixes_ = false;              ///< in the step that is being enqueued
+  std::vector<Neighbours> phases_;  ///< exchanges cycle through them
+  std::unique_ptr<Choco> choco_;    ///< null without compression
+  float weight_ = 1;                ///< of this rank
+  std::vector<FlatArray> heard_;    ///< what neighbours sent
+  FlatArray mixed_;                 ///< the weighted mean, once `mixed_by_` is complete
   Event mixed_by_;
 };
 
@@ -154,7 +179,7 @@ SyncTraits describe_gossip(const SyncRequest& request) {
   std::int64_t peers = 1;
   try {
     peers = graph == "directed" ? directed_peers(request.settings, ranks)
-                                : std::ssize(distances(graph, ranks, 0));
+                                : std::ssize(distances(graph, ranks).front());
   } catch (const Error& error) {
     if (request.resumed) {
       traits.adapted = Options::of(kGossipSettings);
@@ -164,7 +189,7 @@ SyncTraits describe_gossip(const SyncRequest& request) {
     }
   }
   traits.bytes = [=, period = request.period](const WireCosts& wire, std::int64_t step) {
-    return ((step + 1) % period == 0 ? peers * wire.parameters() : 0) +
+    return ((step + 1) % period == 0 ? peers * message_bytes(wire, wire.layout(), step) : 0) +
            ((step + 1) % kAgreeEvery == 0 ? wire.loss(ranks) : 0);
   };
   return traits;

@@ -7,16 +7,21 @@
 // With period 1 groups send what one step of their optimizer moves, as there. With longer periods and
 // momentum on both levels this is HALoS (Kim et al., 2025) in that fixed order.
 //
+// With compression, groups send deltas with error feedback. An owner keeps a copy of each group's anchor, and
+// answers with the compressed difference from it. Traffic within a group is exact.
+//
 // Words: member (a rank in its group: members with the same number talk to each other across groups), owner
 // (the rank that keeps the newest values of some slots), turn (groups whose movements are applied as one).
 
 #include <algorithm>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "comm/collective_plans.h"
 #include "core/vector/vector.h"
 #include "trainer/optim/state_range.h"
+#include "trainer/sync/delta_channel.h"
 #include "trainer/sync/group_steps.h"
 #include "trainer/sync/hybrid.h"
 #include "trainer/sync/outer_step.h"
@@ -72,6 +77,10 @@ class Hybrid final : public GroupSteps {
     const std::int64_t count = owned_by(places_.group).count;
     return mail_.span.part(group * count, count);
   }
+  [[nodiscard]] FlatSpan part_of(const FlatArray& array, int group) const {
+    return array.span.part(owned_by(group).first, owned_by(group).count);
+  }
+  [[nodiscard]] bool compressed() const { return !remotes_.empty(); }
   [[nodiscard]] int turns() const { return divide_up(places_.groups, together_); }
   void start_here();
   void decide(bool agrees) override {
@@ -82,6 +91,9 @@ class Hybrid final : public GroupSteps {
   bool meet(const comm::StepNumbers& numbers) override;
   void find_movements();
   void post(bool back);
+  [[nodiscard]] FlatSpan message(int owner, int group);
+  void encode(int to, bool back);
+  void decode(int from, bool back);
   void apply_in_turn();
   void share_in_group();
 
@@ -94,6 +106,16 @@ class Hybrid final : public GroupSteps {
   FlatArray movement_;             ///< then what comes back from them
   FlatArray mail_;                 ///< one copy a group of what this rank owns
   FlatArray newest_, momentum_;    ///< of what this rank owns
+
+  /// For compression. The arrays of this rank's own group are unused.
+  struct Remote {
+    DeltaChannel channel;  ///< for what the counterpart in the group owns
+    FlatArray residual;    ///< of the deltas sent to it
+    FlatArray anchor;      ///< the group's, of what this rank owns
+  };
+  [[nodiscard]] Remote& remote(int group) { return remotes_[static_cast<std::size_t>(group)]; }
+  std::vector<Remote> remotes_;  ///< by group; empty without compression
+  bool loaded_ = false;
 };
 
 Hybrid::Hybrid(const Options& options, const SyncContext& site)
@@ -109,6 +131,9 @@ Hybrid::Hybrid(const Options& options, const SyncContext& site)
       mail_(make_floats(owned_by(places_.group).count * places_.groups)),
       newest_(make_floats(owned_by(places_.group).count)),
       momentum_(make_floats(owned_by(places_.group).count)) {
+  for (int group = 0; group < places_.groups && site.options.exchange.compression.any(); ++group)
+    remotes_.push_back({DeltaChannel(site, layout_of(owned_by(group), layout()), site.step.compute),
+                        make_floats(owned_by(group).count), make_floats(newest_.span.count)});
   start_here();
   site.step.compute.synchronize();
 }
@@ -119,9 +144,11 @@ void Hybrid::start_here() {
   vector::cast(values(), anchor_.span, compute);
   vector::cast(values().part(own.first, own.count), newest_.span, compute);
   vector::fill(momentum_.span, 0, compute);
+  for (const Remote& each : remotes_) vector::cast(newest_.span, each.anchor.span, compute);
 }
 
-bool Hybrid::meet(const comm::StepNumbers& /*numbers*/) {
+bool Hybrid::meet(const comm::StepNumbers& numbers) {
+  for (Remote& each : remotes_) each.channel.begin(numbers.step);
   mean().average_state();
   find_movements();
   post(false);
@@ -144,27 +171,54 @@ void Hybrid::find_movements() {
       movement_.span, compute);
 }
 
+/// This rank's buffer for what `group` exchanges with its counterpart in group `owner`, in either direction.
+FlatSpan Hybrid::message(int owner, int group) {
+  if (compressed()) return remote(owner).channel.wire(group);
+  return owner == places_.group ? mailbox(group) : part_of(movement_, owner);
+}
+
+void Hybrid::encode(int to, bool back) {
+  const int own = places_.group;
+  if (!back) {
+    remote(to).channel.encode_delta(part_of(movement_, to), remote(to).residual.span, message(to, own), own);
+    return;
+  }
+  const FlatSpan anchor = remote(to).anchor.span;
+  remote(own).channel.encode_change(mailbox(to), anchor, message(own, to), places_.groups + to);
+  remote(own).channel.decode(message(own, to), anchor, mailbox(to));
+  site().step.kernels.mix(anchor, mailbox(to), 0, site().agreement.scalars(), site().step.compute);
+}
+
+void Hybrid::decode(int from, bool back) {
+  const int own = places_.group;
+  if (back)
+    remote(from).channel.decode(message(from, own), part_of(anchor_, from), part_of(movement_, from));
+  else
+    remote(own).channel.decode(message(own, from), {}, mailbox(from));
+}
+
 /// Movements go to the owners, `back` new values to the groups.
 void Hybrid::post(bool back) {
   std::vector<comm::Send> sends;
   std::vector<comm::Recv> receives;
-  const auto theirs = [&](int group) {
-    return movement_.span.part(owned_by(group).first, owned_by(group).count);
-  };
   for (int i = 1; i < places_.groups; ++i) {
     const int to = (places_.group + i) % places_.groups;
     const int from = (places_.group + places_.groups - i) % places_.groups;
-    const FlatSpan sent = back ? mailbox(to) : theirs(to), received = back ? theirs(from) : mailbox(from);
+    const FlatSpan sent = back ? message(places_.group, to) : message(to, places_.group);
+    const FlatSpan received = back ? message(from, places_.group) : message(places_.group, from);
+    if (sent.count > 0 && compressed()) encode(to, back);
     if (sent.count > 0) sends.push_back({to, sent});
     if (received.count > 0) receives.push_back({from, received});
   }
   Stream& stream = site().exchange.stream();
   const Trace::Span span(site().step.trace, "communication", back ? "new values" : "movements", stream);
-  const FlatSpan mine = theirs(places_.group), kept = mailbox(places_.group);
+  const FlatSpan mine = part_of(movement_, places_.group), kept = mailbox(places_.group);
   vector::cast(back ? kept : mine, back ? mine : kept, site().step.compute);
   stream.wait(site().step.compute.record());
   across_->exchange(sends, receives, stream);
   site().step.compute.wait(stream.record());
+  if (!compressed()) return;
+  for (const comm::Recv& receive : receives) decode(receive.from, back);
 }
 
 void Hybrid::apply_in_turn() {
@@ -197,7 +251,8 @@ std::string Hybrid::text() const {
          " rank(s) all-reduce their gradients in every step; every " + std::to_string(agrees_every()) +
          " step(s) each rank sends up to " + bytes_text(bytes) +
          " to parameter servers in other groups and receives the same amount; " +
-         "updates have a staleness of " + std::to_string(turns() - 1);
+         "updates have a staleness of " + std::to_string(turns() - 1) +
+         (compressed() ? "; between groups, with " + message_text(site()) : "");
 }
 
 /// What an owner keeps belongs to its rank. Where ranks or groups are others, all start from the settled
@@ -212,20 +267,37 @@ void Hybrid::save(StateWriter& writer) const {
   save_slots(anchor, layout(), anchor_.span);
   save_slots(newest, own, newest_.span);
   save_slots(momentum, own, momentum_.span);
+  if (!compressed()) return;
+  writer.integer("compressed", 1);
+  for (int group = 0; group < places_.groups; ++group) {
+    if (group == places_.group) continue;
+    const Remote& other = remotes_[static_cast<std::size_t>(group)];
+    StateWriter residual = writer.scope("residual"), theirs = writer.scope("anchor " + std::to_string(group));
+    save_slots(residual, layout_of(owned_by(group), layout()), other.residual.span);
+    save_slots(theirs, own, other.anchor.span);
+  }
 }
 
 void Hybrid::load(const StateReader& reader) {
   const std::vector<std::int64_t> owner{site().step.collectives.rank(), site().step.collectives.size(),
                                         places_.groups};
-  start_here();
+  // An owner's copies must equal the groups' anchors. Unless both were saved, they keep the synchronised
+  // model, which a resumed run loads before its own replica.
+  if (!compressed() || !std::exchange(loaded_, true)) start_here();
   if (!reader.has("owner") || reader.integers("owner") != owner) return;
   site().step.compute.synchronize();
   const SlotLayout own = layout_of(owned_by(places_.group), layout());
-  load_slots(reader.scope("anchor"), layout(), anchor_.span);
   // The shared state of version 1 may lack some of them; that of the replica follows
   // (trainer/run/state_kinds.h).
-  load_saved_slots(reader.scope("newest"), own, newest_.span);
   load_saved_slots(reader.scope("momentum"), own, momentum_.span);
+  if (compressed() && !reader.has("compressed")) return;
+  load_saved_slots(reader.scope("newest"), own, newest_.span);
+  load_slots(reader.scope("anchor"), layout(), anchor_.span);
+  for (int group = 0; group < std::ssize(remotes_); ++group) {
+    if (group == places_.group) continue;
+    load_slots(reader.scope("residual"), layout_of(owned_by(group), layout()), remote(group).residual.span);
+    load_slots(reader.scope("anchor " + std::to_string(group)), own, remote(group).anchor.span);
+  }
 }
 
 }  // namespace
@@ -234,17 +306,20 @@ std::unique_ptr<Synchroniser> make_synchronous_hybrid(const Options& options, co
   return std::make_unique<Hybrid>(options, site);
 }
 
-std::int64_t bytes_across(const WireCosts& wire, int groups, int members) {
+std::int64_t bytes_across(const WireCosts& wire, int groups, int members, std::int64_t step) {
   const std::vector<StateRange> parts = cut_parts(wire.layout(), groups * members);
   std::vector<std::int64_t> of_member(static_cast<std::size_t>(members));
   for (std::size_t i = 0; i < parts.size(); ++i)
     of_member[i / static_cast<std::size_t>(groups)] += parts[i].count;
-  const std::int64_t own = parts.front().count;
-  std::int64_t elements = (of_member.front() - own) + own * (groups - 1);
+  const auto bytes_of = [&](int group) {
+    return message_bytes(wire, layout_of(parts[static_cast<std::size_t>(group)], wire.layout()), step);
+  };
+  std::int64_t across = bytes_of(0) * (groups - 1), elements = 0;
+  for (int group = 1; group < groups; ++group) across += bytes_of(group);
   for (int member = 0; member < members; ++member)
     elements +=
         comm::broadcast_plan(0, members, member, of_member[static_cast<std::size_t>(member)]).cost().elements;
-  return wire.loss(groups) + wire.state_mean() + elements * std::int64_t{sizeof(float)};
+  return wire.loss(groups) + wire.state_mean() + across + elements * std::int64_t{sizeof(float)};
 }
 
 }  // namespace lockstep::trainer

@@ -12,6 +12,6 @@ namespace lockstep::trainer {
 [[nodiscard]] std::unique_ptr<Synchroniser> make_synchronous_hybrid(const Options& options,
                                                                     const SyncContext& site);
 /// What rank 0 sends when the groups synchronise.
-[[nodiscard]] std::int64_t bytes_across(const WireCosts& wire, int groups, int members);
+[[nodiscard]] std::int64_t bytes_across(const WireCosts& wire, int groups, int members, std::int64_t step);
 
 }  // namespace lockstep::trainer

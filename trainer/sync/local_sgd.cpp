@@ -5,7 +5,9 @@
 #include <vector>
 
 #include "core/vector/vector.h"
+#include "trainer/sync/delta_mean.h"
 #include "trainer/sync/local_steps.h"
+#include "trainer/sync/model_copy.h"
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {
@@ -22,18 +24,32 @@ constexpr Setting kSettings[] = {
 class LocalSgd final : public LocalSteps {
  public:
   LocalSgd(const Options& options, const SyncContext& site)
-      : LocalSteps(site, site.options.sync.period), momentum_(options.text("momentum")) {}
+      : LocalSteps(site, site.options.sync.period),
+        momentum_(options.text("momentum")),
+        deltas_(site, mean()),
+        start_(site, "start") {}
+
+  void begin(const comm::StepNumbers& numbers) override {
+    LocalSteps::begin(numbers);
+    if (deltas_.compressed()) start_.begin();
+  }
+  [[nodiscard]] std::string text() const override {
+    return momentum_ == "average" ? deltas_.optimizer_text() : "";
+  }
+  void save(StateWriter& writer) const override { start_.save(writer); }
+  void load(const StateReader& reader) override {
+    if (deltas_.compressed()) start_.load_or_begin(reader);
+  }
 
  private:
-  bool meet(const comm::StepNumbers& /*numbers*/) override {
-    mean().average_model();
+  bool meet(const comm::StepNumbers& numbers) override {
+    deltas_.average_model(start_.span(), numbers.step);
+    if (start_.any())
+      site().step.kernels.mix(start_.span(), values(), 0, site().agreement.scalars(), site().step.compute);
     const std::vector<FlatSpan> state_buffers = site().model.state_buffers();
-    if (momentum_ == "average") {
-      mean().average_optimizer();
-    } else if (momentum_ == "reset" && !state_buffers.empty()) {
-      reset(state_buffers.front());
-    }
-    const bool all = momentum_ == "average" || (momentum_ == "reset" && state_buffers.size() < 2);
+    const bool averaged = momentum_ == "average" && deltas_.average_optimizer(numbers.step);
+    if (momentum_ == "reset" && !state_buffers.empty()) reset(state_buffers.front());
+    const bool all = averaged || (momentum_ == "reset" && state_buffers.size() < 2);
     return (all || state_buffers.empty()) && site().model.ema().values().count == 0;
   }
 
@@ -45,6 +61,8 @@ class LocalSgd final : public LocalSteps {
   }
 
   std::string momentum_;
+  DeltaMean deltas_;
+  ModelCopy start_;  ///< with compression: the model after the last synchronisation
 };
 
 SyncTraits describe_local_sgd(const SyncRequest& request) {

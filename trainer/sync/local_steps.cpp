@@ -1,5 +1,6 @@
 #include "trainer/sync/local_steps.h"
 
+#include "trainer/sync/delta_mean.h"
 #include "trainer/sync/wire_costs.h"
 
 namespace lockstep::trainer {
@@ -35,7 +36,7 @@ void LocalSteps::average_replicas() {
 }
 
 SyncTraits periodic_traits(const SyncRequest& request,
-                           const std::function<std::int64_t(const WireCosts&)>& exchange) {
+                           const std::function<std::int64_t(const WireCosts&, std::int64_t step)>& exchange) {
   if (request.ranks == 1) return {};
   SyncTraits traits{.payload = SyncTraits::Payload::parameters,
                     .replica_ranks = 1,
@@ -43,18 +44,24 @@ SyncTraits periodic_traits(const SyncRequest& request,
                     .rhythm = std::nullopt};
   traits.bytes = [period = request.period, ranks = request.ranks, exchange](const WireCosts& wire,
                                                                             std::int64_t step) {
-    return (step + 1) % period == 0 ? wire.loss(ranks) + exchange(wire) : 0;
+    return (step + 1) % period == 0 ? wire.loss(ranks) + exchange(wire, step) : 0;
   };
   return traits;
 }
 
 SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state) {
-  SyncTraits traits = periodic_traits(request, [=](const WireCosts& wire) {
-    return arrays * wire.parameter_mean() + (state ? wire.state_mean() : 0) +
-           (arrays > 1 ? wire.update_count_mean() : 0);
-  });
-  if (traits.local())
-    traits.rhythm = {.with_backward = false, .period = request.period, .arrays = static_cast<double>(arrays)};
+  SyncTraits traits =
+      periodic_traits(request, [=, period = request.period](const WireCosts& wire, std::int64_t step) {
+        std::int64_t bytes = state ? wire.state_mean() : 0;
+        for (const comm::Bucket& bucket : wire.buckets()) bytes += wire.exchange(bucket, step);
+        const comm::MessagePlan deltas = comm::plan_message(wire.layout(), wire.compression().options());
+        if (arrays > 1 && (step + 1) % (period * optimizer_interval(deltas, arrays - 1, step)) == 0)
+          bytes += (arrays - 1) * wire.parameter_mean() + wire.update_count_mean();
+        return bytes;
+      });
+  if (!traits.local()) return traits;
+  traits.payload = SyncTraits::Payload::deltas;
+  traits.rhythm = {.with_backward = false, .period = request.period, .arrays = static_cast<double>(arrays)};
   return traits;
 }
 

@@ -53,8 +53,9 @@ class LocalSteps : public Synchroniser {
 
 /// The traits of a rule with one replica per rank that sends parameters once per period. `exchange` returns
 /// the bytes of one synchronisation.
-[[nodiscard]] SyncTraits periodic_traits(const SyncRequest& request,
-                                         const std::function<std::int64_t(const WireCosts&)>& exchange);
+[[nodiscard]] SyncTraits periodic_traits(
+    const SyncRequest& request,
+    const std::function<std::int64_t(const WireCosts&, std::int64_t step)>& exchange);
 /// The same for a rule that averages `arrays` model-sized arrays and, if `state`, the running statistics.
 /// Arrays after the first are optimizer state.
 [[nodiscard]] SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state);

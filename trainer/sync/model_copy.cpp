@@ -27,4 +27,9 @@ void ModelCopy::load(const StateReader& reader) {
   load_slots(reader.scope(name_), site_.step.replica.store().layout(), values_.span);
 }
 
+void ModelCopy::load_or_begin(const StateReader& reader) {
+  if (reader.scope(name_).any()) load(reader);
+  begin();
+}
+
 }  // namespace lockstep::trainer

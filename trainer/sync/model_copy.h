@@ -22,6 +22,9 @@ class ModelCopy {
   /// Writes nothing if the copy is empty. Blocking; nothing is enqueued.
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
+  /// load() if the copy was saved, otherwise begin(). A resumed run loads the synchronised model before its
+  /// own replica, so a missing copy becomes the same on all ranks.
+  void load_or_begin(const StateReader& reader);
 
  private:
   SyncContext site_;

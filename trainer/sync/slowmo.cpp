@@ -2,6 +2,7 @@
 // gradient with momentum. With s the start, m the mean and r the learning rate: u = beta u + (s - m) / r, and
 // all go on from s - alpha r u. Wang et al., "SlowMo", ICLR 2020. With beta 0 and alpha 1 this is local SGD.
 #include "core/vector/vector.h"
+#include "trainer/sync/delta_mean.h"
 #include "trainer/sync/local_steps.h"
 #include "trainer/sync/model_copy.h"
 #include "trainer/sync/rows.h"
@@ -21,6 +22,7 @@ class SlowMo final : public LocalSteps {
       : LocalSteps(site, site.options.sync.period),
         beta_(static_cast<float>(options.real("beta"))),
         alpha_(static_cast<float>(options.real("alpha"))),
+        deltas_(site, mean()),
         start_(site, "start"),
         momentum_(make_values(site)),
         met_at_(make_array(site.step.replica.device(), Dtype::f32, 1)) {}
@@ -35,6 +37,7 @@ class SlowMo final : public LocalSteps {
     copy_to_host(met_at_.span, &rate_);
   }
 
+  [[nodiscard]] std::string text() const override { return deltas_.optimizer_text(); }
   void save(StateWriter& writer) const override {
     if (!start_.any()) return;
     start_.save(writer);
@@ -53,12 +56,12 @@ class SlowMo final : public LocalSteps {
 
  private:
   bool meet(const comm::StepNumbers& numbers) override {
-    mean().average_model();
-    mean().average_optimizer();
+    deltas_.average_model(start_.span(), numbers.step);
+    const bool averaged = deltas_.average_optimizer(numbers.step);
     follow(rate_ > 0 ? beta_ * numbers.rate / rate_ : 0);
     rate_ = numbers.rate;
     take({&site().agreement.scalars()->rate, 1, Dtype::f32, met_at_.span.device}, met_at_.span);
-    return site().model.ema().values().count == 0;
+    return averaged && site().model.ema().values().count == 0;
   }
 
   /// momentum = keep * momentum + start - mean; start = values = start - alpha * momentum.
@@ -82,6 +85,7 @@ class SlowMo final : public LocalSteps {
   }
 
   float beta_, alpha_;
+  DeltaMean deltas_;
   ModelCopy start_;     ///< the model after the last meeting
   FlatArray momentum_;  ///< r u, so that a rate of 0 divides nothing
   FlatArray met_at_;    ///< the rate of the step in which they met last; 0: never

@@ -144,7 +144,7 @@ TEST(BoundedStaleness, loss_that_is_not_finite_is_told_with_its_step_and_samples
 }
 
 TEST(BoundedStaleness, refuses_what_makes_ranks_wait_in_every_step) {
-  for (const char* setting : {"optimizer.shard=true", "compress.name=int8"}) {
+  for (const char* setting : {"optimizer.shard=true", "model.cnn.synchronised_norm=true"}) {
     try {
       static_cast<void>(train_once("images", bounded(2, {setting}), 2));
       FAIL() << "trained with " << setting;

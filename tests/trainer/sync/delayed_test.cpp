@@ -143,15 +143,5 @@ TEST(Delayed, with_a_sharded_optimizer_is_the_same_training) {
   EXPECT_EQ(train_once("images", sharded, 3), train_once("images", whole, 3));
 }
 
-TEST(Delayed, refuses_compressed_gradients_with_the_reason) {
-  try {
-    static_cast<void>(train_once("images", delayed(1, {"compress.name=int8"}), 2));
-    FAIL() << "trained";
-  } catch (const Error& error) {
-    EXPECT_EQ(error.fault(), Fault::config) << error.what();
-    EXPECT_NE(error.hint().find("compress.name"), std::string::npos) << error.hint();
-  }
-}
-
 }  // namespace
 }  // namespace lockstep::trainer::delayed_test

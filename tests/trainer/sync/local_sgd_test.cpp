@@ -173,7 +173,7 @@ TEST(LocalSgd, refuses_what_it_cannot_keep_with_the_reason) {
   const std::pair<const char*, const char*> kRefused[] = {
       {"train.reproducible=true", "train.reproducible"},
       {"optimizer.shard=true", "optimizer.shard"},
-      {"compress.name=int8", "compress.name"},
+      {"compress.name=dgc", "compress.name"},
       {"model.cnn.synchronised_norm=true", "synchronised_norm"},
   };
   for (const auto& [setting, key] : kRefused) {

@@ -26,6 +26,7 @@ class RuleBench {
   void leave_out(std::int64_t steps) noexcept { step_ += steps; }
   /// The first value of the model; all are equal.
   [[nodiscard]] float value() const;
+  [[nodiscard]] ParameterStore& store() noexcept { return replica_.store(); }
   [[nodiscard]] comm::BucketExchange& exchange() noexcept { return exchange_; }
   [[nodiscard]] StepReduction& agreement() noexcept { return agreement_; }
   [[nodiscard]] Synchroniser& rule() const noexcept { return *rule_; }

@@ -1,6 +1,7 @@
 // What every rule of synchronisation promises, asked of each row of the table.
 #include <gtest/gtest.h>
 
+#include <cmath>
 #include <map>
 #include <string>
 #include <vector>
@@ -9,6 +10,10 @@
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/checkpoint/checkpoint.h"
+#include "trainer/checkpoint/manifest.h"
+#include "trainer/checkpoint/state_file.h"
+#include "trainer/run/step_engine.h"
+#include "trainer/setup/synchronisation.h"
 #include "trainer/sync/registry.h"
 
 namespace lockstep::trainer::sync_conformance_test {
@@ -183,6 +188,80 @@ TEST_P(EveryRule, meets_as_often_as_the_table_says_unless_told_otherwise) {
           EXPECT_EQ(bench.rule().agrees_every(), period_of(GetParam(), asked));
         });
   }
+}
+
+/// Both weight matrices are compressed, from the fourth step on.
+Overrides compressed(const std::string& name, const Overrides& more) {
+  Overrides all{"model={name: mlp, mlp: {hidden: [32]}}", "batch.microbatch=4", "rate.peak=0.02",
+                "compress={name: " + name + ", min_elements: 16, exact_steps: 3, sample_every: 0}"};
+  all.insert(all.end(), more.begin(), more.end());
+  return all;
+}
+
+float evaluated_loss(const Outcome& outcome) {
+  for (const auto& [name, value] : outcome.evaluation.values)
+    if (name == "loss") return static_cast<float>(value);
+  return std::nanf("");
+}
+
+/// The first run stops within a period, and also evaluates, which must not change training.
+TEST_P(EveryRule, with_compression_learns_sends_less_and_resumes_exactly) {
+  const auto train = [&](const std::string& directory, const std::string& name, const Overrides& more) {
+    return run((directory + name).c_str(), compressed(name, more), 0, true, 4);
+  };
+  const float early = evaluated_loss(train("/early ", "none", {"train.steps=1"}));
+  const Outcome exact = train("/whole ", "none", {"train.steps=36"});
+  for (const std::string name : {"bf16", "int8", "topk"}) {
+    const Outcome whole = train("/whole ", name, {"train.steps=36"});
+    EXPECT_LT(evaluated_loss(whole), 0.5f * early) << name;
+    EXPECT_LT(whole.end.wire_bytes, exact.end.wire_bytes * (GetParam() == "hybrid" ? 99 : 70) / 100) << name;
+    EXPECT_NE(whole.end.parameter_hash, exact.end.parameter_hash) << name;
+    EXPECT_EQ(train("/part ", name, {"train.steps=11", "eval.every_steps=4"}).end.steps, 11);
+    EXPECT_EQ(hashes_of(train("/part ", name, {"train.steps=36"})), hashes_of(whole)) << name;
+  }
+}
+
+/// At density 1 top-k loses nothing, so any difference comes from the state that compression adds.
+TEST_P(EveryRule, with_lossless_compression_equals_uncompressed_training) {
+  const Overrides lossless = compressed("topk", {"compress.topk.density=1", "train.steps=10"});
+  EXPECT_LT(distance(with(lossless), with(compressed("none", {"train.steps=10"})), 4), 1e-5);
+}
+
+/// If ranks disagreed on the base of their deltas after a resume, replicas would drift even without
+/// gradients.
+TEST_P(EveryRule, resumed_with_another_compressor_or_rank_count_comes_to_rest) {
+  std::int64_t steps = 0;
+  const auto train = [&](const char* name, int ranks, std::int64_t more, const char* rate) {
+    steps += more;
+    const Overrides overrides{"train.steps=" + std::to_string(steps), rate, "sync.period=2",
+                              "compress.topk.density=0.5"};
+    EXPECT_EQ(run("/run", compressed(name, overrides), 0, true, ranks).exit_code, 0);
+  };
+  const auto weights = [&](const StateMap& state, const std::string& scope) {
+    return StateReader(state).floats(scope + "model/values/fc1.weight", {32, 36});
+  };
+  train("none", 4, 5, "rate.peak=0.05");
+  for (const auto& [name, ranks] : {std::pair{"topk", 4}, {"int8", 2}}) {
+    train(name, ranks, 80, "rate.peak=1e-12");
+    const std::vector<float> mean = weights(read_shared_state(scratch_.path() + "/run"), "");
+    train(name, ranks, 4, "rate.peak=1e-12");
+    const bool local = sync_options(tiny_config("", "images", with({})), ranks).traits.local();
+    const std::string latest = scratch_.path() + "/run/checkpoints/latest/";
+    const std::vector<float> later =
+        local ? weights(read_state_file(latest + rank_file(1)), std::string(kReplicaScope) + "/")
+              : weights(read_shared_state(scratch_.path() + "/run"), "");
+    for (std::size_t i = 0; i < mean.size(); ++i) ASSERT_NEAR(later[i], mean[i], 1e-4) << name;
+    train(name, ranks, 4, "rate.peak=0.05");
+  }
+}
+
+/// Sample 70 is in the fifth step of each epoch of six.
+TEST_P(EveryRule, with_compression_recovers_from_nan) {
+  write_tiny_images(scratch_.path() + "/images.h5", 70);
+  const Outcome outcome =
+      run("/run", compressed("topk", {"data.shuffle=false", "train.on_nonfinite=skip", "train.steps=10"}));
+  EXPECT_EQ(outcome.end.steps, 10);
+  EXPECT_TRUE(std::isfinite(evaluated_loss(outcome)) && std::isfinite(outcome.last_loss));
 }
 
 std::vector<std::string> all_rules() {
