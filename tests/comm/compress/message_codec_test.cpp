@@ -3,6 +3,7 @@
 
 #include <gtest/gtest.h>
 
+#include <algorithm>
 #include <numeric>
 
 #include "core/random.h"
@@ -22,9 +23,24 @@ CompressionOptions options_for(const std::string& name) {
   return options;
 }
 
+/// Padding first, then the elements in reverse order.
+struct Reversed final : StorageOrder {
+  [[nodiscard]] std::int64_t stored_count() const noexcept override { return 3100; }
+  void to_storage(std::span<const float> canonical, std::span<float> stored) const override {
+    std::ranges::fill(stored, 0.0f);
+    std::ranges::copy(canonical, stored.rbegin());
+  }
+  void to_canonical(std::span<const float> stored, std::span<float> canonical) const override {
+    std::copy_n(stored.rbegin(), canonical.size(), canonical.begin());
+  }
+  [[nodiscard]] std::string name() const override { return "reversed"; }
+};
+
 SlotLayout mixed_layout() {
-  return SlotLayout(
-      {{"matrix", Shape{48, 64}}, {"bias", Shape{7}}, {"prime", Shape{37, 41}}, {"small", Shape{3, 5}}});
+  return SlotLayout({{"matrix", Shape{48, 64}, std::make_shared<Reversed>()},
+                     {"bias", Shape{7}},
+                     {"prime", Shape{37, 41}},
+                     {"small", Shape{3, 5}}});
 }
 
 Floats normal_values(const SlotLayout& layout) {

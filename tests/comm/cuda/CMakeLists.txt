@@ -1,7 +1,7 @@
 lockstep_test(
   comm_cuda
   LABELS gpu
-  UNSANITIZED codec_bytes_test.cpp compress_bitmap_test.cpp compress_kernels_test.cpp job_end_test.cpp
+  UNSANITIZED codec_bytes_test.cpp compress_bitmap_test.cpp compress_kernels_test.cpp job_end_test.cpp message_codec_test.cpp
   LINKS lockstep::comm)
 add_executable(test_peer_ending_ranks ending_ranks.cpp)
 lockstep_use_profile(test_peer_ending_ranks test ${LOCKSTEP_JOIN_TESTS})
