@@ -110,11 +110,11 @@ TEST_F(ScaleCommand, sweeps_settings_within_its_time_and_forecasts_from_them) {
 
 TEST_F(ScaleCommand, leaves_out_combinations_that_training_would_refuse) {
   const std::string sweep =
-      "--ranks 2 --repeat 1 --sweep sync.name=bulk,local_sgd --sweep compress.name=none,int8";
+      "--ranks 2 --repeat 1 --sweep sync.name=bulk,local_sgd --sweep compress.name=none,dgc";
   const std::string output = run(scale(sweep));
   EXPECT_EQ(launches(), 3U);
-  EXPECT_PRED2(holds, output, "Skipped sync.name=local_sgd, compress.name=int8: sync.name 'local_sgd' sends");
-  expect_refused(shell(scale("--sweep sync.name=local_sgd --sweep compress.name=int8", "none")), 2,
+  EXPECT_PRED2(holds, output, "Skipped sync.name=local_sgd, compress.name=dgc: compressor 'dgc' replaces");
+  expect_refused(shell(scale("--sweep sync.name=local_sgd --sweep compress.name=dgc", "none")), 2,
                  {"local_sgd", "compress.name"});
 }
 

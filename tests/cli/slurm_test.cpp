@@ -117,7 +117,7 @@ TEST_F(SlurmCommand, what_training_would_refuse_is_refused_before_it_waits_in_th
   expect_refused(slurm("--account $'a\\nb'"), 2, {"line break"});
   expect_refused(slurm("--nodes 3"), 2, {"6 ranks share 4 microbatches"});
   EXPECT_EQ(slurm("--nodes 3 --ntasks=4").code, 0);
-  expect_refused(slurm("--array sync.name=bulk,local_sgd --set compress.name=int8"), 2,
+  expect_refused(slurm("--array sync.name=bulk,local_sgd --set compress.name=dgc"), 2,
                  {"local_sgd", "compress"});
   write_text(file("sbatch"), text_of(file("refuses")));
   expect_refused(slurm("--submit"), 2, {"no such account", "rejected the job"});
@@ -125,7 +125,7 @@ TEST_F(SlurmCommand, what_training_would_refuse_is_refused_before_it_waits_in_th
 
 TEST_F(SlurmCommand, a_dry_run_refuses_what_training_would) {
   expect_refused(shell("$MPI -n 2 $L train " + file("q.yaml") +
-                       " --dry-run --set sync.name=local_sgd --set compress.name=int8"),
+                       " --dry-run --set sync.name=local_sgd --set compress.name=dgc"),
                  2, {"local_sgd", "compress"});
 }
 

@@ -11,12 +11,12 @@ using Planned = SavedRuns;
 
 TEST_F(Planned, all_conflicts_are_listed_without_reading_data) {
   const Config wrong =
-      config({"data.files=nowhere.h5", "sync.name=hybrid", "compress=int8", "optimizer.shard=true",
+      config({"data.files=nowhere.h5", "sync.name=hybrid", "compress=dgc", "optimizer.shard=true",
               "train.patience=2", "batch.microbatch=0", "train.precision=tf32"});
   EXPECT_EQ(plan_run(wrong, {3, DeviceKind::cpu}).conflicts.size(), 6U);
   EXPECT_EQ(plan_run(wrong, {}).conflicts.size(), 3U);  // those that hold on any ranks and devices
   expect_error(Fault::config,
-               {"6 conflicts", "sync.hybrid.groups", "compressors", "optimizer.shard", "train.patience",
+               {"6 conflicts", "sync.hybrid.groups", "compressor", "optimizer.shard", "train.patience",
                 "is not divisible by 3 ranks", "needs a GPU"},
                [&] {
                  require_plan(wrong, {3, DeviceKind::cpu});
@@ -63,7 +63,7 @@ TEST_F(Planned, what_a_cuda_graph_can_capture_is_known_without_a_gpu) {
 }
 
 TEST_F(Planned, one_rank_is_told_what_more_would_reject) {
-  run("r", 1, {"sync=local_sgd", "compress=int8"});
+  run("r", 1, {"sync=local_sgd", "compress=dgc"});
   EXPECT_TRUE(noted("runs on one rank only"));
 }
 

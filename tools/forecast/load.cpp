@@ -14,6 +14,7 @@
 #include "trainer/setup/parts.h"
 #include "trainer/setup/synchronisation.h"
 #include "trainer/step/step_reduction.h"
+#include "trainer/sync/delta_mean.h"
 
 namespace lockstep::trainer {
 
@@ -120,6 +121,9 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
   for (const Error& conflict :
        plan.conflicts.empty() ? model_conflicts(config, plan, all, kSeveralRanks) : plan.conflicts)
     load.conflicts.emplace_back(conflict.what());
+  if (const auto buffers = static_cast<std::int64_t>(load.rhythm.arrays) - 1;
+      buffers > 0 && load.conflicts.empty())
+    load.rhythm.arrays = relative_traffic(comm::plan_message(layout, exchange.compression), buffers);
   for (const comm::Bucket& bucket :
        comm::split_into_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {
     double ready = overlap ? 0 : 1;

@@ -110,11 +110,11 @@ void StepEngine::close_record(const std::shared_ptr<Record>& record) {
   record->result.staleness = synchroniser_->staleness();
   agreement_.read(static_cast<StepScalars*>(record->scalars.data()));
   if (own_norm_) own_norm_->read(record->own_norm());
-  site_.kernels.note(site_.compute, [this, record] {
+  site_.kernels.note(site_.compute, [this, record, delayed = synchroniser_->delayed_reports()] {
     StepResult& result = record->result;
     const std::int64_t sent = sent_bytes();
     result.wire_bytes = sent - std::exchange(counted_bytes_, sent);
-    if (result.agreed) result.compressed = exchange_.report().compressed;
+    if (result.agreed) result.compressed = delayed ? *delayed : exchange_.report().compressed;
     record->finished = true;
   });
   flights_.push_back({record, site_.compute.record()});

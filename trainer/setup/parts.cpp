@@ -143,10 +143,10 @@ StepOptions step_options(const Config& config, const BatchPlan& plan, Device dev
   options.rule.scaling.dynamic = train.text("precision") == "f16";
   options.rule.scaling.first = static_cast<float>(train.real("loss_scale"));
   options.record = recording_of(config, device);
-  options.exchange = exchange_options(config);
+  options.sync = sync_options(config, plan.shard.ranks, resumed);
+  options.exchange = exchange_options(config, options.sync);
   options.exchange.device = device;
   options.exchange.compression.steps = plan.steps;
-  options.sync = sync_options(config, plan.shard.ranks, resumed);
   if (const SyncTraits& rule = options.sync.traits; rule.local()) {
     const int workers = plan.shard.ranks - rule.server_ranks;
     options.replica_microbatches = 0;

@@ -42,10 +42,10 @@ class RunPlanner {
         site_(site),
         workload_(workload),
         train_(config.section("train")),
-        exchange_(exchange_options(config)),
         ranks_(site.ranks.value_or(kSeveralRanks)),
         device_{site.device.value_or(DeviceKind::cuda)} {
     plan_.sync = sync_options(config, ranks_, site.resumed.has_value());
+    exchange_ = exchange_options(config, plan_.sync);
   }
 
   RunPlan plan() && {
@@ -219,7 +219,10 @@ void RunPlanner::check_compression() {
   reject_if(compressed() && half_gradients(), "train.gradients bf16 cannot be compressed further",
             kNoCompression);
   attempt([&] {
-    add(momentum_conflicts(config_));
+    add(momentum_conflicts(config_, plan_.sync));
+    if (ranks_ == 1 && plan_.conflicts.empty())
+      for (const Error& conflict : momentum_conflicts(config_, sync_options(config_, kSeveralRanks)))
+        plan_.notes.push_back(fmt::format("this configuration runs on one rank only: {}", conflict.what()));
     for (const std::string& name : comm::SlotRules(exchange_.compression).names())
       attempt([&] { check_compressors(exchange_.compression, {name}, ranks_); });
   });
@@ -233,11 +236,6 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
                              hint + ", or sync.name to bulk");
   };
   const bool diverging = rule.local() && ranks > 1, decoupled = diverging || rule.lead > 0;
-  exclude(compressed() && rule.delay > 0, "does not support gradient compression", kNoCompression);
-  exclude(compressed() && rule.payload == SyncTraits::Payload::parameters,
-          "sends parameters, which gradient compressors would corrupt (diloco with outer learning rate 1 and "
-          "momentum 0 is local SGD with compression)",
-          kNoCompression);
   exclude(rule.delay > 0 && train_.text("precision") == "f16",
           "applies gradients after the loss scale of f16 may have changed", "set train.precision to bf16");
   exclude(diverging && train_.boolean("reproducible"),
@@ -320,7 +318,7 @@ RunPlan plan_run(const Config& config, const RunSite& site, const WorkloadTraits
 std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, const SlotLayout& parameters,
                                    int ranks) {
   const SlotLayout trainable = parameters.trainable();
-  const comm::ExchangeOptions exchange = exchange_options(config);
+  const comm::ExchangeOptions exchange = exchange_options(config, plan.sync);
   std::vector<Error> conflicts;
   collect(conflicts, [&] { static_cast<void>(make_optimizer(config, parameters, trainable, Device{})); });
   std::set<std::string> used;

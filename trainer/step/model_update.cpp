@@ -46,7 +46,7 @@ ModelUpdate::ModelUpdate(const StepContext& site, Optimizer& optimizer, const St
   optimizer_.allocate_state(parts_.empty() ? whole_of(layout)
                                            : parts_[static_cast<std::size_t>(ranks.rank())]);
   if (site.replica.spec().reports_usage) optimizer_.track_usage();
-  if (options.sync.traits.bulk() && options.exchange.compression.any()) optimizer_.update_once_used();
+  if (!options.sync.traits.local() && options.exchange.compression.any()) optimizer_.update_once_used();
 }
 
 void ModelUpdate::begin() {

@@ -35,6 +35,7 @@ struct SyncPattern {
 
 /// The defaults describe bulk-synchronous training, which is also what a rule is at its neutral setting.
 struct SyncTraits {
+  /// Gradients and deltas are all-reduced. Parameters, or their compressed changes, are sent point to point.
   enum class Payload : std::uint8_t { gradients, parameters, deltas };
 
   Payload payload = Payload::gradients;
@@ -51,6 +52,7 @@ struct SyncTraits {
   std::int64_t warmup_steps = 0;  ///< first steps without delay
   std::int64_t fragments = 1;     ///< groups of buckets exchanged in turn within a period
   float residual_decay = 1;       ///< of compressed deltas
+  bool scales_deltas = false;     ///< an outer learning rate multiplies all that is compressed
   bool capturable = true;         ///< in a CUDA graph
   bool cpu_only = false;
   std::optional<SyncPattern> rhythm = SyncPattern{};  ///< none: the rule has no forecast model

@@ -9,7 +9,9 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <string>
+#include <vector>
 
 #include "comm/exchange.h"
 #include "trainer/step/model_update.h"
@@ -73,6 +75,9 @@ class Synchroniser {
   [[nodiscard]] virtual std::int64_t staleness() const noexcept { return 0; }
   /// For the last enqueued step: the age in steps of the reduced loss and flags.
   [[nodiscard]] virtual std::int64_t reports_age() const noexcept { return 0; }
+  using BucketReports = std::shared_ptr<const std::vector<comm::BucketReport>>;
+  /// Of the all-reduce that the last enqueued step applies; read it in stream order. Null without a delay.
+  [[nodiscard]] virtual BucketReports delayed_reports() const { return nullptr; }
   /// Whether replicas may differ in model or other state after the steps enqueued so far. The same on every
   /// rank.
   [[nodiscard]] virtual bool out_of_sync() const noexcept { return false; }

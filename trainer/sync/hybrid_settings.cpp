@@ -49,7 +49,7 @@ SyncTraits describe_hybrid(const SyncRequest& request) {
   traits.rhythm.reset();
   traits.bytes = [=, period = request.period](const WireCosts& wire, std::int64_t step) {
     return wire.group_step(ranks / groups) +
-           ((step + 1) % period == 0 ? bytes_across(wire, groups, ranks / groups) : 0);
+           ((step + 1) % period == 0 ? bytes_across(wire, groups, ranks / groups, step) : 0);
   };
   return traits;
 }

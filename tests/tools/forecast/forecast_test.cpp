@@ -141,6 +141,7 @@ TEST(Forecast, rules_that_exchange_seldom_expose_less) {
   const double four = exposed({"sync.name=local_sgd", "sync.period=4"});
   EXPECT_NEAR(exposed({"sync.name=local_sgd", "sync.period=8"}), four / 2, 1e-9);
   EXPECT_LT(four, exposed({}));
+  EXPECT_LT(exposed({"sync.name=local_sgd", "sync.period=4", "compress.name=int8"}), 0.6 * four);
   EXPECT_LT(exposed({"sync.name=local_sgd", "sync.period=4", "optimizer.sgd.momentum=0"}), 0.6 * four);
   EXPECT_LT(exposed({"sync.name=delayed"}), exposed({"exchange.overlap=false"}));
   EXPECT_DOUBLE_EQ(exposed({"sync.name=delayed", "sync.delayed.steps=0"}), exposed({}));
