@@ -4,4 +4,5 @@ lockstep_test(
           local_sgd_test.cpp no_sync_steps_test.cpp rule_bench.cpp rule_runs.cpp slowmo_test.cpp straggler_test.cpp
           sync_conformance_test.cpp
           async_hybrid_test.cpp parameter_server_test.cpp
+  SOURCES compressed_rules_test.cpp
   LINKS lockstep::trainer lockstep_test_support)
