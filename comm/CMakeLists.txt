@@ -39,7 +39,8 @@ lockstep_library(
           transport/processors.cpp
           transport/report.cpp
           transport/start_guard.cpp
-  HOT collective_plans.cpp
+  HOT chunks.cpp
+          collective_plans.cpp
       collectives.cpp
       control.cpp
       exchange.cpp

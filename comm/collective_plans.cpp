@@ -1,36 +1,13 @@
 #include "comm/collective_plans.h"
 
-#include <algorithm>
-#include <vector>
+#include <utility>
+
+#include "comm/chunks.h"
 
 namespace lockstep::comm {
 
-namespace {
-
-/// The elements of blocks first, first + 1, ..., modulo `ranks`: one range, or two when they wrap around.
-std::vector<Range> block_ranges(int first, int blocks, int ranks, std::int64_t count) {
-  const int before_end = std::min(blocks, ranks - first);
-  std::vector<Range> ranges{{first * count, before_end * count}};
-  if (before_end < blocks) ranges.push_back({0, (blocks - before_end) * count});
-  return ranges;
-}
-
-}  // namespace
-
 Plan gather_plan(int rank, int ranks, std::int64_t count) {
-  Plan plan;
-  for (int have = 1; have < ranks && count > 0; have *= 2) {
-    const int blocks = std::min(have, ranks - have);
-    const int to = (rank - have + ranks) % ranks;
-    const int from = (rank + have) % ranks;
-    Round round;
-    for (const Range& range : block_ranges(rank, blocks, ranks, count)) round.sends.push_back({to, range});
-    for (const Range& range : block_ranges(from, blocks, ranks, count)) {
-      round.receives.push_back({from, range, Arrival::replace});
-    }
-    plan.rounds.push_back(std::move(round));
-  }
-  return plan;
+  return all_gather_plan(rank, even_chunks(rank_order(ranks), ranks * count));
 }
 
 Plan broadcast_plan(int rank, int ranks, int root, std::int64_t count) {

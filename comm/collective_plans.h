@@ -8,10 +8,7 @@
 
 namespace lockstep::comm {
 
-/// Bruck's all-gather: before it block `rank` of an array of `ranks` blocks of `count` elements is this
-/// rank's; after it all are there. ceil(log2 p) rounds, (p - 1) * count elements sent. Blocks lie at their
-/// final places, so nothing is rotated; a run of blocks that wraps around the end is two messages. Bruck et
-/// al., IEEE TPDS 8(11), 1997.
+/// all_gather_plan() (chunks.h) for `count` elements per rank, in rank order.
 [[nodiscard]] Plan gather_plan(int rank, int ranks, std::int64_t count);
 
 /// Binomial tree from `root`: ceil(log2 p) rounds; in round k the 2^k ranks that have the data send it on.

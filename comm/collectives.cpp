@@ -53,6 +53,24 @@ class PlannedCollectives final : public Collectives {
     run(plan, data, operation, stream);
   }
 
+  void reduce_scatter(FlatSpan data, const Chunks& chunks, Stream& stream, int bucket) override {
+    const Operation operation = next("reduce-scatter", data, bucket);
+    const ChunkPlans& plans = plans_for(chunks, data);
+    if (plans.library != nullptr && plans.library->reduce_scatter(data, operation, stream)) return;
+    run(plans.reduce_scatter, data, operation, stream);
+  }
+
+  void all_gather(FlatSpan data, const Chunks& chunks, Stream& stream) override {
+    const Operation operation = next("all-gather", data, -1);
+    const ChunkPlans& plans = plans_for(chunks, data);
+    if (plans.library != nullptr && plans.library->all_gather(data, operation, stream)) return;
+    run(plans.all_gather, data, operation, stream);
+  }
+
+  [[nodiscard]] bool prefers_regular_chunks() const noexcept override {
+    return schedule_->library() && transport_->chunk_library() != nullptr;
+  }
+
   Memory shared_memory(std::size_t bytes) override {
     return schedule_->shared() || schedule_->library() ? transport_->shared_memory(bytes) : Memory{};
   }
@@ -99,6 +117,26 @@ class PlannedCollectives final : public Collectives {
   }
 
  private:
+  struct ChunkPlans {
+    Plan reduce_scatter, all_gather;
+    ChunkLibrary* library = nullptr;
+  };
+
+  const ChunkPlans& plans_for(const Chunks& chunks, const FlatSpan& data) {
+    if (chunks.size() != size() || std::ssize(chunks.bounds) != size() + 1 ||
+        chunks.bounds.back() != data.count) {
+      throw Error(Fault::internal, fmt::format("{} chunks do not split {} elements among {} ranks",
+                                               chunks.size(), data.count, size()));
+    }
+    const auto [plans, added] = chunk_plans_.try_emplace(chunks);
+    if (added) {
+      const bool library = prefers_regular_chunks() && chunks.regular() && size() > 1 && data.count > 0;
+      plans->second = {reduce_scatter_plan(rank(), chunks), all_gather_plan(rank(), chunks),
+                       library ? transport_->chunk_library() : nullptr};
+    }
+    return plans->second;
+  }
+
   Operation next(std::string_view name, const FlatSpan& data, int bucket) {
     return {name, ++sequence_, bucket, static_cast<std::int64_t>(data.bytes())};
   }
@@ -118,6 +156,7 @@ class PlannedCollectives final : public Collectives {
   std::unique_ptr<Transport> transport_;
   std::shared_ptr<const Schedule> schedule_;
   std::map<std::int64_t, Plan> plans_;
+  std::map<Chunks, ChunkPlans> chunk_plans_;
   Scratch scratch_;
   Scratch barrier_token_;
   std::int64_t sequence_ = 0;

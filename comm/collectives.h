@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "comm/allreduce/schedule.h"
+#include "comm/chunks.h"
 #include "comm/transport.h"
 
 namespace lockstep::comm {
@@ -26,6 +27,12 @@ class Collectives {
   /// data = sum over ranks, the same bits on every rank, by the chosen schedule. `bucket` names it in reports
   /// (-1: none).
   virtual void sum(FlatSpan data, Stream& stream, int bucket = -1) = 0;
+  /// In place: this rank's chunk of `data` becomes the sum over ranks, and the rest holds partial sums.
+  virtual void reduce_scatter(FlatSpan data, const Chunks& chunks, Stream& stream, int bucket = -1) = 0;
+  /// In place: every chunk of `data` becomes that of its owner.
+  virtual void all_gather(FlatSpan data, const Chunks& chunks, Stream& stream) = 0;
+  /// Whether these two use the library's own calls if Chunks::regular() holds.
+  [[nodiscard]] virtual bool prefers_regular_chunks() const noexcept = 0;
   /// Collective, blocks; while nothing is enqueued here. Zeroed memory of `bytes` (the same on every
   /// rank) for arrays that sum() need not copy; no memory when the transport has none to lend.
   [[nodiscard]] virtual Memory shared_memory(std::size_t /*bytes*/) { return {}; }

@@ -106,7 +106,9 @@ void BucketExchange::sum(const Bucket& bucket) {
                          bucket.range.count * static_cast<std::int64_t>(size_of(array_.dtype)));
   if (!sends_) return;
   note(*stream_, [this] { open_bucket(); });
-  if (!compression_->exchange(bucket, array_, *stream_))
+  if (reduction_)
+    reduction_(bucket, array_, *stream_);
+  else if (!compression_->exchange(bucket, array_, *stream_))
     collectives_.sum(array_.part(bucket.range.first, bucket.range.count), *stream_, bucket.index);
   note(*stream_, [this] { close_bucket(); });
 }

@@ -5,9 +5,11 @@
 
 #include <chrono>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <mutex>
 #include <span>
+#include <utility>
 #include <vector>
 
 #include "comm/buckets.h"
@@ -70,6 +72,9 @@ class BucketExchange {
   /// for buckets as ever, but nothing is sent: the array keeps what this rank has. The same on every rank.
   void set_sending(bool sends) noexcept { sends_ = sends; }
   [[nodiscard]] bool sends() const noexcept { return sends_; }
+  /// Replaces the all-reduce of each bucket, for example with a reduce-scatter. Not with compression.
+  using Reduction = std::function<void(const Bucket&, FlatSpan array, Stream&)>;
+  void set_reduction(Reduction reduction) { reduction_ = std::move(reduction); }
   /// Tells that a step ran from a recording: report() forgets what a sampled step saw.
   void replayed();
   /// Records from the next begin() on when buckets are summed; null: nowhere.
@@ -91,6 +96,7 @@ class BucketExchange {
 
   Trace* trace_ = nullptr;
   bool sends_ = true;
+  Reduction reduction_;
   std::vector<Bucket> buckets_;
   std::int64_t count_;
   int slots_;

@@ -59,6 +59,15 @@ class MappedMemory {
   virtual void count(std::int64_t messages, std::int64_t bytes) noexcept = 0;
 };
 
+/// A library's own in-place collectives on equal chunks in rank order. They enqueue, or return false for a
+/// dtype that the library lacks.
+class ChunkLibrary {
+ public:
+  virtual ~ChunkLibrary() = default;
+  virtual bool reduce_scatter(FlatSpan data, const Operation& operation, Stream& stream) = 0;
+  virtual bool all_gather(FlatSpan data, const Operation& operation, Stream& stream) = 0;
+};
+
 /// Used by one stream at a time; must outlive the work that it enqueued.
 class Transport {
  public:
@@ -93,6 +102,8 @@ class Transport {
   virtual bool library_sum(FlatSpan /*data*/, const Operation& /*operation*/, Stream& /*stream*/) {
     return false;
   }
+  /// Null if there is none. Lives as long as the transport.
+  [[nodiscard]] virtual ChunkLibrary* chunk_library() noexcept { return nullptr; }
 
   // Memory that all ranks reach: ranks of one node, ranks as threads.
   /// Collective, blocks; while none of this transport's work is enqueued. Zeroed memory of `bytes` (the same

@@ -49,7 +49,7 @@ bool worth_symmetric(std::size_t bytes) {
   return bytes <= 32 << 10 || (bytes > 2 << 20 && bytes <= 32 << 20);
 }
 
-class NcclTransport final : public Transport {
+class NcclTransport final : public Transport, public ChunkLibrary {
  public:
   /// Collective. `origin` is the arguments of a Communicator, without its options.
   template <class... Origin>
@@ -114,6 +114,33 @@ class NcclTransport final : public Transport {
     return true;
   }
 
+  [[nodiscard]] ChunkLibrary* chunk_library() noexcept override { return this; }
+
+  bool reduce_scatter(FlatSpan data, const Operation& operation, Stream& stream) override {
+    const std::optional<ncclDataType_t> type = nccl_type(data.dtype);
+    if (!type) return false;
+    watched(operation, stream, plain_ != nullptr ? *plain_ : *communicator_,
+            first_use(Use::reduce_scatter, 0, data),
+            [data, own = own_chunk(data), type = *type](ncclComm_t comm, cudaStream_t on) {
+              check_nccl(ncclReduceScatter(data.data, own.data, static_cast<std::size_t>(own.count), type,
+                                           ncclSum, comm, on),
+                         "ncclReduceScatter", comm);
+            });
+    return true;
+  }
+
+  bool all_gather(FlatSpan data, const Operation& operation, Stream& stream) override {
+    const std::optional<ncclDataType_t> type = nccl_type(data.dtype);
+    if (!type) return false;
+    watched(
+        operation, stream, plain_ != nullptr ? *plain_ : *communicator_, first_use(Use::all_gather, 0, data),
+        [data, own = own_chunk(data), type = *type](ncclComm_t comm, cudaStream_t on) {
+          check_nccl(ncclAllGather(own.data, data.data, static_cast<std::size_t>(own.count), type, comm, on),
+                     "ncclAllGather", comm);
+        });
+    return true;
+  }
+
   void watch(const Operation& operation, const Event& begin, const Event& end, Stream& stream) override {
     watch_.add(operation, begin, end, stream);
   }
@@ -125,7 +152,12 @@ class NcclTransport final : public Transport {
   }
 
  private:
-  enum class Use : std::uint8_t { send, receive, sum, plain_sum };
+  enum class Use : std::uint8_t { send, receive, sum, plain_sum, reduce_scatter, all_gather };
+
+  [[nodiscard]] FlatSpan own_chunk(FlatSpan data) const {
+    const std::int64_t count = data.count / size();
+    return data.part(rank() * count, count);
+  }
 
   /// NCCL connects lazily, in the first call that needs a peer or an algorithm. It selects the latter by
   /// dtype and size.
