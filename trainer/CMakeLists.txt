@@ -19,6 +19,7 @@ lockstep_library(
           checkpoint/reshard.cpp
           checkpoint/state_broadcast.cpp
           checkpoint/state_file.cpp
+          checkpoint/tensor_piece.cpp
           device/backends.cpp
           external/abi.cpp
           external/external_module.cpp
@@ -112,6 +113,7 @@ lockstep_library(
           step/model_update.cpp
           step/moving_average.cpp
           step/replica.cpp
+          step/shard_plan.cpp
           step/shared_error.cpp
           step/step_reduction.cpp
           sync/bounded_staleness.cpp

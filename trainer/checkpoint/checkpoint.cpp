@@ -139,7 +139,8 @@ std::vector<FileSum> share_manifest(const Manifest& manifest, Checkpoint& checkp
 }
 
 /// Collective. Verifies and reads the checkpoint in `place`. Returns what is wrong with it, if anything.
-std::string read_checkpoint(const fs::path& place, Checkpoint& checkpoint, comm::Control& control) {
+std::string read_checkpoint(const fs::path& place, const StateFilter& wanted, Checkpoint& checkpoint,
+                            comm::Control& control) {
   const int rank = control.rank();
   Manifest manifest;
   Failure failure = first_failure(control, [&] {
@@ -154,12 +155,12 @@ std::string read_checkpoint(const fs::path& place, Checkpoint& checkpoint, comm:
     if (rank == 0) {
       verify_file(place, manifest, kSharedFile);
       checkpoint.shared = read_later(place);  // its keys hide equal ones
-      checkpoint.shared.entries.merge(read_state_file((place / kSharedFile).string()).entries);
+      checkpoint.shared.entries.merge(read_state_file((place / kSharedFile).string(), wanted).entries);
     }
     for (int old = rank; old < checkpoint.ranks; old += control.size())
       if (writer_of(old) == old) verify_file(place / rank_file(old), sums[static_cast<std::size_t>(old)]);
     if (same_ranks && writer_of(rank) == rank)
-      checkpoint.mine = read_state_file(file_of_rank(checkpoint, rank));
+      checkpoint.mine = read_state_file(file_of_rank(checkpoint, rank), wanted);
   });
   if (!failure.text.empty()) return failure.text;
   checkpoint.shared = broadcast_state(std::move(checkpoint.shared), 0, control);
@@ -246,7 +247,7 @@ void add_to_checkpoint(const std::string& run_directory, std::int64_t step, cons
 }
 
 std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_directory, comm::Control& control,
-                                                 std::vector<std::string>& notes) {
+                                                 std::vector<std::string>& notes, const StateFilter& wanted) {
   const fs::path directory = checkpoints_of(run_directory);
   const bool first = control.rank() == 0;
   all_or_none(control, [&] {
@@ -257,7 +258,7 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
     const std::string name = control.broadcast(at < steps.size() ? step_name(steps[at]) : "");
     if (name.empty()) break;
     Checkpoint checkpoint;
-    const std::string damage = read_checkpoint(directory / name, checkpoint, control);
+    const std::string damage = read_checkpoint(directory / name, wanted, checkpoint, control);
     if (damage.empty()) {
       if (checkpoint.ranks != control.size())
         notes.push_back("the checkpoint was written by " + std::to_string(checkpoint.ranks) +

@@ -12,6 +12,7 @@
 
 #include "comm/collectives.h"
 #include "core/tensor/state.h"
+#include "trainer/checkpoint/state_file.h"
 
 namespace lockstep::trainer {
 
@@ -58,10 +59,11 @@ void add_to_checkpoint(const std::string& run_directory, std::int64_t step, cons
 /// Collective, blocking. The newest whole checkpoint, the same on every rank; empty when there is none at
 /// all. Every file is verified by one rank; `mine` is read if the number of ranks is unchanged. Damaged ones
 /// are named in `notes` and passed over. Throws Fault::checkpoint when there are checkpoints but none is
-/// whole.
+/// whole. Reads only the `wanted` entries.
 [[nodiscard]] std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_directory,
                                                                comm::Control& control,
-                                                               std::vector<std::string>& notes);
+                                                               std::vector<std::string>& notes,
+                                                               const StateFilter& wanted = {});
 
 /// The verified file with what old rank `old` saved for itself, of a loaded checkpoint.
 [[nodiscard]] std::string file_of_rank(const Checkpoint& checkpoint, int old);

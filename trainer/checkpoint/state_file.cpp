@@ -3,6 +3,7 @@
 #include <zlib.h>
 
 #include <algorithm>
+#include <cstring>
 #include <filesystem>
 #include <fstream>
 #include <span>
@@ -65,6 +66,33 @@ void read_datasets(const data::Hdf5File& file, const std::string& group, const S
   }
 }
 
+void read_slices(const data::Hdf5Array& array, const std::vector<StateSlice>& slices) {
+  constexpr std::int64_t kBlockElements = 1 << 18;
+  const Shape& shape = array.storage().shape;
+  const std::int64_t end = slices.back().first + slices.back().into.count;
+  if (end > shape.count())
+    throw Error(Fault::checkpoint, array.where() + " has too few elements",
+                "use a checkpoint that was written by Lockstep");
+  const std::int64_t row = shape.rank() == 0 ? 1 : shape.count() / shape[0];
+  std::vector<float> block;
+  std::int64_t block_first = 0;
+  for (const StateSlice& slice : slices) {
+    for (std::int64_t done = 0; done < slice.into.count;) {
+      const std::int64_t next = slice.first + done;
+      if (next >= block_first + std::ssize(block)) {
+        block_first = next / row * row;
+        const std::int64_t rows = (std::min(kBlockElements, end - block_first) + row - 1) / row;
+        block.resize(static_cast<std::size_t>(rows * row));
+        array.read_rows(next / row, rows, flat(std::span(block)));
+      }
+      const FlatSpan into =
+          slice.into.part(done, std::min(slice.into.count - done, block_first + std::ssize(block) - next));
+      std::memcpy(into.data, block.data() + (next - block_first), into.bytes());
+      done += into.count;
+    }
+  }
+}
+
 StoredTensor slot_of(const data::Hdf5Array& array) {
   const data::Hdf5Storage& storage = array.storage();
   if (storage.dtype != Dtype::f32) {
@@ -106,6 +134,15 @@ StateMap read_state_file(const std::string& path, const StateFilter& wanted) {
         read_datasets(file, group.depth == 0 ? "/" : group.path + "/", wanted, state);
     }
     return state;
+  });
+}
+
+void read_state_slices(const std::string& path,
+                       const std::map<std::string, std::vector<StateSlice>>& slices) {
+  as_checkpoint_fault([&] {
+    const auto file = data::Hdf5File::open(path);
+    for (const auto& [key, of_entry] : slices)
+      if (!of_entry.empty()) read_slices(file.dataset("/" + key), of_entry);
   });
 }
 

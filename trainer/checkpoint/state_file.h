@@ -4,8 +4,10 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "core/tensor/state.h"
 #include "trainer/files/named_tensors.h"
@@ -26,6 +28,13 @@ void write_state_file(const std::string& path, const StateMap& state);
 using StateFilter = std::function<bool(const std::string& key, Dtype dtype)>;
 /// Throws Fault::checkpoint naming the file.
 [[nodiscard]] StateMap read_state_file(const std::string& path, const StateFilter& wanted = {});
+/// Consecutive elements of an f32 entry, and the host memory that they are read into.
+struct StateSlice {
+  std::int64_t first = 0;
+  FlatSpan into;
+};
+/// Reads ascending slices of entries, by key, without holding a whole entry. Throws Fault::checkpoint.
+void read_state_slices(const std::string& path, const std::map<std::string, std::vector<StateSlice>>& slices);
 /// One integer, without reading the rest of the file; empty if the key is absent. Throws Fault::checkpoint.
 [[nodiscard]] std::optional<std::int64_t> read_state_integer(const std::string& path, const std::string& key);
 /// The model in the shared part of a checkpoint: parameters (averaged ones where there are any) and state.

@@ -22,6 +22,13 @@ using RateFactors = std::vector<float>;
 /// count without them. Empty: 0 for all.
 using MissedSteps = std::vector<std::int64_t>;
 
+/// LARS and LAMB on a piece of a tensor take two passes, between which the norms are all-reduced.
+enum class NormPass : std::uint8_t {
+  both,     ///< the tensors are whole
+  measure,  ///< adds to UpdateArrays::squares and leaves the values unchanged
+  apply,    ///< reads UpdateArrays::squares
+};
+
 /// What an update works on: f32 arrays of one layout.
 struct UpdateArrays {
   FlatSpan values;
@@ -32,6 +39,8 @@ struct UpdateArrays {
   /// Both empty, or one f32 per slot. A slot whose `used` is 0 keeps its values and optimizer state.
   /// `update_counts` counts the updates of each slot and replaces MissedSteps.
   FlatSpan used, update_counts;
+  NormPass pass = NormPass::both;
+  FlatSpan squares = {};  ///< two f64 per slot: the squared norms of the values and of the update direction
 };
 
 class Updater {

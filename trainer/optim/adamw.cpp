@@ -57,7 +57,8 @@ std::unique_ptr<Optimizer> make_adamw(const Options& options, const SlotLayout& 
 
 }  // namespace
 
-const OptimizerRegistry::Row kAdamW{
-    "adamw", "Adam with decoupled weight decay", kAdamwSettings, make_adamw, nullptr, {.state_kind = "adam"}};
+const OptimizerRegistry::Row kAdamW{"adamw",        "Adam with decoupled weight decay",
+                                    kAdamwSettings, make_adamw,
+                                    nullptr,        {.state_kind = "adam", .scope = UpdateScope::element}};
 
 }  // namespace lockstep::trainer

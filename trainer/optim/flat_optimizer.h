@@ -2,6 +2,7 @@
 // optimizer is then its settings and the rule that they make.
 #pragma once
 
+#include <deque>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -24,15 +25,21 @@ class FlatOptimizer : public Optimizer {
   [[nodiscard]] const RateFactors& rate_factors() const noexcept final { return factors_; }
   int restore_step_counts(const StateReader& saved, std::int64_t updates) final;
   void allocate_state(const StateRange& part) final;
+  void allocate_shard(std::span<const StateRange> ranges, UpdateScope scope) final;
+  [[nodiscard]] bool sharded() const noexcept final { return sharded_; }
+  [[nodiscard]] std::span<const TensorPiece> pieces() const noexcept final { return pieces_; }
   void track_usage() final;
   void update_once_used() final { once_used_ = true; }
   [[nodiscard]] FlatSpan update_counts() const noexcept final { return update_counts_.span; }
   void take_momentum(std::int64_t after, bool refreshed) override;
   void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream, FlatSpan working,
             FlatSpan used) final;
+  [[nodiscard]] FlatSpan measure_norms(FlatSpan values, FlatSpan gradients, const StepScalars* scalars,
+                                       Stream& stream, FlatSpan used) final;
   [[nodiscard]] int state_bytes_per_parameter() const noexcept final;
   [[nodiscard]] std::vector<FlatSpan> state_buffers() const final;
   void save(StateWriter& writer) const final;
+  void save_shard(StateWriter& writer) const final;
   void load(const StateReader& reader) final;
 
  protected:
@@ -41,6 +48,17 @@ class FlatOptimizer : public Optimizer {
                       Stream& stream) = 0;
 
  private:
+  struct OwnedRange {
+    StateRange range;
+    std::int64_t offset = 0;  ///< in the state buffers
+    SlotLayout layout;
+    std::unique_ptr<Updater> updater;  ///< refers to `layout`
+  };
+
+  void allocate_ranges(std::span<const StateRange> ranges);
+  /// `whole` has the arrays of the whole model.
+  void update_ranges(const UpdateArrays& whole, const StepScalars* scalars, Stream& stream);
+  void save_buffers(const StateWriter& writer) const;
   [[nodiscard]] std::vector<float> read_update_counts() const;
 
   const SlotLayout& whole_;
@@ -49,11 +67,16 @@ class FlatOptimizer : public Optimizer {
   MissedSteps missed_;   ///< likewise
   bool once_used_ = false;
   std::int64_t resumed_updates_ = 0;
-  FlatArray update_counts_;  ///< of the part
-  StateRange part_;
-  SlotLayout layout_;  ///< of the part
+  FlatArray update_counts_;  ///< of all slots
+  bool sharded_ = false;
+  std::deque<OwnedRange> ranges_;
+  std::vector<TensorPiece> pieces_;
+  FlatArray squares_;  ///< UpdateArrays::squares of all slots, with UpdateScope::norms
+  /// A slot may be in several ranges of a shard, or in none. So the ranges advance a copy of the update
+  /// counts, and `counter_`, which has all slots but no elements, advances the original.
+  FlatArray copied_counts_;
+  OwnedRange counter_;
   Device device_;
-  std::unique_ptr<Updater> updater_;
   std::vector<std::string> names_;
   std::vector<FlatArray> memories_;
 };

@@ -47,6 +47,6 @@ std::unique_ptr<Optimizer> make_lamb(const Options& options, const SlotLayout& l
 
 const OptimizerRegistry::Row kLamb{"lamb",        "Adam with layer-wise trust ratios, for large batches",
                                    kLambSettings, make_lamb,
-                                   nullptr,       {.state_kind = "adam"}};
+                                   nullptr,       {.state_kind = "adam", .scope = UpdateScope::norms}};
 
 }  // namespace lockstep::trainer

@@ -47,6 +47,6 @@ std::unique_ptr<Optimizer> make_lars(const Options& options, const SlotLayout& l
 const OptimizerRegistry::Row kLars{
     "lars",        "SGD with momentum and layer-wise trust ratios, for large batches",
     kLarsSettings, make_lars,
-    nullptr,       {.state_kind = "lars", .restarts_from = "sgd"}};
+    nullptr,       {.state_kind = "lars", .restarts_from = "sgd", .scope = UpdateScope::norms}};
 
 }  // namespace lockstep::trainer

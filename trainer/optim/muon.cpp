@@ -74,6 +74,6 @@ std::unique_ptr<Optimizer> make_muon(const Options& options, const SlotLayout& l
 const OptimizerRegistry::Row kMuon{
     "muon",        "orthogonalised momentum for hidden layers, AdamW for the other parameters",
     kMuonSettings, make_muon,
-    nullptr,       {.state_kind = "muon"}};
+    nullptr,       {.state_kind = "muon", .scope = UpdateScope::matrix}};
 
 }  // namespace lockstep::trainer

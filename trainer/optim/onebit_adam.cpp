@@ -73,6 +73,6 @@ const OptimizerRegistry::Row kOneBitAdam{"onebit_adam",
                                          kOnebitAdamSettings,
                                          make_onebit_adam,
                                          nullptr,
-                                         {.state_kind = "adam"}};
+                                         {.state_kind = "adam", .scope = UpdateScope::element}};
 
 }  // namespace lockstep::trainer

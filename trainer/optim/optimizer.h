@@ -4,6 +4,7 @@
 #pragma once
 
 #include <memory>
+#include <span>
 #include <string_view>
 #include <vector>
 
@@ -14,6 +15,7 @@
 #include "core/device/stream.h"
 #include "core/tensor/parameters.h"
 #include "core/tensor/state.h"
+#include "trainer/checkpoint/tensor_piece.h"
 #include "trainer/device/updater.h"
 #include "trainer/optim/state_range.h"
 
@@ -35,13 +37,19 @@ class Optimizer {
   /// Allocates state for these slots, as zeros: step() updates them alone. Once, before anything else but
   /// state_bytes_per_parameter(): a plan that is only printed needs no memory.
   virtual void allocate_state(const StateRange& part) = 0;
+  /// The same for a shard: ascending ranges, which the state buffers hold one after another. Tensors must be
+  /// whole unless `scope` allows cutting them.
+  virtual void allocate_shard(std::span<const StateRange> ranges, UpdateScope scope) = 0;
+  [[nodiscard]] virtual bool sharded() const noexcept = 0;
+  /// The tensors, or pieces of them, for which it holds state.
+  [[nodiscard]] virtual std::span<const TensorPiece> pieces() const noexcept = 0;
   /// Call after allocate_state() if step() will receive usage flags. Each slot then has its own update count,
   /// like state["step"] in torch.optim, which neither unused nor skipped steps advance.
   virtual void track_usage() = 0;
   /// After track_usage(): skips only slots that were never used. A compressor sends a residual in later steps
   /// too, which skipping would discard.
   virtual void update_once_used() = 0;
-  /// Those counts, one f32 per owned slot; empty without track_usage().
+  /// Those counts, one f32 per slot of the layout; empty without track_usage().
   [[nodiscard]] virtual FlatSpan update_counts() const noexcept = 0;
   /// Its momentum, which a compressor may make in its place: then take_momentum() is called.
   [[nodiscard]] virtual comm::Momentum momentum() const noexcept = 0;
@@ -56,13 +64,20 @@ class Optimizer {
   /// parameters with grad=None in torch.optim.
   virtual void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
                     FlatSpan working = {}, FlatSpan used = {}) = 0;
+  /// For a shard with UpdateScope::norms, call before step(). Enqueues this rank's terms of the squared
+  /// norms, and returns the array, which the caller must all-reduce.
+  [[nodiscard]] virtual FlatSpan measure_norms(FlatSpan values, FlatSpan gradients,
+                                               const StepScalars* scalars, Stream& stream, FlatSpan used) = 0;
   /// Bytes of memory per parameter besides values and gradients.
   [[nodiscard]] virtual int state_bytes_per_parameter() const noexcept = 0;
   /// What it remembers of the part it owns, one f32 array a momentum, the first moment first. Empty before
   /// allocate_state().
   [[nodiscard]] virtual std::vector<FlatSpan> state_buffers() const = 0;
-  /// Of the slots it owns; load() finds them among others. Blocking; no stream may be using the optimizer.
+  /// Saves what all ranks of a replica have in common: everything but the state buffers of a shard. Like the
+  /// next two, it blocks, and no stream may be using the optimizer.
   virtual void save(StateWriter& writer) const = 0;
+  /// Saves those buffers; nothing unless sharded().
+  virtual void save_shard(StateWriter& writer) const = 0;
   virtual void load(const StateReader& reader) = 0;
 };
 
@@ -75,6 +90,7 @@ struct lockstep::RowTraits<lockstep::trainer::Optimizer> {
   /// A checkpoint of this other kind is resumed with fresh state. Any other is rejected: the setting was
   /// probably forgotten.
   std::string_view restarts_from = {};
+  trainer::UpdateScope scope = trainer::UpdateScope::tensor;
 };
 
 namespace lockstep::trainer {

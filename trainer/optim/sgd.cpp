@@ -52,6 +52,6 @@ std::unique_ptr<Optimizer> make_sgd(const Options& options, const SlotLayout& la
 const OptimizerRegistry::Row kSgd{
     "sgd",        "stochastic gradient descent with optional (Nesterov) momentum",
     kSgdSettings, make_sgd,
-    nullptr,      {.state_kind = "sgd", .restarts_from = "lars"}};
+    nullptr,      {.state_kind = "sgd", .restarts_from = "lars", .scope = UpdateScope::element}};
 
 }  // namespace lockstep::trainer

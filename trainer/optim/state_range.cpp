@@ -32,10 +32,18 @@ std::vector<StateRange> cut_parts(const SlotLayout& layout, int ranks) {
 
 StateRange whole_of(const SlotLayout& layout) { return cut_parts(layout, 1).front(); }
 
-std::int64_t largest_part(const SlotLayout& layout, int ranks) {
-  std::int64_t largest = 0;
-  for (const StateRange& part : cut_parts(layout, ranks)) largest = std::max(largest, part.count);
-  return largest;
+StateRange state_range(const SlotLayout& layout, std::int64_t first, std::int64_t count) {
+  const auto slots = layout.slots();
+  const auto leading = [&](auto condition) {
+    return static_cast<std::size_t>(std::ranges::partition_point(slots, condition) - slots.begin());
+  };
+  // A slot without elements belongs to the range that starts at its offset, or else to the last one.
+  const std::int64_t end = first + count;
+  return {leading([&](const Slot& slot) {
+            return slot.offset < first && slot.offset + slot.stored_count <= first;
+          }),
+          leading([&](const Slot& slot) { return slot.offset < end || end == layout.stored_count(); }), first,
+          count};
 }
 
 SlotLayout layout_of(const StateRange& part, const SlotLayout& layout, const DecayFactors& decays) {
@@ -46,6 +54,11 @@ SlotLayout layout_of(const StateRange& part, const SlotLayout& layout, const Dec
     const float factor = given ? *decays[i] : slot.decay_factor;
     specs.push_back({slot.name, slot.shape, slot.storage, slot.decays || (given && factor > 0), slot.matrices,
                      factor, slot.role});
+    const std::int64_t inside = std::min(slot.offset + slot.stored_count, part.first + part.count) -
+                                std::max(slot.offset, part.first);
+    if (inside == slot.stored_count) continue;
+    specs.back().shape = Shape{inside};
+    specs.back().storage = nullptr;
   }
   return SlotLayout(std::move(specs));
 }

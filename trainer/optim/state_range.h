@@ -1,7 +1,4 @@
-// Optimizer state spread over ranks: Rajbhandari et al., "ZeRO: Memory Optimizations Toward Training Trillion
-// Parameter Models", SC 2020, stage 1. Every rank owns a part, a contiguous run of whole slots: it remembers
-// and updates those alone, and afterwards hands its new values to all. Slots stay whole, so norms of slots
-// need no other rank and a saved slot lies in one file.
+// Ranges of the flat parameter array, as held by an optimizer shard or a parameter server.
 #pragma once
 
 #include <optional>
@@ -11,7 +8,16 @@
 
 namespace lockstep::trainer {
 
-/// Slots [first_slot, last_slot): elements [first, first + count) of the flat arrays.
+/// What an optimizer's update of one element depends on. This limits where a shard may end.
+enum class UpdateScope : std::uint8_t {
+  tensor,   ///< anything in its tensor
+  matrix,   ///< its tensor if that has Slot::matrices, otherwise only itself
+  norms,    ///< itself and norms of its tensor (NormPass)
+  element,  ///< only itself
+};
+
+/// Slots [first_slot, last_slot): elements [first, first + count) of the flat arrays. The first and the
+/// last slot may extend beyond these elements.
 struct StateRange {
   std::size_t first_slot = 0, last_slot = 0;
   std::int64_t first = 0, count = 0;
@@ -24,14 +30,15 @@ struct StateRange {
 /// All slots.
 [[nodiscard]] StateRange whole_of(const SlotLayout& layout);
 
-/// Elements of the largest part.
-[[nodiscard]] std::int64_t largest_part(const SlotLayout& layout, int ranks);
+/// The slots that overlap these elements. Both numbers are multiples of kSlotAlignment.
+[[nodiscard]] StateRange state_range(const SlotLayout& layout, std::int64_t first, std::int64_t count);
 
 /// Factors of the weight decay, one a slot. A slot with a factor above 0 decays, also where it would not by
 /// itself; one without a factor stays as it is. Empty: all stay.
 using DecayFactors = std::vector<std::optional<float>>;
 
 /// The part's slots alone, laid out as in the whole but from 0. `decays` has the factors of all slots.
+/// A slot that is cut becomes a flat tensor.
 [[nodiscard]] SlotLayout layout_of(const StateRange& part, const SlotLayout& layout,
                                    const DecayFactors& decays = {});
 

@@ -10,7 +10,6 @@
 #include "trainer/checkpoint/reshard.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/optim/rate_schedule.h"
-#include "trainer/optim/state_range.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/run/step_engine.h"
 #include "trainer/setup/resume_policy.h"
@@ -119,7 +118,7 @@ std::string longer_text(const Config& config, const std::string& run_directory, 
 SavedRun find_saved_run(const Config& config, const std::string& run_directory, comm::Control& control) {
   SavedRun run;
   try {
-    run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes);
+    run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes, outside_optimizer);
   } catch (const Error& error) {
     if (error.fault() != Fault::checkpoint) throw;
     run.failure = std::current_exception();
@@ -131,14 +130,14 @@ SavedRun find_saved_run(const Config& config, const std::string& run_directory, 
     note_changes(config, before.value_or(config), run.notes);
   add_missing_kinds(found.shared, before);
   run.point = resume_point(StateReader(found.shared), found.ranks, before.value_or(config));
-  index_optimizer_shards(found, control);
+  index_optimizer_state(found, control);
   return run;
 }
 
 std::optional<ResumePoint> resume_point_in(const Config& config, const std::string& run_directory) {
   try {
     const std::filesystem::path file = shared_state_file(run_directory);
-    StateMap shared = read_state_file(file.string());
+    StateMap shared = read_state_file(file.string(), outside_optimizer);
     const std::optional<Config> before = stored_config(config, run_directory);
     add_missing_kinds(shared, before);
     return resume_point(StateReader(shared), complete_manifest(file.parent_path()).ranks,
@@ -148,13 +147,19 @@ std::optional<ResumePoint> resume_point_in(const Config& config, const std::stri
   }
 }
 
-void read_optimizer_state(Checkpoint& checkpoint, const Config& config, const SlotLayout& layout,
-                          comm::Control& control) {
-  if (!config.section("optimizer").boolean("shard")) return read_whole_optimizer(checkpoint, control);
-  const StateRange own = cut_parts(layout, control.size())[static_cast<std::size_t>(control.rank())];
-  std::set<std::string> parameters;
-  for (std::size_t i = own.first_slot; i < own.last_slot; ++i) parameters.insert(layout.slots()[i].name);
-  read_optimizer_shard(checkpoint, parameters);
+std::string read_optimizer_state(Checkpoint& checkpoint, const Optimizer& optimizer, comm::Control& control) {
+  if (optimizer.sharded()) {
+    read_optimizer_shard(checkpoint, optimizer.pieces());
+  } else {
+    read_whole_optimizer(checkpoint, optimizer.pieces(), control);
+  }
+  // All ranks decide together, because the ranks of a replica must apply the same update.
+  const StateReader replica(checkpoint.mine, kReplicaScope);
+  const bool fits = !replica.any() || has_pieces(replica.scope("optimizer"), checkpoint, optimizer.pieces());
+  if (control.maximum(fits ? 0 : 1) == 0) return "";
+  const std::string own = kReplicaScope + std::string("/optimizer/");
+  std::erase_if(checkpoint.mine.entries, [&](const auto& entry) { return entry.first.starts_with(own); });
+  return "every replica resumes from the averaged optimizer state, because the optimizer's shards changed";
 }
 
 std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& compression,

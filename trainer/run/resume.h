@@ -15,6 +15,7 @@
 
 namespace lockstep::trainer {
 
+class Optimizer;
 class StepEngine;
 
 /// The resumable state found in a run directory.
@@ -48,10 +49,10 @@ void save_batching(StateWriter& shared, const Config& config, const BatchPlan& p
 [[nodiscard]] std::string longer_text(const Config& config, const std::string& run_directory,
                                       const BatchPlan& plan, std::int64_t done);
 
-/// Collective, blocking. Call before the optimizer loads the shared state: if it was saved in shards, adds
-/// the tensors that this rank updates.
-void read_optimizer_state(Checkpoint& checkpoint, const Config& config, const SlotLayout& layout,
-                          comm::Control& control);
+/// Collective, blocking. Call between constructing and loading the engine: adds the optimizer state that this
+/// rank holds to the shared state. Returns a note if the replicas cannot keep their own optimizer state.
+[[nodiscard]] std::string read_optimizer_state(Checkpoint& checkpoint, const Optimizer& optimizer,
+                                               comm::Control& control);
 
 /// Collective, blocking. With unchanged rank count and groups, each rank restores its own residuals exactly.
 /// Otherwise each rank loads the mean of all residuals, and a note is returned.

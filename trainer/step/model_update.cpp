@@ -24,27 +24,22 @@ FlatArray momentum_of_state(const Replica& replica) {
 
 }  // namespace
 
-std::string sharding_text(const Optimizer& optimizer, const SlotLayout& layout, int ranks) {
-  const auto bytes = static_cast<std::size_t>(optimizer.state_bytes_per_parameter());
-  const auto whole = static_cast<std::size_t>(layout.stored_count());
-  const auto part = static_cast<std::size_t>(largest_part(layout, ranks));
-  return "optimizer state: at most " + bytes_text(part * bytes) + " of " + bytes_text(whole * bytes) +
-         " per rank, sharded across " + std::to_string(ranks) + " rank(s)";
-}
-
 ModelUpdate::ModelUpdate(const StepContext& site, Optimizer& optimizer, const StepReduction& agreement,
                          const StepOptions& options)
     : site_(site),
       optimizer_(optimizer),
       scalars_(agreement.scalars()),
       statistics_(agreement.statistics().part(0, site.replica.store().state().count)),
+      shards_(site.replica.store().layout(), options, site.collectives.rank(), site.collectives.size(),
+              site.collectives.prefers_regular_chunks()),
+      group_(&site.collectives),
       ema_(site, options.ema),
       shares_(momentum_of_state(site.replica)) {
-  const SlotLayout& layout = site.replica.store().layout();
-  const comm::Collectives& ranks = site.collectives;
-  if (options.shard && ranks.size() > 1) parts_ = cut_parts(layout, ranks.size());
-  optimizer_.allocate_state(parts_.empty() ? whole_of(layout)
-                                           : parts_[static_cast<std::size_t>(ranks.rank())]);
+  if (sharded()) {
+    optimizer_.allocate_shard(shards_.ranges(), shards_.scope());
+  } else {
+    optimizer_.allocate_state(whole_of(site.replica.store().layout()));
+  }
   if (site.replica.spec().reports_usage) optimizer_.track_usage();
   if (options.sync.traits.bulk() && options.exchange.compression.any()) optimizer_.update_once_used();
 }
@@ -78,36 +73,41 @@ void ModelUpdate::run(FlatSpan gradients, FlatSpan used, Stream& communication) 
 void ModelUpdate::update(FlatSpan gradients, FlatSpan used, Stream& communication) {
   ParameterStore& store = site_.replica.store();
   Stream& compute = site_.compute;
+  if (shards_.reduces_norms()) {
+    const FlatSpan squares = optimizer_.measure_norms(store.values(), gradients, scalars_, compute, used);
+    count_wait([&] {
+      communication.wait(compute.record());
+      group_->sum(squares, communication);
+      compute.wait(communication.record());
+    });
+  }
   optimizer_.step(store.values(), gradients, scalars_, compute, site_.replica.working(), used);
-  if (sharded()) gather_values(communication);
+  if (sharded()) {  // also in a skipped step, because the host decides nothing within a step
+    if (sends_) count_wait([&] { all_gather(store.values(), communication); });
+    site_.replica.refresh_working(store.values(), compute);
+  }
   if (store.state().count > 0)
     site_.kernels.update_state(store.state(), statistics_, shares_.span, scalars_, compute);
   ema_.update(scalars_);
 }
 
-/// A skipped step sends what was there: the host decides nothing within a step.
-void ModelUpdate::gather_values(Stream& communication) {
-  comm::Collectives& ranks = site_.collectives;
-  const FlatSpan values = site_.replica.store().values();
-  const auto part = [&](int rank) {
-    const StateRange& own = parts_[static_cast<std::size_t>(rank)];
-    return values.part(own.first, own.count);
-  };
-  std::vector<comm::Send> sends;
-  std::vector<comm::Recv> receives;
-  // Rank by rank from the next one on, so that not all send to the same one first.
-  for (int i = 1; i < ranks.size(); ++i) {
-    const int to = (ranks.rank() + i) % ranks.size();
-    const int from = (ranks.rank() + ranks.size() - i) % ranks.size();
-    if (part(ranks.rank()).count > 0) sends.push_back({to, part(ranks.rank())});
-    if (part(from).count > 0) receives.push_back({from, part(from)});
-  }
-  communication.wait(site_.compute.record());
+void ModelUpdate::count_wait(const std::function<void()>& work) {
   site_.kernels.begin_wait(scalars_, site_.compute);
-  ranks.exchange(sends, receives, communication);
-  site_.compute.wait(communication.record());
+  work();
   site_.kernels.end_wait(scalars_, site_.compute);
-  site_.replica.refresh_working(values, site_.compute);
+}
+
+void ModelUpdate::reduce_scatter(const comm::Bucket& bucket, FlatSpan gradients, Stream& communication) {
+  for (const auto& [index, range, chunks] : shards_.sections())
+    if (index == bucket.index)
+      group_->reduce_scatter(gradients.part(range.first, range.count), chunks, communication, index);
+}
+
+void ModelUpdate::all_gather(FlatSpan array, Stream& communication) {
+  communication.wait(site_.compute.record());
+  for (const ShardPlan::Section& section : shards_.sections())
+    group_->all_gather(array.part(section.range.first, section.range.count), section.chunks, communication);
+  site_.compute.wait(communication.record());
 }
 
 bool ModelUpdate::between(std::chrono::milliseconds patience,
@@ -133,18 +133,19 @@ bool ModelUpdate::hold() {
 void ModelUpdate::save(StateWriter& writer) const {
   StateWriter model = writer.scope("model");
   site_.replica.store().save_trained(model);
-  if (!sharded()) {
-    StateWriter optimizer = writer.scope("optimizer");
-    optimizer_.save(optimizer);
-  }
+  StateWriter optimizer = writer.scope("optimizer");
+  optimizer_.save(optimizer);
   ema_.save(writer);
   if (idle_steps_ > 0) writer.integer(kIdleSteps, idle_steps_);
 }
 
-void ModelUpdate::save_own(StateWriter& writer) const {
-  if (!sharded()) return;
+void ModelUpdate::save_shard(StateWriter& writer) const {
   StateWriter optimizer = writer.scope("optimizer");
-  optimizer_.save(optimizer);
+  optimizer_.save_shard(optimizer);
+}
+
+void ModelUpdate::save_own(StateWriter& writer) const {
+  if (shards_.first_replica()) save_shard(writer);
 }
 
 void ModelUpdate::load(const StateReader& reader) {

@@ -6,17 +6,14 @@
 #include <cstdint>
 #include <functional>
 #include <semaphore>
-#include <string>
 #include <vector>
 
 #include "trainer/optim/optimizer.h"
 #include "trainer/step/moving_average.h"
+#include "trainer/step/shard_plan.h"
 #include "trainer/step/step_reduction.h"
 
 namespace lockstep::trainer {
-
-/// A log note with the size of the largest optimizer state shard on `ranks` ranks.
-[[nodiscard]] std::string sharding_text(const Optimizer& optimizer, const SlotLayout& layout, int ranks);
 
 class ModelUpdate {
  public:
@@ -49,24 +46,39 @@ class ModelUpdate {
   [[nodiscard]] const MovingAverage& ema() const noexcept { return ema_; }
   [[nodiscard]] std::vector<FlatSpan> state_buffers() const { return optimizer_.state_buffers(); }
   [[nodiscard]] FlatSpan update_counts() const noexcept { return optimizer_.update_counts(); }
-  [[nodiscard]] bool sharded() const noexcept { return !parts_.empty(); }
 
-  /// Saves the replicated state, excluding frozen parameters. Like the next two, blocks and enqueues nothing.
+  [[nodiscard]] bool sharded() const noexcept { return shards_.sharded(); }
+  [[nodiscard]] const ShardPlan& shards() const noexcept { return shards_; }
+  /// Sets the ranks of this replica, if they are not all ranks. Call before the first step.
+  void set_group(comm::Collectives& group) noexcept { group_ = &group; }
+  /// While false, run() does not all-gather (comm::BucketExchange::set_sending()).
+  void set_sending(bool sends) noexcept { sends_ = sends; }
+  /// Collective over the replica. Enqueues the reduce-scatter of the gradients that `bucket` completes.
+  void reduce_scatter(const comm::Bucket& bucket, FlatSpan gradients, Stream& communication);
+  /// Collective over the replica. Enqueues the all-gather of an array that is laid out like the parameters,
+  /// and makes the compute stream wait for it.
+  void all_gather(FlatSpan array, Stream& communication);
+
+  /// Saves the replicated state, excluding frozen parameters. Like those below, blocks and enqueues nothing.
   void save(StateWriter& writer) const;
-  /// Saves per-rank state.
+  /// Saves this rank's optimizer shard, if there is one.
+  void save_shard(StateWriter& writer) const;
+  /// The same for a checkpoint of synchronised replicas, of which only the first saves its shards.
   void save_own(StateWriter& writer) const;
   void load(const StateReader& reader);
 
  private:
   void update(FlatSpan gradients, FlatSpan used, Stream& communication);
-  /// All-gathers the parameter shards.
-  void gather_values(Stream& communication);
+  /// Enqueues `work`, and counts the time that the compute stream spends in it as exposed communication.
+  void count_wait(const std::function<void()>& work);
 
   const StepContext& site_;
   Optimizer& optimizer_;
   StepScalars* scalars_;
-  FlatSpan statistics_;            ///< new batch-norm statistics, summed over ranks
-  std::vector<StateRange> parts_;  ///< per rank; empty: the optimizer is not sharded
+  FlatSpan statistics_;  ///< new batch-norm statistics, summed over ranks
+  ShardPlan shards_;
+  comm::Collectives* group_;
+  bool sends_ = true;
   MovingAverage ema_;
   std::int64_t idle_steps_ = 0, last_idle_ = -1;
   FlatArray shares_;  ///< per state element: weight of the new statistics

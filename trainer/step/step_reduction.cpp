@@ -92,6 +92,17 @@ void StepReduction::add_first_squares(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(0, 1), site_.compute);
 }
 
+void StepReduction::add_shard_squares(FlatSpan gradients, std::span<const StateRange> shard,
+                                      comm::Collectives& among, Stream& stream) {
+  const FlatSpan total = squares_.span.part(0, 1), term = squares_.span.part(1, 1);
+  vector::fill(total, 0, stream);
+  for (const StateRange& range : shard) {
+    vector::sum_of_squares(gradients.part(range.first, range.count), term, stream);
+    vector::add(term, total, stream);
+  }
+  among.sum(total, stream);
+}
+
 void StepReduction::confirm(Stream& stream) {
   comm::Collectives& ranks = site_.collectives;
   // Where the host sends the messages, it stops at the first failure.

@@ -8,6 +8,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <span>
 
 #include "core/device/memory.h"
 #include "core/device/step_scalars.h"
@@ -60,6 +61,10 @@ class StepReduction {
   void end_wait();
   /// Enqueues the sum of squares of the gradients that are ready first. Call once in every step, or never.
   void add_first_squares(FlatSpan gradients);
+  /// Collective over `among`, in place of add_first_squares() after a reduce-scatter on `stream`. Enqueues
+  /// the sum of squares of all ranks' shards there, so that no gradients remain for decide().
+  void add_shard_squares(FlatSpan gradients, std::span<const StateRange> shard, comm::Collectives& among,
+                         Stream& stream);
   /// Collective, after the step's last all-reduce on `stream`. An aborted NCCL or peer-memory kernel passes
   /// on invalid data, with which another rank's all-reduce can complete without an error. So these transports
   /// all-reduce one more number, and decide() sets kSkipFailed unless every rank got this far without a

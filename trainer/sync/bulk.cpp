@@ -1,5 +1,6 @@
 // Bulk-synchronous training: every step applies the sum of all ranks' gradients, which travel while backward
 // still runs. Replicas stay equal bit for bit.
+#include <functional>
 #include <span>
 
 #include "comm/compress/compression.h"
@@ -11,7 +12,10 @@ namespace {
 
 class Bulk final : public Synchroniser {
  public:
-  Bulk(const Options& /*options*/, const SyncContext& site) : site_(site) {}
+  Bulk(const Options& /*options*/, const SyncContext& site) : site_(site) {
+    if (site.model.shards().scatters())
+      site.exchange.set_reduction(std::bind_front(&ModelUpdate::reduce_scatter, &site.model));
+  }
 
   [[nodiscard]] bool recordable_in(std::int64_t step) const noexcept override {
     return compression().plain_in(step);
@@ -37,6 +41,7 @@ class Bulk final : public Synchroniser {
     const Trace::Span span(site_.step.trace, "compute", "update", site_.step.compute);
     site_.agreement.decide(gradients().part(squared, gradients().count - squared));
     compression().accept_unless(&site_.agreement.scalars()->skip, site_.step.compute);
+    site_.model.set_sending(site_.exchange.sends());
     site_.model.run(gradients(), site_.agreement.usage(), site_.exchange.stream());
   }
 
@@ -50,11 +55,17 @@ class Bulk final : public Synchroniser {
     const Trace::Span span(site_.step.trace, "compute", "wait for sums", compute);
     site_.agreement.begin_wait();
     if (compression().any()) site_.agreement.sum(site_.exchange.stream(), compression().nonfinite());
-    const std::int64_t squared = square_first();
+    const std::int64_t squared = site_.model.shards().scatters() ? square_shards() : square_first();
     site_.exchange.finish(compute);
     compute.wait(site_.exchange.stream().record());
     site_.agreement.end_wait();
     return squared;
+  }
+
+  std::int64_t square_shards() {
+    site_.agreement.add_shard_squares(gradients(), site_.model.shards().ranges(), site_.step.collectives,
+                                      site_.exchange.stream());
+    return gradients().count;
   }
 
   /// A GPU adds the squares of what has come while the last bucket is on its way. Not in reproducible mode:

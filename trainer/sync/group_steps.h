@@ -1,4 +1,5 @@
 // Base class of rules whose replica is a group of ranks, which all-reduce their gradients in every step.
+// With optimizer.shard, each group shards its optimizer across its own ranks.
 #pragma once
 
 #include <memory>

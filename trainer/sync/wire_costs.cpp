@@ -2,7 +2,6 @@
 
 #include <utility>
 
-#include "trainer/optim/state_range.h"
 #include "trainer/step/step_reduction.h"
 
 namespace lockstep::trainer {
@@ -10,6 +9,11 @@ namespace {
 
 comm::CompressionOptions without_auto(comm::CompressionOptions options) {
   if (options.name == "auto") options.name = "none";
+  return options;
+}
+
+StepOptions without_auto(StepOptions options) {
+  options.exchange.compression = without_auto(options.exchange.compression);
   return options;
 }
 
@@ -22,7 +26,7 @@ WireCosts::WireCosts(const models::ModuleSpec& model, Dtype gradients, const Ste
       statistics_elements_(model.statistics_count()),
       gradients_(gradients),
       traits_(options.sync.traits),
-      sharded_(options.shard),
+      shards_(trainable_, without_auto(options), 0, ranks),
       ranks_(ranks),
       schedule_(std::move(schedule)),
       buckets_(comm::split_into_buckets(layout(), options.exchange.bucket_bytes,
@@ -58,10 +62,16 @@ std::int64_t WireCosts::update_count_mean() const {
 std::int64_t WireCosts::loss(int ranks) const { return all_reduce(kTailElements, ranks); }
 
 std::int64_t WireCosts::group_step(int ranks) const {
-  return all_reduce(statistics_elements_ + kTailElements, ranks) + by_bucket(ranks, gradients_);
+  std::int64_t bytes = all_reduce(statistics_elements_ + kTailElements, ranks);
+  if (!shards_.sharded()) return bytes + by_bucket(ranks, gradients_);
+  for (const comm::Bucket& bucket : buckets_)
+    bytes += reduce_scatter(bucket).elements * static_cast<std::int64_t>(size_of(gradients_));
+  return bytes + sharded_update(ranks);
 }
 
 std::int64_t WireCosts::payload(const comm::Bucket& bucket, std::int64_t step) const {
+  if (traits_.bulk() && shards_.scatters())
+    return reduce_scatter(bucket).elements * static_cast<std::int64_t>(size_of(gradients_));
   const Dtype dtype = traits_.local() ? Dtype::f32 : gradients_;
   return compression_.stated_bytes(bucket, *schedule_, step)
       .value_or(all_reduce(bucket.range.count, ranks_, dtype));
@@ -71,16 +81,31 @@ std::int64_t WireCosts::exchange(const comm::Bucket& bucket, std::int64_t step) 
   return payload(bucket, step) + compression_.sample_bytes(bucket, *schedule_, step);
 }
 
-std::int64_t WireCosts::shard() const {
-  if (!sharded_) return 0;
-  return cut_parts(layout(), ranks_).front().count * (ranks_ - 1) * std::int64_t{sizeof(float)};
+comm::Cost WireCosts::reduce_scatter(const comm::Bucket& bucket) const {
+  comm::Cost cost;
+  for (const ShardPlan::Section& section : shards_.sections())
+    if (section.bucket == bucket.index) cost = cost + comm::reduce_scatter_plan(0, section.chunks).cost();
+  return cost;
+}
+
+comm::Cost WireCosts::all_gather() const {
+  comm::Cost cost;
+  for (const ShardPlan::Section& section : shards_.sections())
+    cost = cost + comm::all_gather_plan(0, section.chunks).cost();
+  return cost;
+}
+
+std::int64_t WireCosts::sharded_update(int ranks) const {
+  return (shards_.scatters() ? all_reduce(1, ranks, Dtype::f64) : 0) +
+         (shards_.reduces_norms() ? all_reduce(2 * std::ssize(layout().slots()), ranks, Dtype::f64) : 0) +
+         all_gather().elements * std::int64_t{sizeof(float)};
 }
 
 std::int64_t WireCosts::gradient_step(std::int64_t step) const {
   std::int64_t bytes = all_reduce(statistics_elements_ + kTailElements, ranks_);
   for (const comm::Bucket& bucket : buckets_) bytes += exchange(bucket, step);
   const bool idle = step >= traits_.warmup_steps && step - traits_.warmup_steps < traits_.delay;
-  return idle ? bytes : bytes + shard();
+  return idle ? bytes : bytes + sharded_update(ranks_);
 }
 
 }  // namespace lockstep::trainer

@@ -10,6 +10,7 @@
 #include "comm/compress/compression.h"
 #include "models/module.h"
 #include "trainer/step/options.h"
+#include "trainer/step/shard_plan.h"
 
 namespace lockstep::trainer {
 
@@ -36,26 +37,30 @@ class WireCosts {
   [[nodiscard]] std::int64_t update_count_mean() const;
   /// The all-reduce of the loss among `ranks` ranks.
   [[nodiscard]] std::int64_t loss(int ranks) const;
-  /// The all-reduces of uncompressed gradients, batch statistics and loss within a group.
+  /// A step within rank 0's group: uncompressed gradients, batch statistics, loss and optimizer shards.
   [[nodiscard]] std::int64_t group_step(int ranks) const;
   /// One bucket, compressed as in `step`. exchange() also includes measuring the compression error.
   [[nodiscard]] std::int64_t payload(const comm::Bucket& bucket, std::int64_t step) const;
   [[nodiscard]] std::int64_t exchange(const comm::Bucket& bucket, std::int64_t step) const;
-  /// The updated parameters of a sharded optimizer.
-  [[nodiscard]] std::int64_t shard() const;
+  [[nodiscard]] const ShardPlan& shards() const noexcept { return shards_; }
+  /// With a sharded optimizer: the reduce-scatter that `bucket` starts, and the all-gather of the parameters.
+  [[nodiscard]] comm::Cost reduce_scatter(const comm::Bucket& bucket) const;
+  [[nodiscard]] comm::Cost all_gather() const;
   /// A step that all-reduces gradients over all ranks.
   [[nodiscard]] std::int64_t gradient_step(std::int64_t step) const;
 
  private:
   [[nodiscard]] std::int64_t all_reduce(std::int64_t elements, int ranks, Dtype dtype = Dtype::f32) const;
   [[nodiscard]] std::int64_t by_bucket(int ranks, Dtype dtype) const;
+  /// The norms and the updated parameters of an optimizer that is sharded across `ranks`.
+  [[nodiscard]] std::int64_t sharded_update(int ranks) const;
 
   SlotLayout trainable_;
   std::int64_t state_elements_;
   std::int64_t statistics_elements_;  ///< including usage flags
   Dtype gradients_;
   SyncTraits traits_;
-  bool sharded_;
+  ShardPlan shards_;
   int ranks_;
   std::shared_ptr<const comm::Schedule> schedule_;
   std::vector<comm::Bucket> buckets_;

@@ -60,7 +60,7 @@ class ManyRanks : public testing::Test {
   }
   Checkpoint load(comm::Control& control) const {
     std::vector<std::string> notes;
-    return load_latest_checkpoint(scratch_.path(), control, notes).value();
+    return load_latest_checkpoint(scratch_.path(), control, notes, outside_optimizer).value();
   }
   std::string latest() const { return fs::read_symlink(directory_ / "latest"); }
 
@@ -104,14 +104,19 @@ TEST_F(ManyRanks, rank_reads_only_its_optimizer_shard) {
   });
   on_ranks(2, [&](comm::Control& control) {
     Checkpoint checkpoint = load(control);
-    index_optimizer_shards(checkpoint, control);
-    read_optimizer_shard(checkpoint, {"3"});
+    const auto tensor = [](const char* name, std::int64_t count) {
+      return std::vector{
+          TensorPiece({.name = name, .shape = Shape{count}, .stored_count = count}, {0, count}, 0)};
+    };
+    index_optimizer_state(checkpoint, control);
+    EXPECT_THROW(read_optimizer_shard(checkpoint, tensor("2", 2)), Error);
+    read_optimizer_shard(checkpoint, tensor("3", 1));
     const StateReader state(checkpoint.shared, "optimizer");
     EXPECT_EQ(state.floats("m/3", {1})[0], 3);
     EXPECT_EQ(state.integer("count/4"), 4);
     EXPECT_TRUE(state.has("m/4"));
     EXPECT_THROW(static_cast<void>(state.floats("m/4", {1})), Error);
-    read_whole_optimizer(checkpoint, control);
+    read_whole_optimizer(checkpoint, tensor("4", 1), control);
     EXPECT_EQ(state.floats("m/4", {1})[0], 4);
   });
 }

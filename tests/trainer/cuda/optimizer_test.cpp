@@ -7,6 +7,7 @@
 #include "core/device/backends.h"
 #include "core/vector/vector.h"
 #include "tests/support/gpu.h"
+#include "tests/trainer/optim/cut_tensors.h"
 #include "tests/trainer/optim/optimizer_rig.h"
 #include "tests/trainer/optim/unused_parameters.h"
 
@@ -111,6 +112,11 @@ TEST_P(GpuOptimizer, slots_that_missed_steps_move_as_on_the_host) {
 TEST_P(GpuOptimizer, unused_parameters_are_skipped) {
   LOCKSTEP_NEEDS_VISIBLE_GPU();
   expect_unused_steps_are_skipped(GetParam().optimizer, GetParam().settings, kGpu);
+}
+
+TEST_P(GpuOptimizer, cut_tensors_are_updated_like_whole_ones) {
+  LOCKSTEP_NEEDS_VISIBLE_GPU();
+  expect_cut_tensors_match_whole(GetParam().optimizer, GetParam().settings, kGpu);
 }
 
 TEST_P(GpuOptimizer, skipped_step_changes_nothing) {

@@ -57,10 +57,16 @@ class OptimizerRig {
   /// One update with whatever the gradients are.
   void step_as_is(const StepScalars& scalars, FlatSpan working = {}) {
     copy_from_host(&scalars, scalars_.span);
+    if (measures_norms)
+      static_cast<void>(optimizer_->measure_norms(store_.values(), store_.gradients(),
+                                                  static_cast<const StepScalars*>(scalars_.span.data),
+                                                  *stream_, used_.span));
     optimizer_->step(store_.values(), store_.gradients(), static_cast<const StepScalars*>(scalars_.span.data),
                      *stream_, working, used_.span);
     stream_->synchronize();
   }
+
+  bool measures_norms = false;  ///< for a shard with UpdateScope::norms
 
  private:
   static std::vector<float> normals(const Slot& slot, const std::string& purpose, std::uint64_t index) {

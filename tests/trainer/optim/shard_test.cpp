@@ -1,11 +1,11 @@
-// optimizer.shard: parts of whole slots that together are all; the bits of training without it, at any number
-// of ranks, with every optimizer; a checkpoint of one number of ranks goes on at another.
+// optimizer.shard gives the bits of unsharded training, with every optimizer and on any number of ranks, and
+// its checkpoints resume on other numbers of ranks.
 #include <gtest/gtest.h>
 
 #include <filesystem>
-#include <set>
 
 #include "tests/support/tiny_run.h"
+#include "tests/trainer/optim/cut_tensors.h"
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/optim/optimizer.h"
 
@@ -39,8 +39,6 @@ TEST(Parts, are_runs_of_whole_slots_that_cover_the_array_near_their_shares) {
       EXPECT_EQ(element, layout.stored_count());
     }
   }
-  EXPECT_EQ(largest_part(layout_of_sizes({64, 64, 64, 64}), 4), 64);
-  EXPECT_EQ(largest_part(layout_of_sizes({640, 64, 64, 64}), 2), 640);
 }
 
 Overrides join(Overrides first, const Overrides& second) {
@@ -62,7 +60,8 @@ class Sharded : public testing::TestWithParam<std::string_view> {
                               {.run_directory = run, .resume = resume}));
   }
   [[nodiscard]] static Overrides optimizer() {
-    Overrides chosen{"optimizer.name=" + std::string(GetParam())};
+    Overrides chosen{"optimizer.name=" + std::string(GetParam()),
+                     "exchange={bucket_mib: 0.004, first_bucket_mib: 0.001}"};
     if (GetParam() == "onebit_adam") chosen.emplace_back("compress.name=onebit_adam");
     return chosen;
   }
@@ -88,6 +87,10 @@ TEST_P(Sharded, trains_the_bits_of_the_whole_optimizer) {
           << ranks << " ranks, " << kind;
     }
   }
+}
+
+TEST_P(Sharded, cut_tensors_are_updated_like_whole_ones) {
+  expect_cut_tensors_match_whole(std::string(GetParam()), {}, {});
 }
 
 TEST_P(Sharded, resumes_bit_for_bit_and_from_and_to_a_whole_optimizer) {
@@ -126,21 +129,20 @@ TEST_P(Sharded, resumes_at_4_then_2_then_3_ranks_as_the_whole_optimizer_does) {
 using ShardedAdam = Sharded;
 INSTANTIATE_TEST_SUITE_P(One, ShardedAdam, testing::Values("adamw"));
 
-TEST_P(ShardedAdam, every_rank_saves_its_own_slots_and_each_slot_once) {
+TEST_P(ShardedAdam, ranks_save_each_element_once) {
   static_cast<void>(train("tokens", join(optimizer(), kShard), 3));
-  const std::string place = scratch_.path() + "/run/checkpoints/latest/";
-  EXPECT_FALSE(StateReader(read_state_file(place + "shared.h5")).scope("optimizer").any());
-  std::set<std::string> seen;
-  for (int rank = 0; rank < 3; ++rank) {
-    const StateMap state = read_state_file(place + "rank-" + std::to_string(rank) + ".h5");
-    int own = 0;
-    for (const auto& [key, entry] : state.entries) {
-      if (!key.starts_with("optimizer/")) continue;
-      EXPECT_TRUE(seen.insert(key).second) << key;
-      ++own;
-    }
-    EXPECT_GT(own, 0) << "rank " << rank;
-  }
+  const auto elements = [&](const std::string& file, const std::string& scope) {
+    std::int64_t count = 0;
+    for (const auto& [key, entry] :
+         read_state_file(scratch_.path() + "/run/checkpoints/latest/" + file).entries)
+      if (key.starts_with(scope)) count += entry.shape.count();
+    return count;
+  };
+  EXPECT_EQ(elements("shared.h5", "optimizer/"), 0);
+  std::int64_t saved = 0;
+  for (const char* file : {"rank-0.h5", "rank-1.h5", "rank-2.h5"})
+    saved += elements(file, "optimizer/first/");
+  EXPECT_EQ(saved, elements("shared.h5", "model/values/"));
 }
 
 TEST_P(ShardedAdam, a_bad_step_is_skipped_as_without) {

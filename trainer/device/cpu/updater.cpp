@@ -27,6 +27,7 @@ struct SlotArrays {
   std::span<const float> gradients;
   std::span<float> first, second;
   std::int64_t missed = 0;
+  std::span<double> squares = {};
 };
 
 struct Root {
@@ -73,8 +74,20 @@ void direction_loop(const SlotArrays& slot, const AdamNumbers& n, std::span<floa
   }
 }
 
-/// Euclidean norm in double, in a fixed order.
-double norm(std::span<const float> values) {
+/// Moves the values along the direction of moments that are already updated.
+LOCKSTEP_HOT_LOOP
+void descent_loop(const SlotArrays& slot, const AdamNumbers& n, float rate) {
+  float* const values = slot.values.data();
+  const float* const first = slot.first.data();
+  const float* const second = slot.second.data();
+  const std::size_t count = slot.values.size();
+  LOCKSTEP_IVDEP
+  for (std::size_t i = 0; i < count; ++i)
+    values[i] -= rate * adam_direction(values[i], first[i], second[i], n, Root{});
+}
+
+/// In double, in a fixed order.
+double squared_norm(std::span<const float> values) {
   constexpr std::size_t kLanes = 8;
   double lanes[kLanes] = {};
   std::size_t i = 0;
@@ -87,7 +100,19 @@ double norm(std::span<const float> values) {
   double sum = 0;
   for (double lane : lanes) sum += lane;
   for (; i < values.size(); ++i) sum += static_cast<double>(values[i]) * static_cast<double>(values[i]);
-  return std::sqrt(sum);
+  return sum;
+}
+
+/// The norms of a tensor's values and of `direction`; partial ones in NormPass::measure.
+std::pair<double, double> tensor_norms(const SlotArrays& own, std::span<const float> direction,
+                                       NormPass pass) {
+  if (pass == NormPass::both)
+    return {std::sqrt(squared_norm(own.values)), std::sqrt(squared_norm(direction))};
+  if (pass == NormPass::measure) {
+    own.squares[0] += squared_norm(own.values);
+    own.squares[1] += squared_norm(direction);
+  }
+  return {std::sqrt(own.squares[0]), std::sqrt(own.squares[1])};
 }
 
 /// Momentum as in SGD; what is to be made orthogonal is written out.
@@ -137,8 +162,9 @@ class CpuUpdater final : public Updater {
       const float scale = scalars->gradient_scale * scalars->clip_factor;
       LarsRule decayed = rule;
       decayed.decay *= slot.decay_factor;
-      const double ratio =
-          slot.decays ? lars_ratio(norm(own.values), norm(own.gradients), scale, decayed) : 1.0;
+      const auto [weights, length] = tensor_norms(own, own.gradients, arrays.pass);
+      if (arrays.pass == NormPass::measure) return;
+      const double ratio = slot.decays ? lars_ratio(weights, length, scale, decayed) : 1.0;
       const LarsNumbers n =
           with_factors(lars_numbers(rule, *scalars, ratio, slot.decays), factor, slot.decay_factor);
       for (std::size_t i = 0; i < own.values.size(); ++i)
@@ -151,11 +177,15 @@ class CpuUpdater final : public Updater {
     update(
         arrays, scalars, stream,
         [=, direction = std::vector<float>()](const Slot& slot, float factor, const SlotArrays& own) mutable {
-          direction.resize(own.values.size());
-          vectorised<direction_loop>(
-              own, with_factors(numbers_of(rule, *scalars, slot, own), 1, slot.decay_factor), direction);
-          const float rate =
-              scalars->rate * lamb_ratio(norm(own.values), norm(direction), slot.decays) * factor;
+          const AdamNumbers n = with_factors(numbers_of(rule, *scalars, slot, own), 1, slot.decay_factor);
+          if (arrays.pass != NormPass::apply) {
+            direction.resize(own.values.size());
+            vectorised<direction_loop>(own, n, direction);
+          }
+          const auto [weights, length] = tensor_norms(own, direction, arrays.pass);
+          if (arrays.pass == NormPass::measure) return;
+          const float rate = scalars->rate * lamb_ratio(weights, length, slot.decays) * factor;
+          if (arrays.pass == NormPass::apply) return vectorised<descent_loop>(own, n, rate);
           for (std::size_t i = 0; i < direction.size(); ++i) own.values[i] -= rate * direction[i];
         });
   }
@@ -208,7 +238,9 @@ class CpuUpdater final : public Updater {
       for (std::size_t i = 0; i < factors_.size(); ++i) {
         if (arrays.used.count > 0 && used[i] == 0) continue;
         const Slot& slot = layout_.slots()[i];
-        if (factors_[i] != 0) update_slot(slot, factors_[i], arrays_of(slot, arrays, missed_[i]));
+        SlotArrays own = arrays_of(slot, arrays, missed_[i]);
+        if (arrays.pass != NormPass::both) own.squares = arrays.squares.as<double>().subspan(2 * i, 2);
+        if (factors_[i] != 0) update_slot(slot, factors_[i], own);
       }
     });
     if (arrays.working.count > 0) vector::cast(arrays.values, arrays.working, stream);

@@ -53,11 +53,20 @@ __device__ __forceinline__ Squares slot_sum(const SlotTiles& slot, const Squares
   return {warp_sum(sum.first), warp_sum(sum.second)};
 }
 
-__global__ void lars_ratios_kernel(const SlotTiles* slots, const Squares* partial, float* ratios,
-                                   LarsRule rule, const StepScalars* scalars) {
+__global__ void slot_squares_kernel(const SlotTiles* slots, const Squares* partial, Squares* totals,
+                                    const StepScalars* scalars) {
+  if (scalars->skip != kSkipNone) return;
+  const Squares sum = slot_sum(slots[blockIdx.x], partial);
+  if (threadIdx.x != 0) return;
+  totals[blockIdx.x].first += sum.first;
+  totals[blockIdx.x].second += sum.second;
+}
+
+__global__ void lars_ratios_kernel(const SlotTiles* slots, const Squares* partial, const Squares* totals,
+                                   float* ratios, LarsRule rule, const StepScalars* scalars) {
   if (scalars->skip != kSkipNone) return;
   const SlotTiles slot = slots[blockIdx.x];
-  const Squares sum = slot_sum(slot, partial);
+  const Squares sum = totals != nullptr ? totals[blockIdx.x] : slot_sum(slot, partial);
   const float scale = scalars->gradient_scale * scalars->clip_factor;
   rule.decay *= slot.decay;
   if (threadIdx.x == 0)
@@ -65,11 +74,11 @@ __global__ void lars_ratios_kernel(const SlotTiles* slots, const Squares* partia
         slot.decays != 0 ? lars_ratio(sqrt(sum.first), sqrt(sum.second), scale, rule) : 1.0);
 }
 
-__global__ void lamb_ratios_kernel(const SlotTiles* slots, const Squares* partial, float* ratios,
-                                   const StepScalars* scalars) {
+__global__ void lamb_ratios_kernel(const SlotTiles* slots, const Squares* partial, const Squares* totals,
+                                   float* ratios, const StepScalars* scalars) {
   if (scalars->skip != kSkipNone) return;
   const SlotTiles slot = slots[blockIdx.x];
-  const Squares sum = slot_sum(slot, partial);
+  const Squares sum = totals != nullptr ? totals[blockIdx.x] : slot_sum(slot, partial);
   if (threadIdx.x == 0) ratios[blockIdx.x] = lamb_ratio(sqrt(sum.first), sqrt(sum.second), slot.decays != 0);
 }
 
@@ -134,18 +143,27 @@ void tile_norms(const SlotTables& tables, const float* values, FlatSpan gradient
   check_launch("tile_norms");
 }
 
-void lars_ratios(const SlotTables& tables, const LarsRule& rule, const StepScalars* scalars,
+void add_slot_squares(const SlotTables& tables, FlatSpan totals, const StepScalars* scalars,
+                      cudaStream_t stream) {
+  if (tables.slot_count() == 0) return;
+  slot_squares_kernel<<<tables.slot_count(), 32, 0, stream>>>(tables.slots(), tables.partial(),
+                                                              static_cast<Squares*>(totals.data), scalars);
+  check_launch("add_slot_squares");
+}
+
+void lars_ratios(const SlotTables& tables, FlatSpan totals, const LarsRule& rule, const StepScalars* scalars,
                  cudaStream_t stream) {
   if (tables.slot_count() == 0) return;
   lars_ratios_kernel<<<tables.slot_count(), 32, 0, stream>>>(tables.slots(), tables.partial(),
+                                                             static_cast<const Squares*>(totals.data),
                                                              tables.ratios(), rule, scalars);
   check_launch("lars_ratios");
 }
 
-void lamb_ratios(const SlotTables& tables, const StepScalars* scalars, cudaStream_t stream) {
+void lamb_ratios(const SlotTables& tables, FlatSpan totals, const StepScalars* scalars, cudaStream_t stream) {
   if (tables.slot_count() == 0) return;
-  lamb_ratios_kernel<<<tables.slot_count(), 32, 0, stream>>>(tables.slots(), tables.partial(),
-                                                             tables.ratios(), scalars);
+  lamb_ratios_kernel<<<tables.slot_count(), 32, 0, stream>>>(
+      tables.slots(), tables.partial(), static_cast<const Squares*>(totals.data), tables.ratios(), scalars);
   check_launch("lamb_ratios");
 }
 

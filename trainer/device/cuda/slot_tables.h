@@ -73,9 +73,12 @@ class SlotTables {
 /// partial[tile] = squares of values and of gradients.
 void tile_norms(const SlotTables& tables, const float* values, FlatSpan gradients, const StepScalars* scalars,
                 cudaStream_t stream);
-/// ratios[slot] from the partial sums of its tiles, added in order.
-void lars_ratios(const SlotTables& tables, const LarsRule& rule, const StepScalars* scalars,
+/// Adds the partial sums of each slot's tiles to `totals` (UpdateArrays::squares).
+void add_slot_squares(const SlotTables& tables, FlatSpan totals, const StepScalars* scalars,
+                      cudaStream_t stream);
+/// ratios[slot] from `totals` or, if that is empty, from the partial sums of its tiles, added in order.
+void lars_ratios(const SlotTables& tables, FlatSpan totals, const LarsRule& rule, const StepScalars* scalars,
                  cudaStream_t stream);
-void lamb_ratios(const SlotTables& tables, const StepScalars* scalars, cudaStream_t stream);
+void lamb_ratios(const SlotTables& tables, FlatSpan totals, const StepScalars* scalars, cudaStream_t stream);
 
 }  // namespace lockstep::trainer::cuda

@@ -185,8 +185,9 @@ class CudaUpdater final : public Updater {
     const cudaStream_t on = native(stream);
     const Pointers pointers = pointers_of(arrays);
     tables_.apply_usage(arrays, scalars, on);
-    tile_norms(tables_, pointers.values, arrays.gradients, scalars, on);
-    lars_ratios(tables_, rule, scalars, on);
+    if (arrays.pass != NormPass::apply) tile_norms(tables_, pointers.values, arrays.gradients, scalars, on);
+    if (arrays.pass == NormPass::measure) return add_slot_squares(tables_, arrays.squares, scalars, on);
+    lars_ratios(tables_, arrays.squares, rule, scalars, on);
     launch<false>(arrays, tables_, LarsUpdate{rule, tables_.ratios()}, scalars, on);
   }
 
@@ -196,6 +197,7 @@ class CudaUpdater final : public Updater {
     const cudaStream_t on = native(stream);
     tables_.apply_usage(arrays, scalars, on);
     const auto move = [&]<class Gradient>(Gradient*) {
+      if (arrays.pass == NormPass::apply) return;
       moments_kernel<Gradient><<<tables_.tile_count(), kBlockThreads, 0, on>>>(
           pointers_of(arrays), tables_.tiles(), tables_.slots(), tables_.partial(), rule, scalars);
     };
@@ -204,7 +206,8 @@ class CudaUpdater final : public Updater {
     else
       move(static_cast<float*>(nullptr));
     check_launch("moments");
-    lamb_ratios(tables_, scalars, on);
+    if (arrays.pass == NormPass::measure) return add_slot_squares(tables_, arrays.squares, scalars, on);
+    lamb_ratios(tables_, arrays.squares, scalars, on);
     launch<true, false>(arrays, tables_, LambUpdate{rule, tables_.ratios()}, scalars, on);
   }
 
