@@ -10,14 +10,14 @@ namespace {
 using Planned = SavedRuns;
 
 TEST_F(Planned, all_conflicts_are_listed_without_reading_data) {
-  const Config wrong =
-      config({"data.files=nowhere.h5", "sync.name=hybrid", "compress=int8", "optimizer.shard=true",
-              "train.patience=2", "batch.microbatch=0", "train.precision=tf32"});
-  EXPECT_EQ(plan_run(wrong, {3, DeviceKind::cpu}).conflicts.size(), 6U);
+  const Config wrong = config({"data.files=nowhere.h5", "sync.name=hybrid", "compress=int8",
+                               "model.layers.synchronised_norm=true", "train.patience=2",
+                               "batch.microbatch=0", "train.precision=tf32"});
+  EXPECT_EQ(plan_run(wrong, {3, DeviceKind::cpu}).conflicts.size(), 7U);
   EXPECT_EQ(plan_run(wrong, {}).conflicts.size(), 3U);  // those that hold on any ranks and devices
   expect_error(Fault::config,
-               {"6 conflicts", "sync.hybrid.groups", "compressors", "optimizer.shard", "train.patience",
-                "is not divisible by 3 ranks", "needs a GPU"},
+               {"7 conflicts", "sync.hybrid.groups", "compressors", "synchronised batch norm",
+                "train.patience", "is not divisible by 3 ranks", "needs a GPU"},
                [&] {
                  require_plan(wrong, {3, DeviceKind::cpu});
                });

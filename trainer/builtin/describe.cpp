@@ -83,7 +83,7 @@ std::string work_lines(const models::Executor& executor, std::int64_t microbatch
 }
 
 std::string memory_lines(const ModelPlan& model, const Optimizer& optimizer, const Options& train,
-                         int sharded_over) {
+                         const StepOptions& options) {
   const SlotLayout& all = model.spec.parameters;
   const std::int64_t image_bytes = model.image_bytes;
   const SlotLayout layout = all.trainable();
@@ -93,13 +93,14 @@ std::string memory_lines(const ModelPlan& model, const Optimizer& optimizer, con
       train.boolean("reproducible") ? comm::tree_arrays(static_cast<int>(model.batches.shard.count)) : 1;
   const double gradient_bytes =
       elements * gradient_arrays * static_cast<double>(size_of(dtype_named(train.text("gradients"))));
+  const ShardPlan shards = coarsest_shards(layout, options, model.batches.shard.ranks);
   const double optimizer_bytes =
-      static_cast<double>(largest_part(layout, sharded_over)) * optimizer.state_bytes_per_parameter();
+      static_cast<double>(shards.largest_shard()) * optimizer.state_bytes_per_parameter();
   const double activations = model.activation_bytes, weights = array + model.other_weight_bytes;
   return "memory per rank\n" + format("  weights      %s\n", memory_text(weights).c_str()) +
          format("  gradients    %s (%d arrays)\n", memory_text(gradient_bytes).c_str(), gradient_arrays) +
          format("  optimizer    %s", memory_text(optimizer_bytes).c_str()) +
-         (sharded_over > 1 ? "; " + sharding_text(optimizer, layout, sharded_over) : "") + "\n" +
+         (options.shard ? "; " + shards.text(optimizer.state_bytes_per_parameter()) : "") + "\n" +
          format("  activations  %s\n", memory_text(activations).c_str()) +
          (image_bytes > 0
               ? format("  images       %s\n", memory_text(static_cast<double>(image_bytes)).c_str())
@@ -115,7 +116,9 @@ std::string bucket_line(const WireCosts& wire, const comm::Bucket& bucket, int r
   const std::string sent = "; rank 0 sends " + memory_text(static_cast<double>(wire.payload(bucket, step)));
   if (wire.compression().stated_bytes(bucket, wire.schedule(), step)) return sent + " after compression";
   if (wire.schedule().library()) return "";
-  const comm::Cost cost = wire.schedule().stated_cost(0, ranks, bucket.range.count);
+  const comm::Cost cost = wire.shards().scatters()
+                              ? wire.reduce_scatter(bucket)
+                              : wire.schedule().stated_cost(0, ranks, bucket.range.count);
   return sent + format(" in %lld messages, %lld rounds", static_cast<long long>(cost.messages),
                        static_cast<long long>(cost.rounds));
 }
@@ -157,9 +160,10 @@ std::string exchange_lines(const Config& config, const ModelPlan& model, Device 
       lines += bucket_line(wire, bucket, ranks, plan.steps - 1);
     lines += '\n';
   }
-  if (options.shard && ranks > 1)
-    lines += format("  updated parameters: rank 0 sends %s in %d messages, 1 round\n",
-                    memory_text(static_cast<double>(wire.shard())).c_str(), wire.shard() > 0 ? ranks - 1 : 0);
+  if (const comm::Cost cost = wire.all_gather(); wire.shards().sharded())
+    lines += format("  updated parameters: rank 0 sends %s in %lld messages, %lld rounds\n",
+                    memory_text(4.0 * static_cast<double>(cost.elements)).c_str(),
+                    static_cast<long long>(cost.messages), static_cast<long long>(cost.rounds));
   return lines + traffic_line(wire, options.sync.period, plan.steps);
 }
 
@@ -247,7 +251,7 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
   require_none(model_conflicts(config, run, layout, ranks));
   const SlotLayout trainable = layout.trainable();
   const auto optimizer = make_optimizer(config, layout, trainable, device);
-  const int sharded_over = config.section("optimizer").boolean("shard") ? ranks : 1;
+  const StepOptions step = step_options(config, plan, device, resumed.has_value());
   return config.resolved() + "\n" + model.table + "\n" +
          format("parameters   %lld\n", static_cast<long long>(model.spec.parameter_count())) + model.work +
          format(
@@ -256,7 +260,7 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
              static_cast<long long>(plan.global), static_cast<long long>(plan.shard.per_step),
              static_cast<long long>(plan.shard.count), static_cast<long long>(plan.steps),
              static_cast<long long>(plan.steps_per_epoch)) +
-         memory_lines(model, *optimizer, config.section("train"), sharded_over) +
+         memory_lines(model, *optimizer, config.section("train"), step) +
          exchange_lines(config, model, device, site, run) + note_lines(run.notes) +
          note_lines({rates_text(*optimizer, layout), resumed ? "" : weights_note(config)}) +
          note_lines(model.notes);

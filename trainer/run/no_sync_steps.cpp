@@ -9,6 +9,7 @@ void NoSyncSteps::before(std::int64_t step, StepEngine& engine, Stream& compute)
     compute.synchronize();
     StateWriter writer(model_);
     engine.save(writer);
+    engine.save_own(writer);  // the optimizer shard
   }
   engine.set_sending(sends);
 }

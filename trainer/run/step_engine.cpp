@@ -209,6 +209,7 @@ void StepEngine::average_replicas() {
   if (!synchroniser_->out_of_sync() || !own_model_.entries.empty()) return;
   StateWriter own(own_model_);
   save_replica(own);
+  model_.save_shard(own);
   exchange_.stream().synchronize();
   const std::int64_t of_steps = sent_bytes();
   synchroniser_->average_replicas();

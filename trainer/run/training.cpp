@@ -183,7 +183,9 @@ void Training::make_engine(const StateReader& saved, std::int64_t step) {
         "compression: a single rank sends nothing, but gradients are still compressed as in a multi-rank "
         "run; set compress.name=none for the uncompressed baseline");
   tell(rates_text(*optimizer_, replica_.store().all_parameters()));
-  if (options.shard) log_->note(sharding_text(*optimizer_, replica_.store().layout(), world_.size()));
+  if (options.shard)
+    tell(coarsest_shards(replica_.store().layout(), options, world_.size())
+             .text(optimizer_->state_bytes_per_parameter()));
 }
 
 void Training::load_weights() {
@@ -208,7 +210,6 @@ Progress Training::resume() {
     for (const std::string& note : drop_other_kinds(*found, kinds())) tell(note);
     if (!replica_.store().frozen_layout().slots().empty())
       tell(migrate_frozen_rule(*found, run_plan_.sync.traits, control_));
-    read_optimizer_state(*found, config_, replica_.store().layout(), control_);
     saved_ranks_ = found->ranks;
   }
   if (!found && !weight_notes_) load_weights();
@@ -218,6 +219,7 @@ Progress Training::resume() {
   Progress at;
   at.global_batch = plan_.global;
   at.judged_by = criterion_;
+  if (found) tell(read_optimizer_state(*found, *optimizer_, control_));
   if (found) engine_->load(shared);
   check_replicas_agree(replica_.store(), found ? found->step : 0, control_);
   if (!found) {

@@ -140,6 +140,7 @@ StepOptions step_options(const Config& config, const BatchPlan& plan, Device dev
   options.ema = {.decay = static_cast<float>(train.real("ema")), .warmup = train.boolean("ema_warmup")};
   options.own_norm = config.section("run").boolean("noise_scale");
   options.shard = config.section("optimizer").boolean("shard");
+  options.update_scope = optimizers().row(config.part_name("optimizer")).traits.scope;
   options.rule.scaling.dynamic = train.text("precision") == "f16";
   options.rule.scaling.first = static_cast<float>(train.real("loss_scale"));
   options.record = recording_of(config, device);

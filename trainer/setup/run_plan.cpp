@@ -243,7 +243,7 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
   exclude(diverging && train_.boolean("reproducible"),
           "cannot be reproducible: local updates depend on the number of ranks",
           "set train.reproducible to false");
-  exclude(decoupled && config_.section("optimizer").boolean("shard"),
+  exclude(rule.lead > 0 && !rule.local() && config_.section("optimizer").boolean("shard"),
           "does not synchronise ranks in every step, which a sharded optimizer (optimizer.shard) needs",
           "set optimizer.shard to false");
   exclude(decoupled && !norm_key().empty(),

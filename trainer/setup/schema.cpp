@@ -89,8 +89,8 @@ constexpr Setting kTrain[] = {
 };
 constexpr Setting kOptimizer[] = {
     {"shard", SettingType::boolean, "false",
-     "shard the optimizer state across ranks (ZeRO stage 1): less memory and bitwise identical results, but "
-     "50 % more bytes sent to all-gather the updated parameters"},
+     "shard the optimizer state across the ranks of a replica (ZeRO stage 1): a reduce-scatter of the "
+     "gradients and an all-gather of the parameters replace the all-reduce"},
     {"rates", SettingType::texts, "[]",
      "per-parameter learning rate multipliers (parameter groups) as \"pattern=factor\", with wildcards * and "
      "?; use factor 0 to freeze parameters; the first match applies"},

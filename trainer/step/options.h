@@ -9,6 +9,7 @@
 #include "comm/exchange.h"
 #include "core/config/options.h"
 #include "trainer/device/step_rules.h"
+#include "trainer/optim/state_range.h"
 #include "trainer/step/sync_traits.h"
 
 namespace lockstep::trainer {
@@ -40,7 +41,8 @@ struct StepOptions {
   StepRule rule;
   EmaRule ema;
   bool own_norm = false;  ///< measure the gradient of the first microbatch too (local_norm.h)
-  bool shard = false;     ///< shard the optimizer state (trainer/optim/state_range.h)
+  bool shard = false;     ///< shard the optimizer state (shard_plan.h)
+  UpdateScope update_scope = UpdateScope::tensor;  ///< of the optimizer
   /// Whether steps are captured and replayed as a CUDA graph.
   enum class Record : std::uint8_t { never, where_possible, always };
   Record record = Record::never;

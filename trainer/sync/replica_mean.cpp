@@ -77,9 +77,30 @@ void ReplicaMean::average_state(FlatSpan state, float keep) {
   mix(state, state_.span, keep);
 }
 
+/// Replicas of different sizes have different shards, so each assembles the whole buffer first.
+void ReplicaMean::average_shard(FlatSpan buffer) {
+  Stream& compute = site_.step.compute;
+  const FlatSpan whole = work_space(site_.step.replica.store().values().count);
+  const auto for_each_range = [&](const auto& action) {
+    std::int64_t offset = 0;
+    for (const StateRange& range : site_.model.shards().ranges()) {
+      action(buffer.part(offset, range.count), whole.part(range.first, range.count));
+      offset += range.count;
+    }
+  };
+  vector::fill(whole, 0, compute);  // a dedicated server has no shard
+  for_each_range([&](FlatSpan own, FlatSpan place) { vector::cast(own, place, compute); });
+  site_.model.all_gather(whole, site_.exchange.stream());
+  vector::scale(share(), whole, compute);
+  sum(whole);
+  for_each_range([&](FlatSpan own, FlatSpan place) {
+    site_.step.kernels.mix(own, place, 0, site_.agreement.scalars(), compute);
+  });
+}
+
 void ReplicaMean::average_optimizer() {
   const auto buffers = site_.model.state_buffers();
-  for (const FlatSpan buffer : buffers) average(buffer);
+  for (const FlatSpan buffer : buffers) site_.model.sharded() ? average_shard(buffer) : average(buffer);
   const FlatSpan counts = site_.model.update_counts();
   if (site_.step.collectives.size() == 1 || buffers.empty() || counts.count == 0) return;
   if (counts_.span.count == 0) counts_ = make_array(counts.device, Dtype::f32, counts.count);

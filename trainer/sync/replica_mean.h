@@ -41,6 +41,8 @@ class ReplicaMean {
   /// place = share * array
   void weigh(FlatSpan array, FlatSpan place);
   void sum(FlatSpan array);
+  /// average() for a state buffer of a sharded optimizer.
+  void average_shard(FlatSpan buffer);
 
   SyncContext site_;
   std::optional<float> share_;

@@ -205,9 +205,8 @@ TEST_F(PlanText, sharded_optimizer_remembers_its_part_only) {
   sharded.emplace_back("optimizer.shard=true");
   const std::string whole = plan(kMlp, settings, 2), part = plan(kMlp, sharded, 2);
   EXPECT_EQ(line_of(whole, "  optimizer "), kib(2 * kMlpBytes));
-  // Whole slots: one rank has the layer of 600,064 bytes, whatever the other has.
-  EXPECT_GE(std::stod(line_of(part, "  optimizer ")), 2 * 600064.0 / (1 << 20) - 0.1);
-  EXPECT_LT(line_of(part, "  optimizer "), line_of(whole, "  optimizer "));
+  // One layer has 600,064 bytes, so an even split cuts it.
+  EXPECT_NEAR(std::stod(line_of(part, "  optimizer ")), kMlpBytes / 1024.0, 0.6);
   EXPECT_FALSE(line_of(part, "  updated parameters: ").empty());
   EXPECT_TRUE(line_of(whole, "  updated parameters: ").empty());
 }

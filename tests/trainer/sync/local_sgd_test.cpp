@@ -172,7 +172,6 @@ TEST(LocalSgd, request_to_one_rank_stops_all_where_they_agree) {
 TEST(LocalSgd, refuses_what_it_cannot_keep_with_the_reason) {
   const std::pair<const char*, const char*> kRefused[] = {
       {"train.reproducible=true", "train.reproducible"},
-      {"optimizer.shard=true", "optimizer.shard"},
       {"compress.name=int8", "compress.name"},
       {"model.cnn.synchronised_norm=true", "synchronised_norm"},
   };
