@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <deque>
 
+#include "core/error.h"
 #include "data/sampler.h"
 
 namespace lockstep::data {
@@ -24,6 +25,7 @@ class ReadOrder {
     turn_ = 0;
   }
   void append(std::int64_t first, std::int64_t count) {
+    if (!listed_) throw Error(Fault::internal, "microbatches were queued after seek() without clear()");
     for (std::int64_t i = 0; i < count; ++i) list_.push_back(first + i);
   }
 

@@ -98,6 +98,8 @@ Sampler::Sampler(const SamplerOptions& options) : options_(options) {
 Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
   const std::int64_t m = options_.microbatch;
   const std::int64_t local_j = options_.local ? j - options_.shard.first : j;
+  if (options_.local && (local_j < 0 || local_j >= options_.shard.count))
+    throw Error(Fault::internal, fmt::format("microbatch {} is stored in the files of another rank", j));
   const std::int64_t epoch = options_.train ? step / steps_ : 0;                  // an evaluation is one pass
   const std::int64_t first = (step - epoch * steps_) * per_step() + local_j * m;  // position in the epoch
   const std::int64_t samples = options_.samples;

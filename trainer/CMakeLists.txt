@@ -92,6 +92,7 @@ lockstep_library(
           run/training_loop.cpp
           run/training_rescue.cpp
           run/workload.cpp
+          setup/balancing.cpp
           setup/batch_plan.cpp
           setup/compression.cpp
           setup/config_change.cpp
@@ -107,12 +108,14 @@ lockstep_library(
           setup/tune.cpp
           step/cuda_graphs.cpp
           step/label_counts.cpp
+          step/load_balancer.cpp
           step/local_norm.cpp
           step/microbatches.cpp
           step/model_update.cpp
           step/moving_average.cpp
           step/replica.cpp
           step/shared_error.cpp
+          step/split_planner.cpp
           step/step_reduction.cpp
           sync/bounded_staleness.cpp
           sync/bulk.cpp

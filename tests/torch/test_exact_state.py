@@ -1,6 +1,7 @@
 """State that must not be averaged, and state that first changes late in a run."""
 
 import pytest
+import torch
 from harness import Plain, assert_weights
 
 COUNTING = """
@@ -78,3 +79,12 @@ def test_the_suggested_setting_saves_a_large_buffer(project):
     project.train("train.steps=12", 'model.torch.buffers=["2.table=first"]')
     project.resume("train.steps=20")
     assert_weights(project.weights(), Plain(project).train())
+
+
+def test_load_balancing_keeps_counters_statistics_and_weights(project):
+    project.write(COUNTING, "def model(task): return network(Counting(), nn.BatchNorm1d(16))")
+    project.train("batch.global=32", "batch.microbatch=4", run="even")
+    straggler = "debug={straggler_rank: 0, straggler_factor: 5, step_ms: 5}"
+    summary = project.train("batch.global=32", "batch.balance=true", "model.torch.workers=1", straggler, ranks=2)
+    assert summary["microbatches_per_rank"][0] < 4 and sum(summary["microbatches_per_rank"]) == 8
+    torch.testing.assert_close(project.weights(), project.weights("even"), rtol=1e-4, atol=1e-4)

@@ -18,6 +18,7 @@ if(NOT LOCKSTEP_SANITIZE) # it replaces operator new and pthread_create, as the 
   endif()
 endif()
 
+add_subdirectory(balance)
 add_subdirectory(checkpoint)
 add_subdirectory(custom)
 add_subdirectory(external)

@@ -77,7 +77,7 @@ std::string slow_rank(const Row& row) {
   if (late->last >= kMostly)
     return fmt::format(
         "a straggler. Rank {} is the slowest in {:.0f} % of the steps, and the others wait for it for up to "
-        "{}. Check its node with `lockstep doctor`.",
+        "{}. Check its node with `lockstep doctor`, or give it fewer samples with batch.balance=true.",
         late - ranks.begin(), 100 * late->last, cost);
   const std::string late_in_turn =
       "The slowest rank changes between steps, and the others wait for up to " + cost;

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <functional>
 #include <iterator>
+#include <span>
 #include <utility>
 
 #include "comm/flight_records.h"
@@ -89,10 +90,15 @@ std::string straggler_text(const StragglerCost& late, const std::string& host,
       in.seconds > 0 ? 100 * late.cost_s / in.seconds : 0);
 }
 
-void StragglerDetector::note(const StepWait& wait) {
+void StragglerDetector::note(const StepWait& wait, bool synchronised) {
   // The first step of a process allocates and warms caches.
   if (std::exchange(warm_, true) && waits_.size() < kRemembered && comm::records_calls())
     waits_.push_back(wait);
+  if (!synchronised) return;
+  const auto period = std::span(waits_).subspan(std::exchange(period_start_, waits_.size()));
+  float waited_s = 0;
+  for (const StepWait& step : period) waited_s += step.waited_s;
+  for (StepWait& step : period) step.waited_s = waited_s / static_cast<float>(period.size());
 }
 
 std::string StragglerDetector::compare(comm::Control& control) {
@@ -100,6 +106,7 @@ std::string StragglerDetector::compare(comm::Control& control) {
   waits_.resize(static_cast<std::size_t>(-control.maximum(-static_cast<double>(waits_.size()))));  // fewest
   const StragglerStatistics found = straggler_statistics(waits_, control);
   waits_.clear();
+  period_start_ = 0;
   so_far_ += found;
   const StragglerCost late = *std::ranges::max_element(found.ranks, {}, &StragglerCost::cost_s);
   const bool persistent =
@@ -107,7 +114,8 @@ std::string StragglerDetector::compare(comm::Control& control) {
       late.cost_s > kNotable * found.seconds;
   if (!persistent || std::ranges::find(named_, late.rank) != named_.end()) return {};
   named_.push_back(late.rank);
-  return straggler_text(late, control.broadcast(this_host(), late.rank), found);
+  return straggler_text(late, control.broadcast(this_host(), late.rank), found) +
+         (advice_.empty() ? "" : "; " + advice_);
 }
 
 }  // namespace lockstep::trainer

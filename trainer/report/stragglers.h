@@ -6,6 +6,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "comm/collectives.h"
@@ -56,8 +57,12 @@ class StragglerDetector {
   /// A persistent straggler is reported once it costs this fraction of the step time.
   static constexpr double kNotable = 0.05;
 
-  /// Records a step of this rank.
-  void note(const StepWait& wait);
+  /// `advice` is appended to the notes, unless it is empty.
+  explicit StragglerDetector(std::string advice = {}) : advice_(std::move(advice)) {}
+
+  /// Records a step of this rank. Local steps, which are not `synchronised`, share the wait that ends their
+  /// period.
+  void note(const StepWait& wait, bool synchronised = true);
   /// Collective; call at an existing synchronisation point. Returns a note if a rank not yet reported has
   /// been a persistent straggler since the last call; otherwise empty. The result is the same on all ranks.
   [[nodiscard]] std::string compare(comm::Control& control);
@@ -65,8 +70,10 @@ class StragglerDetector {
   [[nodiscard]] const StragglerStatistics& so_far() const noexcept { return so_far_; }
 
  private:
+  std::string advice_;
   std::vector<StepWait> waits_;
-  bool warm_ = false;  ///< the first step of the process is done
+  std::size_t period_start_ = 0;  ///< in `waits_`
+  bool warm_ = false;             ///< the first step of the process is done
   StragglerStatistics so_far_;
   std::vector<int> named_;
 };

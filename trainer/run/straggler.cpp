@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <chrono>
 #include <thread>
+#include <utility>
 
 #include "core/random.h"
 
@@ -21,34 +22,43 @@ double factor_of(const Options& debug, int rank) {
 
 Straggler::Straggler(const Options& debug, int rank, int ranks)
     : rank_(rank),
-      by_turns_(debug.integer("straggler_rank") == kByTurns ? ranks : 0),
+      ranks_(ranks),
+      slow_rank_(debug.integer("straggler_rank")),
       factor_(factor_of(debug, rank)),
       jitter_(debug.real("straggler_jitter")),
-      device_s_(debug.real("step_ms") / 1e3) {}
+      device_s_(debug.real("step_ms") / 1e3),
+      pause_s_(debug.real("pause_s")),
+      pause_step_(debug.integer("pause_step")) {}
 
 bool Straggler::slow_in(std::int64_t step) const {
-  if (by_turns_ == 0) return factor_ != 1;
+  if (slow_rank_ != kByTurns) return slow_rank_ == rank_;
   const RandomSource random(0, "slow rank", static_cast<std::uint64_t>(step));
-  return static_cast<int>(random.uniform(0) * static_cast<float>(by_turns_)) == rank_;
+  return static_cast<int>(random.uniform(0) * static_cast<float>(ranks_)) == rank_;
 }
 
-void Straggler::delay(std::int64_t step, Stream& compute) {
-  if (factor_ == 1 && device_s_ == 0) return;
-  double seconds = device_s_;
+double Straggler::delay(std::int64_t step, Stream& compute, double load) {
+  double seconds = load * device_s_;
   if (slow_in(step)) {
     const RandomSource random(0, "straggler", static_cast<std::uint64_t>(step));
-    seconds += sleep_s() * (1 + jitter_ * (2 * static_cast<double>(random.uniform(0)) - 1));
+    seconds += load * sleep_s() * (1 + jitter_ * (2 * static_cast<double>(random.uniform(0)) - 1));
   }
-  slept_[step] = seconds;
-  compute.host([seconds] { std::this_thread::sleep_for(std::chrono::duration<double>(seconds)); });
+  if (pause_s_ > 0 && step >= pause_step_ && slow_in(pause_step_)) seconds += std::exchange(pause_s_, 0);
+  if (factor_ != 1) slept_.push_back({step, seconds, load});
+  if (seconds > 0)
+    compute.host([seconds] { std::this_thread::sleep_for(std::chrono::duration<double>(seconds)); });
+  return seconds;
 }
 
 void Straggler::took(std::int64_t step, double seconds, double waited_s) {
-  const auto slept = slept_.find(step);
-  if (slept == slept_.end()) return;
-  const double own = std::max(0.0, seconds - waited_s - slept->second);
-  slept_.erase(slept);
-  own_s_ = own_s_ == 0 ? own : std::min(own_s_, own);
+  const auto found = std::ranges::find(slept_, step, &Sleep::step);
+  if (found == slept_.end()) return;
+  const Sleep slept = *found;
+  slept_.erase(slept_.begin(), found + 1);
+  const double own = (seconds - waited_s - slept.seconds) / slept.load;
+  if (own <= 0) return;
+  // Each load is measured anew, because the optimizer's time does not depend on it.
+  own_s_ = slept.load == own_load_ ? std::min(own_s_, own) : own;
+  own_load_ = slept.load;
 }
 
 }  // namespace lockstep::trainer

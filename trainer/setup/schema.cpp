@@ -51,6 +51,9 @@ constexpr Setting kBatch[] = {
      "microbatch size: samples per forward and backward pass; a value below the per-rank batch size enables "
      "gradient accumulation; 0: the per-rank batch size",
      "[0,inf)"},
+    {"balance", SettingType::boolean, "false",
+     "load balancing for stragglers and heterogeneous hardware: divide the microbatches of each step among "
+     "ranks by their measured throughput; with one microbatch per rank, the microbatch size is reduced"},
 };
 constexpr Setting kTrain[] = {
     {"steps", SettingType::integer, "0",
@@ -153,8 +156,9 @@ constexpr Setting kDebug[] = {
     {"straggler_rank", SettingType::integer, "-1",
      "rank to slow down as a simulated straggler; -1: none; -2: a random rank in each step", "[-2,inf)"},
     {"step_ms", SettingType::real, "0",
-     "simulated compute time in milliseconds, which every rank sleeps per step; lets many ranks on a few "
-     "cores reproduce the timing of separate machines",
+     "simulated compute time in milliseconds, which every rank sleeps per step, or in proportion to its "
+     "microbatches if their numbers differ; lets many ranks on a few cores reproduce the timing of separate "
+     "machines",
      "[0,inf)"},
     {"straggler_factor", SettingType::real, "2", "slowdown factor of the simulated straggler's steps",
      "[1,inf)"},
@@ -162,6 +166,12 @@ constexpr Setting kDebug[] = {
      "random variation of the straggler's delay: in each step it is multiplied by a factor between 1 - "
      "jitter and 1 + jitter",
      "[0,1]"},
+    {"pause_s", SettingType::real, "0",
+     "seconds for which debug.straggler_rank sleeps once per launch; set debug.straggler_factor to 1 for a "
+     "pause without a slowdown",
+     "[0,inf)"},
+    {"pause_step", SettingType::integer, "0",
+     "the pause precedes the rank's first step with at least this number", "[0,inf)"},
     {"unsent_from", SettingType::integer, "-1",
      "first step of a measurement of communication overhead: blocks of six steps alternate with and without "
      "gradient all-reduce, and the earlier weights are restored at the end; -1: off",

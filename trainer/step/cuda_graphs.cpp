@@ -18,4 +18,9 @@ bool CudaGraphs::run(std::int64_t key, const std::function<void()>& work) {
   return known;
 }
 
+void CudaGraphs::clear() {
+  if (!recorded_.empty()) site_.compute.synchronize();
+  recorded_.clear();
+}
+
 }  // namespace lockstep::trainer

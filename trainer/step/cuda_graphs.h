@@ -19,6 +19,8 @@ class CudaGraphs {
   /// Runs the operations that `work` enqueues on the compute stream. The first call with a given key captures
   /// the graph. Returns true if an existing graph was replayed, in which case `work` was not called.
   bool run(std::int64_t key, const std::function<void()>& work);
+  /// Discards all graphs, after waiting for the compute stream if there are any.
+  void clear();
   /// Bytes sent by graph replays, which transports do not count.
   [[nodiscard]] std::int64_t sent_bytes() const noexcept { return sent_bytes_; }
 

@@ -26,11 +26,13 @@ bool LabelCounts::reports_globally(std::int64_t step) const {
 }
 
 void LabelCounts::start(std::int64_t step, data::Loader& loader) {
-  const std::int64_t ahead = std::ssize(pending_) * options_.microbatches;
+  std::int64_t ahead = 0;
+  for (const Count& earlier : pending_) ahead += earlier.microbatches;
   Count& count = pending_.emplace_back();
   count.step = step;
+  count.microbatches = expected_.empty() ? options_.microbatches : expected_.at(pending_.size() - 1);
   count.replica.resize(site_.replica.spec().heads.size());
-  for (std::int64_t j = 0; j < options_.microbatches; ++j) {
+  for (std::int64_t j = 0; j < count.microbatches; ++j) {
     const Microbatch* batch = loader.peek(ahead + j);
     for (std::size_t head = 0; head < count.replica.size(); ++head)
       count.replica[head] += count.own.emplace_back(batch == nullptr ? 0 : labels_of(head, *batch));
@@ -57,14 +59,17 @@ void LabelCounts::all_reduce(Count& count) {
   count.reduced = stream_->record();
 }
 
-std::vector<LossWeight> LabelCounts::weights(std::int64_t step, data::Loader& loader) {
+std::vector<LossWeight> LabelCounts::weights(std::int64_t step, data::Loader& loader,
+                                             StepReduction& reduction) {
   if (!pending_.empty() && pending_.front().step != step) {  // steps are repeated after a skipped one
     stream_->synchronize();
     pending_.clear();
   }
   while (std::ssize(pending_) <= options_.sync.traits.lead) start(step + std::ssize(pending_), loader);
   const Count& count = pending_.front();
+  reduction.begin_wait();
   count.reduced.wait();
+  reduction.end_wait();
   if (count.reduced.state()->failure()) stream_->synchronize();
   std::vector<LossWeight> weights;
   weights.reserve(count.own.size());

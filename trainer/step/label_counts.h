@@ -34,9 +34,14 @@ class LabelCounts {
     return microbatches * (1 + traits.lead);
   }
 
+  /// With load balancing, before each weights(): this rank's microbatches in that step and in the
+  /// SyncTraits::lead steps after it.
+  void expect(const std::vector<std::int64_t>& microbatches) { expected_ = microbatches; }
   /// Collective; blocks for data and for the other ranks' counts. The weights of this rank's microbatches in
-  /// `step`, whose first microbatch is the loader's next, as [microbatch, head].
-  [[nodiscard]] std::vector<LossWeight> weights(std::int64_t step, data::Loader& loader);
+  /// `step`, whose first microbatch is the loader's next, as [microbatch, head]. The step must be open in
+  /// `reduction`, which reports the wait for other ranks as communication.
+  [[nodiscard]] std::vector<LossWeight> weights(std::int64_t step, data::Loader& loader,
+                                                StepReduction& reduction);
 
   /// Whether after_forward() replaces weights().
   [[nodiscard]] bool late() const noexcept;
@@ -50,6 +55,7 @@ class LabelCounts {
  private:
   struct Count {
     std::int64_t step = 0;
+    std::int64_t microbatches = 0;
     std::vector<double> own;      ///< [microbatch, head]
     std::vector<double> replica;  ///< over the ranks that compute one gradient together
     std::vector<double> global;   ///< over all ranks, where replicas report their losses together
@@ -67,6 +73,7 @@ class LabelCounts {
   const StepOptions& options_;
   const Synchroniser& rule_;
   std::unique_ptr<comm::Collectives> group_;  ///< of a replica with several ranks, under a local rule
+  std::vector<std::int64_t> expected_;        ///< empty: every step has StepOptions::microbatches
   double unit_ = 0, total_ = 0;     ///< late counts: the first nonzero one of this step, and their sum
   std::deque<Count> pending_;       ///< consecutive steps; a rank that may run ahead counts ahead
   std::unique_ptr<Stream> stream_;  ///< destroyed first: its tasks use the members above

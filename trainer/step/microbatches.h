@@ -47,7 +47,7 @@ class Microbatches {
   StepReduction& agreement_;
   LocalNorm* own_norm_;
   LabelCounts* labels_;
-  StepOptions options_;
+  const StepOptions& options_;             ///< load balancing changes its microbatch counts between steps
   Memory weights_;                         ///< one LossWeight per head; empty if all are always 1
   std::vector<const float*> head_scales_;  ///< their gradient factors
   std::int64_t unscaled_ = 0;              ///< gradients of this step that were divided by the loss scale

@@ -29,6 +29,8 @@ const Cause kCauses[] = {
      planted([](int rank, int) { return MadeWork{.samples = rank == 1 ? 30.0 : 0}; })},
     {"slow_rank", "a straggler. Rank 2 is the slowest in 100 % of the steps",
      planted([](int rank, int) { return MadeWork{.work = rank == 2 ? 130.0 : 80}; })},
+    {"slow_rank_remedy", "batch.balance=true",
+     planted([](int rank, int) { return MadeWork{.work = rank == 2 ? 130.0 : 80}; })},
     {"uneven_work", "The slowest rank changes between steps",
      planted([](int rank, int step) { return MadeWork{.work = rank == step % 4 ? 130.0 : 80}; })},
     {"slow_link", "slow communication. The all-reduce wait is 50 ms of a 130 ms step (38 %)", even(80, 50)},

@@ -30,7 +30,8 @@ struct GpuSteps {
 
 /// Stops at the first error, but collects the steps in flight. `before` is called before each step.
 inline GpuSteps run_gpu_steps(const Config& config, comm::Collectives& ranks, int steps,
-                              const std::function<void(int)>& before = {}) {
+                              const std::function<void(int)>& before = {},
+                              const std::map<int, StepShare>& shares = {}) {
   const auto data = open_dataset(config);
   const BatchPlan plan = plan_of(config, *data, ranks.rank(), ranks.size());
   const auto source = training_source(config, *data);
@@ -45,6 +46,7 @@ inline GpuSteps run_gpu_steps(const Config& config, comm::Collectives& ranks, in
     try {
       if (step < steps && !result.error && engine.in_flight() < 2) {
         if (before) before(step);
+        if (shares.contains(step)) engine.set_share(shares.at(step));
         engine.enqueue(step++, 0.01f, *loader);
       } else {
         static_cast<void>(engine.collect());

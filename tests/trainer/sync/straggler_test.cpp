@@ -31,6 +31,31 @@ TEST(Straggler, sleeps_in_proportion_to_what_its_own_steps_take) {
   compute->synchronize();
 }
 
+TEST(Straggler, sleeps_for_each_microbatch_also_when_step_numbers_repeat) {
+  const Config config =
+      Config::parse("{model: mlp, debug: {straggler_rank: 1, step_ms: 2}}", "slow.yaml", {}, config_schema());
+  const auto compute = make_stream(Device{});
+  Straggler fast(config.section("debug"), 0, 2), slow(config.section("debug"), 1, 2);
+  EXPECT_DOUBLE_EQ(fast.delay(0, *compute, 1.5), 0.003);
+  EXPECT_DOUBLE_EQ(slow.delay(5, *compute), 0.004);
+  EXPECT_DOUBLE_EQ(slow.delay(5, *compute, 0.5), 0.002);
+  slow.took(5, 0.005, 0);
+  slow.took(5, 0.003, 0);  // one millisecond of its own at either load
+  EXPECT_NEAR(slow.delay(9, *compute, 0.5), 0.003, 1e-9);
+}
+
+TEST(Straggler, pauses_once_at_the_first_step_from_pause_step) {
+  const Config config = Config::parse(
+      "{model: mlp, debug: {straggler_rank: 1, straggler_factor: 1, pause_s: 0.001, pause_step: 4}}",
+      "slow.yaml", {}, config_schema());
+  const auto compute = make_stream(Device{});
+  Straggler other(config.section("debug"), 0, 2), slow(config.section("debug"), 1, 2);
+  EXPECT_EQ(other.delay(4, *compute), 0);
+  EXPECT_EQ(slow.delay(3, *compute), 0);
+  EXPECT_EQ(slow.delay(6, *compute), 0.001);
+  EXPECT_EQ(slow.delay(6, *compute), 0);
+}
+
 TEST(Straggler, leaves_other_ranks_alone) {
   const Config config = slow_rank("3");
   Straggler other(config.section("debug"), 0, 2);
