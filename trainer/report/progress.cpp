@@ -38,6 +38,7 @@ void Progress::save(StateWriter& writer) const {
   if (global_batch > 0) writer.integer("global_batch", global_batch);
   if (more_samples != 0) writer.integer("more_samples", more_samples);
   if (wire_bytes > 0) writer.integer("wire_bytes", wire_bytes);
+  if (!split.empty()) writer.integers("split", split);
   StateWriter seconds = writer.scope("spent");
   for (const auto& [name, part] : kSpent)
     if (spent.total() > 0) seconds.real(name, spent.*part);
@@ -54,6 +55,7 @@ void Progress::load(const StateReader& reader, std::int64_t step) {
   const StateReader seconds = reader.scope("spent");
   for (const auto& [name, part] : kSpent)
     if (seconds.has(name)) spent.*part = seconds.real(name);
+  if (reader.has("split")) split = reader.integers("split");
   if (reader.has("reached")) reached = reader.text("reached");
   if (reader.has("best_step")) best_step = reader.integer("best_step");
   if (!reader.has("judged_by") || judged_by.empty() || reader.text("judged_by") == judged_by) {

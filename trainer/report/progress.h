@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "core/tensor/state.h"
 
@@ -40,6 +41,7 @@ struct Progress {
   std::int64_t wire_bytes = 0;
   /// Loaded from a checkpoint that one rank saved alone, before the statistics of the EMA could be refitted.
   bool rescued = false;
+  std::vector<std::int64_t> split = {};  ///< with load balancing: microbatches by rank in the last step
 
   /// Takes note of an evaluation after step `done`; true when it is the best so far.
   bool note_evaluation(double value, bool larger_is_better);

@@ -188,6 +188,7 @@ class TerminalLog final : public RunLog {
                  {"checkpoint", end.checkpoint}};
     if (end.energy_j >= 0) summary["energy_j"] = end.energy_j;
     if (end.target) summary["target"] = target_json(*end.target, end.steps);
+    if (!end.split.empty()) summary["microbatches_per_rank"] = end.split;
     if (noise_) summary["noise_scale"] = json_number(noise_->samples());
     std::ofstream file(directory_ + "/summary.json");
     if (!(file << summary.dump(2) << "\n").flush())

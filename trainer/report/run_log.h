@@ -74,6 +74,7 @@ struct RunEnd {
   StragglerStatistics late = {};
   std::optional<TargetEnd> target = {};
   double energy_j = -1;  ///< of all devices that computed, since the job began to train; negative: unknown
+  std::vector<std::int64_t> split = {};  ///< Progress::split
 };
 
 class RunLog {

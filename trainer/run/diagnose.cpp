@@ -61,13 +61,11 @@ std::string examine(Replica& replica, const Microbatch& batch, FlatSpan statisti
 
 }  // namespace
 
-std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, const BatchPlan& plan,
-                               std::int64_t first, std::int64_t last, comm::Control& control,
-                               Stream& compute) {
+std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, std::int64_t microbatches,
+                               comm::Control& control, Stream& compute) {
   const FlatArray statistics = make_array(replica.device(), Dtype::f32, replica.store().state().count);
-  loader.seek(first);
   std::string mine;
-  for (std::int64_t j = 0; j < plan.shard.count * (last + 1 - first) && mine.empty(); ++j) {
+  for (std::int64_t j = 0; j < microbatches && mine.empty(); ++j) {
     mine = examine(replica, loader.next(), statistics.span, compute);
   }
   std::string all;

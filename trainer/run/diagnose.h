@@ -10,16 +10,15 @@
 #include "core/device/stream.h"
 #include "core/error.h"
 #include "data/source.h"
-#include "trainer/setup/batch_plan.h"
 #include "trainer/step/replica.h"
 
 namespace lockstep::trainer {
 
-/// Collective. Looks at steps [first, last]; the parameters must be those that the last one began with. Names
-/// rank, slot and samples, the same text on every rank. Leaves the loader anywhere and the gradients
-/// undefined.
-[[nodiscard]] std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, const BatchPlan& plan,
-                                             std::int64_t first, std::int64_t last, comm::Control& control,
+/// Collective. Looks at the loader's next `microbatches`; the parameters must be those that the last one
+/// began with. Names rank, slot and samples, the same text on every rank. Leaves the loader anywhere and the
+/// gradients undefined.
+[[nodiscard]] std::string diagnose_nonfinite(Replica& replica, data::Loader& loader,
+                                             std::int64_t microbatches, comm::Control& control,
                                              Stream& compute);
 
 /// What ends a run at a step that `culprit` made non-finite. `skips`: such steps are skipped, but too many

@@ -58,7 +58,7 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
       labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(site_, options_, *synchroniser_)
                                            : nullptr),
       own_norm_(options.own_norm ? std::make_unique<LocalNorm>(site_) : nullptr),
-      microbatches_(site_, agreement_, own_norm_.get(), labels_.get(), options),
+      microbatches_(site_, agreement_, own_norm_.get(), labels_.get(), options_),
       recordings_(site_) {
   decide_recording();  // before anything is enqueued: it may refuse
   model_.begin();
@@ -132,10 +132,10 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
   if (site_.trace != nullptr) site_.trace->enter(step);
   if (enqueued_ == 0)  // what began the run belongs to no step
     site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });
-  const std::vector<LossWeight> weights =
-      labels_ && !labels_->late() ? labels_->weights(step, loader) : std::vector<LossWeight>();
-  const std::size_t per_microbatch = weights.size() / static_cast<std::size_t>(options_.microbatches);
   const auto record = open_record(opening, asks_late ? asks : StepRequests{});
+  const std::vector<LossWeight> weights =
+      labels_ && !labels_->late() ? labels_->weights(step, loader, agreement_) : std::vector<LossWeight>();
+  const std::size_t per_microbatch = weights.size() / static_cast<std::size_t>(options_.microbatches);
   for (std::int64_t j = 0; j < options_.microbatches; ++j) {
     microbatches_.feed(loader);
     microbatches_.weigh(
@@ -146,10 +146,19 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
   ++enqueued_;
 }
 
+void StepEngine::set_share(const StepShare& share) {
+  options_.microbatches = share.own.front();
+  options_.replica_microbatches = share.replica;
+  if (labels_) labels_->expect(share.own);
+  if (!share.recapture) return;
+  recordings_.clear();
+  eager_step_ = enqueued_;
+}
+
 void StepEngine::microbatch(std::int64_t j, const StepOpening& opening) {
   const auto work = [&] { microbatches_.run(j, opening, *synchroniser_); };
   // In the first step libraries prepare and scratch memory grows.
-  const bool first = enqueued_ == 0;
+  const bool first = enqueued_ == eager_step_;
   if (!records_ || site_.trace != nullptr || first || !synchroniser_->recordable_in(opening.step))
     return work();
   const std::int64_t key = microbatches_.recording_key(j) + (exchange_.sends() ? 0 : kUnsent);

@@ -20,6 +20,7 @@
 #include "comm/exchange.h"
 #include "trainer/step/cuda_graphs.h"
 #include "trainer/step/label_counts.h"
+#include "trainer/step/load_balancer.h"
 #include "trainer/step/microbatches.h"
 
 namespace lockstep::trainer {
@@ -38,6 +39,9 @@ class StepEngine {
   /// Enqueues step number `step` with learning rate `rate`, taking its microbatches from the loader. Blocks
   /// only for data and for buffers in use.
   void enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& asks = {});
+  /// Load balancing: sets the microbatch counts of the next step.
+  void set_share(const StepShare& share);
+  [[nodiscard]] const SyncTraits& traits() const noexcept { return options_.sync.traits; }
   /// Waits for the oldest step in flight and returns its result. Rethrows its error, if any.
   [[nodiscard]] StepResult collect();
   /// Steps enqueued and not yet collected.
@@ -131,6 +135,7 @@ class StepEngine {
   std::string why_not_recorded_;
   StateMap own_model_;              ///< the local replica, for restore_local(); may be empty
   std::int64_t enqueued_ = 0;       ///< steps
+  std::int64_t eager_step_ = 0;     ///< `enqueued_` in the step before CUDA graphs are captured
   std::int64_t counted_bytes_ = 0;  ///< sent_bytes() of completed steps; owned by the stream during steps
   std::vector<Memory> staging_;     ///< free host buffers for the step scalars
   std::deque<Flight> flights_;

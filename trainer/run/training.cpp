@@ -46,9 +46,10 @@ class Training final : public PreparedRun {
         saving_(host_collectives(config, world)),
         replica_(make_replica()),
         label_counts_(counts_labels() ? host_collectives(config, world) : nullptr),
+        balancing_(run_plan_.balanced ? host_collectives(config, world) : nullptr),
         loader_(open_training_loader(
             config, data_, plan_, device_,
-            label_counts_ ? LabelCounts::lookahead(plan_.shard.count, run_plan_.sync.traits) : 0)),
+            label_counts_ ? LabelCounts::lookahead(most_microbatches(), run_plan_.sync.traits) : 0)),
         compute_(compute_stream(config, replica_.device())),
         rate_(make_rate(config, plan_.global, plan_.steps)) {
     const ParameterStore& store = replica_.store();
@@ -73,6 +74,9 @@ class Training final : public PreparedRun {
   bool counts_labels() {
     const bool may_differ = data_.spec().may_mask || replica_.spec().counts_in_forward;
     return plan_.shard.per_step > 1 && control_.maximum(may_differ ? 1 : 0) > 0;
+  }
+  [[nodiscard]] std::int64_t most_microbatches() const {
+    return run_plan_.balanced ? largest_share(plan_.shard.per_step, plan_.shard.ranks) : plan_.shard.count;
   }
   [[nodiscard]] StateKinds kinds() const {
     return state_kinds(config_, run_plan_.sync, replica_.store().frozen_layout());
@@ -115,6 +119,7 @@ class Training final : public PreparedRun {
   std::unique_ptr<comm::Collectives> batch_norm_sum_;  ///< a duplicate
   Replica replica_;
   std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
+  std::unique_ptr<comm::Collectives> balancing_;     ///< null: no load balancing
   std::unique_ptr<data::Loader> loader_;
   std::unique_ptr<Stream> compute_;
   RateSchedule rate_;
@@ -275,6 +280,7 @@ Outcome Training::run(RunLog& log, const TrainingOptions& options) {
                        .workload = *workload_,
                        .control = control_,
                        .saving = saving_,
+                       .balancing = balancing_.get(),
                        .replica = replica_,
                        .engine = *engine_,
                        .compute = *compute_,

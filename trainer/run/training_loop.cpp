@@ -8,6 +8,7 @@
 #include "trainer/run/diagnose.h"
 #include "trainer/run/refit_statistics.h"
 #include "trainer/run/signals.h"
+#include "trainer/setup/balancing.h"
 #include "trainer/setup/parts.h"
 #include "trainer/step/shared_error.h"
 
@@ -30,7 +31,11 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
               run.constants, run.replica.store().all_parameters().canonical_count(), run.survivors_save}),
       token_(run.engine.saves_alone() ? RescueToken(run.options.run_directory, run.control) : RescueToken()),
       trace_(run.config.section("run"), run.plan.steps),
+      latecomers_(balancing_advice(run.config, run.workload.traits(), run.engine.traits())),
       exchanges_(run.engine.exchange_interval()),
+      balancer_({run.balancing, run.plan.shard, run.engine.traits(), run.engine.agrees_every(), from.next,
+                 from.split},
+                run.loader),
       straggler_(run.config.section("debug"), run.control.rank(), run.control.size()),
       unsent_(run.config.section("debug")),
       ending_(run.config, from, run.options.began),
@@ -39,6 +44,8 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
   if (run.config.section("run").boolean("noise_scale")) noise_.emplace(run.plan.microbatch, run.plan.global);
   // What is evaluated at this step must be what its checkpoint holds.
   refitted_ = from.done - (from.rescued ? 1 : 0);
+  at_.split = balancer_.split(from.next);
+  if (balancer_.active()) run.engine.set_share(balancer_.share(from.next));
   plan_end();
   if (run.options.save_urgently && run.options.asked_to_stop && run.control.rank() == 0)
     urgent_saver_.emplace(saver_, run.options.asked_to_stop);
@@ -122,6 +129,7 @@ void TrainingLoop::refit_average() {
   std::vector<float> before(static_cast<std::size_t>(ema.state().count));
   copy_to_host(ema.state(), before.data());
   refit_statistics(ema, run_.replica, run_.loader, run_.plan, at_.done, run_.control, run_.compute);
+  balancer_.loader_moved();
   if (run_.replica.spec().defers_failures && first_error(run_.replica.module().failure(), run_.control)) {
     copy_from_host(before.data(), ema.state());  // the failed rank's statistics are incomplete
     end_if_module_failed(at_.done - 1);
@@ -171,7 +179,8 @@ void TrainingLoop::advance(std::int64_t boundary) {
   while (at_.done < boundary) {
     while (at_.next < boundary && !stop_ && !guard_due_ && run_.engine.in_flight() < in_flight) {
       trace_.before(at_.next, run_.engine, run_.compute, run_.control);
-      straggler_.delay(at_.next, run_.compute);
+      if (balancer_.active()) deal_microbatches();
+      straggler_.delay(at_.next, run_.compute, balancer_.load(at_.next));
       unsent_.before(at_.next, run_.engine, run_.compute);
       run_.engine.enqueue(at_.next, run_.rate.at(at_.next), run_.loader,
                           {.save = saver_.due(), .stop = asked});
@@ -180,6 +189,13 @@ void TrainingLoop::advance(std::int64_t boundary) {
     if (run_.engine.in_flight() == 0) return;
     finish_step();
   }
+}
+
+void TrainingLoop::deal_microbatches() {
+  const StepShare share = balancer_.deal(at_.next);
+  run_.engine.set_share(share);
+  at_.split = balancer_.split(at_.next);
+  tell(share.note);
 }
 
 void TrainingLoop::finish_step() {
@@ -200,7 +216,8 @@ void TrainingLoop::finish_step() {
   const double waited = run_.loader.waited_s();
   const double seconds = clock_.took(result.ended_s, now_s());
   straggler_.took(result.step, seconds, result.exposed_comm_s);
-  latecomers_.note({static_cast<float>(seconds), static_cast<float>(result.exposed_comm_s)});
+  balancer_.took(result.step, seconds - result.exposed_comm_s);
+  latecomers_.note({static_cast<float>(seconds), static_cast<float>(result.exposed_comm_s)}, result.agreed);
   tell(exchanges_.note({result.agreed, seconds, result.exposed_comm_s}, run_.control));
   run_.log.step({result, seconds, waited - data_waited_, limit_->left_s()});
   data_waited_ = waited;
@@ -226,9 +243,9 @@ void TrainingLoop::handle_nonfinite(std::int64_t step) {
   end_if_module_failed(step);
   const std::int64_t mine = bad_step_.value_or(step);
   const auto first = static_cast<std::int64_t>(-run_.control.maximum(-static_cast<double>(mine)));
-  const std::string culprit = diagnose_nonfinite(run_.replica, run_.loader, run_.plan,
-                                                 std::max(std::int64_t{0}, mine - run_.engine.delay()), mine,
-                                                 run_.control, run_.compute);
+  const std::int64_t suspects = balancer_.rewind(std::max(std::int64_t{0}, mine - run_.engine.delay()), mine);
+  const std::string culprit =
+      diagnose_nonfinite(run_.replica, run_.loader, suspects, run_.control, run_.compute);
   const bool stop = run_.config.section("train").text("on_nonfinite") == "stop";
   ++at_.skips;
   if (stop || at_.skips > run_.config.section("train").integer("max_skips"))
@@ -260,6 +277,7 @@ void TrainingLoop::skip_through(std::int64_t step) {
   bad_step_.reset();
   at_.done = at_.next = step + 1;
   run_.loader.seek(at_.next);
+  balancer_.loader_moved();
   clock_.restart(now_s());
 }
 
@@ -307,6 +325,7 @@ Outcome TrainingLoop::close(const std::string& status) {
                  latecomers_.so_far(),
                  ending_.target(at_),
                  energy_.joules(run_.control)};
+  outcome.end.split = at_.split;
   outcome.reason = why_stopped_;
   outcome.last_loss = last_loss_;
   outcome.evaluation = evaluation_;

@@ -42,7 +42,8 @@ class TrainingLoop {
     data::Loader& loader;
     const Workload& workload;
     comm::Control& control;
-    comm::Control& saving;  ///< for threads that write checkpoints
+    comm::Control& saving;         ///< for threads that write checkpoints
+    comm::Collectives* balancing;  ///< null: no load balancing
     Replica& replica;
     StepEngine& engine;
     Stream& compute;
@@ -65,6 +66,7 @@ class TrainingLoop {
   void run_periodic_tasks();
   [[nodiscard]] std::int64_t next_boundary() const;
   void advance(std::int64_t boundary);
+  void deal_microbatches();
   void finish_step();
   void handle_nonfinite(std::int64_t step);
   void skip_through(std::int64_t step);
@@ -90,6 +92,7 @@ class TrainingLoop {
   StragglerDetector latecomers_;
   ExchangeMeter exchanges_;
   std::optional<NoiseMeter> noise_;
+  LoadBalancer balancer_;
   Straggler straggler_;
   NoSyncSteps unsent_;
   Evaluation evaluation_;

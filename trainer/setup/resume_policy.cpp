@@ -33,7 +33,8 @@ constexpr ResumePolicy kResumePolicies[] = {
      "compress.name compress.rules compress.min_elements exchange.bucket_mib exchange.first_bucket_mib"},
     {"resets best", "the next evaluation counts as the best so far", "metric.name eval.split eval.files"},
     {"applies", "takes effect from the next step",
-     "init.normalisation run.* batch.microbatch train.* model.recompute optimizer.* data.* eval.* "
+     "init.normalisation run.* batch.microbatch batch.balance train.* model.recompute optimizer.* data.* "
+     "eval.* "
      "checkpoint.* exchange.overlap "
      "compress.* slurm.* sync.* debug.* loss.* metric.* allreduce.* transport.* device.*"},
 };

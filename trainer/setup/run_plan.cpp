@@ -13,6 +13,7 @@
 #include "comm/device_transport.h"
 #include "trainer/metric/target.h"
 #include "trainer/optim/parameter_rates.h"
+#include "trainer/setup/balancing.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/duration.h"
 #include "trainer/setup/parts.h"
@@ -101,7 +102,7 @@ class RunPlanner {
 };
 
 void RunPlanner::plan_batch() {
-  if (!site_.ranks) return;
+  if (!site_.ranks) return plan_balancing(config_, workload_, site_.ranks, plan_);
   const Options batch = config_.section("batch");
   const bool synchronised = !norm_key().empty();
   const auto kept =
@@ -110,6 +111,7 @@ void RunPlanner::plan_batch() {
                             {synchronised || half_gradients(), config_.section("run").boolean("noise_scale")})
           : std::nullopt;
   attempt([&] { plan_.batch = kept ? *kept : batch_size(batch, train_, ranks_); });
+  plan_balancing(config_, workload_, site_.ranks, plan_);
   attempt([&] { check_length(train_); });
   if (microbatches() == 0) {
     reject_if(synchronised && batch.integer("global") % ranks_ != 0,

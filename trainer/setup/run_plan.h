@@ -35,7 +35,8 @@ struct WorkloadTraits {
 };
 
 struct RunPlan {
-  BatchSize batch;  ///< zero if the number of ranks is unknown
+  BatchSize batch;        ///< zero if the number of ranks is unknown
+  bool balanced = false;  ///< batch.balance is in effect
   SyncOptions sync;
   std::shared_ptr<const comm::Schedule> all_reduce;
   std::vector<std::string> notes;  ///< for the log
