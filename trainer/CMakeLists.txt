@@ -94,6 +94,7 @@ lockstep_library(
           run/training_loop.cpp
           run/training_rescue.cpp
           run/workload.cpp
+          setup/balancing.cpp
           setup/batch_plan.cpp
           setup/compression.cpp
           setup/config_change.cpp
@@ -109,6 +110,7 @@ lockstep_library(
           setup/tune.cpp
           step/cuda_graphs.cpp
           step/label_counts.cpp
+          step/load_balancer.cpp
           step/local_norm.cpp
           step/microbatches.cpp
           step/model_update.cpp
@@ -116,6 +118,7 @@ lockstep_library(
           step/replica.cpp
           step/shard_plan.cpp
           step/shared_error.cpp
+          step/split_planner.cpp
           step/step_reduction.cpp
           sync/async/arrival_log.cpp
           sync/async/async_hybrid.cpp

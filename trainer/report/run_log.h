@@ -75,6 +75,7 @@ struct RunEnd {
   std::optional<TargetEnd> target = {};
   double energy_j = -1;  ///< of all devices that computed, since the job began to train; negative: unknown
   std::vector<std::int64_t> staleness = {};  ///< on rank 0: asynchronous updates by their staleness
+  std::vector<std::int64_t> split = {};      ///< Progress::split
 };
 
 class RunLog {

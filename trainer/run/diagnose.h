@@ -10,7 +10,6 @@
 #include "core/device/stream.h"
 #include "core/error.h"
 #include "data/source.h"
-#include "trainer/setup/batch_plan.h"
 #include "trainer/step/replica.h"
 
 namespace lockstep::trainer {

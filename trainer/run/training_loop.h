@@ -43,7 +43,8 @@ class TrainingLoop {
     data::Loader& loader;
     const Workload& workload;
     comm::Control& control;
-    comm::Control& saving;  ///< for threads that write checkpoints
+    comm::Control& saving;         ///< for threads that write checkpoints
+    comm::Collectives* balancing;  ///< null: no load balancing
     Replica& replica;
     StepEngine& engine;
     Stream& compute;
@@ -70,6 +71,7 @@ class TrainingLoop {
   [[nodiscard]] StepResult local_step(std::int64_t step, const std::function<bool()>& asked);
   void log_steps(const std::vector<AsyncStep>& steps, const StepResult& costs);
   void count_skips(std::int64_t skips, std::int64_t step, std::int64_t microbatches);
+  void deal_microbatches();
   void finish_step();
   void handle_nonfinite(std::int64_t step);
   void skip_through(std::int64_t step);
@@ -95,6 +97,7 @@ class TrainingLoop {
   StragglerDetector latecomers_;
   ExchangeMeter exchanges_;
   std::optional<NoiseMeter> noise_;
+  LoadBalancer balancer_;
   Straggler straggler_;
   NoSyncSteps unsent_;
   Evaluation evaluation_;
