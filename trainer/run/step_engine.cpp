@@ -270,7 +270,7 @@ void StepEngine::load_replica(const StateReader& reader) {
 
 bool StepEngine::load_own(const StateReader& reader) {
   const StateReader replica = reader.scope(kReplicaScope);
-  if (keeps_one_model() || !replica.any()) return false;
+  if (keeps_one_model() || !replica.any() || !synchroniser_->same_groups(replica.scope("sync"))) return false;
   load_replica(replica);
   synchroniser_->skipped();
   return true;

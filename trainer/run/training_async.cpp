@@ -47,7 +47,10 @@ StepResult TrainingLoop::local_step(std::int64_t step, const std::function<bool(
   tell(trace_.after(step, run_.engine, run_.options.run_directory, run_.control.rank()));
   trace_.before(step, run_.engine, run_.compute, run_.control);
   const double began_s = now_s();
-  straggler_.delay(step, run_.compute);
+  const data::Shard& shard = run_.plan.shard;
+  const int workers = shard.ranks - run_.engine.traits().server_ranks;
+  straggler_.delay(step, run_.compute,
+                   static_cast<double>(shard.count * workers) / static_cast<double>(shard.per_step));
   run_.engine.enqueue(step, run_.rate.at(std::min(step, run_.plan.steps - 1)), run_.loader,
                       {.save = saver_.due(), .stop = asked});
   StepResult result = run_.engine.collect();

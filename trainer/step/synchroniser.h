@@ -94,6 +94,8 @@ class Synchroniser {
   /// Saves the rule's state. Blocking; nothing is enqueued.
   virtual void save(StateWriter& /*writer*/) const {}
   virtual void load(const StateReader& /*reader*/) {}
+  /// Whether the rule's state was saved with the current groups, so that saved replicas can be restored.
+  [[nodiscard]] virtual bool same_groups(const StateReader& /*reader*/) const { return true; }
 };
 
 }  // namespace lockstep::trainer

@@ -62,6 +62,9 @@ class Hybrid final : public GroupSteps {
   [[nodiscard]] std::string text() const override;
   void save(StateWriter& writer) const override;
   void load(const StateReader& reader) override;
+  [[nodiscard]] bool same_groups(const StateReader& reader) const override {
+    return reader.has("owner") && reader.integers("owner").at(2) == places_.groups;
+  }
 
  private:
   [[nodiscard]] const SlotLayout& layout() const { return site().step.replica.store().layout(); }

@@ -11,6 +11,8 @@
 #include "tests/trainer/custom/two_heads.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_runs.h"
+#include "trainer/checkpoint/manifest.h"
+#include "trainer/checkpoint/state_file.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::trainer::async_hybrid_test {
@@ -131,6 +133,20 @@ TEST_F(AsyncGroups, resume_with_other_ranks_groups_and_rules) {
         run("run", ranks, {setting, "optimizer.name=adamw", "train.steps=" + std::to_string(steps += 5)});
     EXPECT_EQ(outcome.end.steps, steps) << setting;
     EXPECT_LT(outcome.last_loss, 3) << setting;
+  }
+}
+
+TEST_F(AsyncGroups, the_members_of_a_new_group_resume_with_one_optimizer_state) {
+  for (const char* mode : {"sync.hybrid.asynchronous=true", "sync.hybrid.asynchronous=false"}) {
+    run(mode, 4, {mode, "sync.hybrid.groups=4"});
+    run(mode, 4, {mode, "sync.hybrid.groups=2", "train.steps=8"});
+    const std::string place = scratch_.file(mode) + "/checkpoints/latest/";
+    const auto momentum = [&](int rank) {
+      return below(read_state_file(place + rank_file(complete_manifest(place).writer_of(rank))),
+                   "replica/optimizer/");
+    };
+    EXPECT_EQ(momentum(0), momentum(1)) << mode;
+    EXPECT_NE(momentum(0), momentum(2)) << mode;
   }
 }
 

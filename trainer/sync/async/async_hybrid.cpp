@@ -40,7 +40,7 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   [[nodiscard]] AsynchronousRule* asynchronous() noexcept override { return this; }
   [[nodiscard]] bool blocks_on_exchange() const noexcept override { return false; }
   [[nodiscard]] std::int64_t sent_bytes() const noexcept override {
-    return GroupSteps::sent_bytes() + mailbox_->sent_bytes();
+    return GroupSteps::sent_bytes() + mailbox_->sent_bytes() - barrier_bytes_;
   }
   [[nodiscard]] std::int64_t local_steps() const noexcept override { return local_steps_; }
   [[nodiscard]] const std::vector<std::int64_t>& staleness_histogram() const noexcept override {
@@ -51,6 +51,10 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   void average_replicas() override;
   void save(StateWriter& writer) const override;
   void load(const StateReader& reader) override;
+  [[nodiscard]] bool same_groups(const StateReader& reader) const override {
+    return reader.has("group_ends") &&
+           std::ranges::equal(reader.integers("group_ends"), site().options.sync.traits.replica_ends);
+  }
 
  private:
   bool meet(const comm::StepNumbers& /*numbers*/) override { return false; }
@@ -74,12 +78,13 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   AsyncPlan plan_;
   std::unique_ptr<comm::Mailbox> mailbox_;
   comm::Control all_, members_;
-  std::size_t group_index_ = 0;    ///< the number of groups on a dedicated server
-  std::int64_t offset_ = 0;        ///< of this rank's microbatches in its group's batch
-  FlatArray momentum_;             ///< of the servers; empty without momentum
-  std::int64_t ahead_ = 0;         ///< microbatches used beyond the last barrier
-  std::int64_t local_steps_ = -1;  ///< -1: starts at the run's step
-  std::int64_t flags_ = 0;         ///< for the next request
+  std::size_t group_index_ = 0;     ///< the number of groups on a dedicated server
+  std::int64_t offset_ = 0;         ///< of this rank's microbatches in its group's batch
+  FlatArray momentum_;              ///< of the servers; empty without momentum
+  std::int64_t ahead_ = 0;          ///< microbatches used beyond the last barrier
+  std::int64_t local_steps_ = -1;   ///< -1: starts at the run's step
+  std::int64_t flags_ = 0;          ///< for the next request
+  std::int64_t barrier_bytes_ = 0;  ///< like evaluation, they count towards no step
   double waited_s_ = 0;
   std::deque<Ticket> queue_;
   std::vector<std::int64_t> histogram_;
@@ -234,6 +239,7 @@ void AsyncHybrid::gather(const ParameterServer* server) {
   for (const FlatSpan array : {values(), momentum_.span})
     if (array.count > 0) vector::fill(array, 0, compute);
   compute.synchronize();
+  const std::int64_t sent = site().step.collectives.traffic().bytes;
   if (server != nullptr) server->store(values(), momentum_.span);
   if (client_) std::exchange(client_, nullptr)->flush(values());
   for (const FlatSpan array : {values(), momentum_.span})
@@ -242,6 +248,7 @@ void AsyncHybrid::gather(const ParameterServer* server) {
         site().step.collectives.sum(array.part(bucket.range.first, bucket.range.count), communication,
                                     bucket.index);
   communication.synchronize();
+  barrier_bytes_ += site().step.collectives.traffic().bytes - sent;
   site().step.replica.refresh_working(values(), compute);
   compute.synchronize();
 }
@@ -269,6 +276,8 @@ std::string AsyncHybrid::text() const {
 }
 
 void AsyncHybrid::save(StateWriter& writer) const {
+  const std::vector<int>& ends = site().options.sync.traits.replica_ends;
+  writer.integers("group_ends", std::vector<std::int64_t>(ends.begin(), ends.end()));
   writer.integer("local_steps", local_steps_);
   writer.integer("ahead", ahead_);
   writer.integer("per_step", plan_.per_step);

@@ -7,8 +7,8 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "comm/collective_plans.h"
-#include "comm/message/message_codec.h"
 #include "data/sampler.h"
+#include "trainer/sync/delta_channel.h"
 #include "trainer/sync/hybrid.h"
 
 namespace lockstep::trainer {
@@ -76,8 +76,8 @@ std::int64_t server_bytes(const SyncTraits& traits, const WireCosts& wire, std::
   std::int64_t bytes =
       comm::broadcast_plan(0, traits.replica_ends.front(), 0, wire.parameters()).cost().elements;
   for (const AsyncPlan::Server& server : place_servers(traits, wire.layout()))
-    bytes +=
-        (server.range.count * 4 + 0 * step) * (server.rank == 0 ? std::ssize(traits.replica_ends) - 1 : 1);
+    bytes += message_bytes(wire, layout_of(server.range, wire.layout()), step) *
+             (server.rank == 0 ? std::ssize(traits.replica_ends) - 1 : 1);
   return bytes;
 }
 
@@ -85,7 +85,7 @@ std::int64_t server_bytes(const SyncTraits& traits, const WireCosts& wire, std::
 
 SyncTraits describe_asynchronous_hybrid(const SyncRequest& request) {
   const Options& options = request.settings;
-  SyncTraits traits{.payload = SyncTraits::Payload::deltas,
+  SyncTraits traits{.payload = SyncTraits::Payload::parameters,
                     .asynchronous = true,
                     .capturable = false,
                     .rhythm = std::nullopt};
