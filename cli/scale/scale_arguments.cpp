@@ -12,6 +12,7 @@
 #include "core/excerpt.h"
 #include "slurm/launcher.h"
 #include "slurm/sweep.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::programs {
 
@@ -172,7 +173,8 @@ scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& confi
   const std::int64_t global = batch.integer("global");
   scaling::Wanted wanted{.ranks = parse_rank_counts("--ranks", text_of(words, "ranks"), kMostStudyRanks)};
   wanted.modes = modes_of(words.count("mode") > 0 ? text_of(words, "mode") : global > 0 ? "strong" : "weak");
-  wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.ranks.front();
+  wanted.servers = trainer::sync_options(config, wanted.ranks.back()).traits.server_ranks;
+  wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.workers(wanted.ranks.front());
   if (words.count("sweep") == 0) return wanted;
   for (const SweepTask& task : sweep_tasks(words["sweep"].as<std::vector<std::string>>())) {
     refuse_batches(task.settings);

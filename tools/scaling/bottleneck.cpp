@@ -135,7 +135,8 @@ std::string describe_bottleneck(const Row& first, const Row& row) {
   const std::string where =
       fmt::format("{} ({} scaling): ", ranks_text(row.point->ranks), mode_name(row.curve->mode));
   if (!(row.traced_ms > 0))
-    return "Cannot identify the bottleneck on " + where + "the launches wrote no traces.";
+    return "Cannot identify the bottleneck on " + where +
+           "the launches wrote no traces of synchronous steps.";
   // The work that the quickest rank has, all have.
   const double common = row.extra_work_ms - (work_ms(row) - row.least_work_ms);
   const std::array costs = {row.waits.samples, row.waits.uneven_samples, lateness_ms(row),

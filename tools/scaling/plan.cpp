@@ -38,7 +38,9 @@ Study plan_study(const Wanted& wanted) {
       Curve curve{.mode = mode, .settings = settings};
       for (const int ranks : wanted.ranks) {
         const std::int64_t batch =
-            mode == Mode::strong ? wanted.batch : wanted.batch / wanted.ranks.front() * ranks;
+            mode == Mode::strong
+                ? wanted.batch
+                : wanted.batch / wanted.workers(wanted.ranks.front()) * wanted.workers(ranks);
         curve.points.push_back(position_of({.ranks = ranks, .batch = batch, .settings = settings}, study));
       }
       study.curves.push_back(curve);

@@ -20,6 +20,9 @@ struct Wanted {
   std::vector<Mode> modes;
   std::int64_t batch = 0;                               ///< global batch size of the reference
   std::vector<std::vector<std::string>> settings = {};  ///< sweep settings per curve; empty: one curve
+  int servers = 0;                                      ///< dedicated parameter servers among the ranks
+
+  [[nodiscard]] int workers(int of_ranks) const { return of_ranks > servers ? of_ranks - servers : 1; }
 };
 /// Curves and points without launches. A point shared by several curves is measured once: strong and weak
 /// scaling share the reference, and a single rank does not depend on communication settings.

@@ -18,7 +18,8 @@ StepTimes step_of(const Json& line) {
   StepTimes step{.ms = line.value("step_ms", 0.0),
                  .wire_bytes = line.value("wire_bytes", 0.0),
                  .sent = line.value("sent", true),
-                 .agreed = line.value("agreed", true)};
+                 .agreed = line.value("agreed", true),
+                 .asynchronous = line.value("asynchronous", false)};
   for (const Json& bucket : line.value("compression", Json::array()))
     step.encoding_ms += bucket.value("encode_ms", 0.0) + bucket.value("decode_ms", 0.0);
   return step;
@@ -91,6 +92,10 @@ Launch launch_of_steps(const std::vector<StepTimes>& steps) {
     launch.wire_bytes += step.wire_bytes / count;
     launch.phases.encoding += step.encoding_ms / count;
   }
+  if (std::ranges::any_of(warm, &StepTimes::asynchronous)) {
+    launch.step_ms = std::accumulate(times.begin(), times.end(), 0.0) / count;
+    return launch;
+  }
   const std::vector<bool> exchanges = exchanges_in(warm);
   const auto exchanging = std::ranges::count(exchanges, true);
   if (exchanging == 0 || exchanging == std::ssize(warm)) return launch;
@@ -118,6 +123,7 @@ Launch read_launch_times(const std::string& directory, int ranks, int timed) {
                 "see launch.log in that directory");
   Launch launch = launch_of_steps(steps);
   launch.exposed_ms = exposed_ms;
+  if (steps.front().asynchronous) return launch;  // the breakdown compares the same step on all ranks
   std::vector<std::vector<Span>> traces;
   for (int rank = 0; rank < ranks; ++rank)
     traces.push_back(traced_spans(directory + "/trace/rank-" + std::to_string(rank) + ".json"));

@@ -17,6 +17,7 @@ struct StepTimes {
   double encoding_ms = 0;  ///< encoding and decoding of all buckets
   bool sent = true;        ///< gradients were sent
   bool agreed = true;      ///< ranks synchronised; some rules do so only every few steps
+  bool asynchronous = false;
 };
 
 /// The median step time after warm-up. With periodic synchronisation: the median, over complete periods, of

@@ -59,6 +59,7 @@ LogLine step_line(const StepRecord& record, const RunFacts& facts) {
                {"data_wait_ms", 1e3 * record.data_wait_s},
                {"wire_bytes", result.wire_bytes}};
   if (result.staleness > 0) line["staleness"] = result.staleness;
+  if (result.uneven) line["asynchronous"] = true;
   if (!result.sent) line["sent"] = false;
   if (!result.agreed) line["agreed"] = false;
   if (!result.compressed.empty()) line["compression"] = buckets_json(result.compressed, facts.ranks);

@@ -74,9 +74,9 @@ std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, std::int6
     all += (i == 0 ? "rank " : "; rank ") + std::to_string(affected[i]) + ": " +
            control.broadcast(mine, affected[i]);
   if (affected.size() > kNamed) all += "; and " + std::to_string(affected.size() - kNamed) + " more rank(s)";
-  return all.empty()
-             ? "the local gradients of all ranks are finite, but their sum overflowed in the all-reduce"
-             : all;
+  return all.empty() ? "the local gradients of all ranks are finite when recomputed: their sum overflowed in "
+                       "the all-reduce, or the parameters have changed since"
+                     : all;
 }
 
 Error diverged(std::int64_t step, const std::string& culprit, bool skips) {

@@ -166,7 +166,10 @@ std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& comp
                            comm::Control& control) {
   constexpr auto kScope = "compression";
   const bool fits = compression.load(StateReader(checkpoint.mine).scope(kScope));
-  if (control.maximum(fits ? 0 : 1) == 0) return "";
+  const bool all_fit = control.maximum(fits ? 0 : 1) == 0;
+  if (compression.options().point_to_point && StateReader(checkpoint.mine).scope(kScope).any())
+    return "compression residuals start at zero: the saved ones belong to an all-reduce";
+  if (all_fit) return "";
   const StateMap merged = merged_residuals(checkpoint, control);
   const StateReader saved = StateReader(merged).scope(kScope);
   compression.carry(saved);
@@ -180,6 +183,8 @@ std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& comp
 std::string load_replicas(const Checkpoint& checkpoint, StepEngine& engine, int ranks) {
   const bool own = engine.load_own(StateReader(checkpoint.mine));
   const bool as_many = checkpoint.ranks == ranks;
+  if (!own && as_many && StateReader(checkpoint.mine).scope(kReplicaScope).any())
+    return "every rank resumes from the checkpoint's synchronised model, because the groups changed";
   if (own || as_many || engine.ranks_alike()) return "";
   return "every rank resumes from the checkpoint's synchronised model, because the number of ranks changed";
 }

@@ -23,9 +23,9 @@ void TrainingLoop::advance_asynchronously(std::int64_t boundary, const std::func
     costs.exposed_comm_s += waited_s;
     log_steps(steps, std::exchange(costs, {}));
   };
-  const AsyncBarrier barrier = run_.engine.asynchronous()->run(
-      {run_.options.run_directory, run_.loader, at_.done, boundary, run_.plan.steps, step, log,
-       [this](const std::string& note) { tell(note); }, asked});
+  const AsyncBarrier barrier =
+      run_.engine.asynchronous()->run({run_.options.run_directory, run_.loader, at_.done, boundary, step, log,
+                                       [this](const std::string& note) { tell(note); }, asked});
   at_.done = at_.next = barrier.step;
   last_loss_ = barrier.loss;
   ending_.step(at_, run_.loader.waited_s(), saver_.blocked_s());
@@ -37,7 +37,9 @@ void TrainingLoop::advance_asynchronously(std::int64_t boundary, const std::func
   const data::Shard& shard = run_.plan.shard;
   run_.loader.clear();
   for (const std::int64_t first : skipped) run_.loader.append(first, shard.count);
-  const auto skips = static_cast<std::int64_t>(run_.control.maximum(static_cast<double>(skipped.size())));
+  const bool leads = run_.engine.traits().replica_of(shard.rank).front() == shard.rank;
+  const auto skips =
+      static_cast<std::int64_t>(run_.control.sum(leads ? static_cast<double>(skipped.size()) : 0));
   count_skips(skips, skipped.empty() ? run_.plan.steps : skipped.front() / shard.per_step,
               std::ssize(skipped) * shard.count);
 }

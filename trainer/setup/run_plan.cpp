@@ -18,6 +18,7 @@
 #include "trainer/setup/duration.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
+#include "trainer/setup/schema.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer {
@@ -167,6 +168,13 @@ void RunPlanner::check_components() {
 }
 
 void RunPlanner::plan_all_reduce() {
+  if (const std::string name = config_.part_name("allreduce");
+      config_.section("optimizer").boolean("shard") && ranks_ > 1 && name != kDefaultSchedule &&
+      name != "library")
+    plan_.notes.push_back(
+        "the reduce-scatter and all-gather of optimizer.shard use recursive halving and doubling; "
+        "allreduce.name '" +
+        name + "' applies to the remaining all-reduces");
   plan_.all_reduce = make_schedule(config_, device_, site_.one_node, site_.ranks.value_or(0));
   try {
     if (site_.ranks) static_cast<void>(plan_.all_reduce->plan(0, ranks_, 1));

@@ -22,6 +22,8 @@ TEST(StepTimes, the_median_behind_the_warm_up_counts) {
   EXPECT_EQ(launch.left_out, 10);
   EXPECT_EQ(launch.steps, 40);
   EXPECT_EQ(launch.wire_bytes, 100);
+  for (StepTimes& step : steps) step.asynchronous = true;
+  EXPECT_EQ(launch_of_steps(steps).step_ms, 42) << "stalls of asynchronous groups count";
 }
 
 /// Every eighth step exchanges and takes 80 ms longer, which no median of steps shows.

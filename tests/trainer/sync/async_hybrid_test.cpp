@@ -84,6 +84,12 @@ TEST_F(AsyncGroups, the_histogram_counts_every_update_within_the_bound) {
   EXPECT_EQ(std::reduce(histogram.begin(), histogram.end()), 4 * 20);
 }
 
+TEST_F(AsyncGroups, the_groups_share_a_period_that_a_barrier_cuts_short) {
+  const auto histogram =
+      run("run", 4, {"sync.hybrid.groups=4", "sync.period=100", "eval.every_steps=2"}).end.staleness;
+  EXPECT_EQ(std::reduce(histogram.begin(), histogram.end()), 4 * 3);
+}
+
 /// Counts how often training reads each sample in each epoch.
 class CountingSource final : public data::IndexedSource {
  public:

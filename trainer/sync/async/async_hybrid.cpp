@@ -241,7 +241,7 @@ void AsyncHybrid::gather(const ParameterServer* server) {
   compute.synchronize();
   const std::int64_t sent = site().step.collectives.traffic().bytes;
   if (server != nullptr) server->store(values(), momentum_.span);
-  if (client_) std::exchange(client_, nullptr)->flush(values());
+  if (client_) std::exchange(client_, nullptr)->flush(values(), momentum_.span);
   for (const FlatSpan array : {values(), momentum_.span})
     for (const comm::Bucket& bucket : site().exchange.buckets())
       if (array.count > 0)
@@ -256,7 +256,9 @@ void AsyncHybrid::gather(const ParameterServer* server) {
 /// The parameters are identical already. Everything else is weighted by the samples that a rank has seen.
 void AsyncHybrid::average_replicas() {
   const double seen = trains() ? static_cast<double>(local_steps_ * site().options.microbatches) : 0;
-  mean().set_share(static_cast<float>(seen / all_.sum(seen)));
+  const double total = all_.sum(seen);
+  mean().set_share(static_cast<float>(seen / total));
+  local_steps_ = static_cast<std::int64_t>(total) / plan_.per_step;
   mean().average_state();
   mean().average(site().model.ema().values());
   mean().average_state(site().model.ema().state());

@@ -34,7 +34,6 @@ struct AsyncLoop {
   const std::string& run_directory;
   data::Loader& loader;
   std::int64_t from = 0, to = 0;
-  std::int64_t last = 0;  ///< steps of the whole run
   /// Runs one local step on the loader's next microbatches, whose indices start at `first`.
   std::function<StepResult(std::int64_t step, std::int64_t first)> local_step;
   /// On rank 0. `waited_s`: its wait for the servers since the previous call.

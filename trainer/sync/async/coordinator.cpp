@@ -30,13 +30,12 @@ Coordinator::Coordinator(const AsyncPlan& plan, const AsyncLoop& loop, const std
       histogram_(histogram),
       reader_(open_replay(replay, loop.run_directory)),
       writer_(arrival_log_path(loop.run_directory), loop.from),
-      replayed_(plan.groups.size()),
-      last_step_(loop.last) {}
+      replayed_(plan.groups.size()) {}
 
 void Coordinator::begin(const AsyncLoop& loop, std::int64_t cursor) {
   barrier_ = {.step = loop.to, .cursor = cursor, .loss = barrier_.loss};
   completed_ = cursor;
-  recorded_ = loop.from;
+  from_ = recorded_ = loop.from;
   began_s_ = recorded_s_ = now_s();
   reported_s_.assign(plan_.groups.size(), began_s_);
   ticket_s_.resize(plan_.groups.size());
@@ -69,9 +68,11 @@ std::optional<Ticket> Coordinator::next_ticket(std::size_t group, bool reserve) 
   constexpr std::int64_t kRoundsWithoutReserve = 3;
   const std::int64_t steps_left = barrier_.step - barrier_.cursor / plan_.per_step;
   if (steps_left <= 0 || (reserve && steps_left / kRoundsWithoutReserve < plan_.period)) return std::nullopt;
-  // The end of the run is shared among the groups.
-  return Ticket{group, barrier_.cursor,
-                std::min(plan_.period, last_step_ - barrier_.cursor / plan_.per_step)};
+  // The groups share the last, incomplete period.
+  const std::int64_t rest = (barrier_.step - from_) % plan_.period;
+  const std::int64_t needed = data::steps_of(barrier_.step * plan_.per_step - barrier_.cursor,
+                                             plan_.groups[group].microbatches, data::Tail::wrap);
+  return Ticket{group, barrier_.cursor, std::min(steps_left <= rest ? rest : plan_.period, needed)};
 }
 
 AsyncMessage Coordinator::answer(const MessageHeader& request) {

@@ -46,7 +46,7 @@ class Coordinator {
   std::string replayed_hash_;
   bool differed_ = false;
   AsyncBarrier barrier_;
-  std::int64_t last_step_;
+  std::int64_t from_ = 0;       ///< the step of the previous barrier
   std::int64_t completed_ = 0;  ///< microbatches
   std::int64_t recorded_ = 0;   ///< steps
   double began_s_ = 0, recorded_s_ = 0;

@@ -65,9 +65,10 @@ void ServerClient::pull(AsyncMessage& reply, FlatSpan values) {
   stream_.synchronize();
 }
 
-void ServerClient::flush(FlatSpan values) {
+void ServerClient::flush(FlatSpan values, FlatSpan momentum) {
   vector::axpy(-plan_.look_ahead, delta_.span, unsent_.span, stream_);
-  vector::axpy(-plan_.outer.rate, unsent_.span, values, stream_);
+  if (momentum.count > 0) vector::add(unsent_.span, momentum, stream_);
+  vector::axpy(-plan_.outer.rate * (1 + plan_.outer.momentum), unsent_.span, values, stream_);
   stream_.synchronize();
 }
 

@@ -24,9 +24,9 @@ class ServerClient {
   void push(const Ticket& ticket, FlatSpan values, comm::Mailbox& mailbox);
   /// Takes one server's reply into `values`.
   void pull(AsyncMessage& reply, FlatSpan values);
-  /// At a barrier: applies the compression residual to `values` and takes the look-ahead back, so that
+  /// At a barrier: applies the compression residual as a server would, and takes the look-ahead back, so that
   /// neither has to be saved.
-  void flush(FlatSpan values);
+  void flush(FlatSpan values, FlatSpan momentum);
 
  private:
   [[nodiscard]] FlatSpan wire(std::int64_t bytes);
