@@ -42,6 +42,26 @@ TEST_P(DeviceTransport, library_sums_in_memory_that_the_transport_lends) {
   expect_exact<float>(summer, lent, "library over " + GetParam() + ", lent memory");
 }
 
+TEST_P(DeviceTransport, reduce_scatter_and_all_gather_make_an_all_reduce) {
+  const DeviceSummer summer("library", {}, GetParam());
+  const int ranks = world().size();
+  for (const int count : {64 * ranks, 97}) {  // NCCL's own calls need equal chunks
+    const FlatArray data = make_array(summer.site.device, Dtype::f32, count);
+    const Chunks chunks = even_chunks(rank_order(ranks), count);
+    std::vector<float> values, expected;
+    for (int i = 0; i < count; ++i) {
+      values.push_back(static_cast<float>(i + 2 * world().rank()));
+      expected.push_back(static_cast<float>(ranks * (i + ranks - 1)));
+    }
+    copy_from_host(values.data(), data.span);
+    summer.collectives->reduce_scatter(data.span, chunks, *summer.stream);
+    summer.collectives->all_gather(data.span, chunks, *summer.stream);
+    summer.stream->synchronize();
+    copy_to_host(data.span, values.data());
+    EXPECT_EQ(values, expected);
+  }
+}
+
 INSTANTIATE_TEST_SUITE_P(transports, DeviceTransport,
                          ::testing::Values(kDirect, "mpi:gpu_messages=staged", "nccl", "nccl:min_ctas=4"),
                          [](const auto& each) {
