@@ -77,6 +77,12 @@ TEST_F(AsyncGroups, one_group_is_bulk_synchronous_training) {
   EXPECT_GT(distance(with({"sync.hybrid.groups=2", "sync.hybrid.servers=2"}), {}, 5), 1e-4);
 }
 
+TEST_F(AsyncGroups, one_group_can_be_replayed) {
+  const Outcome original = run("run", 2, {"sync.hybrid.groups=1"});
+  EXPECT_EQ(run("replay", 2, {"sync.hybrid.groups=1", replay_}).end.parameter_hash,
+            original.end.parameter_hash);
+}
+
 TEST_F(AsyncGroups, the_histogram_counts_every_update_within_the_bound) {
   const auto histogram =
       run("run", 4, {"sync.hybrid={groups: 4, staleness: 3}", "train.steps=20"}).end.staleness;

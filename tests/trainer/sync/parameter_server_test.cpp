@@ -4,11 +4,15 @@
 #include <algorithm>
 #include <fstream>
 #include <iterator>
+#include <numeric>
 
+#include "comm/worlds.h"
 #include "core/random.h"
+#include "tests/support/compress_rig.h"
 #include "tests/support/scratch_directory.h"
 #include "trainer/sync/async/arrival_log.h"
 #include "trainer/sync/async/parameter_server.h"
+#include "trainer/sync/async/server_client.h"
 
 namespace lockstep::trainer::parameter_server_test {
 namespace {
@@ -55,6 +59,38 @@ TEST(ParameterServer, a_paused_group_delays_nobody_until_the_bound) {
     EXPECT_EQ(job.replies[0], 8U);
     EXPECT_EQ(job.stalest, wakes_with == MessageKind::push ? 7 : 0);
   }
+}
+
+/// The group moves once, in its first update. Later ones only send the residual.
+void check_compressed_updates(comm::World& world) {
+  const SlotLayout layout({{"weight", Shape{32, 32}}});
+  AsyncPlan plan{.groups = {{}}, .servers = {{0, cut_parts(layout, 1).front()}}};
+  plan.compression.name = "topk";
+  plan.compression.settings = [](std::string_view row) { return comm::compress::settings_of(row, true); };
+  std::vector<float> served(1024), own(1024), unsent(1024), moved(1024);
+  std::iota(moved.begin(), moved.end(), 1.0F);
+  const FlatSpan values = flat(std::span(own));
+  const auto stream = make_stream({}, {.name = "group"});
+  const auto mailbox = world.mailbox(10);
+  ParameterServer server(plan, 0, layout, flat(std::span(served)), {});
+  for (int update = 0; update < 3; ++update) {
+    std::ranges::copy(served, own.begin());  // a barrier
+    ServerClient client(plan, layout, values, flat(std::span(unsent)), *stream);
+    if (update == 0) std::ranges::copy(moved, own.begin());
+    EXPECT_EQ(own, moved);
+    client.push({}, values, *mailbox);
+    server.receive({mailbox->receive(kServicePort, {"push", {0}, 10}).value_or(comm::Mail{}).words}, 0,
+                   [&](std::size_t, AsyncMessage reply) { client.pull(reply, values); });
+    EXPECT_EQ(own, moved);
+    server.store(flat(std::span(served)), {});
+    client.undo_look_ahead(flat(std::span(served)), {});
+    EXPECT_EQ(served.front(), 0);
+    EXPECT_EQ(served.back(), moved.back());
+  }
+}
+
+TEST(ServerClient, unsent_progress_stays_in_the_group_and_a_barrier_does_not_apply_it) {
+  comm::run_ranks_as_threads(1, check_compressed_updates);
 }
 
 TEST(ParameterServer, any_order_of_delivery_keeps_the_bound_without_deadlock) {

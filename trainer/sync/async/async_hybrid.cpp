@@ -81,6 +81,8 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   std::size_t group_index_ = 0;     ///< the number of groups on a dedicated server
   std::int64_t offset_ = 0;         ///< of this rank's microbatches in its group's batch
   FlatArray momentum_;              ///< of the servers; empty without momentum
+  FlatArray unsent_;                ///< on leaders: the error-feedback residual
+  bool averaged_ = false;           ///< the state is common to all ranks, and so has no residual
   std::int64_t ahead_ = 0;          ///< microbatches used beyond the last barrier
   std::int64_t local_steps_ = -1;   ///< -1: starts at the run's step
   std::int64_t flags_ = 0;          ///< for the next request
@@ -103,10 +105,12 @@ AsyncHybrid::AsyncHybrid(const SyncContext& site)
   for (int rank = all_.rank() - members_.rank(); rank < all_.rank(); ++rank)
     offset_ += data::shard_of(rank, ends.back(), plan_.per_step).count;
   if (plan_.outer.momentum > 0) momentum_ = make_values(site);
+  if (trains() && members_.rank() == 0) unsent_ = make_values(site);
 }
 
 AsyncBarrier AsyncHybrid::run(const AsyncLoop& loop) {
   if (local_steps_ < 0) local_steps_ = loop.from;
+  averaged_ = false;
   run_on_all_ranks(all_, [&] {
     if (all_.rank() != 0) return;
     if (!coordinator_)
@@ -144,7 +148,8 @@ void AsyncHybrid::work(const AsyncLoop& loop, ServiceThread& service) {
     }
   };
   if (members_.rank() == 0)
-    client_ = std::make_unique<ServerClient>(plan_, layout(), values(), site().step.compute);
+    client_ = std::make_unique<ServerClient>(plan_, layout(), values(), unsent_.span, site().step.compute);
+  if (plan_.compression.any()) share_values();
   loop.loader.clear();
   enqueue(exchange(nullptr, {}, service));
   while (!queue_.empty()) {
@@ -241,7 +246,7 @@ void AsyncHybrid::gather(const ParameterServer* server) {
   compute.synchronize();
   const std::int64_t sent = site().step.collectives.traffic().bytes;
   if (server != nullptr) server->store(values(), momentum_.span);
-  if (client_) std::exchange(client_, nullptr)->flush(values(), momentum_.span);
+  if (client_) std::exchange(client_, nullptr)->undo_look_ahead(values(), momentum_.span);
   for (const FlatSpan array : {values(), momentum_.span})
     for (const comm::Bucket& bucket : site().exchange.buckets())
       if (array.count > 0)
@@ -263,6 +268,7 @@ void AsyncHybrid::average_replicas() {
   mean().average(site().model.ema().values());
   mean().average_state(site().model.ema().state());
   mean().average_optimizer();
+  averaged_ = true;
 }
 
 std::string AsyncHybrid::text() const {
@@ -286,6 +292,9 @@ void AsyncHybrid::save(StateWriter& writer) const {
   if (!histogram_.empty()) writer.integers("staleness", histogram_);
   StateWriter momentum = writer.scope("server_momentum");
   if (momentum_.span.count > 0) save_slots(momentum, layout(), momentum_.span);
+  StateWriter residual = writer.scope("unsent");
+  if (!averaged_ && plan_.compression.any() && unsent_.span.count > 0)
+    save_slots(residual, layout(), unsent_.span);
 }
 
 void AsyncHybrid::load(const StateReader& reader) {
@@ -294,6 +303,8 @@ void AsyncHybrid::load(const StateReader& reader) {
   ahead_ = reader.integer("ahead") * plan_.per_step / reader.integer("per_step");
   if (reader.has("staleness")) histogram_ = reader.integers("staleness");
   if (momentum_.span.count > 0) load_saved_slots(reader.scope("server_momentum"), layout(), momentum_.span);
+  if (unsent_.span.count > 0) load_saved_slots(reader.scope("unsent"), layout(), unsent_.span);
+  averaged_ = false;
 }
 
 }  // namespace

@@ -2,12 +2,15 @@
 
 #include <algorithm>
 #include <cmath>
+#include <filesystem>
 #include <numeric>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "comm/collective_plans.h"
+#include "core/system/path_text.h"
 #include "data/sampler.h"
+#include "trainer/sync/async/arrival_log.h"
 #include "trainer/sync/delta_channel.h"
 #include "trainer/sync/hybrid.h"
 
@@ -26,6 +29,13 @@ void report_misfit(SyncTraits& traits, const SyncRequest& request, const char* k
     traits.note = text + "; using the nearest value that fits";
   else if (!traits.misfit)
     traits.misfit.emplace(Fault::config, text, hint);
+}
+
+/// A run with one group is synchronous, and so leaves no log in its directory.
+bool needs_replay(const std::string& path) {
+  std::error_code unknown;
+  return !path.empty() && (!std::filesystem::is_directory(path, unknown) ||
+                           std::filesystem::exists(arrival_log_path(path), unknown));
 }
 
 void assign_ranks(SyncTraits& traits, const SyncRequest& request) {
@@ -97,7 +107,7 @@ SyncTraits describe_asynchronous_hybrid(const SyncRequest& request) {
                               groups, groups - 1),
                   "raise or remove it, or set sync.hybrid.asynchronous to false");
   if (groups == 1 && traits.server_ranks == 0 && owner_rule(options).neutral() && !traits.misfit &&
-      options.text("replay").empty())
+      !needs_replay(expand_path(options.text("replay"))))
     return {.note = traits.note};
   traits.bytes = [traits, period = request.period](const WireCosts& wire, std::int64_t step) {
     return wire.group_step(traits.replica_ends.front()) +

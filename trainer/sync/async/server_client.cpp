@@ -6,15 +6,16 @@
 
 namespace lockstep::trainer {
 
-ServerClient::ServerClient(const AsyncPlan& plan, const SlotLayout& layout, FlatSpan values, Stream& stream)
-    : plan_(plan), stream_(stream) {
-  for (FlatArray* array : {&read_, &unsent_, &delta_})
-    *array = make_array(values.device, Dtype::f32, values.count);
+ServerClient::ServerClient(const AsyncPlan& plan, const SlotLayout& layout, FlatSpan values, FlatSpan unsent,
+                           Stream& stream)
+    : plan_(plan), stream_(stream), unsent_(unsent) {
+  for (FlatArray* array : {&read_, &delta_}) *array = make_array(values.device, Dtype::f32, values.count);
   for (const AsyncPlan::Server& server : plan.servers)
     if (plan.compression.any())
       codecs_.push_back(
           comm::make_message_codec(layout_of(server.range, layout), values.device, plan.compression));
   vector::cast(values, read_.span, stream_);
+  if (!codecs_.empty()) vector::axpy(-plan_.outer.rate, unsent_, values, stream_);
   stream_.synchronize();
 }
 
@@ -26,17 +27,18 @@ FlatSpan ServerClient::wire(std::int64_t bytes) {
 void ServerClient::push(const Ticket& ticket, FlatSpan values, comm::Mailbox& mailbox) {
   const float share =
       static_cast<float>(plan_.groups[ticket.group].microbatches) / static_cast<float>(plan_.per_step);
-  vector::axpy(-plan_.look_ahead, delta_.span, unsent_.span, stream_);
+  if (!codecs_.empty()) vector::axpy(plan_.outer.rate, unsent_, values, stream_);
+  vector::axpy(-plan_.look_ahead, delta_.span, unsent_, stream_);
   vector::cast(read_.span, delta_.span, stream_);
   vector::axpy(-1, values, delta_.span, stream_);
   vector::scale(share, delta_.span, stream_);
-  vector::axpy(1 + plan_.look_ahead, delta_.span, unsent_.span, stream_);
+  vector::axpy(1 + plan_.look_ahead, delta_.span, unsent_, stream_);
   const std::int64_t step = ticket.first / plan_.per_step;
   for (std::size_t i = 0; i < plan_.servers.size(); ++i) {
     const std::size_t index =
         (ticket.group + 1 + i) % plan_.servers.size();  // groups start at different servers
     const AsyncPlan::Server& server = plan_.servers[index];
-    const FlatSpan part = unsent_.span.part(server.range.first, server.range.count);
+    const FlatSpan part = unsent_.part(server.range.first, server.range.count);
     const FlatSpan sent = codecs_.empty() ? part : wire(codecs_[index]->bytes(step));
     if (!codecs_.empty())
       codecs_[index]->encode(part, sent, step, static_cast<std::uint64_t>(ticket.first), stream_);
@@ -49,7 +51,7 @@ void ServerClient::push(const Ticket& ticket, FlatSpan values, comm::Mailbox& ma
     copy_to_host(sent, message.payload(sent.dtype, sent.count).data);
     mailbox.send(server.rank, kServicePort, std::move(message.words));
   }
-  if (codecs_.empty()) vector::fill(unsent_.span, 0, stream_);
+  if (codecs_.empty()) vector::fill(unsent_, 0, stream_);
   stream_.synchronize();
 }
 
@@ -61,14 +63,16 @@ void ServerClient::pull(AsyncMessage& reply, FlatSpan values) {
   const FlatSpan received = codecs_.empty() ? part : wire(codecs_[index]->bytes(step));
   copy_from_host(reply.payload(received.dtype, received.count).data, received);
   if (!codecs_.empty()) codecs_[index]->add(received, part, step, stream_);
-  vector::cast(part, values.part(range.first, range.count), stream_);
+  const FlatSpan own = values.part(range.first, range.count);
+  vector::cast(part, own, stream_);
+  if (!codecs_.empty()) vector::axpy(-plan_.outer.rate, unsent_.part(range.first, range.count), own, stream_);
   stream_.synchronize();
 }
 
-void ServerClient::flush(FlatSpan values, FlatSpan momentum) {
-  vector::axpy(-plan_.look_ahead, delta_.span, unsent_.span, stream_);
-  if (momentum.count > 0) vector::add(unsent_.span, momentum, stream_);
-  vector::axpy(-plan_.outer.rate * (1 + plan_.outer.momentum), unsent_.span, values, stream_);
+void ServerClient::undo_look_ahead(FlatSpan values, FlatSpan momentum) {
+  if (momentum.count > 0) vector::axpy(-plan_.look_ahead, delta_.span, momentum, stream_);
+  vector::axpy(plan_.look_ahead * plan_.outer.rate * (1 + plan_.outer.momentum), delta_.span, values,
+               stream_);
   stream_.synchronize();
 }
 
