@@ -20,6 +20,8 @@ namespace {
 constexpr std::size_t kRemembered = 1000;
 /// A smaller share of a step says nothing of who was last.
 constexpr double kFelt = 0.01;
+/// A period is one measurement, however many steps it has.
+constexpr std::int64_t kFewestPeriods = 8;
 
 /// The rank that waited least in a step.
 struct LastArrival {
@@ -94,7 +96,9 @@ void StragglerDetector::note(const StepWait& wait, bool synchronised) {
   // The first step of a process allocates and warms caches.
   if (std::exchange(warm_, true) && waits_.size() < kRemembered && comm::records_calls())
     waits_.push_back(wait);
+  local_ = local_ || !synchronised;
   if (!synchronised) return;
+  ++exchanges_;
   const auto period = std::span(waits_).subspan(std::exchange(period_start_, waits_.size()));
   float waited_s = 0;
   for (const StepWait& step : period) waited_s += step.waited_s;
@@ -104,10 +108,14 @@ void StragglerDetector::note(const StepWait& wait, bool synchronised) {
 std::string StragglerDetector::compare(comm::Control& control) {
   if (control.size() == 1 || waits_.empty()) return {};
   waits_.resize(static_cast<std::size_t>(-control.maximum(-static_cast<double>(waits_.size()))));  // fewest
-  const StragglerStatistics found = straggler_statistics(waits_, control);
+  const StragglerStatistics recent = straggler_statistics(waits_, control);
   waits_.clear();
   period_start_ = 0;
-  so_far_ += found;
+  so_far_ += recent;
+  since_verdict_ += recent;
+  if (local_ && exchanges_ < kFewestPeriods) return {};
+  exchanges_ = 0;
+  const StragglerStatistics found = std::exchange(since_verdict_, {});
   const StragglerCost late = *std::ranges::max_element(found.ranks, {}, &StragglerCost::cost_s);
   const bool persistent =
       static_cast<double>(late.steps) > kPersistentStraggler * static_cast<double>(found.steps) &&

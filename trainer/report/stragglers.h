@@ -64,7 +64,8 @@ class StragglerDetector {
   /// period.
   void note(const StepWait& wait, bool synchronised = true);
   /// Collective; call at an existing synchronisation point. Returns a note if a rank not yet reported has
-  /// been a persistent straggler since the last call; otherwise empty. The result is the same on all ranks.
+  /// been a persistent straggler since the last call; otherwise empty. With local steps, calls are pooled
+  /// until they cover several periods. The result is the same on all ranks.
   [[nodiscard]] std::string compare(comm::Control& control);
   /// Totals over all steps compared so far.
   [[nodiscard]] const StragglerStatistics& so_far() const noexcept { return so_far_; }
@@ -73,8 +74,10 @@ class StragglerDetector {
   std::string advice_;
   std::vector<StepWait> waits_;
   std::size_t period_start_ = 0;  ///< in `waits_`
+  std::int64_t exchanges_ = 0;    ///< synchronised steps since the last verdict
+  bool local_ = false;            ///< some steps are not synchronised
   bool warm_ = false;             ///< the first step of the process is done
-  StragglerStatistics so_far_;
+  StragglerStatistics so_far_, since_verdict_;
   std::vector<int> named_;
 };
 

@@ -161,8 +161,11 @@ TEST(BalancingAdvice, is_given_also_if_ranks_wait_only_once_per_period) {
         comm::make_collectives(world.transport(60), comm::schedules().create("recursive_doubling", {})));
     for (const bool local : {false, true}) {
       StragglerDetector detector("advice");
-      for (int step = 0; step <= 16; ++step)
+      for (int step = 0; step <= 64; ++step) {
         detector.note({1, step % 8 == 0 && world.rank() == 0 ? 0.8f : 0}, !local || step % 8 == 0);
+        if (step != 16) continue;
+        EXPECT_EQ(detector.compare(control), "");  // two periods prove nothing
+      }
       EXPECT_EQ(detector.compare(control).ends_with("(10 % of the step time); advice"), local);
     }
   });
