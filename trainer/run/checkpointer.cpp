@@ -250,10 +250,13 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
 }
 
 std::string Checkpointer::kept_text(const Progress& at) const {
-  if (at.done == 0) return "no step was completed: --resume starts from the beginning";
+  // Between the barriers of asynchronous groups, only rank 0 counts steps.
+  const bool counted = !run_.engine.traits().asynchronous || at.next == at.done;
+  if (counted && at.done == 0) return "no step was completed: --resume starts from the beginning";
   if (at.saved < 0) return "no checkpoint was written yet";
   const std::string place = run_.directory + "/" + checkpoint_name(at.saved);
   const std::string how = ": continue from it with --resume";
+  if (!counted) return "the newest checkpoint is " + place + ", " + age_text(place) + how;
   if (at.saved == at.done) {
     return place + " contains " +
            (at.done == 1 ? "the only completed step"

@@ -23,6 +23,7 @@ void TrainingLoop::advance_asynchronously(std::int64_t boundary, const std::func
     costs.exposed_comm_s += waited_s;
     log_steps(steps, std::exchange(costs, {}));
   };
+  at_.next = boundary;
   const AsyncBarrier barrier =
       run_.engine.asynchronous()->run({run_.options.run_directory, run_.loader, at_.done, boundary, step, log,
                                        [this](const std::string& note) { tell(note); }, asked});
