@@ -28,6 +28,14 @@ std::vector<Error> balancing_conflicts(const Config& config, const WorkloadTrait
   return conflicts;
 }
 
+std::string microbatch_note(std::int64_t size) {
+  return fmt::format(
+      "using a microbatch size of {}, which is also the batch size of any batch norm; set batch.microbatch "
+      "to "
+      "choose another",
+      size);
+}
+
 }  // namespace
 
 std::int64_t balanced_microbatch(std::int64_t global, int ranks) {
@@ -47,6 +55,18 @@ std::int64_t balanced_microbatch(std::int64_t global, int ranks) {
       if (size <= half && misfit(size) <= misfit(best)) best = size;
   }
   return best;
+}
+
+std::optional<BatchSize> uneven_batch_size(const Config& config, int ranks, RunPlan& plan) {
+  const Options batch = config.section("batch");
+  const std::int64_t global = batch.integer("global");
+  if ((!batch.boolean("balance") && !plan.sync.traits.asynchronous) || batch.integer("microbatch") > 0 ||
+      batch.integer("per_rank") > 0 || global < ranks || global % ranks == 0)
+    return std::nullopt;
+  const BatchSize size{global, balanced_microbatch(global, ranks)};
+  plan.notes.push_back(fmt::format("{} training ranks cannot split {} samples equally: {}", ranks, global,
+                                   microbatch_note(size.microbatch)));
+  return size;
 }
 
 void plan_balancing(const Config& config, const WorkloadTraits& workload, std::optional<int> ranks,
@@ -69,10 +89,7 @@ void plan_balancing(const Config& config, const WorkloadTraits& workload, std::o
   if (batch.integer("microbatch") > 0 && size.global / size.microbatch > *ranks) return;
   const std::int64_t smaller = balanced_microbatch(size.global, *ranks);
   if (smaller >= size.microbatch) return;
-  plan.notes.push_back(fmt::format(
-      "batch.balance needs several microbatches per rank: using a microbatch size of {} instead of "
-      "{}, which is also the batch size of any batch norm; set batch.microbatch to choose another",
-      smaller, size.microbatch));
+  plan.notes.push_back("batch.balance needs several microbatches per rank: " + microbatch_note(smaller));
   size.microbatch = smaller;
 }
 

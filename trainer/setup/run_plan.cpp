@@ -113,7 +113,8 @@ void RunPlanner::plan_batch() {
           ? kept_batch_size(batch, train_, workers(), *site_.resumed,
                             {synchronised || half_gradients(), config_.section("run").boolean("noise_scale")})
           : std::nullopt;
-  attempt([&] { plan_.batch = kept ? *kept : batch_size(batch, train_, workers()); });
+  const auto chosen = kept ? kept : uneven_batch_size(config_, workers(), plan_);
+  attempt([&] { plan_.batch = chosen ? *chosen : batch_size(batch, train_, workers()); });
   plan_balancing(config_, workload_, site_.ranks, plan_);
   attempt([&] { check_length(train_); });
   if (microbatches() == 0) {

@@ -29,8 +29,6 @@ const Cause kCauses[] = {
      planted([](int rank, int) { return MadeWork{.samples = rank == 1 ? 30.0 : 0}; })},
     {"slow_rank", "a straggler. Rank 2 is the slowest in 100 % of the steps",
      planted([](int rank, int) { return MadeWork{.work = rank == 2 ? 130.0 : 80}; })},
-    {"slow_rank_remedy", "batch.balance=true",
-     planted([](int rank, int) { return MadeWork{.work = rank == 2 ? 130.0 : 80}; })},
     {"uneven_work", "The slowest rank changes between steps",
      planted([](int rank, int step) { return MadeWork{.work = rank == step % 4 ? 130.0 : 80}; })},
     {"slow_link", "slow communication. The all-reduce wait is 50 ms of a 130 ms step (38 %)", even(80, 50)},
@@ -51,6 +49,8 @@ TEST_P(Findings, end_with_the_planted_cause_alone) {
         << cause.name << "\n"
         << last;
   }
+  EXPECT_EQ(last.find("batch.balance=true") != std::string::npos,
+            std::string(GetParam().name) == "slow_rank");
 }
 
 INSTANTIATE_TEST_SUITE_P(Causes, Findings, testing::ValuesIn(kCauses),

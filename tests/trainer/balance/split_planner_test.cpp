@@ -83,6 +83,8 @@ TEST(BalancingPlan, one_microbatch_per_rank_becomes_several) {
   EXPECT_EQ(microbatch("batch.microbatch=64", 4), 8);
   EXPECT_EQ(microbatch("batch.microbatch=32", 4), 32);
   EXPECT_EQ(microbatch("batch.balance=false", 4), 64);
+  EXPECT_EQ(microbatch("batch.microbatch=0", 3), 8);
+  EXPECT_THROW(microbatch("batch.balance=false", 3), Error);
   EXPECT_EQ(microbatch("batch.microbatch=0", 1), 256);
   EXPECT_FALSE(require_plan(config_with({"batch.global=4"}), {.ranks = 4}, {}).balanced);
 }
