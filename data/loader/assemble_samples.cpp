@@ -65,7 +65,7 @@ class SamplesWithTargets final : public Assembler {
                   "set data.classes");
     }
     shape_input();
-    normalisation_ = normalisation_of(dataset, settings, input().name, planes_.rank() == 3 ? planes_[0] : 1,
+    normalisation_ = normalisation_of(dataset, settings, input().name, planes_.rank() >= 3 ? planes_[0] : 1,
                                       unit(input().dtype));
     prepare_augment(settings, options);
     if (classes_ == 0) read_target_scale(settings.boolean("normalise"));

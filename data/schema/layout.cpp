@@ -23,12 +23,12 @@ constexpr Axes kMatlab{0, 2, 1};
 /// Samples of three axes, read in another order.
 class Reordered final : public RowReader {
  public:
-  Reordered(StoredTensor& tensor, const Axes& axes)
+  Reordered(StoredTensor& tensor, const Shape& shape, const Axes& axes)
       : stored_(std::move(tensor.reader)),
         samples_per_row_(tensor.samples_per_row),
         element_(size_of(tensor.spec.dtype)),
         bytes_(tensor.spec.bytes()) {
-    const auto& extents = tensor.spec.shape.extents();
+    const auto& extents = shape.extents();
     const std::array<std::size_t, 3> strides{static_cast<std::size_t>(extents[1] * extents[2]),
                                              static_cast<std::size_t>(extents[2]), 1};
     for (std::size_t i = 0; i < 3; ++i) {
@@ -101,11 +101,28 @@ std::pair<Axes, std::string> guess(const StoredTensor& tensor) {
                               shape[0], shape[1], shape[2], settable("channels_last"))};
 }
 
+/// Volumes are reordered only on request: four axes may as well be frames of a video.
+void order_volume(StoredTensor& tensor, const std::string& layout) {
+  const Shape stored = tensor.spec.shape;
+  if (layout == "auto" && !counts_channels(stored[0]) && counts_channels(stored[3]))
+    tensor.notes.push_back(fmt::format("'{}' {} is read as {} channels{}", tensor.spec.name, stored.text(),
+                                       stored[0], settable("channels_last")));
+  if (layout != "channels_last") return;
+  tensor.reader =
+      std::make_unique<Reordered>(tensor, Shape{stored[0], stored[1] * stored[2], stored[3]}, kLast);
+  if (auto& grid = tensor.spec.grid)
+    grid = std::make_shared<Grid>(grid->fitted(stored).transposed({3, 0, 1, 2}));
+  tensor.spec.shape = Shape{stored[3], stored[0], stored[1], stored[2]};
+  tensor.notes.push_back(fmt::format("'{}' {} is stored with channels last: it is read as {}",
+                                     tensor.spec.name, stored.text(), tensor.spec.shape.text()));
+}
+
 }  // namespace
 
 void order_axes(StoredTensor& tensor, const std::string& layout) {
   Shape& shape = tensor.spec.shape;
   if (tensor.matlab && shape.rank() == 2) shape = Shape{1, shape[0], shape[1]};
+  if (shape.rank() == 4) order_volume(tensor, layout);
   if (shape.rank() != 3) return;
   const auto [axes, note] = layout == "channels_first"  ? std::pair(kFirst, std::string())
                             : layout == "channels_last" ? std::pair(kLast, std::string())
@@ -113,7 +130,7 @@ void order_axes(StoredTensor& tensor, const std::string& layout) {
   if (!note.empty()) tensor.notes.push_back(note);
   if (axes == kFirst) return;
   const Shape stored = shape;
-  tensor.reader = std::make_unique<Reordered>(tensor, axes);
+  tensor.reader = std::make_unique<Reordered>(tensor, stored, axes);
   if (auto& grid = tensor.spec.grid)
     grid = std::make_shared<Grid>(grid->fitted(stored).transposed({axes.begin(), axes.end()}));
   shape = Shape{stored[axes[0]], stored[axes[1]], stored[axes[2]]};

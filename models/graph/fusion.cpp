@@ -51,7 +51,7 @@ Match match(const Chain& chain) {
     if (chain.size() > length) continue;
     const bool equal =
         std::ranges::equal(chain, std::span(pattern).first(chain.size()),
-                           [](const Node* node, auto op) { return op_name(node->spec) == op; });
+                           [](const Node* node, auto op) { return op_family(node->spec) == op; });
     if (equal && chain.size() == length) return Match::whole;
     if (equal) best = Match::prefix;
   }

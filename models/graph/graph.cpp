@@ -7,6 +7,7 @@
 
 #include "core/error.h"
 #include "models/graph/shape_inference.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models {
 namespace {
@@ -96,8 +97,8 @@ int GraphBuilder::add(Node node) {
 int GraphBuilder::conv2d(int x, const std::string& name, const Conv2d& spec, Init weight, Init bias) {
   Node node = make_node(name, spec, {x});
   const Shape in = shape(x);
-  const auto channels = in.rank() == 4 && spec.groups > 0 ? in[1] / spec.groups : 0;
-  weight_and_bias(node, {spec.out_channels, channels, spec.kernel[0], spec.kernel[1]}, weight,
+  const auto channels = is_spatial(in) && spec.groups > 0 ? in[1] / spec.groups : 0;
+  weight_and_bias(node, spatial_shape(spec.out_channels, channels, spec.kernel), weight,
                   spec.bias ? spec.out_channels : 0, bias);
   return add(std::move(node));
 }
@@ -107,7 +108,7 @@ int GraphBuilder::conv_transpose2d(int x, const std::string& name, const ConvTra
   Node node = make_node(name, spec, {x});
   const Shape in = shape(x);
   const auto out = spec.groups > 0 ? spec.out_channels / spec.groups : 0;
-  weight_and_bias(node, {in.rank() == 4 ? in[1] : 0, out, spec.kernel[0], spec.kernel[1]}, weight,
+  weight_and_bias(node, spatial_shape(is_spatial(in) ? in[1] : 0, out, spec.kernel), weight,
                   spec.bias ? spec.out_channels : 0, bias);
   return add(std::move(node));
 }

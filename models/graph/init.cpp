@@ -4,15 +4,17 @@
 
 #include "core/random.h"
 #include "models/graph/executor.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models {
 namespace {
 
 /// Output c takes the middle of input c alone, as far as there are both (PyTorch's dirac_). `shape` is
-/// [outputs, inputs, height, width].
+/// [outputs, inputs, kernel...].
 void start_as_identity(const Shape& shape, std::vector<float>& values) {
-  const std::int64_t kernel = shape[2] * shape[3];
-  const std::int64_t middle = shape[2] / 2 * shape[3] + shape[3] / 2;
+  const std::int64_t kernel = pixels_of(shape);
+  std::int64_t middle = 0;
+  for (const std::int64_t extent : spatial_extents(shape)) middle = middle * extent + extent / 2;
   for (std::int64_t c = 0; c < std::min(shape[0], shape[1]); ++c) {
     const auto output = values.begin() + c * shape[1] * kernel;
     std::fill_n(output, shape[1] * kernel, 0.0f);

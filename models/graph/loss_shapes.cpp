@@ -18,12 +18,14 @@ Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::strin
       return {extents[0], extents[1]};
     case 4:
       return {extents[0], extents[2], extents[3]};
+    case 5:
+      return {extents[0], extents[2], extents[3], extents[4]};
     default:
       throw Error(
           Fault::config,
-          fmt::format(
-              "node '{}': cross-entropy expects logits of shape [N, K], [N, T, K] or [N, K, H, W], got {}",
-              node, prediction.text()));
+          fmt::format("node '{}': cross-entropy expects logits of shape [N, K], [N, T, K], [N, K, H, W] or "
+                      "[N, K, D, H, W], got {}",
+                      node, prediction.text()));
   }
 }
 

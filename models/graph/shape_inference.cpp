@@ -2,11 +2,13 @@
 #include "models/graph/shape_inference.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
 #include <variant>
 
 #include "core/error.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models {
 namespace {
@@ -34,23 +36,51 @@ struct Site {
     return inputs[0];
   }
   const Shape& image() const { return only(4, "[N, C, H, W]"); }
+  const Shape& volume() const { return only(5, "[N, C, D, H, W]"); }
+  const Shape& image_or_volume() const {
+    return !inputs.empty() && inputs[0].rank() > 4 ? volume() : image();
+  }
 };
 
-/// One sliding axis of a pooling or convolution: all that its output extent depends on.
-struct Window {
-  std::int64_t kernel, stride, padding, dilation;
-};
+/// Another list than the kernel's length must be all `neutral`, as the defaults for two axes mostly are.
+void check_axes(const Site& site, const PerAxis& kernel, const PerAxis& values, std::int64_t neutral) {
+  site.expect(values.size() == kernel.size() || std::ranges::count(values, neutral) == std::ssize(values),
+              fmt::format("[{}] needs one value for each of the kernel's {} axes", fmt::join(values, ", "),
+                          kernel.size()));
+}
 
-std::int64_t slide(const Site& site, std::int64_t extent, const Window& window) {
-  site.expect(window.kernel > 0 && window.stride > 0 && window.padding >= 0 && window.dilation > 0,
-              fmt::format("kernel {}, stride {}, padding {}, dilation {}: all but padding must be positive",
-                          window.kernel, window.stride, window.padding, window.dilation));
-  const auto places = window_places(extent, window.kernel, window.stride, window.padding, window.dilation);
-  site.expect(places > 0,
-              fmt::format("kernel size {} (dilation {}) does not fit input size {} with padding {}",
-                          window.kernel, window.dilation, extent, window.padding),
-              "use larger inputs, fewer downsampling stages or more padding");
-  return places;
+/// The window of `op` along all spatial axes of its input, both checked.
+template <class Op>
+Sliding checked_window(const Op& op, const Site& site) {
+  const std::size_t axes = op.kernel.size();
+  site.expect(axes >= 1 && axes <= kVolumeAxes, fmt::format("a kernel has 1, 2 or 3 axes, not {}", axes));
+  const Shape& x = axes == kVolumeAxes ? site.volume() : site.image();
+  site.expect(axes > 1 || x[2] == 1,
+              fmt::format("expected an input of shape [N, C, 1, L], got {}", x.text()));
+  check_axes(site, op.kernel, op.stride, 1);
+  check_axes(site, op.kernel, op.padding, 0);
+  if constexpr (requires { op.dilation; }) check_axes(site, op.kernel, op.dilation, 1);
+  const Sliding w = sliding_of(op, spatial_extents(x).size());
+  for (std::size_t i = 0; i < w.kernel.size(); ++i) {
+    site.expect(w.kernel[i] > 0 && w.stride[i] > 0 && w.padding[i] >= 0 && w.dilation[i] > 0,
+                fmt::format("kernel {}, stride {}, padding {}, dilation {}: all but padding must be positive",
+                            w.kernel[i], w.stride[i], w.padding[i], w.dilation[i]));
+  }
+  return w;
+}
+
+/// The spatial extents of the output.
+PerAxis slide(const Site& site, const Sliding& w) {
+  PerAxis extents = spatial_extents(site.inputs[0]);
+  for (std::size_t i = 0; i < extents.size(); ++i) {
+    const auto places = window_places(extents[i], w.kernel[i], w.stride[i], w.padding[i], w.dilation[i]);
+    site.expect(places > 0,
+                fmt::format("kernel size {} (dilation {}) does not fit input size {} with padding {}",
+                            w.kernel[i], w.dilation[i], extents[i], w.padding[i]),
+                "use larger inputs, fewer downsampling stages or more padding");
+    extents[i] = places;
+  }
+  return extents;
 }
 
 void check_groups(const Site& site, std::int64_t in, std::int64_t out, std::int64_t groups) {
@@ -60,36 +90,35 @@ void check_groups(const Site& site, std::int64_t in, std::int64_t out, std::int6
 }
 
 Shape shape_of(const Conv2d& op, const Site& site) {
-  const Shape& x = site.image();
+  const Sliding window = checked_window(op, site);
+  const Shape& x = site.inputs[0];
   check_groups(site, x[1], op.out_channels, op.groups);
-  const auto height = slide(site, x[2], {op.kernel[0], op.stride[0], op.padding[0], op.dilation[0]});
-  const auto width = slide(site, x[3], {op.kernel[1], op.stride[1], op.padding[1], op.dilation[1]});
-  return {x[0], op.out_channels, height, width};
+  return spatial_shape(x[0], op.out_channels, slide(site, window));
 }
 
 Shape shape_of(const ConvTranspose2d& op, const Site& site) {
-  const Shape& x = site.image();
+  const Sliding w = checked_window(op, site);
+  const Shape& x = site.inputs[0];
   check_groups(site, x[1], op.out_channels, op.groups);
-  Pair extent{};
-  for (std::size_t i = 0; i < 2; ++i) {
-    site.expect(op.kernel[i] > 0 && op.stride[i] > 0 && op.padding[i] >= 0 && op.dilation[i] > 0,
-                fmt::format("kernel {}, stride {}, padding {}, dilation {}: all but padding must be positive",
-                            op.kernel[i], op.stride[i], op.padding[i], op.dilation[i]));
-    const auto limit = std::max(op.stride[i], op.dilation[i]);
-    site.expect(op.output_padding[i] >= 0 && op.output_padding[i] < limit,
-                fmt::format("output_padding {} must be less than stride or dilation", op.output_padding[i]));
-    extent[i] = (x[static_cast<int>(i) + 2] - 1) * op.stride[i] - 2 * op.padding[i] +
-                op.dilation[i] * (op.kernel[i] - 1) + op.output_padding[i] + 1;
-    site.expect(extent[i] > 0, fmt::format("padding {} leaves no output for {}", op.padding[i], x.text()));
+  check_axes(site, op.kernel, op.output_padding, 0);
+  PerAxis extents = spatial_extents(x);
+  const PerAxis extra = last_axes(op.output_padding, extents.size(), 0);
+  for (std::size_t i = 0; i < extents.size(); ++i) {
+    site.expect(extra[i] >= 0 && extra[i] < std::max(w.stride[i], w.dilation[i]),
+                fmt::format("output_padding {} must be less than stride or dilation", extra[i]));
+    extents[i] =
+        (extents[i] - 1) * w.stride[i] - 2 * w.padding[i] + w.dilation[i] * (w.kernel[i] - 1) + extra[i] + 1;
+    site.expect(extents[i] > 0, fmt::format("padding {} leaves no output for {}", w.padding[i], x.text()));
   }
-  return {x[0], op.out_channels, extent[0], extent[1]};
+  return spatial_shape(x[0], op.out_channels, extents);
 }
 
 Shape shape_of(const BatchNorm& op, const Site& site) {
   site.expect_inputs(1);
   const Shape& x = site.inputs[0];
-  site.expect(x.rank() == 4 || x.rank() == 2,
-              fmt::format("expected an input of shape [N, C, H, W] or [N, C], got {}", x.text()));
+  site.expect(
+      is_spatial(x) || x.rank() == 2,
+      fmt::format("expected an input of shape [N, C, H, W], [N, C, D, H, W] or [N, C], got {}", x.text()));
   site.expect(op.epsilon > 0, "epsilon must be positive");
   return x;
 }
@@ -139,18 +168,26 @@ Shape shape_of(const Dropout& op, const Site& site) {
 
 template <class Pool>
 Shape pooled(const Pool& op, const Site& site) {
-  const Shape& x = site.image();
-  for (std::size_t i = 0; i < 2; ++i) {
-    site.expect(op.padding[i] < op.kernel[i],
-                fmt::format("padding {} must be less than the kernel size {}", op.padding[i], op.kernel[i]));
+  const Sliding w = checked_window(op, site);
+  for (std::size_t i = 0; i < w.kernel.size(); ++i) {
+    site.expect(w.padding[i] < w.kernel[i],
+                fmt::format("padding {} must be less than the kernel size {}", w.padding[i], w.kernel[i]));
   }
-  const auto height = slide(site, x[2], {op.kernel[0], op.stride[0], op.padding[0], 1});
-  const auto width = slide(site, x[3], {op.kernel[1], op.stride[1], op.padding[1], 1});
-  return {x[0], x[1], height, width};
+  return spatial_shape(site.inputs[0][0], site.inputs[0][1], slide(site, w));
 }
-Shape shape_of(const MaxPool& op, const Site& site) { return pooled(op, site); }
+Shape shape_of(const MaxPool& op, const Site& site) {
+  constexpr std::int64_t kLargestWindow = 1 << 16;  // kernels save the position of the maximum in 16 bits
+  const Shape y = pooled(op, site);
+  site.expect(product_of(op.kernel) <= kLargestWindow,
+              fmt::format("a window has at most {} elements, not {}", kLargestWindow, product_of(op.kernel)),
+              "pool twice with smaller windows");
+  return y;
+}
 Shape shape_of(const AveragePool& op, const Site& site) { return pooled(op, site); }
-Shape shape_of(const GlobalAveragePool&, const Site& site) { return {site.image()[0], site.image()[1]}; }
+Shape shape_of(const GlobalAveragePool&, const Site& site) {
+  const Shape& x = site.image_or_volume();
+  return {x[0], x[1]};
+}
 
 Shape shape_of(const Embedding& op, const Site& site) {
   const Shape& ids = site.only(2, "[N, T]");
@@ -217,12 +254,14 @@ Shape shape_of(const Concat&, const Site& site) {
 }
 
 Shape shape_of(const ShortcutA& op, const Site& site) {
-  const Shape& x = site.image();
+  const Shape& x = site.image_or_volume();
   site.expect(op.stride > 0, fmt::format("stride {} must be positive", op.stride));
   site.expect(op.out_channels >= x[1] && (op.out_channels - x[1]) % 2 == 0,
               fmt::format("cannot pad {} channels evenly to {}", x[1], op.out_channels),
               "use shortcut option B (a 1x1 convolution)");
-  return {x[0], op.out_channels, (x[2] - 1) / op.stride + 1, (x[3] - 1) / op.stride + 1};
+  PerAxis extents = spatial_extents(x);
+  for (std::int64_t& extent : extents) extent = (extent - 1) / op.stride + 1;
+  return spatial_shape(x[0], op.out_channels, extents);
 }
 
 Shape shape_of(const Flatten&, const Site& site) {

@@ -9,7 +9,7 @@ namespace {
 class ChannelsLast final : public StorageOrder {
  public:
   explicit ChannelsLast(const Shape& shape)
-      : images_(shape[0]), channels_(shape[1]), pixels_(shape[2] * shape[3]) {}
+      : images_(shape[0]), channels_(shape[1]), pixels_(pixels_of(shape)) {}
 
   [[nodiscard]] std::int64_t stored_count() const noexcept override { return images_ * channels_ * pixels_; }
   void to_storage(std::span<const float> canonical, std::span<float> stored) const override {
@@ -32,14 +32,14 @@ class ChannelsLast final : public StorageOrder {
 }  // namespace
 
 StorageOrderPtr image_order(const Shape& shape) {
-  if (shape.rank() != 4 || shape[1] == 1 || shape[2] * shape[3] == 1) return nullptr;
+  if (!is_spatial(shape) || shape[1] == 1 || pixels_of(shape) == 1) return nullptr;
   return std::make_shared<ChannelsLast>(shape);
 }
 
 TensorLayout activation(const Shape& shape, Dtype dtype) { return {shape, dtype, image_order(shape)}; }
 
 Rows rows_of(const Shape& shape) {
-  const std::int64_t width = shape.rank() == 4 ? shape[1] : shape[shape.rank() - 1];
+  const std::int64_t width = is_spatial(shape) ? shape[1] : shape[shape.rank() - 1];
   return {width == 0 ? 0 : shape.count() / width, width};
 }
 

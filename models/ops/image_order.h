@@ -1,10 +1,11 @@
-// Images with channels innermost ([N, H, W, C]): what oneDNN and cuDNN both like, and what lets own loops
-// ignore geometry.
+// Images and volumes with channels innermost ([N, H, W, C], [N, D, H, W, C]): what oneDNN and cuDNN both
+// like, and what lets own loops ignore geometry.
 #pragma once
 
 #include <cstdint>
 
 #include "models/ops/kernel.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models {
 

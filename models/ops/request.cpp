@@ -4,6 +4,7 @@
 
 #include "core/error.h"
 #include "models/ops/epilogue.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models {
 
@@ -24,7 +25,7 @@ bool joins_batch_norm(std::span<const Node* const> fused) {
 void check_last_axis(const KernelRequest& request, std::string_view backend) {
   const bool last_axis = is<Linear>(request.node) || is<TiedLinear>(request.node) ||
                          is<LayerNorm>(request.node) || is<RmsNorm>(request.node);
-  if (!last_axis || request.inputs.front().shape.rank() != 4) return;
+  if (!last_axis || !is_spatial(request.inputs.front().shape)) return;
   throw Error(Fault::config,
               fmt::format("node '{}' ({}): the {} backend does not support this operation on the last "
                           "dimension of an image {}",

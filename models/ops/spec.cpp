@@ -37,6 +37,14 @@ struct NameOf {
 
 }  // namespace
 
-const char* op_name(const OpSpec& spec) noexcept { return std::visit(NameOf{}, spec); }
+const char* op_family(const OpSpec& spec) noexcept { return std::visit(NameOf{}, spec); }
+
+const char* op_name(const OpSpec& spec) noexcept {
+  if (const auto* op = std::get_if<Conv2d>(&spec); op != nullptr && op->kernel.size() != 2)
+    return op->kernel.size() == 1 ? "conv1d" : "conv3d";
+  if (const auto* op = std::get_if<ConvTranspose2d>(&spec); op != nullptr && op->kernel.size() != 2)
+    return op->kernel.size() == 1 ? "conv_transpose1d" : "conv_transpose3d";
+  return op_family(spec);
+}
 
 }  // namespace lockstep::models

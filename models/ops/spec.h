@@ -1,24 +1,27 @@
 // What each operation of the graph is: its settings, without data. Shapes follow PyTorch: images [N, C, H,
-// W], sequences [N, T, C]; N is the microbatch size and fixed.
+// W], volumes [N, C, D, H, W], sequences of tokens [N, T, C]; N is the microbatch size and fixed. A signal
+// with one spatial axis is an image of one row, [N, C, 1, L].
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <variant>
+#include <vector>
 
 namespace lockstep::models {
 
-using Pair = std::array<std::int64_t, 2>;  ///< (height, width)
+/// One value per spatial axis: (length), (height, width) or (depth, height, width). The kernel of a
+/// convolution or pooling decides how many axes it has.
+using PerAxis = std::vector<std::int64_t>;
 
-struct Conv2d {  ///< parameters: weight [out, in / groups, kh, kw], bias [out] if any
+struct Conv2d {  ///< parameters: weight [out, in / groups, kernel...], bias [out] if any
   std::int64_t out_channels = 0;
-  Pair kernel{3, 3}, stride{1, 1}, padding{0, 0}, dilation{1, 1};
+  PerAxis kernel{3, 3}, stride{1, 1}, padding{0, 0}, dilation{1, 1};
   std::int64_t groups = 1;
   bool bias = true;
 };
-struct ConvTranspose2d {  ///< parameters: weight [in, out / groups, kh, kw], bias [out] if any
+struct ConvTranspose2d {  ///< parameters: weight [in, out / groups, kernel...], bias [out] if any
   std::int64_t out_channels = 0;
-  Pair kernel{2, 2}, stride{2, 2}, padding{0, 0}, output_padding{0, 0}, dilation{1, 1};
+  PerAxis kernel{2, 2}, stride{2, 2}, padding{0, 0}, output_padding{0, 0}, dilation{1, 1};
   std::int64_t groups = 1;
   bool bias = true;
 };
@@ -55,13 +58,13 @@ struct SoftCap {
   float cap = 30;
 };  ///< cap * tanh(x / cap): below the cap, nearly x where x is small (Gemma 2)
 struct MaxPool {
-  Pair kernel{2, 2}, stride{2, 2}, padding{0, 0};
+  PerAxis kernel{2, 2}, stride{2, 2}, padding{0, 0};
 };
 struct AveragePool {
-  Pair kernel{2, 2}, stride{2, 2}, padding{0, 0};
+  PerAxis kernel{2, 2}, stride{2, 2}, padding{0, 0};
   bool count_padding = true;
 };
-struct GlobalAveragePool {};  ///< [N, C, H, W] -> [N, C]
+struct GlobalAveragePool {};  ///< [N, C, H, W] or [N, C, D, H, W] -> [N, C]
 struct Dropout {
   float rate = 0.1f;
 };  ///< mask = f(seed, "dropout:" + node name, global sample, element); kept values / (1 - rate)
@@ -116,7 +119,9 @@ using OpSpec =
                  PositionEmbedding, RotaryPositions, CausalAttention, Add, Concat, ShortcutA, Flatten, Resize,
                  TiedLinear, SoftmaxCrossEntropy, MeanSquaredError, SmoothL1>;
 
-/// "conv2d", "batch_norm", ...
+/// "conv3d", "batch_norm", ...
 [[nodiscard]] const char* op_name(const OpSpec& spec) noexcept;
+/// The same for any number of spatial axes: every convolution is a "conv2d" here.
+[[nodiscard]] const char* op_family(const OpSpec& spec) noexcept;
 
 }  // namespace lockstep::models

@@ -6,6 +6,8 @@
 #include <type_traits>
 #include <vector>
 
+#include "models/ops/spatial.h"
+
 namespace lockstep::models {
 namespace {
 
@@ -50,7 +52,7 @@ Work flops(const Op&, const OpSizes& sizes) {
   return {each.forward * sizes.out_count(), each.backward * sizes.out_count(), 0, 0};
 }
 
-double window(const Pair& kernel) { return static_cast<double>(kernel[0] * kernel[1]); }
+double window(const PerAxis& kernel) { return static_cast<double>(product_of(kernel)); }
 
 Work flops(const Conv2d& op, const OpSizes& sizes) {
   const double depth = static_cast<double>(sizes.in[1] / op.groups) * window(op.kernel);

@@ -3,42 +3,66 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <array>
 #include <cmath>
 
 #include "core/error.h"
 
 namespace lockstep::models {
 
-void expect_images(const Task& task, std::string_view model) {
-  if (task.input.rank() == 3 && task.input_dtype == Dtype::f32) return;
+namespace {
+
+/// The sample as [C, 1, L], [C, H, W] or [C, D, H, W]; empty if it has no such form. Loaders deliver a
+/// sample [C, L] as the grey image [1, C, L].
+Shape with_spatial_axes(const Shape& sample, std::size_t axes) {
+  const int rank = sample.rank();
+  if (axes == 2) return rank == 3 ? sample : Shape{};
+  if (axes == 3 && rank == 3) return {1, sample[0], sample[1], sample[2]};
+  if (axes == 3) return rank == 4 ? sample : Shape{};
+  if (rank == 0 || rank > 3 || (rank == 3 && sample[0] > 1 && sample[1] > 1)) return {};
+  return {sample.count() / sample[rank - 1], 1, sample[rank - 1]};
+}
+
+}  // namespace
+
+MaxPool Space::halving(const Shape& batch) const {
+  PerAxis window = extents(batch);
+  for (std::int64_t& extent : window) extent = extent > 1 || pixels_of(batch) == 1 ? 2 : 1;
+  return {.kernel = window, .stride = window};
+}
+
+Space space_of(const Task& task, std::int64_t axes, std::string_view model) {
+  constexpr std::array kForms{"signals [C, L]", "images [C, H, W]", "volumes [C, D, H, W]"};
+  const auto count = static_cast<std::size_t>(axes > 0 ? axes : task.input.rank() > 3 ? 3 : 2);
+  const Space space{with_spatial_axes(task.input, count), count};
+  if (space.input.rank() > 0 && task.input_dtype == Dtype::f32) return space;
+  throw Error(Fault::config,
+              fmt::format("model '{}' expects f32 {}, but the dataset has shape {} and dtype {}", model,
+                          kForms.at(count - 1), task.input.text(), name_of(task.input_dtype)),
+              task.input_dtype == Dtype::i32 ? "for tokens use model gpt2"
+              : task.input.rank() > 1
+                  ? "use model cnn, resnet, unet or layers, with the setting axes that fits the samples"
+                  : "for flat samples use model mlp, or set data.shape, such as [1, 28, 28]; for signals set "
+                    "axes to 1 in model cnn, resnet, unet or layers");
+}
+
+void expect_images(const Task& task, std::string_view model) { static_cast<void>(space_of(task, 2, model)); }
+
+std::int64_t outputs_per_sample(const Task& task, std::string_view model) {
+  if (task.classes > 0 && task.target.count() == 1) return task.classes;
+  if (task.classes == 0 && (task.target.rank() < 3 || task.target.count() == task.target[0]))
+    return task.target.count();
   throw Error(
       Fault::config,
-      fmt::format("model '{}' expects f32 images [C, H, W], but the dataset has shape {} and dtype {}", model,
-                  task.input.text(), name_of(task.input_dtype)),
-      task.input_dtype == Dtype::i32
-          ? "for tokens use model gpt2"
-          : "for flat samples use model mlp, or set data.shape, such as [1, 28, 28]");
+      fmt::format("model '{}' expects one class label per sample or a list of values, but the dataset "
+                  "has targets of shape {}{}",
+                  model, task.target.text(),
+                  task.classes > 0 ? fmt::format(" with {} classes", task.classes) : ""),
+      "for per-pixel targets (fields or masks) use model unet");
 }
 
-void expect_labels(const Task& task, std::string_view model) {
-  if (task.classes > 0 && task.target.count() == 1) return;
-  if (task.classes == 0) {
-    throw Error(Fault::config,
-                fmt::format("model '{}' expects one class label per sample, but the targets are read as "
-                            "regression targets ({} value(s) per sample)",
-                            model, task.target.count()),
-                "for class labels set loss.name to softmax_cross_entropy; for regression use model mlp or "
-                "layers, or unet for per-pixel targets");
-  }
-  throw Error(Fault::config,
-              fmt::format("model '{}' expects one class label per sample, but the dataset has targets of "
-                          "shape {} with {} classes",
-                          model, task.target.text(), task.classes),
-              "for per-pixel targets (fields or masks) use model unet");
-}
-
-Init he_fan_out(std::int64_t out_channels, Pair kernel) {
-  return Init::normal(std::sqrt(2.f / static_cast<float>(out_channels * kernel[0] * kernel[1])));
+Init he_fan_out(std::int64_t out_channels, const PerAxis& kernel) {
+  return Init::normal(std::sqrt(2.f / static_cast<float>(out_channels * product_of(kernel))));
 }
 
 Init uniform_fan_in(std::int64_t fan_in) {

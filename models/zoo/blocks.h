@@ -6,6 +6,7 @@
 
 #include "core/config/options.h"
 #include "models/graph/graph.h"
+#include "models/ops/spatial.h"
 #include "models/zoo/model.h"
 
 namespace lockstep::models {
@@ -14,13 +15,43 @@ namespace lockstep::models {
 inline constexpr Setting kSynchronisedNorm{"synchronised_norm", SettingType::boolean, "false",
                                            "compute batch norm statistics across all ranks (SyncBatchNorm)"};
 
+/// Of every model that convolves over 1, 2 or 3 axes.
+inline constexpr Setting kSpatialAxes{"axes", SettingType::integer, "0",
+                                      "number of spatial axes; 1: signals [C, L]; 2: images [C, H, W]; 3: "
+                                      "volumes [C, D, H, W] or [D, H, W]; 0: 3 "
+                                      "for samples with four axes, otherwise 2",
+                                      "[0,3]"};
+
+/// The samples as a convolutional model sees them.
+struct Space {
+  Shape input;  ///< [C, 1, L], [C, H, W] or [C, D, H, W]
+  std::size_t axes = 2;
+
+  /// `value` for every axis.
+  [[nodiscard]] PerAxis each(std::int64_t value) const { return last_axes({}, axes, value); }
+  /// The extents of a batch along these axes.
+  [[nodiscard]] PerAxis extents(const Shape& batch) const { return last_axes(batch.extents(), axes, 1); }
+  /// A convolution with equal axes, padded by half its kernel.
+  [[nodiscard]] Conv2d conv(std::int64_t channels, std::int64_t kernel, std::int64_t stride = 1) const {
+    return {.out_channels = channels,
+            .kernel = each(kernel),
+            .stride = each(stride),
+            .padding = each(kernel / 2)};
+  }
+  /// Max pooling that halves a batch. Axes of size 1 are left alone while another can still be halved.
+  [[nodiscard]] MaxPool halving(const Shape& batch) const;
+};
+/// `axes` is the value of kSpatialAxes. Throws Fault::config unless the samples are floats with such axes.
+[[nodiscard]] Space space_of(const Task& task, std::int64_t axes, std::string_view model);
+
 /// Throws Fault::config unless samples are images [C, H, W] of floats.
 void expect_images(const Task& task, std::string_view model);
-/// Throws Fault::config unless there is one class label per sample.
-void expect_labels(const Task& task, std::string_view model);
+/// The width of a last linear layer: classes, labels or regression targets. Throws Fault::config for masks
+/// and fields.
+[[nodiscard]] std::int64_t outputs_per_sample(const Task& task, std::string_view model);
 
-/// N(0, 2 / (out * kh * kw)): He et al. 2015, fan-out, as torchvision initialises.
-[[nodiscard]] Init he_fan_out(std::int64_t out_channels, Pair kernel);
+/// N(0, 2 / (out * kernel elements)): He et al. 2015, fan-out, as torchvision initialises.
+[[nodiscard]] Init he_fan_out(std::int64_t out_channels, const PerAxis& kernel);
 /// U(-1/sqrt(fan_in), 1/sqrt(fan_in)): PyTorch's default for linear and convolution weights and biases.
 [[nodiscard]] Init uniform_fan_in(std::int64_t fan_in);
 

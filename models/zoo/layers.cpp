@@ -17,6 +17,7 @@ namespace {
 constexpr Setting kLayersSettings[] = {
     {"list", SettingType::texts, "[]",
      "layers from first to last, such as [conv 32, norm, relu, max_pool, flatten, linear]"},
+    kSpatialAxes,
     kSynchronisedNorm,
 };
 
@@ -30,20 +31,29 @@ struct Place {
   bool first;            ///< it gets the samples
   bool before_norm;      ///< the next layer is a norm
   BatchNorm norm;
+  const Space& space;
 
   [[nodiscard]] std::int64_t width(std::string_view key) const {
     return options.given(key) ? options.integer(key) : outputs;
   }
-  [[nodiscard]] Pair pair(std::string_view key) const { return {options.integer(key), options.integer(key)}; }
+  /// "3" holds for all axes, "1x3x3" gives each its own.
+  [[nodiscard]] PerAxis per_axis(std::string_view key) const {
+    const PerAxis values = options.integers(key);
+    if (values.size() == 1) return space.each(values[0]);
+    if (values.size() == space.axes) return values;
+    throw Error(Fault::config,
+                fmt::format("{} has {} values for {} spatial axes", key, values.size(), space.axes),
+                "give one value, or one per axis as in kernel=3x5");
+  }
 };
 
 constexpr Setting kName{"name", SettingType::text, "",
                         "prefix of the layer's parameter names; default: the layer index"};
 constexpr Setting kNoSettings[] = {kName};
 constexpr Setting kConv[] = {{"channels", SettingType::integer, "0", "", "[1,inf)"},
-                             {"kernel", SettingType::integer, "3", "", "[1,inf)"},
-                             {"stride", SettingType::integer, "1", "", "[1,inf)"},
-                             {"padding", SettingType::integer, "0", "", "[0,inf)"},
+                             {"kernel", SettingType::integers, "[3]", "", "[1,inf)"},
+                             {"stride", SettingType::integers, "[1]", "", "[1,inf)"},
+                             {"padding", SettingType::integers, "[0]", "", "[0,inf)"},
                              {"bias", SettingType::boolean, "true", ""},
                              {"start", SettingType::text, "random", "", "random|identity|whitened"},
                              kName};
@@ -54,11 +64,12 @@ constexpr Setting kNorm[] = {kName,
 constexpr Setting kResidual[] = {{"channels", SettingType::integer, "0", "", "[1,inf)"},
                                  {"stride", SettingType::integer, "1", "", "[1,inf)"},
                                  kName};
-constexpr Setting kPool[] = {{"size", SettingType::integer, "2", "", "[1,inf)"},
-                             {"stride", SettingType::integer, "2", "", "[1,inf)"},
-                             {"padding", SettingType::integer, "0", "", "[0,inf)"},
+constexpr Setting kPool[] = {{"size", SettingType::integers, "[2]", "", "[1,inf)"},
+                             {"stride", SettingType::integers, "[2]", "", "[1,inf)"},
+                             {"padding", SettingType::integers, "[0]", "", "[0,inf)"},
                              kName};
 constexpr Setting kGelu[] = {{"form", SettingType::text, "tanh", "", "tanh|exact"}, kName};
+constexpr Setting kSoftCap[] = {{"cap", SettingType::real, "1", "", "(0,inf)"}, kName};
 constexpr Setting kDropout[] = {{"rate", SettingType::real, "0.5", "", "[0,1)"}, kName};
 constexpr Setting kLinear[] = {{"features", SettingType::integer, "0", "", "[1,inf)"},
                                {"start", SettingType::text, "random", "", "random|zeros"},
@@ -70,7 +81,7 @@ constexpr float kWhiteningEpsilon = 5e-4f;
 /// Weights from the data: an output and its negative for each direction of a patch, at most.
 Init whitened(const Place& at, const Conv2d& spec) {
   const Shape& in = at.builder.shape(at.x);
-  if (!at.first || in.rank() != 4)
+  if (!at.first || in.rank() != 4 || at.space.axes != 2)
     throw Error(Fault::config, "start=whitened is only supported in the first layer, on image inputs",
                 "move the layer to the front, or remove start=whitened");
   const std::int64_t most = 2 * in[1] * spec.kernel[0] * spec.kernel[1];
@@ -83,15 +94,16 @@ Init whitened(const Place& at, const Conv2d& spec) {
 
 /// With a norm behind it a bias has no effect, so it is there only where the recipe asks for it.
 int conv(const Place& at) {
-  const Pair kernel = at.pair("kernel");
-  const Pair same{kernel[0] / 2, kernel[1] / 2};
+  const PerAxis kernel = at.per_axis("kernel");
+  PerAxis same = kernel;
+  for (std::int64_t& padding : same) padding /= 2;
   const Conv2d spec{.out_channels = at.width("channels"),
                     .kernel = kernel,
-                    .stride = at.pair("stride"),
-                    .padding = at.options.given("padding") ? at.pair("padding") : same,
+                    .stride = at.per_axis("stride"),
+                    .padding = at.options.given("padding") ? at.per_axis("padding") : same,
                     .bias = at.options.given("bias") ? at.options.boolean("bias") : !at.before_norm};
   const Shape& in = at.builder.shape(at.x);
-  const Init bias = uniform_fan_in((in.rank() == 4 ? in[1] : 1) * kernel[0] * kernel[1]);
+  const Init bias = uniform_fan_in((is_spatial(in) ? in[1] : 1) * product_of(kernel));
   Init weight = at.before_norm ? he_fan_out(spec.out_channels, kernel) : bias;
   const std::string start = at.options.text("start");
   weight.identity = start == "identity";
@@ -115,15 +127,19 @@ int plain(const Place& at) {
 
 template <class Op>
 int pool(const Place& at) {
-  const Pair size = at.pair("size");
+  const PerAxis size = at.per_axis("size");
   return at.builder.apply(Op{.kernel = size,
-                             .stride = at.options.given("stride") ? at.pair("stride") : size,
-                             .padding = at.pair("padding")},
+                             .stride = at.options.given("stride") ? at.per_axis("stride") : size,
+                             .padding = at.per_axis("padding")},
                           {at.x}, at.name);
 }
 
 int gelu(const Place& at) {
   return at.builder.apply(Gelu{.tanh = at.options.text("form") == "tanh"}, {at.x}, at.name);
+}
+
+int soft_cap(const Place& at) {
+  return at.builder.apply(SoftCap{static_cast<float>(at.options.real("cap"))}, {at.x}, at.name);
 }
 
 int drop(const Place& at) { return dropout(at.builder, at.x, at.options.real("rate"), at.name); }
@@ -143,10 +159,7 @@ int residual(const Place& at) {
   const std::int64_t stride = at.options.integer("stride"), channels = at.width("channels");
   const auto conv_of = [&](int from, const char* conv, const char* norm_name, std::int64_t kernel,
                            std::int64_t step) {
-    const Conv2d spec{.out_channels = channels,
-                      .kernel = {kernel, kernel},
-                      .stride = {step, step},
-                      .padding = {kernel / 2, kernel / 2}};
+    const Conv2d spec = at.space.conv(channels, kernel, step);
     return conv_norm(
         at.builder, from,
         {.conv = at.name + conv, .norm = at.name + norm_name, .spec = spec, .batch_norm = at.norm});
@@ -169,6 +182,7 @@ constexpr std::array kKinds{
     Kind{"relu", kNoSettings, plain<Relu>},
     Kind{"leaky_relu", kNoSettings, plain<LeakyRelu>},
     Kind{"gelu", kGelu, gelu},
+    Kind{"soft_cap", kSoftCap, soft_cap},
     Kind{"max_pool", kPool, pool<MaxPool>},
     Kind{"average_pool", kPool, pool<AveragePool>},
     Kind{"global_pool", kNoSettings, plain<GlobalAveragePool>},
@@ -205,6 +219,14 @@ auto within(const std::string& where, const Action& action) {
   }
 }
 
+/// A setting with a value per axis is written "3" or "1x3x3", and read as a list.
+void list_axes(const Kind& kind, const std::string& key, std::string& value) {
+  const auto setting = std::ranges::find(kind.settings, std::string_view(key), &Setting::key);
+  if (setting == kind.settings.end() || setting->type != SettingType::integers) return;
+  std::ranges::replace(value, 'x', ',');
+  value = "[" + value + "]";
+}
+
 /// "conv 32 kernel=5": the name, a value for its first setting, others by name.
 Layer read_layer(std::string line, std::size_t number) {
   Layer layer{.where = fmt::format("layer {}, '{}'", number, excerpt(line)), .name = std::to_string(number)};
@@ -223,6 +245,7 @@ Layer read_layer(std::string line, std::size_t number) {
                     "write it as KEY=VALUE");
       given.emplace_back(bare ? std::string(layer.kind->settings[0].key) : word.substr(0, equals),
                          bare ? word : word.substr(equals + 1));
+      list_axes(*layer.kind, given.back().first, given.back().second);
     }
     layer.options = Options::of(layer.kind->settings, given, "the layer's settings");
   });
@@ -235,9 +258,19 @@ std::int64_t outputs_of(const Task& task) {
   return task.target.rank() == 3 ? task.target[0] : task.target.count();
 }
 
+/// The default width of a layer whose input is `batch`. For targets on the grid of a signal or a volume, it
+/// is their number of channels.
+std::int64_t outputs_of(const Task& task, const Space& space, const Shape& batch) {
+  const PerAxis grid = space.extents(space.input);
+  const bool field = task.classes == 0 && space.axes != 2 && is_spatial(batch) &&
+                     last_axes(task.target.extents(), space.axes, 0) == grid;
+  return field ? task.target.count() / product_of(grid) : outputs_of(task);
+}
+
 class Layers final : public Model {
  public:
-  explicit Layers(const Options& options) : norm_{.synchronised = options.boolean("synchronised_norm")} {
+  explicit Layers(const Options& options)
+      : axes_(options.integer("axes")), norm_{.synchronised = options.boolean("synchronised_norm")} {
     for (const std::string& line : options.texts("list")) layers_.push_back(read_layer(line, layers_.size()));
     if (layers_.empty())
       throw Error(Fault::config, fmt::format("{} has no layers", options.where("list")),
@@ -248,15 +281,18 @@ class Layers final : public Model {
     if (task.input_dtype != Dtype::f32)
       throw Error(Fault::config, "model 'layers' expects floating-point inputs, but the dataset has tokens",
                   "use model gpt2");
-    int x = builder.input(task.input, task.input_dtype);
+    const bool spatial = axes_ > 0 || task.input.rank() == 4;
+    const Space space = spatial ? space_of(task, axes_, "layers") : Space{task.input};
+    int x = builder.input(space.input, task.input_dtype);
     for (std::size_t i = 0; i < layers_.size(); ++i) {
       const Layer& layer = layers_[i];
       const bool before_norm = i + 1 < layers_.size() && layers_[i + 1].kind->add == norm;
       const std::string met =
           fmt::format("{}, with input shape {}", layer.where, sample_of(builder, x).text());
       x = within(met, [&] {
-        return layer.kind->add(
-            {builder, x, layer.name, layer.options, outputs_of(task), i == 0, before_norm, norm_});
+        return layer.kind->add({builder, x, layer.name, layer.options,
+                                outputs_of(task, space, builder.shape(x)), i == 0, before_norm, norm_,
+                                space});
       });
     }
     expect_answer(sample_of(builder, x), task);
@@ -270,7 +306,9 @@ class Layers final : public Model {
   }
   /// A class or some numbers a sample; whatever maps fields is compared with its targets later.
   void expect_answer(const Shape& answer, const Task& task) const {
-    if (task.target.rank() > 1 || answer == Shape{outputs_of(task)}) return;
+    const bool signal =
+        axes_ == 1 && answer.rank() == 3 && task.classes == 0 && answer.count() == task.target.count();
+    if (task.target.rank() > 1 || signal || answer == Shape{outputs_of(task)}) return;
     throw Error(Fault::config,
                 fmt::format("{} is the last layer and outputs shape {}, but the dataset needs {}",
                             layers_.back().where, answer.text(), Shape{outputs_of(task)}.text()),
@@ -278,6 +316,7 @@ class Layers final : public Model {
   }
 
   std::vector<Layer> layers_;
+  std::int64_t axes_;
   BatchNorm norm_;
 };
 

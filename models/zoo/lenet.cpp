@@ -12,7 +12,7 @@ class LeNet final : public Model {
  public:
   void build(GraphBuilder& builder, const Task& task) const override {
     expect_images(task, "lenet");
-    expect_labels(task, "lenet");
+    const std::int64_t outputs = outputs_per_sample(task, "lenet");
     const std::int64_t padding = task.input[1] < 32 ? 2 : 0;
     int x = builder.input(task.input, task.input_dtype);
     x = stage(builder, x, 1, 6, padding);
@@ -20,7 +20,7 @@ class LeNet final : public Model {
     x = flatten(builder, x);
     x = relu(builder, linear(builder, x, "fc1", 120), "relu3");
     x = relu(builder, linear(builder, x, "fc2", 84), "relu4");
-    builder.predict(linear(builder, x, "fc3", task.classes));
+    builder.predict(linear(builder, x, "fc3", outputs));
   }
 
  private:

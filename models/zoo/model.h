@@ -20,6 +20,7 @@ struct Task {
   Dtype input_dtype = Dtype::f32;  ///< i32 for tokens
   Shape target;  ///< of one sample: [] for a class, [64] for next tokens, [1, 64, 128] for a field
   std::int64_t classes = 0;  ///< labels or vocabulary size; 0 for fields
+  bool multi_label = false;  ///< targets are independent labels, outputs their logits; set by build_graph()
 };
 
 class Model : public WeightConventions {

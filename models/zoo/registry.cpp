@@ -8,7 +8,9 @@ const Registry<Model>& models() {
   static const Row rows[] = {
       {"mlp", "multilayer perceptron: linear layers with ReLU on flattened inputs", mlp_settings(), make_mlp},
       {"lenet", "LeNet-5: two 5x5 convolutions and three linear layers", lenet_settings(), make_lenet},
-      {"cnn", "small image classifier: 3x3 convolutions, batch norm, pooling", cnn_settings(), make_cnn},
+      {"cnn",
+       "small convolutional network for signals, images and volumes: convolutions, batch norm, pooling",
+       cnn_settings(), make_cnn},
       {"resnet", "residual networks for CIFAR (20 ... 110) and ImageNet (18 ... 152)", resnet_settings(),
        make_resnet},
       {"vgg16", "VGG-16, with or without batch norm: 138 M parameters", vgg16_settings(), make_vgg16},

@@ -26,6 +26,7 @@ constexpr Setting kResnetSettings[] = {
     {"zero_last_gamma", SettingType::boolean, "false",
      "zero-initialise the last batch norm weight of each block, so that it starts as the identity "
      "(zero_init_residual; Goyal et al., 2017)"},
+    kSpatialAxes,
     kSynchronisedNorm,
 };
 
@@ -65,6 +66,7 @@ class ResNet final : public Model {
  public:
   explicit ResNet(const Options& options)
       : depth_(options.integer("depth")),
+        axes_(options.integer("axes")),
         plan_(plan_of(options)),
         small_stem_(plan_.cifar || options.text("stem") == "3x3"),
         last_gamma_(options.boolean("zero_last_gamma") ? 0.f : 1.f),
@@ -74,18 +76,18 @@ class ResNet final : public Model {
   }
 
   void build(GraphBuilder& builder, const Task& task) const override {
-    expect_images(task, "resnet");
-    expect_labels(task, "resnet");
-    int x = stem(builder, builder.input(task.input, task.input_dtype));
+    const Space space = space_of(task, axes_, "resnet");
+    const std::int64_t outputs = outputs_per_sample(task, "resnet");
+    int x = stem(builder, space, builder.input(space.input, task.input_dtype));
     std::int64_t width = plan_.cifar ? 16 : 64;
     for (std::size_t stage = 0; stage < plan_.blocks.size(); ++stage, width *= 2) {
       for (int i = 0; i < plan_.blocks[stage]; ++i) {
         const std::int64_t stride = stage > 0 && i == 0 ? 2 : 1;
-        x = block(builder, x, fmt::format("layer{}.{}", stage + 1, i), width, stride);
+        x = block(builder, space, x, fmt::format("layer{}.{}", stage + 1, i), width, stride);
       }
     }
     x = builder.apply(GlobalAveragePool{}, {x}, "avgpool");
-    builder.predict(linear(builder, x, plan_.cifar ? "linear" : "fc", task.classes));
+    builder.predict(linear(builder, x, plan_.cifar ? "linear" : "fc", outputs));
   }
 
   /// Variants in transformers and timm that have the same tensors but compute something else.
@@ -98,35 +100,28 @@ class ResNet final : public Model {
   }
 
  private:
-  [[nodiscard]] ConvNorm conv(const std::string& conv, const std::string& norm, std::int64_t channels,
-                              std::int64_t kernel, std::int64_t stride) const {
-    const std::int64_t padding = kernel / 2;
-    return {.conv = conv,
-            .norm = norm,
-            .spec = {.out_channels = channels,
-                     .kernel = {kernel, kernel},
-                     .stride = {stride, stride},
-                     .padding = {padding, padding}},
-            .batch_norm = norm_};
+  [[nodiscard]] ConvNorm conv(const std::string& conv, const std::string& norm, const Conv2d& spec) const {
+    return {.conv = conv, .norm = norm, .spec = spec, .batch_norm = norm_};
   }
 
-  [[nodiscard]] int stem(GraphBuilder& builder, int x) const {
+  [[nodiscard]] int stem(GraphBuilder& builder, const Space& space, int x) const {
     const std::int64_t channels = plan_.cifar ? 16 : 64;
     const bool small = small_stem_;
-    x = conv_norm(builder, x, conv("conv1", "bn1", channels, small ? 3 : 7, small ? 1 : 2));
+    x = conv_norm(builder, x, conv("conv1", "bn1", space.conv(channels, small ? 3 : 7, small ? 1 : 2)));
     x = relu(builder, x, "relu");
     if (small) return x;
-    return builder.apply(MaxPool{.kernel = {3, 3}, .stride = {2, 2}, .padding = {1, 1}}, {x}, "maxpool");
+    return builder.apply(MaxPool{.kernel = space.each(3), .stride = space.each(2), .padding = space.each(1)},
+                         {x}, "maxpool");
   }
 
   /// Two 3x3 convolutions, or 1x1, 3x3, 1x1 to four times the width; plus the shortcut.
-  int block(GraphBuilder& builder, int x, const std::string& name, std::int64_t width,
+  int block(GraphBuilder& builder, const Space& space, int x, const std::string& name, std::int64_t width,
             std::int64_t stride) const {
     std::vector<ConvNorm> path;
     const auto add = [&](std::int64_t channels, std::int64_t kernel, std::int64_t step) {
       const auto number = path.size() + 1;
       path.push_back(conv(fmt::format("{}.conv{}", name, number), fmt::format("{}.bn{}", name, number),
-                          channels, kernel, step));
+                          space.conv(channels, kernel, step)));
     };
     if (plan_.bottleneck) {
       add(width, 1, 1);
@@ -142,20 +137,20 @@ class ResNet final : public Model {
       y = conv_norm(builder, y, path[i]);
       if (i + 1 < path.size()) y = relu(builder, y, fmt::format("{}.relu{}", name, i + 1));
     }
-    const int around = shortcut(builder, x, name, path.back().spec.out_channels, stride);
+    const int around = shortcut(builder, space, x, name, path.back().spec.out_channels, stride);
     return relu(builder, builder.apply(Add{}, {y, around}, name + ".add"), name + ".relu");
   }
 
-  int shortcut(GraphBuilder& builder, int x, const std::string& block, std::int64_t channels,
-               std::int64_t stride) const {
+  int shortcut(GraphBuilder& builder, const Space& space, int x, const std::string& block,
+               std::int64_t channels, std::int64_t stride) const {
     if (stride == 1 && builder.shape(x)[1] == channels) return x;
     if (pads_)
       return builder.apply(ShortcutA{.out_channels = channels, .stride = stride}, {x}, block + ".shortcut");
     const std::string name = block + (plan_.cifar ? ".shortcut" : ".downsample");
-    return conv_norm(builder, x, conv(name + ".0", name + ".1", channels, 1, stride));
+    return conv_norm(builder, x, conv(name + ".0", name + ".1", space.conv(channels, 1, stride)));
   }
 
-  std::int64_t depth_;
+  std::int64_t depth_, axes_;
   Plan plan_;
   bool small_stem_;
   bool pads_ = false;

@@ -40,7 +40,7 @@ class Vgg16 final : public Model {
 
   void build(GraphBuilder& builder, const Task& task) const override {
     expect_images(task, "vgg16");
-    expect_labels(task, "vgg16");
+    const std::int64_t outputs = outputs_per_sample(task, "vgg16");
     int x = builder.input(task.input, task.input_dtype);
     int layer = 0;  // torchvision numbers convolutions, norms, ReLUs and pools in one list
     for (const Stage& stage : kStages) {
@@ -51,7 +51,7 @@ class Vgg16 final : public Model {
     x = flatten(builder, to_grid(builder, x));
     x = hidden(builder, x, 0);
     x = hidden(builder, x, 3);
-    builder.predict(weights(builder, x, "classifier.6", task.classes));
+    builder.predict(weights(builder, x, "classifier.6", outputs));
   }
 
  private:
@@ -73,7 +73,7 @@ class Vgg16 final : public Model {
           fmt::format("vgg16 cannot average-pool a feature map of {} x {} to 7 x 7", shape[2], shape[3]),
           "use images whose height and width are multiples of 224, or at most 255");
     }
-    const Pair window{shape[2] / kGrid, shape[3] / kGrid};
+    const PerAxis window{shape[2] / kGrid, shape[3] / kGrid};
     return builder.apply(AveragePool{.kernel = window, .stride = window}, {x}, "avgpool");
   }
   int hidden(GraphBuilder& builder, int x, int number) const {

@@ -164,24 +164,29 @@ struct Numbers {
 template <class Visit>
 void each_product(const ConvolutionGeometry& g, const Visit& visit) {
   const std::int64_t channels = g.image[1], filters = g.result[1], each = channels / g.groups;
+  const std::int64_t window = product_of(g.kernel);
   const auto taps = [&](std::int64_t result, std::int64_t image, std::int64_t weight) {
     for (std::int64_t k = 0; k < filters; ++k) {
       const std::int64_t first = k / (filters / g.groups) * each;
       for (std::int64_t c = 0; c < each; ++c)
         visit(static_cast<std::size_t>(result * filters + k),
               static_cast<std::size_t>(image * channels + first + c),
-              static_cast<std::size_t>((k * g.kernel[0] * g.kernel[1] + weight) * each + c));
+              static_cast<std::size_t>((k * window + weight) * each + c));
     }
   };
-  const std::int64_t seen = g.result[2] * g.result[3];
-  for (std::int64_t result = 0; result < g.image[0] * seen; ++result) {
-    const std::int64_t n = result / seen, p = result % seen / g.result[3], q = result % g.result[3];
-    for (std::int64_t weight = 0; weight < g.kernel[0] * g.kernel[1]; ++weight) {
-      const std::int64_t r = weight / g.kernel[1], s = weight % g.kernel[1];
-      const std::int64_t row = p * g.stride[0] - g.padding[0] + r * g.dilation[0];
-      const std::int64_t col = q * g.stride[1] - g.padding[1] + s * g.dilation[1];
-      if (row >= 0 && row < g.image[2] && col >= 0 && col < g.image[3])
-        taps(result, (n * g.image[2] + row) * g.image[3] + col, weight);
+  const PerAxis from = volume_extents(g.image), to = volume_extents(g.result);
+  const Sliding w = sliding_of(g);
+  for (std::int64_t result = 0; result < g.result.count() / filters; ++result) {
+    for (std::int64_t weight = 0; weight < window; ++weight) {
+      std::int64_t sample = result, tap = weight, pixel = 0, step = 1;
+      bool inside = true;
+      for (std::size_t i = kVolumeAxes; i-- > 0; sample /= to[i], tap /= w.kernel[i], step *= from[i]) {
+        const std::int64_t at =
+            sample % to[i] * w.stride[i] - w.padding[i] + tap % w.kernel[i] * w.dilation[i];
+        inside = inside && at >= 0 && at < from[i];
+        pixel += at * step;
+      }
+      if (inside) taps(result, sample * step + pixel, weight);
     }
   }
 }

@@ -125,10 +125,10 @@ TEST(ResNet, fifty_layers_have_torchvision_names_shapes_and_the_stride_in_3x3) {
   EXPECT_EQ(graph.states().size(), 2u * 53u);
   for (const auto& node : graph.nodes()) {
     if (node.name == "layer2.0.conv1") {
-      EXPECT_EQ(std::get<Conv2d>(node.spec).stride, (Pair{1, 1}));
+      EXPECT_EQ(std::get<Conv2d>(node.spec).stride, (PerAxis{1, 1}));
     }
     if (node.name == "layer2.0.conv2") {
-      EXPECT_EQ(std::get<Conv2d>(node.spec).stride, (Pair{2, 2}));
+      EXPECT_EQ(std::get<Conv2d>(node.spec).stride, (PerAxis{2, 2}));
     }
   }
 }

@@ -99,7 +99,7 @@ double copy_rate(Rig& rig, double seconds) {
 
 OpKind kind_of(std::string_view operations) {
   const std::string_view op = operations.substr(0, operations.find('+'));
-  if (op == "conv2d" || op == "conv_transpose2d") return OpKind::convolution;
+  if (op.starts_with("conv")) return OpKind::convolution;
   if (op == "linear" || op == "tied_linear") return OpKind::product;
   if (op == "batch_norm" || op == "layer_norm" || op == "rms_norm") return OpKind::norm;
   return op == "causal_attention" ? OpKind::attention : OpKind::other;

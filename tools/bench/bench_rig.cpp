@@ -25,7 +25,7 @@ const ValueSpec& value_of(const Graph& graph, int index) {
 /// Ids and labels below every vocabulary and class count of the graph.
 std::int64_t smallest_vocabulary(const Graph& graph) {
   const Shape& prediction = value_of(graph, graph.prediction()).shape;
-  std::int64_t bound = prediction.rank() == 4 ? prediction[1] : prediction[prediction.rank() - 1];
+  std::int64_t bound = prediction.rank() >= 4 ? prediction[1] : prediction[prediction.rank() - 1];
   for (const Node& node : graph.nodes())
     if (const auto* op = std::get_if<Embedding>(&node.spec)) bound = std::min(bound, op->vocabulary);
   return bound;

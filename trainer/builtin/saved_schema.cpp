@@ -103,7 +103,7 @@ std::optional<LearnedScale> learned_scale(const std::string& weights) {
 
 /// Follows the adaptation of the first convolution: the average for one channel, otherwise repeated.
 InputScale fitted_to(InputScale scale, const data::TensorSpec& input) {
-  const auto channels = static_cast<std::size_t>(input.shape.rank() == 3 ? input.shape[0] : 1);
+  const auto channels = static_cast<std::size_t>(input.shape.rank() >= 3 ? input.shape[0] : 1);
   for (std::vector<double>* values : {&scale.mean, &scale.deviation}) {
     const std::vector<double> stated = *values;
     if (stated.size() == 1) continue;

@@ -1,82 +1,93 @@
-// Max, average and global average pooling over channels-last images: every window position is a row of
-// channels, so the inner loops are plain vectors. Max pooling remembers the winner's position in its window.
+// Max, average and global average pooling over channels-last images and volumes: every window position is a
+// row of channels, so the inner loops are plain vectors. Max pooling remembers the winner's position in its
+// window.
 #include <algorithm>
 #include <limits>
 
 #include "models/ops/cpu/element.h"
 #include "models/ops/cpu/kernels.h"
 #include "models/ops/cpu/parallel.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models::cpu {
 namespace {
 
-struct Window {
-  std::int64_t height, width, out_height, out_width, channels;
-  Pair kernel, stride, padding;
-  bool count_padding = true;
-  std::int64_t images = 0;
+/// One spatial axis of a pooling.
+struct PoolAxis {
+  std::int64_t size, out_size, kernel, stride, padding;
 
-  /// First and last + 1 input row (axis 0) or column of output place `i`, clipped to the image.
+  /// What a window covers: inputs [first, last) without the padding. The window itself starts at `start`.
   struct Range {
-    std::int64_t first, last;
+    std::int64_t start, first, last;
   };
-  [[nodiscard]] Range clip(std::size_t axis, std::int64_t i) const {
-    const std::int64_t from = i * stride[axis] - padding[axis];
-    return {std::max<std::int64_t>(from, 0), std::min(from + kernel[axis], axis == 0 ? height : width)};
+  [[nodiscard]] Range clip(std::int64_t i) const {
+    const std::int64_t start = i * stride - padding;
+    return {start, std::max<std::int64_t>(start, 0), std::min(start + kernel, size)};
   }
+};
+
+struct Window {
+  PoolAxis deep, down, across;
+  std::int64_t images, channels;
+  bool count_padding = true;
+
   /// What the window of one output place covers; places count from the window's own corner.
   struct Places {
-    Range rows, columns;
-    std::int64_t corner, across;
-    [[nodiscard]] std::int32_t first() const { return at(rows.first, columns.first); }
-    [[nodiscard]] std::int32_t at(std::int64_t row, std::int64_t column) const {
-      return static_cast<std::int32_t>(row * across + column - corner);
-    }
+    PoolAxis::Range planes, rows, columns;
+    std::int64_t first_input;  ///< the first channel of the first pixel
+    std::int32_t first;        ///< its place
+
     /// Calls body(first channel of the pixel, place in the window) for each.
     template <class Body>
     LOCKSTEP_INLINE void visit(const Window& w, const Body& body) const {
-      for (std::int64_t i = rows.first; i < rows.last; ++i)
-        for (std::int64_t j = columns.first; j < columns.last; ++j)
-          body((i * w.width + j) * w.channels, at(i, j));
+      const std::int64_t line = w.across.size * w.channels;
+      for (std::int64_t k = 0; k < planes.last - planes.first; ++k)
+        for (std::int64_t i = 0; i < rows.last - rows.first; ++i) {
+          const std::int64_t from = first_input + (k * w.down.size + i) * line;
+          const std::int64_t place = first + (k * w.down.kernel + i) * w.across.kernel;
+          for (std::int64_t j = 0; j < columns.last - columns.first; ++j)
+            body(from + j * w.channels, static_cast<std::int32_t>(place + j));
+        }
     }
   };
-  [[nodiscard]] Places places(std::int64_t row, std::int64_t column) const {
-    return {clip(0, row), clip(1, column),
-            (row * stride[0] - padding[0]) * kernel[1] + column * stride[1] - padding[1], kernel[1]};
+  /// Calls body(first channel of the output place, its places) for each.
+  template <class Body>
+  LOCKSTEP_INLINE void visit_outputs(const Body& body) const {
+    std::int64_t to = 0;
+    for (std::int64_t plane = 0; plane < deep.out_size; ++plane)
+      for (std::int64_t row = 0; row < down.out_size; ++row) {
+        const PoolAxis::Range z = deep.clip(plane), y = down.clip(row);
+        const std::int64_t line = (z.first * down.size + y.first) * across.size;
+        const std::int64_t place = ((z.first - z.start) * down.kernel + y.first - y.start) * across.kernel;
+        for (std::int64_t column = 0; column < across.out_size; ++column, to += channels) {
+          const PoolAxis::Range x = across.clip(column);
+          body(to, Places{z, y, x, (line + x.first) * channels,
+                          static_cast<std::int32_t>(place + x.first - x.start)});
+        }
+      }
   }
-  [[nodiscard]] std::int64_t in_count() const { return height * width * channels; }
-  [[nodiscard]] std::int64_t out_count() const { return out_height * out_width * channels; }
-  /// The divisor of an average: padding counts as long as it lies within the padded image.
-  [[nodiscard]] float divisor(std::int64_t row, std::int64_t column) const {
-    const std::int64_t bottom = std::min(row * stride[0] - padding[0] + kernel[0], height + padding[0]);
-    const std::int64_t right = std::min(column * stride[1] - padding[1] + kernel[1], width + padding[1]);
-    const Range y = clip(0, row);
-    const Range x = clip(1, column);
-    const std::int64_t covered = (y.last - y.first) * (x.last - x.first);
-    const std::int64_t whole =
-        (bottom - (row * stride[0] - padding[0])) * (right - (column * stride[1] - padding[1]));
-    return static_cast<float>(count_padding ? whole : std::max<std::int64_t>(covered, 1));
+  [[nodiscard]] std::int64_t in_count() const { return deep.size * down.size * across.size * channels; }
+  [[nodiscard]] std::int64_t out_count() const {
+    return deep.out_size * down.out_size * across.out_size * channels;
+  }
+  /// The divisor of an average.
+  [[nodiscard]] float divisor(const Places& p) const {
+    const auto length = [](const PoolAxis::Range& range) { return range.last - range.first; };
+    return static_cast<float>(count_padding ? deep.kernel * down.kernel * across.kernel
+                                            : length(p.planes) * length(p.rows) * length(p.columns));
   }
 };
 
 template <class Pool>
 Window window_of(const Pool& op, const Shape& in, const Shape& out) {
-  Window w{in[2], in[3], out[2], out[3], in[1], op.kernel, op.stride, op.padding};
-  w.images = in[0];
+  const Sliding s = sliding_of(op);
+  const PerAxis from = volume_extents(in), to = volume_extents(out);
+  const auto axis = [&](std::size_t i) {
+    return PoolAxis{from[i], to[i], s.kernel[i], s.stride[i], s.padding[i]};
+  };
+  Window w{axis(0), axis(1), axis(2), in[0], in[1]};
   if constexpr (std::is_same_v<Pool, AveragePool>) w.count_padding = op.count_padding;
   return w;
-}
-
-/// Calls body(output place, input place) for every covered input of every output.
-template <class Body>
-LOCKSTEP_INLINE void visit(const Window& w, const Body& body) {
-  for (std::int64_t row = 0; row < w.out_height; ++row)
-    for (std::int64_t column = 0; column < w.out_width; ++column) {
-      const std::int64_t to = (row * w.out_width + column) * w.channels;
-      w.places(row, column)
-          .visit(
-              w, [&](std::int64_t from, std::int32_t) __attribute__((always_inline)) { body(to, from); });
-    }
 }
 
 /// Elements in a vector of floats and back; bf16 is widened and rounded one by one.
@@ -105,8 +116,8 @@ LOCKSTEP_INLINE void max_place(const Window& w, const Window::Places& p, const T
                                std::uint16_t* winner) {
   typename Wide<kLanes>::Value most, each;
   typename Wide<kLanes>::Whole places = {};
-  places += p.first();
-  load_lanes<kLanes>(x + (p.rows.first * w.width + p.columns.first) * w.channels, most);
+  places += p.first;
+  load_lanes<kLanes>(x + p.first_input, most);
   p.visit(w, [&](std::int64_t from, std::int32_t place) LOCKSTEP_INLINED {
     load_lanes<kLanes>(x + from, each);
     const auto wins = (each > most) | (each != each);  // NOLINT(misc-redundant-expression): NaN
@@ -135,19 +146,16 @@ LOCKSTEP_INLINE void max_place_backward(const Window& w, const Window::Places& p
 template <class Body>
 LOCKSTEP_INLINE void visit_channels(const Window& w, const Body& body) {
   on_vectors(16, [&](auto lanes) LOCKSTEP_INLINED {
-    for (std::int64_t row = 0; row < w.out_height; ++row)
-      for (std::int64_t column = 0; column < w.out_width; ++column) {
-        const Window::Places places = w.places(row, column);
-        const std::int64_t to = (row * w.out_width + column) * w.channels;
-        std::int64_t c = 0;
-        const auto take = [&](auto width) LOCKSTEP_INLINED {
-          for (; c + width.value <= w.channels; c += width.value) body(to + c, c, places, width);
-        };
-        take(lanes);
-        take(std::integral_constant<int, 8>{});
-        take(std::integral_constant<int, 4>{});
-        take(std::integral_constant<int, 1>{});
-      }
+    w.visit_outputs([&](std::int64_t to, const Window::Places& places) LOCKSTEP_INLINED {
+      std::int64_t c = 0;
+      const auto take = [&](auto width) LOCKSTEP_INLINED {
+        for (; c + width.value <= w.channels; c += width.value) body(to + c, c, places, width);
+      };
+      take(lanes);
+      take(std::integral_constant<int, 8>{});
+      take(std::integral_constant<int, 4>{});
+      take(std::integral_constant<int, 1>{});
+    });
   });
 }
 
@@ -169,28 +177,26 @@ void max_image_backward(const Window& w, const T* dy, const std::uint16_t* winne
 template <class T>
 LOCKSTEP_HOT_LOOP void average_image(const Window& w, const T* x, T* y, float* sums) {
   std::fill(sums, sums + w.out_count(), 0.0F);
-  visit(
-      w, [&](std::int64_t to, std::int64_t from) __attribute__((always_inline)) {
-        LOCKSTEP_IVDEP
-        for (std::int64_t c = 0; c < w.channels; ++c) sums[to + c] += widen(x[from + c]);
-      });
-  for (std::int64_t place = 0; place < w.out_height * w.out_width; ++place) {
-    const float divisor = w.divisor(place / w.out_width, place % w.out_width);
-    for (std::int64_t c = 0; c < w.channels; ++c)
-      y[place * w.channels + c] = narrow<T>(sums[place * w.channels + c] / divisor);
-  }
+  w.visit_outputs([&](std::int64_t to, const Window::Places& p) LOCKSTEP_INLINED {
+    p.visit(w, [&](std::int64_t from, std::int32_t) LOCKSTEP_INLINED {
+      LOCKSTEP_IVDEP
+      for (std::int64_t c = 0; c < w.channels; ++c) sums[to + c] += widen(x[from + c]);
+    });
+    const float divisor = w.divisor(p);
+    for (std::int64_t c = 0; c < w.channels; ++c) y[to + c] = narrow<T>(sums[to + c] / divisor);
+  });
 }
 
 template <class T>
 LOCKSTEP_HOT_LOOP void average_image_backward(const Window& w, const T* dy, T* dx) {
-  visit(
-      w, [&](std::int64_t to, std::int64_t from) __attribute__((always_inline)) {
-        const std::int64_t place = to / w.channels;
-        const float share = 1.0F / w.divisor(place / w.out_width, place % w.out_width);
-        LOCKSTEP_IVDEP
-        for (std::int64_t c = 0; c < w.channels; ++c)
-          dx[from + c] = narrow<T>(widen(dx[from + c]) + widen(dy[to + c]) * share);
-      });
+  w.visit_outputs([&](std::int64_t to, const Window::Places& p) LOCKSTEP_INLINED {
+    const float share = 1.0F / w.divisor(p);
+    p.visit(w, [&](std::int64_t from, std::int32_t) LOCKSTEP_INLINED {
+      LOCKSTEP_IVDEP
+      for (std::int64_t c = 0; c < w.channels; ++c)
+        dx[from + c] = narrow<T>(widen(dx[from + c]) + widen(dy[to + c]) * share);
+    });
+  });
 }
 
 template <class T>
@@ -272,9 +278,7 @@ class AveragePoolKernel final : public PoolKernel<T> {
 
 /// One window that covers the image.
 Window global_window(const Shape& in) {
-  Window w{in[2], in[3], 1, 1, in[1], {in[2], in[3]}, {in[2], in[3]}, {0, 0}};
-  w.images = in[0];
-  return w;
+  return window_of(AveragePool{.kernel = spatial_extents(in)}, in, {in[0], in[1]});
 }
 
 }  // namespace

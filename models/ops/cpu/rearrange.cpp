@@ -92,7 +92,7 @@ class ConcatKernel final : public MoveKernel {
  private:
   /// Images join pixel by pixel, other tensors sample by sample.
   static Rows joined_rows(const Shape& shape) {
-    if (shape.rank() == 4) return rows_of(shape);
+    if (is_spatial(shape)) return rows_of(shape);
     return {shape[0], shape[0] == 0 ? 0 : shape.count() / shape[0]};
   }
   void run_forward(const Pass&) override {
@@ -147,13 +147,15 @@ class ShortcutKernel final : public MoveKernel {
   template <class Body>
   void for_pixels(const Body& body) const {
     parallel_for(threads(), out_[0], [&](std::int64_t n) {
-      for (std::int64_t row = 0; row < out_[2]; ++row)
-        for (std::int64_t column = 0; column < out_[3]; ++column)
-          body(((n * in_[2] + row * stride_) * in_[3] + column * stride_) * in_[1],
-               ((n * out_[2] + row) * out_[3] + column) * out_[1] + side_);
+      std::int64_t to = n * to_[0] * to_[1] * to_[2] * out_[1] + side_;
+      for (std::int64_t plane = 0; plane < from_[0]; plane += stride_)
+        for (std::int64_t row = 0; row < from_[1]; row += stride_)
+          for (std::int64_t column = 0; column < from_[2]; column += stride_, to += out_[1])
+            body((((n * from_[0] + plane) * from_[1] + row) * from_[2] + column) * in_[1], to);
     });
   }
   Shape in_, out_;
+  PerAxis from_ = volume_extents(in_), to_ = volume_extents(out_);
   std::int64_t stride_, side_;
 };
 

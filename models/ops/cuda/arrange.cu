@@ -70,7 +70,7 @@ class FlattenKernel final : public CudaKernel {
  public:
   explicit FlattenKernel(const Site& site) : CudaKernel(site), count_(site.output().count()) {
     const Shape& shape = site.input();
-    if (site.request.inputs.front().storage) channels_ = shape[1], pixels_ = shape[2] * shape[3];
+    if (site.request.inputs.front().storage) channels_ = shape[1], pixels_ = pixels_of(shape);
   }
 
   [[nodiscard]] bool backward_needs_input(int) const override { return false; }

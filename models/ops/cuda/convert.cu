@@ -38,6 +38,7 @@ struct Cutting {
   const std::uint8_t* pixels;
   int channels, height, width, seen_height, seen_width, hole;
   bool reflect, channels_last;
+  bool rows_last;  ///< the rows of a grey image are the channels of a signal, which are innermost
   float scale[StoredImages::kMostChannels], offset[StoredImages::kMostChannels];
 
   __device__ __forceinline__ bool blanks(const ImageView& w, int row, int col) const {
@@ -60,12 +61,13 @@ __global__ void store_views_kernel(Cutting c, const ImageView* views, T* stored,
                                    : c.pixels + static_cast<std::int64_t>(w.image) * c.channels * plane +
                                          from_row * c.width + from_col;
     const bool blank = c.blanks(w, row, col);
+    const int offset_in_plane = c.rows_last ? col * c.seen_height + row : pixel;
     for (int k = 0; k < c.channels; ++k) {
       const float value = from == nullptr ? 0.0F : static_cast<float>(from[k * plane]);
       const float number = __fadd_rn(__fmul_rn(value, c.scale[k]), c.offset[k]);  // as the host rounds it
       stored[c.channels_last ? static_cast<std::int64_t>(i) * c.channels + k
-                             : (static_cast<std::int64_t>(sample) * c.channels + k) * seen + pixel] =
-          from_float<T>(blank ? 0.0F : number);
+                             : (static_cast<std::int64_t>(sample) * c.channels + k) * seen +
+                                   offset_in_plane] = from_float<T>(blank ? 0.0F : number);
     }
   }
 }
@@ -95,7 +97,7 @@ struct Order {
 };
 Order order_of(const TensorLayout& layout) {
   if (!layout.storage) return {};
-  return {layout.shape[1], layout.shape[2] * layout.shape[3]};
+  return {layout.shape[1], pixels_of(layout.shape)};
 }
 
 }  // namespace
@@ -123,18 +125,22 @@ void store_dense(const float* dense, const TensorLayout& layout, void* stored, D
 void store_views(const StoredImages& images, const ImageView* views, const TensorLayout& layout, void* stored,
                  Device device, cudaStream_t stream) {
   const Shape& shape = layout.shape;
+  // A model may take an image [1, C, L] as the signal [C, 1, L], or [D, H, W] as the volume [1, D, H, W].
+  const std::int64_t width = shape[shape.rank() - 1], pixels = shape.count() / images.channels;
+  const bool ordered = layout.storage != nullptr;
   Cutting cutting{.pixels = static_cast<const std::uint8_t*>(images.pixels.data()),
                   .channels = static_cast<int>(images.channels),
                   .height = static_cast<int>(images.height),
                   .width = static_cast<int>(images.width),
-                  .seen_height = static_cast<int>(shape[2]),
-                  .seen_width = static_cast<int>(shape[3]),
+                  .seen_height = static_cast<int>(pixels / shape[0] / width),
+                  .seen_width = static_cast<int>(width),
                   .hole = images.hole,
                   .reflect = images.reflect,
-                  .channels_last = layout.storage != nullptr};
+                  .channels_last = ordered && shape[1] == images.channels,
+                  .rows_last = ordered && shape[1] != images.channels};
   std::ranges::copy(images.scale, cutting.scale);
   std::ranges::copy(images.offset, cutting.offset);
-  const auto all_pixels = static_cast<int>(shape.count() / shape[1]);
+  const auto all_pixels = static_cast<int>(pixels);
   with_device_float(layout.dtype, [&]<class T>(T*) {
     store_views_kernel<<<blocks_for(all_pixels, device), kBlockThreads, 0, stream>>>(
         cutting, views, static_cast<T*>(stored), all_pixels);

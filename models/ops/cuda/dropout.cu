@@ -56,7 +56,7 @@ class DropoutKernel final : public CudaKernel {
         residual_(!site.request.fused.empty()) {
     const Shape& shape = site.output();
     order_ = {shape[0], shape[0] == 0 ? 0 : shape.count() / shape[0], 0, 0};
-    if (output().storage) order_.channels = shape[1], order_.pixels = shape[2] * shape[3];
+    if (output().storage) order_.channels = shape[1], order_.pixels = pixels_of(shape);
   }
 
   [[nodiscard]] bool in_place() const override { return true; }

@@ -65,7 +65,7 @@ class ConcatKernel final : public MoveKernel {
  private:
   /// Images join pixel by pixel, other tensors sample by sample.
   static Rows joined_rows(const Shape& shape) {
-    if (shape.rank() == 4) return rows_of(shape);
+    if (is_spatial(shape)) return rows_of(shape);
     return {shape[0], shape[0] == 0 ? 0 : shape.count() / shape[0]};
   }
   /// each(input, its first column in the output, its columns).
@@ -91,6 +91,7 @@ class ConcatKernel final : public MoveKernel {
 struct ShortcutSize {
   ImageSize in, out;  ///< in single channels
   int stride, side;   ///< zero channels before the input's
+  int in_depth, out_depth;
 };
 
 template <class T>
@@ -101,6 +102,7 @@ __global__ void shortcut_kernel(ShortcutSize s, const T* x, T* y) {
     const int channel = static_cast<int>(here.vector) - s.side;
     const bool inside = channel >= 0 && channel < static_cast<int>(s.in.vectors);
     here.vector = static_cast<std::uint32_t>(channel);
+    here = in_plane(here, s.out_depth, static_cast<int>(here.n % s.out_depth) * s.stride, s.in_depth);
     y[i] = inside ? x[place_of(here, here.row * s.stride, here.col * s.stride, s.in)] : from_float<T>(0.0F);
   }
 }
@@ -110,9 +112,11 @@ __global__ void shortcut_backward_kernel(ShortcutSize s, const T* dy, T* dx, boo
   for (std::uint32_t i = blockIdx.x * blockDim.x + threadIdx.x; i < s.in.places(); i += step) {
     PixelVector here = vector_at(i, s.in);
     const int row = here.row / s.stride, col = here.col / s.stride;
-    const bool kept = here.row % s.stride == 0 && here.col % s.stride == 0 &&
+    const int plane = static_cast<int>(here.n % s.in_depth);
+    const bool kept = plane % s.stride == 0 && here.row % s.stride == 0 && here.col % s.stride == 0 &&
                       row < static_cast<int>(s.out.h) && col < static_cast<int>(s.out.w);
     here.vector += static_cast<std::uint32_t>(s.side);
+    here = in_plane(here, s.in_depth, plane / s.stride, s.out_depth);
     put(dx + i, kept ? dy[place_of(here, row, col, s.out)] : from_float<T>(0.0F), add);
   }
 }
@@ -123,9 +127,12 @@ class ShortcutKernel final : public MoveKernel {
  public:
   explicit ShortcutKernel(const Site& site)
       : MoveKernel(site),
-        size_{image_size(site.input(), 1), image_size(site.output(), 1),
+        size_{image_size(site.input(), 1),
+              image_size(site.output(), 1),
               static_cast<int>(std::get<ShortcutA>(site.request.node->spec).stride),
-              static_cast<int>((site.output()[1] - site.input()[1]) / 2)} {}
+              static_cast<int>((site.output()[1] - site.input()[1]) / 2),
+              static_cast<int>(volume_extents(site.input())[0]),
+              static_cast<int>(volume_extents(site.output())[0])} {}
 
   void forward(const Pass&, Stream& stream) override {
     shortcut_kernel<<<blocks_for(size_.out.places(), device()), kBlockThreads, 0, native(stream)>>>(

@@ -87,13 +87,16 @@ class ShortcutAKernel final : public ReferenceKernel<T> {
   void for_each(Each each) {
     const Shape &in = this->shape(), &out = this->output_shape();
     const std::int64_t pad = (out[1] - in[1]) / 2;
+    const PerAxis from = volume_extents(in), to = volume_extents(out);
+    const std::int64_t pixels = pixels_of(out);
     for (std::int64_t i = 0; i < out.count(); ++i) {
-      const std::int64_t col = i % out[3] * op_.stride;
-      const std::int64_t row = i / out[3] % out[2] * op_.stride;
-      const std::int64_t channel = i / (out[2] * out[3]) % out[1] - pad;
-      const std::int64_t sample = i / (out[1] * out[2] * out[3]);
+      const std::int64_t col = i % to[2] * op_.stride;
+      const std::int64_t row = i / to[2] % to[1] * op_.stride;
+      const std::int64_t plane = i / (to[1] * to[2]) % to[0] * op_.stride;
+      const std::int64_t channel = i / pixels % out[1] - pad;
+      const std::int64_t sample = i / (out[1] * pixels);
       const bool inside = channel >= 0 && channel < in[1];
-      each(i, inside ? ((sample * in[1] + channel) * in[2] + row) * in[3] + col : -1);
+      each(i, inside ? (((sample * in[1] + channel) * from[0] + plane) * from[1] + row) * from[2] + col : -1);
     }
   }
   void compute() override {

@@ -10,20 +10,35 @@ namespace lockstep::models::reference {
 namespace {
 
 struct Geometry {
-  Shape in, out;  ///< of the convolution
-  Pair kernel, stride, padding, dilation;
+  template <class Op>
+  Geometry(const Op& op, const Shape& from, const Shape& to)
+      : in(from),
+        out(to),
+        source(volume_extents(from)),
+        target(volume_extents(to)),
+        window(sliding_of(op)),
+        groups(op.groups) {}
+
+  Shape in, out;           ///< of the convolution
+  PerAxis source, target;  ///< their depth, height and width
+  Sliding window;
   std::int64_t groups;
 };
 
-/// Calls tap(out, in, weight) with flat indices along one row of outputs: everything but the output column
-/// and the kernel column is fixed by `out_row`, `in_row` and `weight_row`.
-template <class Tap>
-void taps_of_row(const Geometry& g, std::int64_t out_row, std::int64_t in_row, std::int64_t weight_row,
-                 Tap& tap) {
-  for (std::int64_t col = 0; col < g.out[3]; ++col) {
-    for (std::int64_t k = 0; k < g.kernel[1]; ++k) {
-      const std::int64_t in_col = col * g.stride[1] - g.padding[1] + k * g.dilation[1];
-      if (in_col >= 0 && in_col < g.in[3]) tap(out_row + col, in_row + in_col, weight_row + k);
+/// Calls tap(out, in, weight) with flat indices for the axes from `kAxis` on; the arguments are the flat
+/// indices over the axes before it.
+template <std::size_t kAxis, class Tap>
+void taps_along(const Geometry& g, std::int64_t out, std::int64_t in, std::int64_t weight, Tap& tap) {
+  if constexpr (kAxis == kVolumeAxes) {
+    tap(out, in, weight);
+  } else {
+    const std::int64_t outputs = g.target[kAxis], inputs = g.source[kAxis], kernel = g.window.kernel[kAxis];
+    const std::int64_t stride = g.window.stride[kAxis], dilation = g.window.dilation[kAxis];
+    for (std::int64_t to = 0, first = -g.window.padding[kAxis]; to < outputs; ++to, first += stride) {
+      for (std::int64_t k = 0, from = first; k < kernel; ++k, from += dilation) {
+        if (from >= 0 && from < inputs)
+          taps_along<kAxis + 1>(g, out * outputs + to, in * inputs + from, weight * kernel + k, tap);
+      }
     }
   }
 }
@@ -33,15 +48,8 @@ void taps_of_channels(const Geometry& g, std::int64_t sample, std::int64_t out_c
                       Tap& tap) {
   const std::int64_t in_per_group = g.in[1] / g.groups;
   const std::int64_t in_channel = out_channel / (g.out[1] / g.groups) * in_per_group + depth;
-  for (std::int64_t row = 0; row < g.out[2]; ++row) {
-    for (std::int64_t k = 0; k < g.kernel[0]; ++k) {
-      const std::int64_t in_row = row * g.stride[0] - g.padding[0] + k * g.dilation[0];
-      if (in_row < 0 || in_row >= g.in[2]) continue;
-      taps_of_row(g, ((sample * g.out[1] + out_channel) * g.out[2] + row) * g.out[3],
-                  ((sample * g.in[1] + in_channel) * g.in[2] + in_row) * g.in[3],
-                  ((out_channel * in_per_group + depth) * g.kernel[0] + k) * g.kernel[1], tap);
-    }
-  }
+  taps_along<0>(g, sample * g.out[1] + out_channel, sample * g.in[1] + in_channel,
+                out_channel * in_per_group + depth, tap);
 }
 
 template <class Tap>
@@ -58,7 +66,7 @@ void for_each_tap(const Geometry& g, Tap tap) {
 /// Calls each(element, channel) for every element of an image tensor.
 template <class Each>
 void for_each_channel(const Shape& image, Each each) {
-  const std::int64_t plane = image[2] * image[3];
+  const std::int64_t plane = pixels_of(image);
   for (std::int64_t i = 0; i < image.count(); ++i) each(i, i / plane % image[1]);
 }
 
@@ -66,10 +74,7 @@ template <class T>
 class ConvKernel final : public ReferenceKernel<T> {
  public:
   ConvKernel(const Conv2d& op, const KernelRequest& request)
-      : ReferenceKernel<T>(request),
-        geometry_{this->shape(), this->output_shape(), op.kernel, op.stride,
-                  op.padding,    op.dilation,          op.groups},
-        bias_(op.bias) {}
+      : ReferenceKernel<T>(request), geometry_(op, this->shape(), this->output_shape()), bias_(op.bias) {}
   [[nodiscard]] bool backward_needs_output() const override { return false; }
 
  private:
@@ -100,10 +105,7 @@ template <class T>
 class ConvTransposeKernel final : public ReferenceKernel<T> {
  public:
   ConvTransposeKernel(const ConvTranspose2d& op, const KernelRequest& request)
-      : ReferenceKernel<T>(request),
-        adjoint_{this->output_shape(), this->shape(), op.kernel, op.stride,
-                 op.padding,           op.dilation,   op.groups},
-        bias_(op.bias) {}
+      : ReferenceKernel<T>(request), adjoint_(op, this->output_shape(), this->shape()), bias_(op.bias) {}
   [[nodiscard]] bool backward_needs_output() const override { return false; }
 
  private:

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "models/ops/kernel.h"
+#include "models/ops/spatial.h"
 #include "models/ops/work.h"
 
 namespace lockstep::models::reference {

@@ -51,9 +51,9 @@ class CrossEntropyKernel final : public LossKernel<T> {
   CrossEntropyKernel(const SoftmaxCrossEntropy& op, const KernelRequest& request)
       : LossKernel<T>(request), op_(op), smoothing_(static_cast<T>(op.label_smoothing)) {
     const Shape& x = this->shape();
-    const bool planes = x.rank() == 4;
+    const bool planes = is_spatial(x);
     classes_ = planes ? x[1] : x[x.rank() - 1];
-    stride_ = planes ? x[2] * x[3] : 1;
+    stride_ = planes ? pixels_of(x) : 1;
   }
 
  private:

@@ -1,5 +1,7 @@
-// Pooling over windows of a plane, and over whole planes.
+// Pooling over windows of a channel, and over whole channels.
 #include <algorithm>
+#include <array>
+#include <vector>
 
 #include "models/ops/reference/kernel_base.h"
 #include "models/ops/reference/kernels.h"
@@ -7,36 +9,26 @@
 namespace lockstep::models::reference {
 namespace {
 
-/// The part of a window that lies inside the plane.
-struct Window {
-  std::int64_t top, bottom, left, right;  ///< rows [top, bottom), columns [left, right)
-  [[nodiscard]] std::int64_t count() const { return (bottom - top) * (right - left); }
-};
-
-template <class Op>
-Window window_at(const Op& op, const Shape& in, std::int64_t row, std::int64_t col) {
-  const std::int64_t top = row * op.stride[0] - op.padding[0];
-  const std::int64_t left = col * op.stride[1] - op.padding[1];
-  return {std::max<std::int64_t>(top, 0), std::min(top + op.kernel[0], in[2]),
-          std::max<std::int64_t>(left, 0), std::min(left + op.kernel[1], in[3])};
-}
-
-/// Calls each(output element, first element of the input plane, window).
+/// Calls each(output element, the input elements of its window in storage order), without the padding.
 template <class Op, class Each>
 void for_each_window(const Op& op, const Shape& in, const Shape& out, Each each) {
+  const Sliding w = sliding_of(op);
+  const PerAxis from = volume_extents(in), to = volume_extents(out);
+  std::vector<std::int64_t> elements;
   for (std::int64_t i = 0; i < out.count(); ++i) {
-    const std::int64_t col = i % out[3];
-    const std::int64_t row = i / out[3] % out[2];
-    const std::int64_t plane = i / (out[2] * out[3]);
-    each(i, plane * in[2] * in[3], window_at(op, in, row, col));
-  }
-}
-
-/// Calls each(offset in the plane) for the elements of a window, row by row.
-template <class Each>
-void for_each_element(const Window& window, std::int64_t width, Each each) {
-  for (std::int64_t row = window.top; row < window.bottom; ++row) {
-    for (std::int64_t col = window.left; col < window.right; ++col) each(row * width + col);
+    std::array<std::int64_t, kVolumeAxes> first{}, last{};
+    std::int64_t channel = i;
+    for (std::size_t axis = kVolumeAxes; axis-- > 0; channel /= to[axis]) {
+      const std::int64_t start = channel % to[axis] * w.stride[axis] - w.padding[axis];
+      first[axis] = std::max<std::int64_t>(start, 0);
+      last[axis] = std::min(start + w.kernel[axis], from[axis]);
+    }
+    elements.clear();
+    for (std::int64_t plane = first[0]; plane < last[0]; ++plane)
+      for (std::int64_t row = first[1]; row < last[1]; ++row)
+        for (std::int64_t col = first[2]; col < last[2]; ++col)
+          elements.push_back(((channel * from[0] + plane) * from[1] + row) * from[2] + col);
+    each(i, elements);
   }
 }
 
@@ -54,15 +46,13 @@ class MaxPoolKernel final : public ReferenceKernel<T> {
  private:
   void compute() override {
     const T* x = this->x();
-    for_each_window(op_, this->shape(), this->output_shape(),
-                    [&](auto out, auto plane, const Window& window) {
-                      std::int64_t best = plane + window.top * this->shape()[3] + window.left;
-                      for_each_element(window, this->shape()[3], [&](auto offset) {
-                        if (x[plane + offset] > x[best]) best = plane + offset;
-                      });
-                      this->y()[out] = x[best];
-                      this->template saved<std::int64_t>()[out] = best;
-                    });
+    for_each_window(op_, this->shape(), this->output_shape(), [&](auto out, const auto& window) {
+      std::int64_t best = window.front();
+      for (const std::int64_t in : window)
+        if (x[in] > x[best]) best = in;
+      this->y()[out] = x[best];
+      this->template saved<std::int64_t>()[out] = best;
+    });
   }
   void differentiate() override {
     const std::int64_t* places = this->template saved<std::int64_t>();
@@ -81,24 +71,21 @@ class AveragePoolKernel final : public ReferenceKernel<T> {
   [[nodiscard]] bool backward_needs_output() const override { return false; }
 
  private:
-  [[nodiscard]] T divisor(const Window& window) const {
-    return static_cast<T>(op_.count_padding ? op_.kernel[0] * op_.kernel[1] : window.count());
+  [[nodiscard]] T divisor(const std::vector<std::int64_t>& window) const {
+    return static_cast<T>(op_.count_padding ? product_of(op_.kernel) : std::ssize(window));
   }
   void compute() override {
-    for_each_window(
-        op_, this->shape(), this->output_shape(), [&](auto out, auto plane, const Window& window) {
-          T sum = 0;
-          for_each_element(window, this->shape()[3], [&](auto offset) { sum += this->x()[plane + offset]; });
-          this->y()[out] = sum / divisor(window);
-        });
+    for_each_window(op_, this->shape(), this->output_shape(), [&](auto out, const auto& window) {
+      T sum = 0;
+      for (const std::int64_t in : window) sum += this->x()[in];
+      this->y()[out] = sum / divisor(window);
+    });
   }
   void differentiate() override {
-    for_each_window(op_, this->shape(), this->output_shape(),
-                    [&](auto out, auto plane, const Window& window) {
-                      const T part = this->dy()[out] / divisor(window);
-                      for_each_element(window, this->shape()[3],
-                                       [&](auto offset) { this->dx()[plane + offset] += part; });
-                    });
+    for_each_window(op_, this->shape(), this->output_shape(), [&](auto out, const auto& window) {
+      const T part = this->dy()[out] / divisor(window);
+      for (const std::int64_t in : window) this->dx()[in] += part;
+    });
   }
 
   AveragePool op_;
@@ -108,7 +95,7 @@ template <class T>
 class GlobalAveragePoolKernel final : public ReferenceKernel<T> {
  public:
   GlobalAveragePoolKernel(const GlobalAveragePool&, const KernelRequest& request)
-      : ReferenceKernel<T>(request), plane_(this->shape()[2] * this->shape()[3]) {}
+      : ReferenceKernel<T>(request), plane_(pixels_of(this->shape())) {}
   [[nodiscard]] bool backward_needs_input(int) const override { return false; }
   [[nodiscard]] bool backward_needs_output() const override { return false; }
 

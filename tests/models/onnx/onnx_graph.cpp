@@ -21,7 +21,7 @@ Shape sample_of(const Shape& batch) {
   return Shape(std::vector<std::int64_t>(batch.extents().begin() + 1, batch.extents().end()));
 }
 
-Pair pair_of(const std::vector<std::int64_t>& values, std::size_t first) {
+PerAxis pair_of(const std::vector<std::int64_t>& values, std::size_t first) {
   return {values[first], values[first + 1]};
 }
 
@@ -31,8 +31,8 @@ Pads pads_of(const OnnxCase& each) {
     const auto pads = each.integers("pads", {0, 0, 0, 0});
     return {pair_of(pads), pair_of(pads, 2)};
   }
-  const Pair kernel = pair_of(each.integers("kernel_shape", {3, 3}));
-  const Pair stride = pair_of(each.integers("strides", {1, 1}));
+  const PerAxis kernel = pair_of(each.integers("kernel_shape", {3, 3}));
+  const PerAxis stride = pair_of(each.integers("strides", {1, 1}));
   Pads pads;
   for (std::size_t i = 0; i < 2; ++i) {
     const std::int64_t extent = each.inputs[0].shape[static_cast<int>(i) + 2];

@@ -98,11 +98,11 @@ struct Split {
 
 /// Padding at the beginning and end of each spatial axis.
 struct Pads {
-  Pair begin{0, 0}, end{0, 0};
+  PerAxis begin{0, 0}, end{0, 0};
   [[nodiscard]] bool symmetric() const { return begin == end; }
 };
 [[nodiscard]] Pads pads_of(const OnnxCase& each);
 
-[[nodiscard]] Pair pair_of(const std::vector<std::int64_t>& values, std::size_t first = 0);
+[[nodiscard]] PerAxis pair_of(const std::vector<std::int64_t>& values, std::size_t first = 0);
 
 }  // namespace lockstep::models::testing

@@ -52,9 +52,9 @@ Values run_conv_transpose(const OnnxCase& each, std::string_view backend) {
 }
 
 Values run_pool(const OnnxCase& each, std::string_view backend) {
-  const Pair kernel = pair_of(each.integers("kernel_shape", {}));
-  const Pair stride = pair_of(each.integers("strides", {1, 1}));
-  const Pair padding = pads_of(each).begin;
+  const PerAxis kernel = pair_of(each.integers("kernel_shape", {}));
+  const PerAxis stride = pair_of(each.integers("strides", {1, 1}));
+  const PerAxis padding = pads_of(each).begin;
   const Shape& batch = each.inputs[0].shape;
   if (each.op == "MaxPool") return run_plain(each, backend, MaxPool{kernel, stride, padding}, batch);
   const bool count_padding = each.integer("count_include_pad", 0) != 0;

@@ -8,26 +8,21 @@ namespace {
 
 /// The settings that both operations share.
 struct Settings {
-  Pair kernel, stride, padding, dilation;
+  Sliding window;
   std::int64_t groups;
   bool bias, transposed;
 };
 
-Settings settings_of(const OpSpec& spec) {
-  if (const auto* c = std::get_if<Conv2d>(&spec))
-    return {c->kernel, c->stride, c->padding, c->dilation, c->groups, c->bias, false};
+Settings settings_of(const Site& site) {
+  const OpSpec& spec = site.request.node->spec;
+  const std::size_t axes = spatial_extents(site.input()).size();
+  if (const auto* c = std::get_if<Conv2d>(&spec)) return {sliding_of(*c, axes), c->groups, c->bias, false};
   const auto& c = std::get<ConvTranspose2d>(spec);
-  return {c.kernel, c.stride, c.padding, c.dilation, c.groups, c.bias, true};
+  return {sliding_of(c, axes), c.groups, c.bias, true};
 }
 
 ConvolutionGeometry geometry_of(const Settings& s, const Shape& input, const Shape& output) {
-  return {s.transposed ? output : input,
-          s.transposed ? input : output,
-          s.kernel,
-          s.stride,
-          s.padding,
-          s.dilation,
-          s.groups};
+  return {s.window, s.transposed ? output : input, s.transposed ? input : output, s.groups};
 }
 
 template <class T>
@@ -35,7 +30,7 @@ class Convolution final : public CpuKernel {
  public:
   explicit Convolution(const Site& site)
       : CpuKernel(site),
-        settings_(settings_of(site.request.node->spec)),
+        settings_(settings_of(site)),
         epilogue_(epilogue_of(site.last().spec)),
         rows_(rows_of(site.output())),
         wants_input_(site.wants_input_gradient()),

@@ -23,13 +23,13 @@ using onednn::Type;
 Type type_of(Dtype dtype) { return dtype == Dtype::bf16 ? Type::bf16 : Type::f32; }
 
 Layout image(const Shape& shape, Dtype dtype) {
-  return {{shape[0], shape[1], shape[2], shape[3]}, type_of(dtype), Tag::nhwc};
+  return {shape.extents(), type_of(dtype), shape.rank() == 4 ? Tag::nhwc : Tag::ndhwc};
 }
 
 Dims weight_dims(const ConvolutionGeometry& g) {
-  const std::int64_t in = g.source[1] / g.groups;
-  if (g.groups == 1) return {g.destination[1], in, g.kernel[0], g.kernel[1]};
-  return {g.groups, g.destination[1] / g.groups, in, g.kernel[0], g.kernel[1]};
+  Dims dims = spatial_shape(g.destination[1] / g.groups, g.source[1] / g.groups, g.kernel).extents();
+  if (g.groups > 1) dims.insert(dims.begin(), g.groups);
+  return dims;
 }
 
 /// The padding after the last element: any value that gives the destination's extent does; the symmetric one
@@ -47,10 +47,12 @@ onednn::ConvolutionShape shape_of(const ConvolutionGeometry& g, Dtype compute) {
   shape.source = image(g.source, compute);
   shape.destination = image(g.destination, compute);
   shape.weights = Layout(weight_dims(g), type_of(compute), Tag::any);
-  shape.strides = {g.stride[0], g.stride[1]};
-  shape.dilations = {g.dilation[0] - 1, g.dilation[1] - 1};
-  shape.padding_low = {g.padding[0], g.padding[1]};
-  shape.padding_high = {padding_high(g, 0), padding_high(g, 1)};
+  shape.strides = g.stride;
+  shape.padding_low = g.padding;
+  for (std::size_t axis = 0; axis < g.kernel.size(); ++axis) {
+    shape.dilations.push_back(g.dilation[axis] - 1);
+    shape.padding_high.push_back(padding_high(g, axis));
+  }
   return shape;
 }
 

@@ -10,14 +10,13 @@
 #include "core/dtype.h"
 #include "core/shape.h"
 #include "core/storage.h"
-#include "models/ops/spec.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models::cpu {
 
-/// A plain convolution between `source` and `destination` images.
-struct ConvolutionGeometry {
+/// A plain convolution between `source` and `destination`, with a window over all their spatial axes.
+struct ConvolutionGeometry : Sliding {
   Shape source, destination;
-  Pair kernel, stride, padding, dilation;
   std::int64_t groups;
 };
 

@@ -136,8 +136,8 @@ bool fills_tiles(const WinogradTiles& g) {
 std::unique_ptr<ConvolutionPlan> plan_winograd(const ConvolutionGeometry& g,
                                                const ConvolutionPlan::Wants& wants) {
   constexpr std::int64_t kMultiple = 8;  // floats of the narrowest vector
-  const bool applies = wants.compute == Dtype::f32 && g.groups == 1 && g.kernel == Pair{3, 3} &&
-                       g.stride == Pair{1, 1} && g.dilation == Pair{1, 1} && g.padding[0] <= 2 &&
+  const bool applies = wants.compute == Dtype::f32 && g.groups == 1 && g.kernel == PerAxis{3, 3} &&
+                       g.stride == PerAxis{1, 1} && g.dilation == PerAxis{1, 1} && g.padding[0] <= 2 &&
                        g.padding[1] <= 2 && g.source[1] % kMultiple == 0 && g.destination[1] % kMultiple == 0;
   if (!applies || !has_wide_vectors()) return nullptr;
   const bool worth = fills_tiles(tiles_of(g.source, g.destination, 0, 0)) &&

@@ -9,31 +9,62 @@ namespace {
 
 using namespace lockstep::cuda;
 
-/// Sizes as the device code wants them: image [n, h, w, c], result [n, p, q, k], weight [k, r, s, cg].
+/// One spatial axis.
+struct Axis {
+  int image, result, kernel, stride, pad, dilation;
+
+  /// The image position that tap `tap` of result position `at` reads, or -1.
+  __device__ __forceinline__ int read_by(int at, int tap) const {
+    const int position = at * stride - pad + tap * dilation;
+    return position >= 0 && position < image ? position : -1;
+  }
+  /// The result position whose tap `tap` reads image position `at`, or -1.
+  __device__ __forceinline__ int reader_of(int at, int tap) const {
+    const int position = at + pad - tap * dilation;
+    return position >= 0 && position % stride == 0 && position / stride < result ? position / stride : -1;
+  }
+};
+
+/// Sizes as the device code wants them: image [n, d, h, w, c], result [n, d, h, w, k], weight [k, d, h, w,
+/// cg].
 struct Sizes {
-  int n, h, w, c, p, q, k, r, s, cg, kg;
-  int stride_h, stride_w, pad_h, pad_w, dilation_h, dilation_w;
+  int n, c, k, cg, kg;
+  Axis d, h, w;
 };
 
 Sizes sizes_of(const ConvolutionGeometry& g) {
   const auto narrow = [](std::int64_t i) { return static_cast<int>(i); };
+  const PerAxis image = volume_extents(g.image), result = volume_extents(g.result);
+  const Sliding s = sliding_of(g);
+  const auto axis = [&](std::size_t i) {
+    return Axis{narrow(image[i]),    narrow(result[i]),    narrow(s.kernel[i]),
+                narrow(s.stride[i]), narrow(s.padding[i]), narrow(s.dilation[i])};
+  };
   return {narrow(g.image[0]),
-          narrow(g.image[2]),
-          narrow(g.image[3]),
           narrow(g.image[1]),
-          narrow(g.result[2]),
-          narrow(g.result[3]),
           narrow(g.result[1]),
-          narrow(g.kernel[0]),
-          narrow(g.kernel[1]),
           narrow(g.image[1] / g.groups),
           narrow(g.result[1] / g.groups),
-          narrow(g.stride[0]),
-          narrow(g.stride[1]),
-          narrow(g.padding[0]),
-          narrow(g.padding[1]),
-          narrow(g.dilation[0]),
-          narrow(g.dilation[1])};
+          axis(0),
+          axis(1),
+          axis(2)};
+}
+
+/// A position in an image, a result or a weight, without its innermost channel.
+struct Voxel {
+  std::int64_t n;
+  int d, h, w;
+};
+/// From and to its flat index; `kExtent` selects the tensor.
+template <int Axis::*kExtent>
+__device__ __forceinline__ Voxel voxel_at(const Sizes& z, std::int64_t index) {
+  const std::int64_t line = index / z.w.*kExtent, plane = line / z.h.*kExtent;
+  return {plane / z.d.*kExtent, static_cast<int>(plane % z.d.*kExtent), static_cast<int>(line % z.h.*kExtent),
+          static_cast<int>(index % z.w.*kExtent)};
+}
+template <int Axis::*kExtent>
+__device__ __forceinline__ std::int64_t index_of(const Sizes& z, const Voxel& at) {
+  return ((at.n * z.d.*kExtent + at.d) * z.h.*kExtent + at.h) * z.w.*kExtent + at.w;
 }
 
 template <class T>
@@ -42,90 +73,68 @@ __device__ __forceinline__ void put(T* to, float value, bool add) {
 }
 
 template <class T>
-__device__ float result_at(const Sizes& z, const T* image, const T* weight, int n, int p, int q, int k) {
+__device__ float result_at(const Sizes& z, const T* image, const T* weight, const Voxel& at, int k) {
   const int channel = k / z.kg * z.cg;
   float sum = 0;
-  for (int r = 0; r < z.r; ++r) {
-    const int y = p * z.stride_h - z.pad_h + r * z.dilation_h;
-    if (y < 0 || y >= z.h) continue;
-    for (int s = 0; s < z.s; ++s) {
-      const int x = q * z.stride_w - z.pad_w + s * z.dilation_w;
-      if (x < 0 || x >= z.w) continue;
-      const T* from = image + ((static_cast<std::int64_t>(n) * z.h + y) * z.w + x) * z.c + channel;
-      const T* by = weight + ((static_cast<std::int64_t>(k) * z.r + r) * z.s + s) * z.cg;
-      for (int c = 0; c < z.cg; ++c) sum += to_float(from[c]) * to_float(by[c]);
-    }
-  }
+  for (int t = 0; t < z.d.kernel; ++t)
+    for (int r = 0; r < z.h.kernel; ++r)
+      for (int s = 0; s < z.w.kernel; ++s) {
+        const Voxel read{at.n, z.d.read_by(at.d, t), z.h.read_by(at.h, r), z.w.read_by(at.w, s)};
+        if (read.d < 0 || read.h < 0 || read.w < 0) continue;
+        const T* from = image + index_of<&Axis::image>(z, read) * z.c + channel;
+        const T* by = weight + index_of<&Axis::kernel>(z, {k, t, r, s}) * z.cg;
+        for (int c = 0; c < z.cg; ++c) sum += to_float(from[c]) * to_float(by[c]);
+      }
   return sum;
 }
 
 template <class T>
 __global__ void forward_kernel(Sizes z, const T* image, const T* weight, T* result, std::int64_t count,
                                bool add) {
-  for (std::int64_t i = first_item(); i < count; i += stride()) {
-    const int k = static_cast<int>(i % z.k), q = static_cast<int>(i / z.k % z.q);
-    const std::int64_t row = i / z.k / z.q;
+  for (std::int64_t i = first_item(); i < count; i += stride())
     put(result + i,
-        result_at(z, image, weight, static_cast<int>(row / z.p), static_cast<int>(row % z.p), q, k), add);
-  }
-}
-
-/// The result row (or column) that tap `tap` maps image row `y` to, or -1.
-__device__ __forceinline__ int source(int y, int tap, int stride, int pad, int dilation, int extent) {
-  const int at = y + pad - tap * dilation;
-  if (at < 0 || at % stride != 0 || at / stride >= extent) return -1;
-  return at / stride;
+        result_at(z, image, weight, voxel_at<&Axis::result>(z, i / z.k), static_cast<int>(i % z.k)), add);
 }
 
 template <class T>
-__device__ float image_gradient_at(const Sizes& z, const T* weight, const T* result, int n, int y, int x,
-                                   int c) {
+__device__ float image_gradient_at(const Sizes& z, const T* weight, const T* result, const Voxel& at, int c) {
   const int k0 = c / z.cg * z.kg;
   float sum = 0;
-  for (int r = 0; r < z.r; ++r) {
-    const int p = source(y, r, z.stride_h, z.pad_h, z.dilation_h, z.p);
-    if (p < 0) continue;
-    for (int s = 0; s < z.s; ++s) {
-      const int q = source(x, s, z.stride_w, z.pad_w, z.dilation_w, z.q);
-      if (q < 0) continue;
-      const T* from = result + ((static_cast<std::int64_t>(n) * z.p + p) * z.q + q) * z.k + k0;
-      for (int k = 0; k < z.kg; ++k) {
-        const std::int64_t at = ((static_cast<std::int64_t>(k0 + k) * z.r + r) * z.s + s) * z.cg + c % z.cg;
-        sum += to_float(from[k]) * to_float(weight[at]);
+  for (int t = 0; t < z.d.kernel; ++t)
+    for (int r = 0; r < z.h.kernel; ++r)
+      for (int s = 0; s < z.w.kernel; ++s) {
+        const Voxel reader{at.n, z.d.reader_of(at.d, t), z.h.reader_of(at.h, r), z.w.reader_of(at.w, s)};
+        if (reader.d < 0 || reader.h < 0 || reader.w < 0) continue;
+        const T* from = result + index_of<&Axis::result>(z, reader) * z.k + k0;
+        for (int k = 0; k < z.kg; ++k)
+          sum += to_float(from[k]) *
+                 to_float(weight[index_of<&Axis::kernel>(z, {k0 + k, t, r, s}) * z.cg + c % z.cg]);
       }
-    }
-  }
   return sum;
 }
 
 template <class T>
 __global__ void image_gradient_kernel(Sizes z, T* image, const T* weight, const T* result, std::int64_t count,
                                       bool add) {
-  for (std::int64_t i = first_item(); i < count; i += stride()) {
-    const int c = static_cast<int>(i % z.c), x = static_cast<int>(i / z.c % z.w);
-    const std::int64_t row = i / z.c / z.w;
+  for (std::int64_t i = first_item(); i < count; i += stride())
     put(image + i,
-        image_gradient_at(z, weight, result, static_cast<int>(row / z.h), static_cast<int>(row % z.h), x, c),
+        image_gradient_at(z, weight, result, voxel_at<&Axis::image>(z, i / z.c), static_cast<int>(i % z.c)),
         add);
-  }
 }
 
 /// A block sums one weight's gradient over images and places.
 template <class T, class W>
 __global__ void weight_gradient_kernel(Sizes z, const T* image, W* weight, const T* result, bool add) {
   __shared__ float room[32];
-  const int c = blockIdx.x % z.cg, s = blockIdx.x / z.cg % z.s, r = blockIdx.x / z.cg / z.s % z.r;
-  const int k = blockIdx.x / z.cg / z.s / z.r;
-  const std::int64_t places = static_cast<std::int64_t>(z.n) * z.p * z.q;
+  const Voxel tap = voxel_at<&Axis::kernel>(z, blockIdx.x / z.cg);
+  const std::int64_t k = tap.n, channel = k / z.kg * z.cg + blockIdx.x % z.cg;
+  const std::int64_t places = index_of<&Axis::result>(z, {z.n, 0, 0, 0});
   float sum = 0;
   for (std::int64_t i = threadIdx.x; i < places; i += blockDim.x) {
-    const int q = static_cast<int>(i % z.q), p = static_cast<int>(i / z.q % z.p);
-    const std::int64_t n = i / z.q / z.p;
-    const int y = p * z.stride_h - z.pad_h + r * z.dilation_h,
-              x = q * z.stride_w - z.pad_w + s * z.dilation_w;
-    if (y < 0 || y >= z.h || x < 0 || x >= z.w) continue;
-    sum += to_float(image[((n * z.h + y) * z.w + x) * z.c + k / z.kg * z.cg + c]) *
-           to_float(result[i * z.k + k]);
+    const Voxel at = voxel_at<&Axis::result>(z, i);
+    const Voxel read{at.n, z.d.read_by(at.d, tap.d), z.h.read_by(at.h, tap.h), z.w.read_by(at.w, tap.w)};
+    if (read.d < 0 || read.h < 0 || read.w < 0) continue;
+    sum += to_float(image[index_of<&Axis::image>(z, read) * z.c + channel]) * to_float(result[i * z.k + k]);
   }
   sum = block_sum(sum, room);
   if (threadIdx.x == 0) put(weight + blockIdx.x, sum, add);

@@ -15,8 +15,13 @@ cudnnDataType_t type_of(Dtype dtype) {
 
 /// A tensor of canonical shape with its second axis innermost.
 Descriptor tensor(const Shape& shape, Dtype dtype, Uid uid) {
-  const std::int64_t c = shape[1], h = shape[2], w = shape[3];
-  const std::vector<std::int64_t> sizes{shape[0], c, h, w}, strides{c * h * w, 1, w * c, c};
+  const std::vector<std::int64_t>& sizes = shape.extents();
+  std::vector<std::int64_t> strides(sizes.size(), 1);
+  strides[0] = sizes[1];
+  for (std::size_t axis = sizes.size() - 1; axis >= 2; --axis) {
+    strides[axis] = strides[0];
+    strides[0] *= sizes[axis];
+  }
   const std::int64_t id = uid;
   Descriptor t(CUDNN_BACKEND_TENSOR_DESCRIPTOR);
   t.set(CUDNN_ATTR_TENSOR_DATA_TYPE, CUDNN_TYPE_DATA_TYPE, type_of(dtype))
@@ -38,16 +43,17 @@ std::int64_t padding_after(const ConvolutionGeometry& g, std::size_t axis) {
 }
 
 Descriptor convolution(const ConvolutionGeometry& g) {
-  const std::int64_t spatial = 2;
-  const auto axes = [](const Pair& p) { return std::vector<std::int64_t>{p[0], p[1]}; };
+  const auto spatial = static_cast<std::int64_t>(g.kernel.size());
+  PerAxis after(g.kernel.size());
+  for (std::size_t axis = 0; axis < after.size(); ++axis) after[axis] = padding_after(g, axis);
   Descriptor c(CUDNN_BACKEND_CONVOLUTION_DESCRIPTOR);
   c.set(CUDNN_ATTR_CONVOLUTION_SPATIAL_DIMS, CUDNN_TYPE_INT64, spatial)
       .set(CUDNN_ATTR_CONVOLUTION_COMP_TYPE, CUDNN_TYPE_DATA_TYPE, CUDNN_DATA_FLOAT)
       .set(CUDNN_ATTR_CONVOLUTION_CONV_MODE, CUDNN_TYPE_CONVOLUTION_MODE, CUDNN_CROSS_CORRELATION)
-      .set(CUDNN_ATTR_CONVOLUTION_PRE_PADDINGS, axes(g.padding))
-      .set(CUDNN_ATTR_CONVOLUTION_POST_PADDINGS, {padding_after(g, 0), padding_after(g, 1)})
-      .set(CUDNN_ATTR_CONVOLUTION_DILATIONS, axes(g.dilation))
-      .set(CUDNN_ATTR_CONVOLUTION_FILTER_STRIDES, axes(g.stride))
+      .set(CUDNN_ATTR_CONVOLUTION_PRE_PADDINGS, g.padding)
+      .set(CUDNN_ATTR_CONVOLUTION_POST_PADDINGS, after)
+      .set(CUDNN_ATTR_CONVOLUTION_DILATIONS, g.dilation)
+      .set(CUDNN_ATTR_CONVOLUTION_FILTER_STRIDES, g.stride)
       .finalise();
   return c;
 }

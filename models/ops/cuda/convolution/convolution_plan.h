@@ -1,6 +1,6 @@
 // One direction of a convolution, prepared: forward, the gradient of the image or the gradient of the weight.
 // A plan has no memory of its own, so convolutions of equal geometry share one. Images are [N, H, W, C],
-// weights [K, R, S, C / groups].
+// weights [K, R, S, C / groups]; volumes have a depth before the height.
 #pragma once
 
 #include <cuda_runtime_api.h>
@@ -13,17 +13,17 @@
 #include "core/device/device.h"
 #include "core/dtype.h"
 #include "core/shape.h"
-#include "models/ops/spec.h"
+#include "models/ops/spatial.h"
 
 namespace lockstep::models::cuda {
 
-/// A convolution from `image` [N, C, H, W] to `result` [N, K, P, Q].
-struct ConvolutionGeometry {
+/// A convolution from `image` [N, C, H, W] to `result` [N, K, P, Q], or between volumes. The window has all
+/// their spatial axes.
+struct ConvolutionGeometry : Sliding {
   Shape image, result;
-  Pair kernel, stride, padding, dilation;
   std::int64_t groups = 1;
 
-  [[nodiscard]] Shape weight() const { return {result[1], image[1] / groups, kernel[0], kernel[1]}; }
+  [[nodiscard]] Shape weight() const { return spatial_shape(result[1], image[1] / groups, kernel); }
 };
 
 enum class Direction : std::uint8_t { forward, image_gradient, weight_gradient };

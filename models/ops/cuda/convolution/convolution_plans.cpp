@@ -12,8 +12,8 @@ constexpr double kBytesPerMs = 2.5e9;  // of the GPU's memory, for guesses that 
 bool worth_folding(const Site& site, const ConvolutionSettings& settings) {
   const ConvolutionGeometry& g = settings.geometry;
   const bool fed = !settings.transposed && !site.wants_input_gradient();
-  const bool small = g.image[1] < 8 && g.stride[0] <= 4 && g.stride[1] <= 4;
-  return fed && small && g.groups == 1 && g.dilation == Pair{1, 1} && site.options.compute != Dtype::f32 &&
+  const bool small = g.image.rank() == 4 && g.image[1] < 8 && g.stride[0] <= 4 && g.stride[1] <= 4;
+  return fed && small && g.groups == 1 && g.dilation == PerAxis{1, 1} && site.options.compute != Dtype::f32 &&
          folded(g).image.count() < INT32_MAX;
 }
 
@@ -26,10 +26,11 @@ double folding_ms(const ConvolutionGeometry& g) {
 
 ConvolutionSettings convolution_settings(const Site& site) {
   const Shape &input = site.input(), &output = site.output();
+  const std::size_t axes = spatial_extents(input).size();
   if (const auto* c = std::get_if<Conv2d>(&site.request.node->spec))
-    return {{input, output, c->kernel, c->stride, c->padding, c->dilation, c->groups}, c->bias, false};
+    return {{sliding_of(*c, axes), input, output, c->groups}, c->bias, false};
   const auto& c = std::get<ConvTranspose2d>(site.request.node->spec);
-  return {{output, input, c.kernel, c.stride, c.padding, c.dilation, c.groups}, c.bias, true};
+  return {{sliding_of(c, axes), output, input, c.groups}, c.bias, true};
 }
 
 ConvolutionPlans::ConvolutionPlans(const Site& site, const ConvolutionSettings& settings)

@@ -103,12 +103,9 @@ Folding folding_of(const ConvolutionGeometry& g) {
 
 ConvolutionGeometry folded(const ConvolutionGeometry& g) {
   const Folding f = folding_of(g);
-  return {{f.images, f.folded_channels, f.axes[0].folded_size, f.axes[1].folded_size},
+  return {{{f.axes[0].folded_kernel, f.axes[1].folded_kernel}, {1, 1}, {0, 0}, {1, 1}},
+          {f.images, f.folded_channels, f.axes[0].folded_size, f.axes[1].folded_size},
           g.result,
-          {f.axes[0].folded_kernel, f.axes[1].folded_kernel},
-          {1, 1},
-          {0, 0},
-          {1, 1},
           1};
 }
 

@@ -9,6 +9,11 @@ using namespace lockstep::cuda;
 
 constexpr int kGlobalLanes = 32, kGlobalGroups = kBlockThreads / kGlobalLanes;
 
+/// A volume as one tall image.
+ImageSize as_images(const Shape& batch, int vector) {
+  return image_size({batch[0], batch[1], pixels_of(batch), 1}, vector);
+}
+
 /// A block averages 32 vectors of one image's channels over its pixels.
 template <class T, int kWidth>
 __global__ void global_kernel(const T* x, T* y, std::uint32_t pixels, std::uint32_t vectors) {
@@ -62,7 +67,7 @@ class GlobalPoolKernel final : public PoolKernel<T> {
 
   void forward(const Pass&, Stream& stream) override {
     this->with_channels([&]<int kWidth>() {
-      const ImageSize in = image_size(this->in_, kWidth);
+      const ImageSize in = as_images(this->in_, kWidth);
       const dim3 grid((in.vectors + kGlobalLanes - 1) / kGlobalLanes, in.n);
       global_kernel<T, kWidth><<<grid, kBlockThreads, 0, native(stream)>>>(
           this->template in<T>(), this->template out<T>(), in.h * in.w, in.vectors);
@@ -73,7 +78,7 @@ class GlobalPoolKernel final : public PoolKernel<T> {
     T* dx = this->template in_gradient<T>();
     if (dx == nullptr) return;
     this->with_channels([&]<int kWidth>() {
-      const ImageSize in = image_size(this->in_, kWidth);
+      const ImageSize in = as_images(this->in_, kWidth);
       global_backward_kernel<T, kWidth><<<this->blocks(in), kBlockThreads, 0, native(stream)>>>(
           in, this->template out_gradient<T>(), dx, this->adds());
     });

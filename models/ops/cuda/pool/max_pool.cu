@@ -1,7 +1,7 @@
-// Max pooling over channels-last images; a block walks along one line of pixels. Forward remembers the
-// winner's position in its window, backward gathers for each input from the windows that cover it, so nothing
-// is added atomically. The windows of the common networks are constants to the compiler: the divisions would
-// cost more than the memory.
+// Max pooling over channels-last images and volumes; a block walks along one line of pixels. Forward
+// remembers the winner's position in its window, backward gathers for each input from the windows that cover
+// it, so nothing is added atomically. The windows of the common networks are constants to the compiler: the
+// divisions would cost more than the memory.
 #include <variant>
 
 #include "models/ops/cuda/kernels.h"
@@ -12,10 +12,11 @@ namespace {
 
 using namespace lockstep::cuda;
 
-/// A window of fixed size.
+/// A window of fixed size on images.
 template <int kKernel, int kStride>
 struct SquareWindow {
   static constexpr int kernel_h = kKernel, kernel_w = kKernel, stride_h = kStride, stride_w = kStride;
+  static constexpr int kernel_d = 1, stride_d = 1, pad_d = 0, in_depth = 1, out_depth = 1;
   int pad_h, pad_w;
   explicit SquareWindow(const Window& w) : pad_h(w.pad_h), pad_w(w.pad_w) {}
 };
@@ -53,6 +54,8 @@ __global__ void max_kernel(W w, ImageSize in, ImageSize out, const T* x, T* y,
                            Winners<Index, kWidth>* winners) {
   PixelVector here = line_of(blockIdx.x, out);
   const std::int64_t line = static_cast<std::int64_t>(blockIdx.x) * out.w * out.vectors;
+  const int out_plane = static_cast<int>(here.n % w.out_depth);
+  const Range planes = covered(out_plane, w.kernel_d, w.stride_d, w.pad_d, w.in_depth);
   for (std::uint32_t i = threadIdx.x; i < out.w * out.vectors; i += blockDim.x) {
     move_along(here, i, out);
     const Range rows = covered(here.row, w.kernel_h, w.stride_h, w.pad_h, static_cast<int>(in.h));
@@ -60,11 +63,15 @@ __global__ void max_kernel(W w, ImageSize in, ImageSize out, const T* x, T* y,
     const int corner = (here.row * w.stride_h - w.pad_h) * w.kernel_w + here.col * w.stride_w - w.pad_w;
     float best[kWidth];
     Winners<Index, kWidth> winner;
-    for (int row = rows.first; row < rows.last; ++row)
-      for (int col = cols.first; col < cols.last; ++col)
-        challenge(AlignedVector<T, kWidth>::load(x + place_of(here, row, col, in) * kWidth),
-                  static_cast<Index>(row * w.kernel_w + col - corner), row == rows.first && col == cols.first,
-                  best, winner);
+    for (int plane = planes.first; plane < planes.last; ++plane) {
+      const PixelVector there = in_plane(here, w.out_depth, plane, w.in_depth);
+      const int before = (plane - out_plane * w.stride_d + w.pad_d) * w.kernel_h * w.kernel_w;
+      for (int row = rows.first; row < rows.last; ++row)
+        for (int col = cols.first; col < cols.last; ++col)
+          challenge(AlignedVector<T, kWidth>::load(x + place_of(there, row, col, in) * kWidth),
+                    static_cast<Index>(before + row * w.kernel_w + col - corner),
+                    plane == planes.first && row == rows.first && col == cols.first, best, winner);
+    }
     put<T, kWidth>(y, line + i, best, false);
     winners[line + i] = winner;
   }
@@ -75,21 +82,27 @@ __global__ void max_backward_kernel(W w, ImageSize in, ImageSize out, const T* d
                                     const Winners<Index, kWidth>* winners, T* dx, bool add) {
   PixelVector here = line_of(blockIdx.x, in);
   const std::int64_t line = static_cast<std::int64_t>(blockIdx.x) * in.w * in.vectors;
+  const int plane = static_cast<int>(here.n % w.in_depth);
+  const Range planes = covering(plane, w.kernel_d, w.stride_d, w.pad_d, w.out_depth);
   for (std::uint32_t i = threadIdx.x; i < in.w * in.vectors; i += blockDim.x) {
     move_along(here, i, in);
     const Range rows = covering(here.row, w.kernel_h, w.stride_h, w.pad_h, static_cast<int>(out.h));
     const Range cols = covering(here.col, w.kernel_w, w.stride_w, w.pad_w, static_cast<int>(out.w));
     float sum[kWidth] = {};
-    for (int p = rows.first; p < rows.last; ++p) {
-      for (int q = cols.first; q < cols.last; ++q) {
-        const std::int64_t place = place_of(here, p, q, out);
-        const auto winner = winners[place];
-        const auto d = AlignedVector<T, kWidth>::load(dy + place * kWidth);
-        const int position =
-            (here.row - p * w.stride_h + w.pad_h) * w.kernel_w + here.col - q * w.stride_w + w.pad_w;
+    for (int o = planes.first; o < planes.last; ++o) {
+      const PixelVector there = in_plane(here, w.in_depth, o, w.out_depth);
+      const int rows_before = (plane - o * w.stride_d + w.pad_d) * w.kernel_h;
+      for (int p = rows.first; p < rows.last; ++p) {
+        for (int q = cols.first; q < cols.last; ++q) {
+          const std::int64_t place = place_of(there, p, q, out);
+          const auto winner = winners[place];
+          const auto d = AlignedVector<T, kWidth>::load(dy + place * kWidth);
+          const int position = (rows_before + here.row - p * w.stride_h + w.pad_h) * w.kernel_w + here.col -
+                               q * w.stride_w + w.pad_w;
 #pragma unroll
-        for (int k = 0; k < kWidth; ++k)
-          sum[k] += static_cast<int>(winner.at[k]) == position ? to_float(d.values[k]) : 0.0F;
+          for (int k = 0; k < kWidth; ++k)
+            sum[k] += static_cast<int>(winner.at[k]) == position ? to_float(d.values[k]) : 0.0F;
+        }
       }
     }
     put<T, kWidth>(dx, line + i, sum, add);
@@ -99,8 +112,7 @@ __global__ void max_backward_kernel(W w, ImageSize in, ImageSize out, const T* d
 template <class T>
 class MaxPoolKernel final : public PoolKernel<T> {
  public:
-  explicit MaxPoolKernel(const Site& site)
-      : PoolKernel<T>(site), window_(window_of(std::get<MaxPool>(site.request.node->spec))) {}
+  explicit MaxPoolKernel(const Site& site) : PoolKernel<T>(site), window_(window_of<MaxPool>(site)) {}
   [[nodiscard]] std::size_t saved_bytes() const override {
     return static_cast<std::size_t>(this->out_.count()) * (small() ? 1 : 2);
   }
@@ -127,7 +139,9 @@ class MaxPoolKernel final : public PoolKernel<T> {
   }
 
  private:
-  [[nodiscard]] bool small() const { return window_.kernel_h * window_.kernel_w <= UINT8_MAX; }
+  [[nodiscard]] bool small() const {
+    return window_.kernel_d * window_.kernel_h * window_.kernel_w <= UINT8_MAX;
+  }
   template <class Run>
   void with_index(const Run& run) const {
     this->with_channels([&]<int kWidth>() {
@@ -139,7 +153,8 @@ class MaxPoolKernel final : public PoolKernel<T> {
   }
   [[nodiscard]] bool square(int kernel, int stride) const {
     const Window& w = window_;
-    return w.kernel_h == kernel && w.kernel_w == kernel && w.stride_h == stride && w.stride_w == stride;
+    return this->in_.rank() == 4 && w.kernel_h == kernel && w.kernel_w == kernel && w.stride_h == stride &&
+           w.stride_w == stride;
   }
   Window window_;
 };

@@ -1,6 +1,8 @@
 // What the pools share.
 #pragma once
 
+#include <variant>
+
 #include "core/error.h"
 #include "models/ops/cuda/image_walk.cuh"
 #include "models/ops/cuda/kernel_base.h"
@@ -8,13 +10,24 @@
 namespace lockstep::models::cuda {
 
 struct Window {
-  int kernel_h, kernel_w, stride_h, stride_w, pad_h, pad_w;
+  int kernel_d, kernel_h, kernel_w, stride_d, stride_h, stride_w, pad_d, pad_h, pad_w;
+  int in_depth, out_depth;  ///< planes per sample
 };
 template <class Pool>
-[[nodiscard]] Window window_of(const Pool& op) {
-  const auto narrow = [](std::int64_t i) { return static_cast<int>(i); };
-  return {narrow(op.kernel[0]), narrow(op.kernel[1]),  narrow(op.stride[0]),
-          narrow(op.stride[1]), narrow(op.padding[0]), narrow(op.padding[1])};
+[[nodiscard]] Window window_of(const Site& site) {
+  const Sliding s = sliding_of(std::get<Pool>(site.request.node->spec));
+  const auto at = [](const PerAxis& values, std::size_t i) { return static_cast<int>(values[i]); };
+  return {at(s.kernel, 0),
+          at(s.kernel, 1),
+          at(s.kernel, 2),
+          at(s.stride, 0),
+          at(s.stride, 1),
+          at(s.stride, 2),
+          at(s.padding, 0),
+          at(s.padding, 1),
+          at(s.padding, 2),
+          at(volume_extents(site.input()), 0),
+          at(volume_extents(site.output()), 0)};
 }
 
 /// Indices [first, last) of a line.
