@@ -34,7 +34,7 @@ constexpr std::array kBackends{
 
 /// The mean in double, so that it does not depend on how rows are grouped.
 template <class T>
-double mean_of_counted(const T* losses, std::int64_t count) {
+double mean_of_counted(const T* losses, std::int64_t count, const double* divisor) {
   double sum = 0;
   std::int64_t counted = 0;
   for (std::int64_t i = 0; i < count; ++i) {
@@ -42,7 +42,8 @@ double mean_of_counted(const T* losses, std::int64_t count) {
     sum += static_cast<double>(losses[i]);
     ++counted;
   }
-  return counted == 0 ? 0 : sum / static_cast<double>(counted);
+  const double total = divisor != nullptr ? *divisor : static_cast<double>(counted);
+  return total == 0 ? 0 : sum / total;
 }
 
 }  // namespace
@@ -52,11 +53,12 @@ void Backend::cut(const StoredImages& /*images*/, const ImageView* /*views*/, co
   throw Error(Fault::internal, "backend '" + std::string(name()) + "' cannot crop stored images");
 }
 
-void Backend::add_mean_loss(const void* losses, const TensorLayout& layout, float* sum, Stream& stream) {
+void Backend::add_mean_loss(const void* losses, const TensorLayout& layout, const double* divisor, float* sum,
+                            Stream& stream) {
   assert(!layout.storage && (layout.dtype == Dtype::f32 || layout.dtype == Dtype::f64));
   stream.host([=, count = layout.shape.count(), wide = layout.dtype == Dtype::f64] {
-    const double mean = wide ? mean_of_counted(static_cast<const double*>(losses), count)
-                             : mean_of_counted(static_cast<const float*>(losses), count);
+    const double mean = wide ? mean_of_counted(static_cast<const double*>(losses), count, divisor)
+                             : mean_of_counted(static_cast<const float*>(losses), count, divisor);
     *sum += static_cast<float>(mean);
   });
 }

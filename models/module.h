@@ -39,6 +39,9 @@ struct Head {
   /// Needed for a metric: [N, K] or [N, K, H, W] for K classes, [N, T, K] for tokens, else like the target.
   Shape output = {};
   std::int64_t ignore_index = -100;  ///< the class label that is masked
+  /// If not empty, the mean loss divides by the sum of the labels' weights instead of their number.
+  std::vector<float> class_weights = {};
+  bool multi_label = false;  ///< the output holds logits of independent labels, the target values in [0, 1]
 };
 
 struct ModuleSpec {
@@ -93,8 +96,8 @@ class Module {
   virtual void feed(const Microbatch& batch, Stream& stream) = 0;
   /// Computes all heads. `pass` is valid only during the call.
   virtual void forward(const Pass& pass, Stream& stream) = 0;
-  /// Adds a head's unweighted mean loss over its count_labels() labels to *sum, in device memory. Adds 0 if
-  /// there are none.
+  /// Adds a head's unweighted loss, divided by loss_denominator(), to *sum in device memory. Adds 0 if
+  /// that is 0.
   virtual void add_loss(std::size_t head, float* sum, Stream& stream) = 0;
   /// Writes the gradient of the sum of Pass::scale_of(head) times each mean loss to Pass::gradients, or adds
   /// it if Pass::accumulate is set. Calling `ready` is optional.
@@ -103,6 +106,8 @@ class Module {
   /// The denominator of a head's mean loss. The default counts the class labels that are not ignored, or the
   /// samples with at least one target value. May be called for batches that are not yet fed.
   [[nodiscard]] virtual std::int64_t count_labels(std::size_t head, const Microbatch& batch) const;
+  /// What the trainer uses: count_labels(), or with Head::class_weights the sum of the labels' weights.
+  [[nodiscard]] double loss_denominator(std::size_t head, const Microbatch& batch) const;
 
   /// With ModuleSpec::counts_in_forward: the denominator of the last forward pass's loss.
   [[nodiscard]] virtual double counted() const { return 0; }
@@ -123,6 +128,10 @@ class Module {
   /// Used to load init.weights.
   [[nodiscard]] virtual const WeightConventions& weight_conventions() const;
 };
+
+/// Throws Fault::data if a multi-label head has a target outside [0, 1] in `batch`, which makes its loss
+/// unbounded. NaN is a missing label.
+void check_label_range(const Head& head, const Microbatch& batch);
 
 using ModuleFactory = std::function<std::unique_ptr<Module>(const ModuleOptions&)>;
 

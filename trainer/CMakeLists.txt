@@ -167,6 +167,7 @@ lockstep_library(
       inference/prediction_file.cpp
       inference/prediction_run.cpp
       metric/accuracy.cpp
+      metric/auroc.cpp
       metric/confusion.cpp
       metric/head_evaluation.cpp
       metric/iou.cpp

@@ -77,8 +77,8 @@ class ClassReader final : public RowReader {
   [[noreturn]] std::int64_t refuse_soft(std::int64_t row) const {
     throw bad(row,
               fmt::format("is not one-hot: one of its {} values must be 1 and the others 0", form_.one_hot),
-              "store one class index per sample (soft labels and multi-label classification are not "
-              "supported), or set loss.name to mse for regression on these values");
+              "store one class index per sample, or set loss.name to binary_cross_entropy for multi-label "
+              "classification, or to mse for regression on these values");
   }
 
   [[nodiscard]] std::int32_t class_of(std::int64_t number, std::int64_t row) const {

@@ -117,7 +117,8 @@ class PlannedExecutor final : public Executor {
   }
 
   void add_loss(float* sum, Stream& stream, std::size_t head) override {
-    backend_.add_mean_loss(activation(loss(head)), layout(loss(head)), sum, stream);
+    const Kernel& kernel = *std::ranges::find(units_.units, loss(head), &Unit::output)->kernel;
+    backend_.add_mean_loss(activation(loss(head)), layout(loss(head)), kernel.loss_divisor(), sum, stream);
   }
   void read_losses(void* rows, Stream& stream, std::size_t head) override {
     backend_.download(activation(loss(head)), layout(loss(head)), rows, stream);

@@ -20,8 +20,11 @@ std::vector<Head> module_heads(const Graph& graph) {
     const HeadOptions& options = head.options;
     heads.push_back({options.name, options.target, options.weight, options.metric,
                      graph.values()[static_cast<std::size_t>(head.prediction)].shape});
-    if (const auto* loss = std::get_if<SoftmaxCrossEntropy>(&loss_op(graph, head)))
+    if (const auto* loss = std::get_if<SoftmaxCrossEntropy>(&loss_op(graph, head))) {
       heads.back().ignore_index = loss->ignore_index;
+      heads.back().class_weights = loss->class_weights;
+    }
+    heads.back().multi_label = std::holds_alternative<BinaryCrossEntropy>(loss_op(graph, head));
   }
   return heads;
 }

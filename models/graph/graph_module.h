@@ -26,7 +26,10 @@ class GraphModule final : public Module {
   void initialise(std::uint64_t seed, ParameterStore& store) override {
     models::initialise(graph_, seed, store);
   }
-  void feed(const Microbatch& batch, Stream& stream) override { executor_->feed(batch, stream); }
+  void feed(const Microbatch& batch, Stream& stream) override {
+    for (const Head& head : spec_.heads) check_label_range(head, batch);
+    executor_->feed(batch, stream);
+  }
   void forward(const Pass& pass, Stream& stream) override { executor_->forward(pass, stream); }
   void add_loss(std::size_t head, float* sum, Stream& stream) override {
     executor_->add_loss(sum, stream, head);

@@ -31,7 +31,8 @@ Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::strin
 
 bool is_loss(const OpSpec& spec) noexcept {
   return std::holds_alternative<SoftmaxCrossEntropy>(spec) ||
-         std::holds_alternative<MeanSquaredError>(spec) || std::holds_alternative<SmoothL1>(spec);
+         std::holds_alternative<MeanSquaredError>(spec) || std::holds_alternative<SmoothL1>(spec) ||
+         std::holds_alternative<BinaryCrossEntropy>(spec);
 }
 
 }  // namespace lockstep::models

@@ -301,8 +301,14 @@ Shape loss_rows(const Loss& op, const Site& site) {
 Shape shape_of(const SoftmaxCrossEntropy& op, const Site& site) {
   site.expect(op.label_smoothing >= 0 && op.label_smoothing < 1,
               fmt::format("label_smoothing {} is not in [0, 1)", op.label_smoothing));
-  return loss_rows(op, site);
+  const Shape rows = loss_rows(op, site);
+  const std::int64_t classes = site.inputs[0].count() / std::max<std::int64_t>(rows[0], 1);
+  site.expect(op.class_weights.empty() || std::ssize(op.class_weights) == classes,
+              fmt::format("class_weights has {} values for {} classes", op.class_weights.size(), classes),
+              "give one weight per class, in the order of the labels");
+  return rows;
 }
+Shape shape_of(const BinaryCrossEntropy& op, const Site& site) { return loss_rows(op, site); }
 Shape shape_of(const MeanSquaredError& op, const Site& site) { return loss_rows(op, site); }
 Shape shape_of(const SmoothL1& op, const Site& site) {
   site.expect(op.beta > 0, fmt::format("beta {} must be positive", op.beta));

@@ -16,7 +16,7 @@ namespace lockstep::models {
 /// The target that a loss compares a prediction of this shape with. Throws as infer_shape.
 [[nodiscard]] Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::string& node);
 
-/// True for softmax cross-entropy, mean squared error and smooth L1.
+/// True for both cross-entropies, mean squared error and smooth L1.
 [[nodiscard]] bool is_loss(const OpSpec& spec) noexcept;
 
 /// How a window of `kernel` elements slides along an axis: (extent + 2 padding - dilation (kernel - 1) - 1) /

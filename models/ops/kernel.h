@@ -100,6 +100,9 @@ class Kernel {
   /// it overwrites. The planner uses it only where nobody reads the input later.
   [[nodiscard]] virtual bool gradient_over_input(int) const { return false; }
   [[nodiscard]] virtual Work work() const = 0;
+  /// Of a loss whose mean does not divide by the number of rows that count: where forward leaves the divisor,
+  /// in device memory that the kernel owns.
+  [[nodiscard]] virtual const double* loss_divisor() const { return nullptr; }
 
   virtual void bind(const Bindings& bindings) = 0;
   /// Enqueue.
@@ -139,9 +142,10 @@ class Backend {
   virtual void cut(const StoredImages& images, const ImageView* views, const TensorLayout& layout,
                    void* stored, Stream& stream);
   virtual void download(const void* stored, const TensorLayout& layout, void* host, Stream& stream) = 0;
-  /// Adds the mean of the per-row losses that count (0 when none does) to *sum, in stream order. Default: for
-  /// dense f32 or f64 losses on the host.
-  virtual void add_mean_loss(const void* losses, const TensorLayout& layout, float* sum, Stream& stream);
+  /// Adds the mean of the per-row losses that count (0 when none does) to *sum, in stream order. `divisor` is
+  /// Kernel::loss_divisor(). Default: for dense f32 or f64 losses on the host.
+  virtual void add_mean_loss(const void* losses, const TensorLayout& layout, const double* divisor,
+                             float* sum, Stream& stream);
   /// Seconds on the device's own clock from the begin to the end of the work that `enqueue` enqueues. Blocks.
   /// Default: the wall clock, read by tasks of the stream.
   [[nodiscard]] virtual double seconds_of(const std::function<void()>& enqueue, Stream& stream);

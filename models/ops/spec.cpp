@@ -33,6 +33,7 @@ struct NameOf {
   const char* operator()(const SoftmaxCrossEntropy&) const { return "softmax_cross_entropy"; }
   const char* operator()(const MeanSquaredError&) const { return "mse"; }
   const char* operator()(const SmoothL1&) const { return "smooth_l1"; }
+  const char* operator()(const BinaryCrossEntropy&) const { return "binary_cross_entropy"; }
 };
 
 }  // namespace

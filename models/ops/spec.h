@@ -104,20 +104,27 @@ struct TiedLinear {};
 // Losses: (prediction, target) -> per-row losses [rows] f32, a row being a sample, a token or a pixel; a row
 // that does not count holds kIgnoredRow. The scalar loss is the mean over rows that count; its gradient
 // starts backward.
+
+/// [N, K], [N, T, K], [N, K, H, W] or [N, K, D, H, W]; target i32.
 struct SoftmaxCrossEntropy {
   float label_smoothing = 0;
   std::int64_t ignore_index = -100;
-};                           ///< [N, K], [N, T, K] or [N, K, H, W]; target i32
+  /// Empty, or a factor for each class's term of a row. The scalar loss then divides by the sum of the
+  /// targets' weights instead of the number of rows, as PyTorch does.
+  std::vector<float> class_weights = {};
+};
 struct MeanSquaredError {};  ///< row = sample: mean over its elements; those whose target is NaN do not count
 struct SmoothL1 {
   float beta = 1;
 };  ///< row = sample, likewise
+/// Of logits and independent targets in [0, 1]; row = sample, likewise.
+struct BinaryCrossEntropy {};
 
 using OpSpec =
     std::variant<Conv2d, ConvTranspose2d, BatchNorm, LayerNorm, RmsNorm, Linear, Relu, LeakyRelu, Gelu,
                  SquaredRelu, SoftCap, MaxPool, AveragePool, GlobalAveragePool, Dropout, Embedding,
                  PositionEmbedding, RotaryPositions, CausalAttention, Add, Concat, ShortcutA, Flatten, Resize,
-                 TiedLinear, SoftmaxCrossEntropy, MeanSquaredError, SmoothL1>;
+                 TiedLinear, SoftmaxCrossEntropy, MeanSquaredError, SmoothL1, BinaryCrossEntropy>;
 
 /// "conv3d", "batch_norm", ...
 [[nodiscard]] const char* op_name(const OpSpec& spec) noexcept;

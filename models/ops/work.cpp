@@ -100,6 +100,9 @@ Work flops(const SoftmaxCrossEntropy&, const OpSizes& sizes) {
 Work flops(const MeanSquaredError&, const OpSizes& sizes) {
   return {3 * sizes.in_count(), 2 * sizes.in_count(), 0, 0};
 }
+Work flops(const BinaryCrossEntropy&, const OpSizes& sizes) {
+  return {6 * sizes.in_count(), 4 * sizes.in_count(), 0, 0};
+}
 Work flops(const SmoothL1&, const OpSizes& sizes) {
   return {4 * sizes.in_count(), 3 * sizes.in_count(), 0, 0};
 }

@@ -32,7 +32,9 @@ void check_target(const Graph& graph, const Task& task) {
 Graph build_graph(const Model& model, const Task& task, std::int64_t microbatch, const OpSpec* loss) {
   if (loss != nullptr) check_loss(task, *loss);
   GraphBuilder builder(microbatch);
-  model.build(builder, task);
+  Task posed = task;
+  posed.multi_label = loss != nullptr && std::holds_alternative<BinaryCrossEntropy>(*loss);
+  model.build(builder, posed);
   if (loss != nullptr) builder.loss(*loss);
   Graph graph = std::move(builder).finish();
   if (loss != nullptr) check_target(graph, task);

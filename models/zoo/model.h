@@ -32,7 +32,7 @@ class Model : public WeightConventions {
 
 [[nodiscard]] const Registry<Model>& models();
 
-/// Losses by name (softmax_cross_entropy, mse, smooth_l1) as settings of the config kind "loss".
+/// Losses by name as settings of the config kind "loss".
 struct LossChoice {
   virtual ~LossChoice() = default;
   [[nodiscard]] virtual OpSpec spec() const = 0;
@@ -43,6 +43,7 @@ struct LossChoice {
 template <>
 struct lockstep::RowTraits<lockstep::models::LossChoice> {
   bool class_labels = false;  ///< its targets are classes, and it has the setting `ignore_index`
+  bool multi_label = false;   ///< its targets are independent labels, given as numbers from 0 to 1
 };
 
 namespace lockstep::models {

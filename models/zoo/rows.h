@@ -36,6 +36,8 @@ namespace lockstep::models {
 [[nodiscard]] std::span<const Setting> softmax_cross_entropy_settings() noexcept;
 [[nodiscard]] std::unique_ptr<LossChoice> make_softmax_cross_entropy(const Options& options);
 
+[[nodiscard]] std::unique_ptr<LossChoice> make_binary_cross_entropy(const Options& options);
+
 [[nodiscard]] std::unique_ptr<LossChoice> make_mse(const Options& options);
 
 [[nodiscard]] std::span<const Setting> smooth_l1_settings() noexcept;

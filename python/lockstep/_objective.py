@@ -59,8 +59,10 @@ class Objective:
     def __init__(self, script: Script, model: torch.nn.Module, settings: Settings) -> None:
         self.script, self.model, self.options, self.hdf5 = script, model, dict(settings.loss), settings.hdf5
         self.own = script.defines("loss")
-        if self.own and settings.loss["label_smoothing"]:
-            raise LockstepError("label_smoothing has no effect, because the file defines loss()", "remove one of them")
+        for key in ("label_smoothing", "class_weights"):
+            if self.own and settings.loss[key]:
+                raise LockstepError(f"{key} has no effect, because the file defines loss()", "remove one of them")
+        self.class_weights = torch.tensor(self.options["class_weights"]) if self.options["class_weights"] else None
         # The output and unreduced losses of the last evaluation. With HDF5 data the built-in metrics read them.
         self.output: Any = None
         self.rows: Any = None
@@ -83,17 +85,27 @@ class Objective:
         if mean is None:
             message = "the default loss needs (input, target) pairs, or dicts from which the model computes a loss"
             raise LockstepError(message, OWN_LOSS)
+        if self.class_weights is not None:
+            raise LockstepError("class_weights has no effect, because the model computes its loss", OWN_LOSS)
         return Loss(self._checked(mean).mean, self.count(batch))
 
     def count(self, batch: Any) -> float | None:
         """The labels of a default loss, which are known without running the model."""
         if is_pair(batch):
             classified = self.options["name"] == "softmax_cross_entropy" and not batch[1].is_floating_point()
-            return float((batch[1].long() != self.options["ignore_index"]).sum()) if classified else None
+            return float(self._label_weights(batch[1]).sum()) if classified else None
         labels = batch.get("labels")
         if not isinstance(labels, torch.Tensor) or labels.is_floating_point():
             return None
         return float(((labels[..., 1:] if self.shifts_labels and labels.ndim > 1 else labels) != -100).sum())
+
+    def _label_weights(self, labels: torch.Tensor) -> torch.Tensor:
+        """What each class label adds to the denominator of the loss."""
+        counted = labels.long() != self.options["ignore_index"]
+        if self.class_weights is None:
+            return counted
+        weights = self.class_weights.to(labels.device, torch.float64)
+        return weights[labels.long().clamp(0, len(weights) - 1)] * counted
 
     def _checked(self, result: Any) -> Loss:
         value, count = result if isinstance(result, (tuple, list)) and len(result) == 2 else (result, None)
@@ -116,6 +128,8 @@ class Objective:
         if self.options["name"] == "softmax_cross_entropy" and target.is_floating_point() and self.soft_labels is None:
             distribution = target.ndim > 1 and target.shape[1] > 1 and bool((target >= 0).all())
             self.soft_labels = distribution and not self.hdf5 and bool(((target.sum(1) - 1).abs() < 1e-3).all())
+            if not self.soft_labels and self.class_weights is not None:
+                raise LockstepError("class_weights needs class labels, but the targets are real numbers", "remove it")
             if not self.soft_labels:
                 note("the targets are real numbers: using the loss mse")
                 self.options["name"] = "mse"
@@ -125,13 +139,17 @@ class Objective:
             rows, counted = self._regression(output, target.float())
         if not training:
             self.output, self.rows = output.detach(), rows.detach().masked_fill(~counted, -1)
-        mean = rows.sum() / counted.sum().clamp(min=1)
+        weighted = self.class_weights is not None and not target.is_floating_point()
+        total = self._label_weights(target).sum().float() if weighted else counted.sum()
+        mean = rows.sum() / (total + (total == 0))
         return Loss(mean, None if self.hdf5 else self.count((None, target)))
 
     def _cross_entropy(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> tuple[Any, Any]:
         smoothing, ignored = self.options["label_smoothing"] if training else 0, self.options["ignore_index"]
         if target.is_floating_point():
-            rows = F.cross_entropy(output, target.float(), reduction="none", label_smoothing=smoothing)
+            rows = F.cross_entropy(
+                output, target.float(), self._weight(output), reduction="none", label_smoothing=smoothing
+            )
             return rows, torch.ones_like(rows, dtype=torch.bool)
         if output.ndim == 3 and output.shape[1] == output.shape[2] and not (self.hdf5 and self.hdf5["tokens"]):
             note(
@@ -141,8 +159,19 @@ class Objective:
             output, target = output.flatten(0, -2), target.flatten()
         if output.ndim < 2 or output.shape[1] < 2 or output.shape[:1] + output.shape[2:] != target.shape:
             raise self._mismatch(output, target)
-        rows = F.cross_entropy(output, target.long(), reduction="none", ignore_index=ignored, label_smoothing=smoothing)
+        weight = self._weight(output)
+        rows = F.cross_entropy(
+            output, target.long(), weight, reduction="none", ignore_index=ignored, label_smoothing=smoothing
+        )
         return rows, target.long() != ignored
+
+    def _weight(self, output: torch.Tensor) -> torch.Tensor | None:
+        if self.class_weights is not None:
+            if len(self.class_weights) != output.shape[1]:
+                message = f"class_weights has {len(self.class_weights)} values for {output.shape[1]} classes"
+                raise LockstepError(message, "give one weight per class, in the order of the labels")
+            self.class_weights = self.class_weights.to(output.device)
+        return self.class_weights
 
     def _regression(self, output: torch.Tensor, target: torch.Tensor) -> tuple[Any, Any]:
         """Each sample's mean over its values. The HDF5 loader marks missing values with NaN."""
@@ -150,12 +179,22 @@ class Objective:
             raise self._mismatch(output, target)
         output, target = output.reshape(len(target), -1), target.reshape(len(target), -1)
         present = ~target.isnan() if self.hdf5 else torch.ones_like(target, dtype=torch.bool)
+        if self.options["name"] == "binary_cross_entropy":
+            errors = self._binary_cross_entropy(output, target.masked_fill(~present, 0)) * present
+            return errors.sum(1) / present.sum(1).clamp(min=1), present.any(1)
         target = torch.where(present, target, output.detach())
         if self.options["name"] == "mse":
             errors = F.mse_loss(output, target, reduction="none")
         else:
             errors = F.smooth_l1_loss(output, target, reduction="none", beta=self.options["beta"])
         return errors.sum(1) / present.sum(1).clamp(min=1), present.any(1)
+
+    @staticmethod
+    def _binary_cross_entropy(output: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
+        if bool(((target < 0) | (target > 1)).any()):
+            hint = "store one value from 0 to 1 per label; for one class index per sample use softmax_cross_entropy"
+            raise LockstepError("loss 'binary_cross_entropy' needs targets from 0 to 1", hint, DATA)
+        return F.binary_cross_entropy_with_logits(output, target, reduction="none")
 
     def _mismatch(self, output: torch.Tensor, target: torch.Tensor) -> LockstepError:
         shapes = f"an output of shape {list(output.shape)} with targets of shape {list(target.shape)}"

@@ -125,12 +125,22 @@ class Predictor:
         if not (isinstance(first, torch.Tensor) and first.is_floating_point()):
             self._write_values(output)
             return {"samples": self.samples}
-        self.classified = not self.script.defines("predict") and task.classes > 1 and first.shape[:1] == (task.classes,)
+        default = not self.script.defines("predict")
+        self.multi_label = default and self.runner.objective.options["name"] == "binary_cross_entropy"
+        if self.multi_label:  # a number or a plane is one label
+            class_axis = first.ndim not in (0, 2)
+            classes = len(first) if class_axis else 1
+        else:
+            classes = task.classes
+            class_axis = default and classes > 1 and first.shape[:1] == (classes,)
+        self.classified = self.multi_label or class_axis
+        names = task.class_names if classes == task.classes else None
         return {
             "samples": self.samples,
-            "classes": (task.class_names or [str(i) for i in range(task.classes)]) if self.classified else [],
-            "shape": list(first.shape[self.classified :]),
+            "classes": (names or [str(i) for i in range(classes)]) if self.classified else [],
+            "shape": list(first.shape[class_axis:]),
             "numbered_by": "sample" if self.numbered else "",
+            "multi_label": self.multi_label,
         }
 
     def next_row(self) -> dict[str, Any]:
@@ -140,7 +150,10 @@ class Predictor:
             raise LockstepError(
                 f"predictions have the shapes {list(self.first[2].shape)} and {list(result.shape)}", hint
             )
-        self.row = (result.float().softmax(0) if self.classified else result.float()).cpu().contiguous()
+        row = result.float()
+        if self.classified:
+            row = row.sigmoid() if self.multi_label else row.softmax(0)
+        self.row = row.cpu().contiguous()
         return {"file": name, "number": number, "address": self.row.data_ptr(), "count": self.row.numel()}
 
     def _write_values(self, output: str) -> None:

@@ -73,6 +73,14 @@ std::vector<Case> convolution_cases() {
       {"conv_transpose_groups", 1,
        conv_transpose({4, 2, 2},
                       {.out_channels = 2, .kernel = {3, 3}, .padding = {1, 1}, .groups = 2, .bias = false})},
+      {"conv1d", 2, conv({2, 1, 7}, {.out_channels = 3, .kernel = {3}, .stride = {2}, .padding = {1}})},
+      {"conv3d", 1,
+       conv({2, 4, 3, 3},
+            {.out_channels = 2, .kernel = {3, 2, 1}, .stride = {2, 1, 2}, .padding = {1, 0, 0}})},
+      {"conv_transpose3d", 1,
+       conv_transpose(
+           {2, 2, 1, 2},
+           {.out_channels = 2, .kernel = {2, 2, 2}, .stride = {2, 2, 2}, .output_padding = {1, 0, 1}})},
   };
 }
 
@@ -143,6 +151,9 @@ std::vector<Case> plain_cases() {
       {"flatten", 2, plain({2, 3, 2}, Flatten{})},
       {"resize_2", 1, plain({2, 3, 4}, Resize{2})},
       {"resize_3", 2, plain({1, 2, 5}, Resize{3})},
+      {"max_pool3d", 1, plain({2, 3, 4, 3}, MaxPool{{2, 3, 2}, {1, 2, 2}, {0, 1, 1}})},
+      {"average_pool3d", 1, plain({2, 3, 4, 3}, AveragePool{{2, 3, 2}, {1, 2, 2}, {1, 1, 0}, false})},
+      {"shortcut_a3d", 1, plain({1, 3, 4, 3}, ShortcutA{.out_channels = 3})},
   };
 }
 
@@ -153,6 +164,8 @@ std::vector<Case> loss_cases() {
       {"cross_entropy_tokens_ignored", 2, loss({6, 3}, SoftmaxCrossEntropy{.ignore_index = 1})},
       {"cross_entropy_pixels", 2, loss({3, 2, 3}, SoftmaxCrossEntropy{.label_smoothing = 0.2f})},
       {"cross_entropy_padded", 4, loss({2, 3}, SoftmaxCrossEntropy{}), 3},
+      {"cross_entropy_weighted", 2, loss({3, 2, 1, 3}, SoftmaxCrossEntropy{0.2f, 1, {0.5f, 1, 4}})},
+      {"binary_cross_entropy", 3, loss({2, 4}, BinaryCrossEntropy{})},
       {"mse", 3, loss({2, 4}, MeanSquaredError{})},
       {"mse_padded", 4, loss({3}, MeanSquaredError{}), 2},
       {"smooth_l1", 3, loss({2, 4}, SmoothL1{.beta = 0.7f})},

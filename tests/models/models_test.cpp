@@ -243,17 +243,60 @@ TEST(Norms, synchronisation_reaches_every_norm) {
   }
 }
 
+TEST(Models, weights_have_as_many_spatial_axes_as_the_samples) {
+  const auto first = [](const char* model, const Given& given, const Shape& sample) {
+    return graph_of(model, given, fields(sample, {2})).parameters().front().shape;
+  };
+  EXPECT_EQ(first("cnn", {}, {4, 8, 8, 8}), (Shape{32, 4, 3, 3, 3}));
+  EXPECT_EQ(first("cnn", {{"axes", "3"}}, {8, 8, 8}), (Shape{32, 1, 3, 3, 3}));
+  EXPECT_EQ(first("cnn", {}, {1, 12, 50}), (Shape{32, 1, 3, 3}));
+  for (const Shape& signal : {Shape{1, 12, 50}, Shape{12, 1, 50}, Shape{12, 50}})
+    EXPECT_EQ(first("cnn", {{"axes", "1"}}, signal), (Shape{32, 12, 3})) << signal.text();
+  EXPECT_EQ(first("resnet", {{"depth", "18"}, {"axes", "1"}}, {50}), (Shape{64, 1, 7}));
+  EXPECT_EQ(first("resnet", {}, {2, 5, 6, 7}), (Shape{16, 2, 3, 3, 3}));
+  const Given listed{{"list", "[conv 5 kernel=1x3x5, max_pool 1x2x2, flatten, linear]"}};
+  EXPECT_EQ(first("layers", listed, {2, 5, 6, 7}), (Shape{5, 2, 1, 3, 5}));
+  expect_says(refusal([&] { (void)first("layers", listed, {2, 6, 7}); }), "3 values for 2 spatial axes");
+  expect_says(refusal([&] { (void)first("cnn", {{"axes", "1"}}, {3, 8, 8}); }), "signals [C, L]");
+}
+
+TEST(UNet, keeps_any_grid_with_the_same_parameters) {
+  const auto on = [](const Shape& field) { return graph_of("unet", {}, fields(field, field)); };
+  for (const Shape& field : {Shape{2, 721, 1440}, Shape{2, 13, 11}, Shape{2, 3, 8}, Shape{2, 5, 9, 17}}) {
+    const Graph graph = on(field);
+    const Shape& output = graph.values()[static_cast<std::size_t>(graph.prediction())].shape;
+    EXPECT_TRUE(std::ranges::equal(std::span(output.extents()).subspan(1), field.extents())) << output.text();
+  }
+  EXPECT_EQ(parameters_of(on({2, 721, 1440})), parameters_of(on({2, 8, 8})));
+}
+
+TEST(Losses, class_weights_that_mean_nothing_are_refused) {
+  const auto build = [](const Given& given) {
+    const OpSpec loss = make_loss("softmax_cross_entropy", given);
+    (void)build_graph(*make_model("mlp"), images({4}, 3), 1, &loss);
+  };
+  build({{"class_weights", "[1, 0, 2]"}});
+  expect_says(refusal([&] { build({{"class_weights", "[1, 2]"}}); }), "2 values for 3 classes");
+  expect_says(refusal([&] { build({{"class_weights", "[1, -1, 2]"}}); }), "class_weights");
+  expect_says(refusal([&] { build({{"class_weights", "[0, 0, 0]"}}); }), "not all 0");
+  expect_says(refusal([&] {
+                build({{"class_weights", "[1, 0, 2]"}, {"label_smoothing", "0.1"}});
+              }),
+              "contains 0");
+}
+
 TEST(Models, unfit_tasks_are_refused_with_a_cure) {
   expect_says(refusal([] { (void)graph_of("resnet", {}, tokens(8, 5)); }), "expects f32 images [C, H, W]");
   expect_says(refusal([] { (void)graph_of("mlp", {}, tokens(8, 5)); }), "expects f32");
   expect_says(refusal([] { (void)graph_of("gpt2", {}, images(kCifar, 10)); }), "expects tokens [T]");
-  expect_says(refusal([] {
-                (void)graph_of("cnn", {}, fields({1, 8, 8}, {1, 8, 8}));
-              }),
-              "one class label per sample, but the targets are read as regression targets");
+  expect_says(
+      refusal([] {
+        (void)graph_of("cnn", {}, fields({1, 8, 8}, {1, 8, 8}));
+      }),
+      "one class label per sample or a list of values, but the dataset has targets of shape [1, 8, 8]");
   expect_says(refusal([] { (void)graph_of("unet", {}, images({3, 32, 32}, 10)); }), "cannot map");
   expect_says(refusal([] { (void)graph_of("unet", {}, fields({1, 16, 16}, {1, 24, 24})); }), "cannot map");
-  expect_says(refusal([] { (void)graph_of("unet", {}, fields({1, 12, 12}, {1, 12, 12})); }), "with 3 levels");
+  expect_says(refusal([] { (void)graph_of("unet", {}, fields({1, 7, 7}, {1, 7, 7})); }), "with 3 levels");
   expect_says(refusal([] { (void)graph_of("vgg16", {}, images({3, 256, 256}, 10)); }), "8 x 8");
   expect_says(refusal([] { (void)graph_of("lenet", {}, images({1, 4, 4}, 10)); }), "does not fit");
   expect_says(refusal([] { (void)graph_of("gpt2", {{"context", "4"}}, tokens(8, 5)); }), "sequence length 8");

@@ -89,7 +89,7 @@ void OneKernel::fill_ids(std::size_t input) {
   if (const auto* embedding = std::get_if<Embedding>(&node().spec)) bound = embedding->vocabulary;
   if (std::holds_alternative<SoftmaxCrossEntropy>(node().spec)) {
     const Shape& prediction = graph_.values()[static_cast<std::size_t>(graph_.prediction())].shape;
-    bound = prediction.rank() == 4 ? prediction[1] : prediction[prediction.rank() - 1];
+    bound = prediction.rank() >= 4 ? prediction[1] : prediction[prediction.rank() - 1];
   }
   const RandomSource source(kSeed, "ids", 0);
   ids[input].resize(count_of(graph_, node().inputs[input]));
@@ -116,13 +116,11 @@ void OneKernel::backward() {
 double OneKernel::objective() {
   forward();
   double sum = 0;
-  double counted = 0;
   for (std::size_t i = 0; i < output_.size(); ++i) {
     if (is_loss() && output_[i] == static_cast<double>(kIgnoredRow)) continue;
     sum += output_[i] * (is_loss() ? 1 : output_gradient[i]);
-    ++counted;
   }
-  return is_loss() ? sum / counted : sum;
+  return is_loss() ? sum / *kernel_->loss_divisor() : sum;
 }
 
 }  // namespace lockstep::models::testing

@@ -198,6 +198,38 @@ def test_hdf5_classification(project, loss):
     assert_probabilities(project.read("out.jsonl"), plain.model(x))
 
 
+@pytest.mark.parametrize("hdf5", [False, True], ids=["dataset", "hdf5"])
+def test_class_weights_hold_over_the_global_batch(project, hdf5):
+    plain, weight = Plain(project), torch.tensor([0.5, 7, 2], device=DEVICE)
+    plain.loss = lambda batch: torch.nn.functional.cross_entropy(plain.model(batch[0]), batch[1], weight)
+    if hdf5:
+        project.write("del dataset")
+    data = write_hdf5(project, plain, "label") if hdf5 else []
+    summary = project.train(*data, "loss.softmax_cross_entropy.class_weights=[0.5,7,2]", "batch.microbatch=3", ranks=2)
+    assert_weights(project.weights(), plain.train())
+    assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
+
+
+@pytest.mark.parametrize("hdf5", [False, True], ids=["dataset", "hdf5"])
+def test_multi_label_targets(project, hdf5):
+    model = "def model(task): return network(outputs=3)"
+    project.write(model, "def dataset(split): return [(x, (x[:3] > 0).float()) for x in pairs(split)[0]]")
+    plain = Plain(project)
+    plain.loss = lambda batch: torch.nn.functional.binary_cross_entropy_with_logits(plain.model(batch[0]), batch[1])
+    if hdf5:
+        project.write(model, "del dataset")
+    data = write_hdf5(project, plain, "label") if hdf5 else []
+    summary = project.train(*data, "loss=binary_cross_entropy", "batch.microbatch=3", ranks=2)
+    assert_weights(project.weights(), plain.train())
+    assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
+    assert ("auroc" in summary["eval"]) == hdf5
+    x = plain.batch()[0]
+    numpy.save(project.path / "x.npy", x.cpu().numpy())
+    project("predict", "run", "x.npy", "-o", "out.jsonl")
+    actual = [[value for _, value in sorted(row["probabilities"].items())] for row in project.read("out.jsonl")]
+    torch.testing.assert_close(torch.tensor(actual), plain.model(x).sigmoid().cpu(), rtol=0, atol=1e-4)
+
+
 @pytest.mark.parametrize("target", ["target", "mask"])
 def test_hdf5_fields_and_masks(project, target):
     model = "def model(task): return nn.Conv2d(3, 3, 1)"

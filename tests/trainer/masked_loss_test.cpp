@@ -1,6 +1,7 @@
 // Where some labels do not count, a step is that of the whole batch however it is split.
 #include "data/hdf5/hdf5_file.h"
 #include "models/ops/kernel.h"
+#include "tests/support/refusal.h"
 #include "tests/trainer/saved_runs.h"
 #include "trainer/builtin/data_sets.h"
 
@@ -39,6 +40,49 @@ TEST_F(MaskedLoss, one_label_among_seventeen_is_learned_with_that_probability) {
     EXPECT_NEAR(1 / (1 + std::exp(bias[0] - bias[1])), 1.0 / 17, 1e-3);  // a mean of means gives 1/2
     EXPECT_NEAR(outcome.last_loss, (std::log(17.0) + 16 * std::log(17.0 / 16)) / 17, 1e-4);
   }
+}
+
+TEST_F(MaskedLoss, class_weights_hold_over_the_global_batch) {
+  std::vector<std::int32_t> rare(16);
+  rare[0] = 1;
+  const Overrides blank =
+      blank_images("mask", Shape{16, 4, 4}, std::vector<std::int32_t>(16), rare) +
+      Overrides{"loss.softmax_cross_entropy.class_weights=[1, 93]", "train.steps=150", "rate.peak=0.3"};
+  const double entropy = -0.75 * std::log(0.75) - 0.25 * std::log(0.25);
+  for (const int ranks : {1, 2}) {
+    const std::string name = std::to_string(ranks);
+    const Outcome outcome = run(name, ranks, blank);
+    const std::vector<float> bias = floats(name, "model/values/0.bias");
+    EXPECT_NEAR(1 / (1 + std::exp(bias[0] - bias[1])), 93.0 / (93 + 31), 1e-3);  // a mean of means gives 0.43
+    EXPECT_NEAR(outcome.last_loss, entropy, 1e-4);
+    EXPECT_NEAR(outcome.evaluation.values.back().second, entropy, 1e-4);
+  }
+}
+
+TEST_F(MaskedLoss, class_weights_do_not_depend_on_ranks_and_microbatches) {
+  for (const std::string weights : {"[1, 0, 2.5]", "[0.3, 7, 1]"}) {
+    const Overrides base{"batch.global=12", "loss.softmax_cross_entropy.class_weights=" + weights};
+    const Outcome whole = run(weights, 1, base + Overrides{"batch.microbatch=12"});
+    for (const int ranks : {3, 5}) {
+      const std::string name = weights + std::to_string(ranks);
+      EXPECT_NEAR(run(name, ranks, base + Overrides{"batch.microbatch=1"}).last_loss, whole.last_loss, 1e-5);
+      EXPECT_LT(distance(floats(name), floats(weights)), 1e-4) << name;
+    }
+  }
+  EXPECT_GT(distance(floats("[1, 0, 2.5]"), floats("[0.3, 7, 1]")), 1e-2);
+}
+
+TEST_F(MaskedLoss, independent_labels_are_learned_with_their_frequency) {
+  const auto labels = [this](std::uint8_t present) {
+    std::vector<std::uint8_t> half(16);
+    std::fill_n(half.begin(), 8, present);
+    return blank_images("mask", Shape{16, 1, 4, 4}, std::vector<std::uint8_t>(16), half) +
+           Overrides{"loss=binary_cross_entropy", "train.steps=150", "rate.peak=0.5"};
+  };
+  const Outcome outcome = run("labels", 2, labels(1));
+  EXPECT_NEAR(1 / (1 + std::exp(-floats("labels", "model/values/0.bias")[0])), 0.25, 1e-3);
+  EXPECT_EQ(outcome.evaluation.values.front(), (std::pair<std::string, double>("auroc", 0.5)));
+  expect_error(Fault::data, {"from 0 to 1", "sample 1 has 2"}, [&] { run("classes", 1, labels(2)); });
 }
 
 TEST_F(MaskedLoss, fields_without_any_target_do_not_count) {

@@ -9,6 +9,7 @@
 #include "data/tensor_names.h"
 #include "models/zoo/model.h"
 #include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/loss_traits.h"
 #include "trainer/metric/target.h"
 #include "trainer/metric/test_time_augmentation.h"
 #include "trainer/setup/synchronisation.h"
@@ -41,6 +42,7 @@ Config with(const Config& config, const std::string& key, std::int64_t value) {
 /// Section "data", with the label that the loss ignores where only the loss names one.
 Options reading_settings(const Config& config) {
   const Options settings = config.section("data");
+  if (is_multi_label(config)) return config.with({"data.normalise_target=false"}).section("data");
   if (settings.given("ignore_label") || !has_class_labels(config)) return settings;
   const Options loss = config.part("loss");
   if (!loss.given("ignore_index")) return settings;
@@ -167,8 +169,8 @@ std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const d
   const data::LoaderSpec ours = data::describe_samples(trained, settings, true);
   const data::LoaderSpec theirs = data::describe_samples(*set, settings, false);
   const std::vector<data::Feature> features = data::features_of(theirs);
-  const auto metric =
-      make_metric(config.part_name("metric"), config.part("metric"), judged_samples(features.back()));
+  const auto metric = make_metric(config.part_name("metric"), config.part("metric"),
+                                  judged_samples(features.back(), is_multi_label(config)));
   Target(config.section("train.until")).expect_from(metric->finish(metric->sums()));
   static_cast<void>(
       TestTimeAugmentation(config.section("eval").integer("views"), features.front(), theirs.target, 1));
@@ -202,6 +204,7 @@ bool may_mask(const Config& config, const data::Dataset& dataset) {
   const Options settings = config.section("data");
   const data::LoaderSpec samples = data::describe_samples(dataset, settings, true);
   if (samples.target_dtype == Dtype::f32) return settings.text("missing") == "mask";
+  if (!class_weights(config).empty()) return true;
   if (const std::int64_t ignored = ignore_index(config); ignored >= 0 && ignored < samples.classes)
     return true;
   const bool token_stream = samples.input_dtype == Dtype::i32 && dataset.sample().size() == 1;

@@ -14,7 +14,7 @@ namespace lockstep::trainer {
 [[nodiscard]] Options loss_settings(const Config& config);
 /// The class label that the loss ignores.
 [[nodiscard]] std::int64_t ignore_index(const Config& config);
-/// False if every target of the training set is known to count in the loss.
+/// False if every target of the training set is known to count equally in the loss.
 [[nodiscard]] bool may_mask(const Config& config, const data::Dataset& dataset);
 
 /// The training split.

@@ -74,11 +74,13 @@ ExampleCollector::Kept ExampleCollector::row_of(const Evaluated& batch, const Mi
     const auto own = values.subspan(at * each, each);
     return std::vector<float>(own.begin(), own.end());
   };
+  std::vector<float> prediction = part(batch.prediction, scores);
+  if (batch.multi_label) sigmoid(prediction);
   return {.index = fed.indices[at],
           .input = fed.at(kInputTensor).images != nullptr
                        ? std::vector<float>()  // pictures are shown as they are stored
                        : numbers_at(fed.at(kInputTensor).data, spec_.input_dtype, row, spec_.input.count()),
-          .prediction = part(batch.prediction, scores),
+          .prediction = std::move(prediction),
           .target = numbers_at(fed.at(kTargetTensor).data, spec_.target_dtype, row, spec_.target.count()),
           .losses = part(batch.losses, losses)};
 }

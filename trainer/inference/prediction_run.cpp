@@ -38,12 +38,20 @@ std::vector<std::string> token_names(const data::Tokenizer& tokenizer, std::int6
   return names;
 }
 
-PredictionSpec form_of(const data::LoaderSpec& spec, const data::SampleSchema& samples) {
-  return {.classes = data::names_of_classes(samples, spec.classes),
-          .shape = spec.target,
-          .units = spec.target_units,
-          .numbered_by = std::string(samples.numbered_by()),
-          .samples = samples.size()};
+PredictionSpec form_of(const data::LoaderSpec& spec, const data::SampleSchema& samples,
+                       const models::Head& head) {
+  PredictionSpec form{.classes = data::names_of_classes(samples, spec.classes),
+                      .shape = spec.target,
+                      .units = spec.target_units,
+                      .numbered_by = std::string(samples.numbered_by()),
+                      .samples = samples.size(),
+                      .multi_label = head.multi_label};
+  if (!head.multi_label) return form;
+  const std::vector<std::int64_t>& output = head.output.extents();
+  const bool labelled = has_label_axis(head.output);
+  form.classes = data::names_of_classes(samples, labelled ? output[1] : 1);
+  form.shape = Shape(std::vector(output.begin() + (labelled ? 2 : 1), output.end()));
+  return form;
 }
 
 /// Scores [classes, points] become probabilities.
@@ -87,6 +95,7 @@ class Answerer {
   }
 
   [[nodiscard]] Device device() const noexcept { return replica_.device(); }
+  [[nodiscard]] const models::Head& head() const { return replica_.spec().heads.front(); }
 
   void read(const Microbatch& fed) {
     models::Pass pass = replica_.pass(models::Mode::evaluate, replica_.store().values());
@@ -100,7 +109,7 @@ class Answerer {
   [[nodiscard]] std::span<const float> answer(std::size_t row) {
     const std::span<float> values = std::span(said_).subspan(row * each_, each_);
     if (spec_.classes > 0) softmax(values, static_cast<std::size_t>(spec_.target.count()));
-    if (spec_.classes == 0) to_data_units(values, spec_);
+    if (spec_.classes == 0) head().multi_label ? sigmoid(values) : to_data_units(values, spec_);
     return values;
   }
 
@@ -129,7 +138,7 @@ void predict(const Config& config, const std::string& file, const data::SampleSc
                                          .train = false,
                                          .refuse_nan = true,
                                          .allocate = allocate});
-  const auto writer = make_prediction_writer(options.output, form_of(spec, samples));
+  const auto writer = make_prediction_writer(options.output, form_of(spec, samples, model.head()));
   for (std::int64_t done = 0; done < samples.size();) {
     const Microbatch& fed = loader->next();
     model.read(fed);

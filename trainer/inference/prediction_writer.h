@@ -20,6 +20,7 @@ struct PredictionSpec {
   std::string units;                 ///< units of regression values; empty if unknown
   std::string numbered_by;           ///< as data::UnlabelledSamples
   std::int64_t samples = 0;
+  bool multi_label = false;  ///< the classes are independent labels, of which any number may apply
 
   /// One class, or one number.
   [[nodiscard]] bool single() const noexcept { return shape.count() == 1; }

@@ -41,7 +41,8 @@ std::int64_t predict_torch(const Config& config, const std::string& weights,
       make_prediction_writer(options.output, {.classes = form["classes"],
                                               .shape = Shape(form["shape"].get<std::vector<std::int64_t>>()),
                                               .numbered_by = form["numbered_by"],
-                                              .samples = samples});
+                                              .samples = samples,
+                                              .multi_label = form["multi_label"]});
   for (std::int64_t i = 0; i < samples; ++i) {
     const nlohmann::json row = call_python("next_prediction", {});
     writer->add({row["file"], row["number"]},

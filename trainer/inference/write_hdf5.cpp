@@ -1,5 +1,7 @@
 // Answers as arrays, row i for sample i: `class` and `probability` [samples, classes, ...], or `prediction`;
-// beside them `file`, and `row` or `sample`.
+// beside them `file`, and `row` or `sample`. Multi-label models have `label`, 0 or 1 per class, instead of
+// `class`.
+#include <algorithm>
 #include <filesystem>
 #include <optional>
 #include <system_error>
@@ -32,9 +34,10 @@ class Hdf5Writer final : public PredictionWriter {
       return;
     }
     const auto classes = static_cast<std::int64_t>(form_.classes.size());
-    values_ = file_->make_dataset("/probability", Dtype::f32,
-                                  with_first(form_.samples, with_first(classes, form_.shape)));
-    classes_ = file_->make_dataset("/class", Dtype::i32, rows);
+    const Shape per_class = with_first(form_.samples, with_first(classes, form_.shape));
+    values_ = file_->make_dataset("/probability", Dtype::f32, per_class);
+    classes_ = form_.multi_label ? file_->make_dataset("/label", Dtype::u8, per_class)
+                                 : file_->make_dataset("/class", Dtype::i32, rows);
   }
   Hdf5Writer(const Hdf5Writer&) = delete;
   Hdf5Writer& operator=(const Hdf5Writer&) = delete;
@@ -49,7 +52,11 @@ class Hdf5Writer final : public PredictionWriter {
     const auto row = static_cast<std::int64_t>(files_.size());
     std::vector<float> numbers(values.begin(), values.end());
     values_->write_rows(row, 1, flat(std::span(numbers)));
-    if (classes_) {
+    if (classes_ && form_.multi_label) {
+      std::vector<std::uint8_t> labels(values.size());
+      std::ranges::transform(values, labels.begin(), label_applies);
+      classes_->write_rows(row, 1, flat(std::span(labels)));
+    } else if (classes_) {
       std::vector<std::int32_t> best = best_classes(values, static_cast<std::size_t>(form_.shape.count()));
       classes_->write_rows(row, 1, flat(std::span(best)));
     }

@@ -5,6 +5,7 @@
 #include <system_error>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 #include <nlohmann/json.hpp>
 
 #include "core/csv.h"
@@ -53,6 +54,13 @@ class LineWriter : public PredictionWriter {
  protected:
   void put(const std::string& line) { file_ << line; }
   [[nodiscard]] bool all_told() const { return form_.classes.size() <= kMostColumns; }
+  /// The names of the independent labels that apply.
+  [[nodiscard]] std::vector<std::string> labels_in(std::span<const float> probabilities) const {
+    std::vector<std::string> names;
+    for (std::size_t i = 0; i < probabilities.size(); ++i)
+      if (label_applies(probabilities[i])) names.push_back(form_.classes[i]);
+    return names;
+  }
 
   PredictionSpec form_;
 
@@ -72,7 +80,7 @@ class CsvWriter final : public LineWriter {
     if (form_.single()) names.emplace_back("prediction");
     for (std::int64_t i = 1; !form_.single() && i <= form_.shape.count(); ++i)
       names.push_back(fmt::format("prediction {}", i));
-    if (!form_.classes.empty()) names.emplace_back("probability");
+    if (!form_.classes.empty() && !form_.multi_label) names.emplace_back("probability");
     if (all_told())
       for (const std::string& name : form_.classes) names.push_back("p(" + name + ")");
     put(csv_line(names));
@@ -81,7 +89,9 @@ class CsvWriter final : public LineWriter {
   void add(const data::Origin& origin, std::span<const float> values) override {
     std::vector<std::string> cells{origin.file};
     if (!form_.numbered_by.empty()) cells.push_back(std::to_string(origin.number));
-    if (!form_.classes.empty()) {
+    if (form_.multi_label) {
+      cells.push_back(fmt::format("{}", fmt::join(labels_in(values), ";")));
+    } else if (!form_.classes.empty()) {
       const std::size_t best = top_classes(values, 1).front();
       cells.push_back(form_.classes[best]);
       cells.push_back(fmt::format("{}", values[best]));
@@ -103,8 +113,8 @@ class JsonWriter final : public LineWriter {
       line["prediction"] = form_.single() ? Json(values.front()) : Json(values);
     } else {
       const auto told = top_classes(values, all_told() ? values.size() : kLikeliestTold);
-      line["prediction"] = form_.classes[told.front()];
-      line["probability"] = values[told.front()];
+      line["prediction"] = form_.multi_label ? Json(labels_in(values)) : Json(form_.classes[told.front()]);
+      if (!form_.multi_label) line["probability"] = values[told.front()];
       for (const std::size_t each : told) line["probabilities"][form_.classes[each]] = values[each];
     }
     put(line.dump(-1, ' ', false, Json::error_handler_t::replace) + '\n');

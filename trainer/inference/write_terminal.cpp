@@ -51,6 +51,11 @@ class TerminalWriter final : public PredictionWriter {
   [[nodiscard]] std::vector<float> covered(std::span<const float> probabilities) const {
     const auto points = static_cast<std::size_t>(form_.shape.count());
     std::vector<float> shares(form_.classes.size(), 0.0F);
+    if (form_.multi_label) {
+      for (std::size_t i = 0; i < probabilities.size(); ++i)
+        if (label_applies(probabilities[i])) shares[i / points] += 1 / static_cast<float>(points);
+      return shares;
+    }
     for (const std::int32_t best : best_classes(probabilities, points))
       shares[static_cast<std::size_t>(best)] += 1 / static_cast<float>(points);
     return shares;

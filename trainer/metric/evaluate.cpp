@@ -224,7 +224,8 @@ std::string text(const Evaluation& evaluation) {
   for (const auto& [name, value] : evaluation.values) {
     char number[64];
     const std::string_view kind = result_kind(name);
-    const bool share = kind == "accuracy" || kind == "top5" || kind == "pixel_accuracy" || kind == "iou";
+    const bool share = kind == "accuracy" || kind == "top5" || kind == "pixel_accuracy" || kind == "iou" ||
+                       kind == "label_accuracy";
     const bool whole = kind == "correct" || kind == "samples" || kind == "tokens" || kind == "elements";
     std::snprintf(number, sizeof number,
                   share   ? "%.2f %%"
@@ -232,7 +233,7 @@ std::string text(const Evaluation& evaluation) {
                           : "%.4f",
                   share ? 100 * value : value);
     line += (line.empty() ? "" : ", ") + name + " " + number;
-    if (name == "rmse" && !evaluation.units.empty()) line += " " + evaluation.units;
+    if ((name == "rmse" || name == "mae") && !evaluation.units.empty()) line += " " + evaluation.units;
   }
   return line;
 }

@@ -59,7 +59,7 @@ void HeadEvaluation::prepare_metric(const EvaluationOptions& options, bool confi
                 "use i32 and set Feature::classes for class labels, or f32 for continuous values");
   }
 
-  const Judged samples = judged_samples(*target_);
+  const Judged samples = judged_samples(*target_, head().multi_label);
   const std::string name = configurable && head().metric == "auto" ? options.metric : head().metric;
   const Options settings =
       name == options.metric ? options.metric_settings : Options::of(metrics().row(name).settings);
@@ -67,12 +67,14 @@ void HeadEvaluation::prepare_metric(const EvaluationOptions& options, bool confi
   metric_name_ = name == "auto" ? automatic_metric(samples) : name;
 
   const double scale = common_scale(*target_);
-  const bool unit_given = name == "rmse" && settings.real("unit") > 0;
+  const bool unit_given = (name == "rmse" || name == "mae") && settings.real("unit") > 0;
   units_ = !unit_given && scale == 0 ? "deviations" : target_->units;
   last_.unit = scale > 0 ? scale : 1;
   last_.prediction_shape = head().output;
   last_.labels = target_->dtype == Dtype::i32;
   last_.ignore_index = head().ignore_index;
+  last_.class_weights = head().class_weights;
+  last_.multi_label = head().multi_label;
 
   const std::int64_t targets = options.microbatch * target_->shape.count();
   check_output_shape(head(), *target_, options.microbatch);
@@ -116,9 +118,8 @@ void HeadEvaluation::check_target(const BatchTensor& target, std::int64_t rows) 
 }
 
 void HeadEvaluation::add(const Microbatch& batch) {
-  const double labels = module_.spec().counts_in_forward
-                            ? module_.counted()
-                            : static_cast<double>(module_.count_labels(index_, batch));
+  const double labels =
+      module_.spec().counts_in_forward ? module_.counted() : module_.loss_denominator(index_, batch);
   labels_ += labels;
   if (!metric_) {
     float mean = 0;

@@ -30,6 +30,8 @@ struct Evaluated {
   bool labels = true;                ///< target holds i32 classes
   std::int64_t ignore_index = -100;  ///< label of rows that do not count
   double unit = 1;                   ///< what a difference of 1 between fields is in the units of the data
+  std::span<const float> class_weights = {};  ///< see models::Head
+  bool multi_label = false;                   ///< likewise
 };
 
 /// The samples that a metric is to judge.
@@ -38,10 +40,11 @@ struct Judged {
   Shape target;                                 ///< of one sample
   bool tokens = false;                          ///< a class for each token of a window
   std::shared_ptr<const data::Grid> grid = {};  ///< coordinates of the target; null if there are none
+  bool multi_label = false;                     ///< the fields are independent labels
 };
 
-[[nodiscard]] inline Judged judged_samples(const data::Feature& target) {
-  return {target.classes, target.shape, target.tokens, target.grid};
+[[nodiscard]] inline Judged judged_samples(const data::Feature& target, bool multi_label = false) {
+  return {target.classes, target.shape, target.tokens, target.grid, multi_label};
 }
 
 /// The name of a result without its head: "accuracy" for "digit/accuracy".
@@ -69,8 +72,8 @@ class Metric {
   [[nodiscard]] virtual bool wants_prediction() const noexcept { return true; }
 };
 
-/// accuracy, perplexity, rmse, iou; "auto" picks by what the data set offers: accuracy for one label per
-/// sample, perplexity for tokens, iou for a label per pixel, rmse for fields.
+/// "auto" picks by what the data set offers: accuracy for one label per sample, auroc for several,
+/// perplexity for tokens, iou for a label per pixel, rmse for fields.
 [[nodiscard]] const Registry<Metric>& metrics();
 
 /// The name that "auto" stands for.

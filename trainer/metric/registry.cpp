@@ -22,19 +22,21 @@ void LossSums::add(const Evaluated& batch) {
     if (labels != nullptr && labels[row] == batch.ignore_index) continue;
     if (!batch.labels && lacks_target(row / per_sample)) continue;
     sum_ += static_cast<double>(batch.losses[row]);
-    count_ += 1;
+    const bool weighted = labels != nullptr && !batch.class_weights.empty();
+    count_ += weighted ? static_cast<double>(batch.class_weights[static_cast<std::size_t>(labels[row])]) : 1;
   }
 }
 
 const Registry<Metric>& metrics() {
   static const Registry<Metric>::Row kAuto{
       "auto", "select the metric from the dataset's targets", {}, nullptr};
-  static const Registry<Metric>::Row kRows[] = {kAuto, kAccuracy, kPerplexity, kRmse, kIou};
+  static const Registry<Metric>::Row kRows[] = {kAuto, kAccuracy, kPerplexity, kRmse, kMae, kIou, kAuroc};
   static const Registry<Metric> kTable("metric", kRows);
   return kTable;
 }
 
 std::string automatic_metric(const Judged& samples) {
+  if (samples.multi_label) return "auroc";
   if (samples.classes == 0) return "rmse";
   if (samples.tokens) return "perplexity";
   return samples.target.rank() == 0 ? "accuracy" : "iou";
@@ -52,9 +54,10 @@ std::unique_ptr<Metric> make_metric(const std::string& name, const Options& sett
   }
   throw Error(Fault::config,
               "metric '" + name + "' needs " + needed + ", but the dataset has " +
-                  (samples.classes == 0 ? "regression targets"
-                                        : "targets " + samples.target.text() + " of " +
-                                              std::to_string(samples.classes) + " classes"),
+                  (samples.multi_label    ? "multi-label targets"
+                   : samples.classes == 0 ? "regression targets"
+                                          : "targets " + samples.target.text() + " of " +
+                                                std::to_string(samples.classes) + " classes"),
               "set metric.name to " + automatic_metric(samples));
 }
 

@@ -5,9 +5,9 @@
 
 namespace lockstep::trainer {
 
-extern const Registry<Metric>::Row kAccuracy, kPerplexity, kRmse, kIou;
+extern const Registry<Metric>::Row kAccuracy, kPerplexity, kRmse, kMae, kIou, kAuroc;
 
-/// Sum of the losses and number of rows that count, which every metric reports as "loss".
+/// Sum of the losses and number (or total weight) of rows that count, which every metric reports as "loss".
 class LossSums {
  public:
   void add(const Evaluated& batch);

@@ -23,12 +23,19 @@ constexpr std::array kGoals{
             "[0,1]"},
     Setting{"pixel_accuracy", SettingType::real, "0",
             "end training when the pixel accuracy reaches this fraction; 0: off", "[0,1]"},
+    Setting{"auroc", SettingType::real, "0",
+            "end training when the mean area under the ROC curve reaches this value; 0: off", "[0,1]"},
+    Setting{"f1", SettingType::real, "0", "end training when the mean F1 score reaches this value; 0: off",
+            "[0,1]"},
     Setting{"loss", SettingType::real, "0",
             "end training when the evaluation loss falls to this value; 0: off", "[0,inf)"},
     Setting{"perplexity", SettingType::real, "0",
             "end training when the perplexity falls to this value; 0: off", "[0,inf)"},
     Setting{"rmse", SettingType::real, "0",
             "end training when the RMSE, in the metric's units, falls to this value; 0: off", "[0,inf)"},
+    Setting{"mae", SettingType::real, "0",
+            "end training when the mean absolute error, in the metric's units, falls to this value; 0: off",
+            "[0,inf)"},
 };
 /// The first of them that fall to their number.
 constexpr std::string_view kFirstFalling = "loss";

@@ -42,7 +42,7 @@ void LabelCounts::start(std::int64_t step, data::Loader& loader) {
 
 double LabelCounts::labels_of(std::size_t head, const Microbatch& batch) const {
   models::Module& model = site_.replica.module();
-  if (!model.spec().counts_in_forward) return static_cast<double>(model.count_labels(head, batch));
+  if (!model.spec().counts_in_forward) return model.loss_denominator(head, batch);
   models::Pass pass = site_.replica.pass(models::Mode::train, site_.replica.store().values());
   pass.first_sample = batch.first_position;
   pass.count_only = true;

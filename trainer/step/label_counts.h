@@ -1,9 +1,9 @@
 // The loss of a step is the mean over all unmasked labels, however the batch is split. Loss kernels compute
 // the mean of one microbatch, and the optimizer takes the mean over G microbatches. A microbatch with c of
 // the step's C labels therefore gets the weight c * G / C, which is exactly 1 if no label is masked. Each
-// head has its own counts.
+// head has its own counts. With class weights, a label counts with its weight.
 //
-// The host counts labels in the prefetched microbatches and all-reduces one integer per head before the step
+// The host counts labels in the prefetched microbatches and all-reduces one number per head before the step
 // is enqueued. Gradients therefore have their final scale from the start: compression, delayed updates and
 // CUDA graphs need not know of masks.
 //

@@ -47,6 +47,9 @@ std::unique_ptr<Kernel> make(const CausalAttention&, const Site& s) { return mak
 std::unique_ptr<Kernel> make(const Resize&, const Site& s) { return make_resize(s); }
 std::unique_ptr<Kernel> make(const MeanSquaredError&, const Site& s) { return make_mean_squared_error(s); }
 std::unique_ptr<Kernel> make(const SmoothL1&, const Site& s) { return make_smooth_l1(s); }
+std::unique_ptr<Kernel> make(const BinaryCrossEntropy&, const Site& s) {
+  return make_binary_cross_entropy(s);
+}
 std::unique_ptr<Kernel> make(const SoftmaxCrossEntropy&, const Site& s) {
   return make_softmax_cross_entropy(s);
 }

@@ -6,6 +6,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <numeric>
 
 #include "core/cpu_dispatch.h"
 #include "core/error.h"
@@ -61,9 +62,15 @@ class CrossEntropyKernel final : public CpuKernel {
       : CpuKernel(site, Dtype::f32),
         spec_(std::get<SoftmaxCrossEntropy>(site.request.node->spec)),
         rows_(rows_of(site.input())),
-        samples_(site.input()[0]) {}
+        samples_(site.input()[0]) {
+    const std::vector<float>& weights = spec_.class_weights;
+    if (weighted())
+      mean_weight_ =
+          std::accumulate(weights.begin(), weights.end(), 0.0F) / static_cast<float>(weights.size());
+  }
 
   [[nodiscard]] std::size_t saved_bytes() const override { return float_bytes(2 * rows_.count); }
+  [[nodiscard]] const double* loss_divisor() const override { return &divisor_; }
 
  private:
   static constexpr std::int64_t kRowsPerTask = 16;
@@ -71,16 +78,26 @@ class CrossEntropyKernel final : public CpuKernel {
   [[nodiscard]] float smoothing_in(const Pass& pass) const {
     return pass.mode == Mode::evaluate ? 0 : spec_.label_smoothing;
   }
-  /// Refuses labels before any thread starts, so that the fault reaches the stream.
-  void check_labels(std::int64_t rows) const {
+  [[nodiscard]] bool weighted() const { return !spec_.class_weights.empty(); }
+  [[nodiscard]] float class_weight(std::int64_t k) const {
+    return weighted() ? spec_.class_weights[static_cast<std::size_t>(k)] : 1.0F;
+  }
+  /// The sum of the labels' weights. Refuses labels before any thread starts, so that the fault reaches the
+  /// stream.
+  [[nodiscard]] double weigh_labels(std::int64_t rows) const {
+    double sum = 0;
     const std::int32_t* targets = in<std::int32_t>(1);
     for (std::int64_t row = 0; row < rows; ++row) {
       const std::int64_t target = targets[row];
-      if (target == spec_.ignore_index || (target >= 0 && target < rows_.width)) continue;
-      throw Error(
-          Fault::data, fmt::format("row {} has label {}, but there are {} classes", row, target, rows_.width),
-          "match the model's number of classes to the dataset, or set ignore_index to the label to skip");
+      if (target == spec_.ignore_index) continue;
+      if (target < 0 || target >= rows_.width)
+        throw Error(
+            Fault::data,
+            fmt::format("row {} has label {}, but there are {} classes", row, target, rows_.width),
+            "match the model's number of classes to the dataset, or set ignore_index to the label to skip");
+      sum += static_cast<double>(class_weight(target));
     }
+    return sum;
   }
   template <class Body>
   void for_rows(const Body& body) const {
@@ -93,7 +110,7 @@ class CrossEntropyKernel final : public CpuKernel {
   void run_forward(const Pass& pass) override {
     const std::int64_t counted = pass.rows < 0 ? samples_ : std::min(pass.rows, samples_);
     const std::int64_t end = counted * (rows_.count / samples_);
-    check_labels(end);
+    divisor_ = weigh_labels(end);
     const float smoothing = smoothing_in(pass);
     for_rows(
         [&](std::int64_t row) { out<float>()[row] = row < end ? row_loss(row, smoothing) : kIgnoredRow; });
@@ -106,15 +123,19 @@ class CrossEntropyKernel final : public CpuKernel {
     saved<float>()[2 * row] = sums.peak;
     saved<float>()[2 * row + 1] = sums.log_sum;
     const float own = sums.log_sum - (static_cast<float>(x[target]) - sums.peak);
-    const float mean = sums.log_sum - sums.sum / static_cast<float>(rows_.width);
-    return std::max((1 - smoothing) * own + smoothing * mean, 0.0F);
+    const float sum = weighted() && smoothing > 0 ? weighted_sum(x, sums.peak) : sums.sum;
+    const float mean = mean_weight_ * sums.log_sum - sum / static_cast<float>(rows_.width);
+    return std::max((1 - smoothing) * class_weight(target) * own + smoothing * mean, 0.0F);
+  }
+  [[nodiscard]] float weighted_sum(const T* x, float peak) const {
+    float sum = 0;
+    for (std::int64_t k = 0; k < rows_.width; ++k) sum += class_weight(k) * (widen(x[k]) - peak);
+    return sum;
   }
 
   void run_backward(const Pass& pass) override {
     if (in_gradient<T>() == nullptr) return;
-    const auto ignored = std::count(out<float>(), out<float>() + rows_.count, kIgnoredRow);
-    const float share =
-        pass.host_loss_scale() / static_cast<float>(std::max<std::int64_t>(rows_.count - ignored, 1));
+    const float share = divisor_ > 0 ? pass.host_loss_scale() / static_cast<float>(divisor_) : 0;
     const float smoothing = smoothing_in(pass);
     for_rows([&](std::int64_t row) { backward_row(row, share, smoothing); });
   }
@@ -126,14 +147,21 @@ class CrossEntropyKernel final : public CpuKernel {
       return;
     }
     const float smooth = smoothing / static_cast<float>(rows_.width);
-    vectorised<row_gradient<T>>(x, dx, rows_.width, saved<float>() + 2 * row, share, smooth, adds());
-    T& own = dx[in<std::int32_t>(1)[row]];
-    own = T(static_cast<float>(own) - share * (1 - smoothing));
+    const std::int32_t target = in<std::int32_t>(1)[row];
+    const float own = (1 - smoothing) * class_weight(target);
+    const float factor = weighted() ? share * (own + smoothing * mean_weight_) : share;
+    vectorised<row_gradient<T>>(x, dx, rows_.width, saved<float>() + 2 * row, factor,
+                                weighted() ? 0.0F : smooth, adds());
+    for (std::int64_t k = 0; weighted() && smooth > 0 && k < rows_.width; ++k)
+      dx[k] = narrow<T>(widen(dx[k]) - share * smooth * class_weight(k));
+    dx[target] = T(static_cast<float>(dx[target]) - share * own);
   }
 
   SoftmaxCrossEntropy spec_;
   Rows rows_;
   std::int64_t samples_;
+  float mean_weight_ = 1;
+  double divisor_ = 0;
 };
 
 }  // namespace

@@ -1,6 +1,6 @@
-// Losses between fields, a row per sample: mean squared error and smooth L1. Targets are f32 whatever the
-// compute dtype. A sample is first taken as whole: only one whose loss is NaN is searched for missing
-// targets.
+// Losses between fields, a row per sample: mean squared error, smooth L1 and binary cross-entropy. Targets
+// are f32 whatever the compute dtype. A sample is first taken as whole: only one whose loss is NaN is
+// searched for missing targets.
 #include <algorithm>
 #include <bit>
 #include <cmath>
@@ -15,20 +15,27 @@ namespace lockstep::models::cpu {
 namespace {
 
 struct Squared {
-  LOCKSTEP_INLINE static float value(float d, float) { return d * d; }
-  LOCKSTEP_INLINE static float slope(float d, float) { return 2 * d; }
+  LOCKSTEP_INLINE static float value(float x, float target, float) { return (x - target) * (x - target); }
+  LOCKSTEP_INLINE static float slope(float x, float target, float) { return 2 * (x - target); }
 };
 /// Quadratic within beta, then linear (Girshick 2015).
 struct Smooth {
-  LOCKSTEP_INLINE static float value(float d, float beta) {
-    const float size = std::fabs(d);
+  LOCKSTEP_INLINE static float value(float x, float target, float beta) {
+    const float size = std::fabs(x - target);
     return size < beta ? size * size / (2 * beta) : size - beta / 2;
   }
-  LOCKSTEP_INLINE static float slope(float d, float beta) {
-    const float s = d / beta;
+  LOCKSTEP_INLINE static float slope(float x, float target, float beta) {
+    const float s = (x - target) / beta;
     const float low = s < -1 ? -1 : s;
     return low > 1 ? 1 : low;
   }
+};
+/// Binary cross-entropy of a logit, in a form that cannot overflow.
+struct Logistic {
+  LOCKSTEP_INLINE static float value(float x, float target, float) {
+    return std::max(x, 0.0F) - x * target + std::log1p(fast_exp(-std::fabs(x)));
+  }
+  LOCKSTEP_INLINE static float slope(float x, float target, float) { return 1 / (1 + fast_exp(-x)) - target; }
 };
 
 /// `value` where there is a target, else 0. By bits: from a choice between floats GCC 12 makes AVX2 code that
@@ -42,7 +49,7 @@ template <class F, class T>
 LOCKSTEP_HOT_LOOP float row_value(const T* x, const float* target, std::int64_t count, float beta) {
   return sum_of(
       count, [&](std::int64_t i)
-                 __attribute__((always_inline)) { return F::value(widen(x[i]) - target[i], beta); });
+                 __attribute__((always_inline)) { return F::value(widen(x[i]), target[i], beta); });
 }
 
 /// The same over elements with a target.
@@ -50,7 +57,7 @@ template <class F, class T>
 LOCKSTEP_HOT_LOOP float row_value_with_gaps(const T* x, const float* target, std::int64_t count, float beta) {
   return sum_of(
       count, [&](std::int64_t i) __attribute__((always_inline)) {
-        return if_target(target[i], F::value(widen(x[i]) - target[i], beta));
+        return if_target(target[i], F::value(widen(x[i]), target[i], beta));
       });
 }
 
@@ -83,7 +90,7 @@ template <class F, class T, bool kAdd, bool kGaps>
 LOCKSTEP_HOT_LOOP void field_row_gradient(const T* x, const float* target, T* dx, std::int64_t count,
                                           float share, float beta) {
   for (std::int64_t i = 0; i < count; ++i) {
-    float d = share * F::slope(widen(x[i]) - target[i], beta);
+    float d = share * F::slope(widen(x[i]), target[i], beta);
     if constexpr (kGaps) d = if_target(target[i], d);
     dx[i] = narrow<T>(kAdd ? widen(dx[i]) + d : d);
   }
@@ -149,11 +156,17 @@ template <class T>
 using SquaredLoss = FieldLoss<Squared, T>;
 template <class T>
 using SmoothLoss = FieldLoss<Smooth, T>;
+template <class T>
+using LogisticLoss = FieldLoss<Logistic, T>;
 
 }  // namespace
 
 std::unique_ptr<Kernel> make_mean_squared_error(const Site& site) {
   return make_typed<SquaredLoss>(site, 0.0F);
+}
+
+std::unique_ptr<Kernel> make_binary_cross_entropy(const Site& site) {
+  return make_typed<LogisticLoss>(site, 0.0F);
 }
 
 std::unique_ptr<Kernel> make_smooth_l1(const Site& site) {

@@ -30,6 +30,7 @@ set(cuda_sources
     linear/linear_products_fp8.cpp
     loss/loss_cross_entropy.cu
     loss/loss_field.cu
+    loss/loss_weighted_cross_entropy.cu
     pool/max_pool.cu
     pool/pooling.cu
     product.cpp

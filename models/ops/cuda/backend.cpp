@@ -37,8 +37,11 @@ std::unique_ptr<Kernel> make(const Add&, const Site& s) { return make_add(s); }
 std::unique_ptr<Kernel> make(const Flatten&, const Site& s) { return make_flatten(s); }
 std::unique_ptr<Kernel> make(const MeanSquaredError&, const Site& s) { return make_mean_squared_error(s); }
 std::unique_ptr<Kernel> make(const SmoothL1&, const Site& s) { return make_smooth_l1(s); }
-std::unique_ptr<Kernel> make(const SoftmaxCrossEntropy&, const Site& s) {
-  return make_softmax_cross_entropy(s);
+std::unique_ptr<Kernel> make(const BinaryCrossEntropy&, const Site& s) {
+  return make_binary_cross_entropy(s);
+}
+std::unique_ptr<Kernel> make(const SoftmaxCrossEntropy& op, const Site& s) {
+  return op.class_weights.empty() ? make_softmax_cross_entropy(s) : make_weighted_cross_entropy(s);
 }
 std::unique_ptr<Kernel> make(const Conv2d&, const Site& s) { return make_convolution(s); }
 std::unique_ptr<Kernel> make(const ConvTranspose2d&, const Site& s) { return make_convolution(s); }
@@ -122,8 +125,9 @@ class CudaBackend final : public Backend {
     check(cudaMemcpyAsync(host, dense, bytes, cudaMemcpyDeviceToHost, on), "cudaMemcpyAsync");
   }
 
-  void add_mean_loss(const void* losses, const TensorLayout& layout, float* sum, Stream& stream) override {
-    add_mean(static_cast<const float*>(losses), layout.shape.count(), sum, native(stream));
+  void add_mean_loss(const void* losses, const TensorLayout& layout, const double* divisor, float* sum,
+                     Stream& stream) override {
+    add_mean(static_cast<const float*>(losses), layout.shape.count(), divisor, sum, native(stream));
   }
 
   [[nodiscard]] double seconds_of(const std::function<void()>& enqueue, Stream& stream) override {

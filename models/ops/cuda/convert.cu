@@ -79,7 +79,7 @@ __global__ void load_kernel(const T* stored, float* dense, std::int64_t count, s
     dense[i] = to_float(stored[channels > 0 ? channels_last(i, channels, pixels) : i]);
 }
 
-__global__ void add_mean_kernel(const float* losses, std::int64_t count, float* sum) {
+__global__ void add_mean_kernel(const float* losses, std::int64_t count, const double* divisor, float* sum) {
   __shared__ double room[32];
   double total = 0, counted = 0;
   for (std::int64_t i = threadIdx.x; i < count; i += blockDim.x) {
@@ -89,6 +89,7 @@ __global__ void add_mean_kernel(const float* losses, std::int64_t count, float* 
   }
   total = block_sum(total, room);
   counted = block_sum(counted, room);
+  if (divisor != nullptr) counted = *divisor;
   if (threadIdx.x == 0 && counted > 0) *sum += static_cast<float>(total / counted);
 }
 
@@ -160,8 +161,9 @@ void load_dense(const void* stored, const TensorLayout& layout, float* dense, De
   check_launch("load_dense");
 }
 
-void add_mean(const float* losses, std::int64_t count, float* sum, cudaStream_t stream) {
-  add_mean_kernel<<<1, 1024, 0, stream>>>(losses, count, sum);
+void add_mean(const float* losses, std::int64_t count, const double* divisor, float* sum,
+              cudaStream_t stream) {
+  add_mean_kernel<<<1, 1024, 0, stream>>>(losses, count, divisor, sum);
   check_launch("add_mean");
 }
 

@@ -15,7 +15,9 @@ void store_views(const StoredImages& images, const ImageView* views, const Tenso
                  Device device, cudaStream_t stream);
 void load_dense(const void* stored, const TensorLayout& layout, float* dense, Device device,
                 cudaStream_t stream);
-/// *sum += mean of the losses that are not kIgnoredRow, in double, in a fixed order.
-void add_mean(const float* losses, std::int64_t count, float* sum, cudaStream_t stream);
+/// *sum += mean of the losses that are not kIgnoredRow, in double, in a fixed order. Unless `divisor` is
+/// null, it replaces their number.
+void add_mean(const float* losses, std::int64_t count, const double* divisor, float* sum,
+              cudaStream_t stream);
 
 }  // namespace lockstep::models::cuda

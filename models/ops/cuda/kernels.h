@@ -24,8 +24,10 @@ namespace lockstep::models::cuda {
 [[nodiscard]] std::unique_ptr<Kernel> make_rotary_positions(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_attention(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_softmax_cross_entropy(const Site& site);
+[[nodiscard]] std::unique_ptr<Kernel> make_weighted_cross_entropy(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_mean_squared_error(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_smooth_l1(const Site& site);
+[[nodiscard]] std::unique_ptr<Kernel> make_binary_cross_entropy(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_average_pool(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_batch_norm(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_concat(const Site& site);

@@ -16,12 +16,15 @@ template <class T>
 class LossKernel : public ReferenceKernel<T> {
  public:
   using ReferenceKernel<T>::ReferenceKernel;
+  [[nodiscard]] const double* loss_divisor() const final { return &divisor_; }
 
  protected:
   /// The loss of one row, or kIgnoredRow.
   virtual T row_loss(std::int64_t row) = 0;
   /// Adds share * (gradient of the row's loss) to the prediction's gradient.
   virtual void row_gradient(std::int64_t row, T share) = 0;
+  /// What a row that counts adds to the divisor of the mean.
+  [[nodiscard]] virtual T row_weight(std::int64_t /*row*/) const { return 1; }
   [[nodiscard]] std::int64_t rows() const { return this->output_shape()[0]; }
 
  private:
@@ -29,22 +32,25 @@ class LossKernel : public ReferenceKernel<T> {
     const std::int64_t samples = this->shape()[0];
     const std::int64_t counted = this->pass().rows < 0 ? samples : this->pass().rows;
     const std::int64_t end = std::min(counted, samples) * (rows() / samples);
+    divisor_ = 0;
     for (std::int64_t row = 0; row < rows(); ++row) {
       this->y()[row] = row < end ? row_loss(row) : static_cast<T>(kIgnoredRow);
+      if (counts(row)) divisor_ += static_cast<double>(row_weight(row));
     }
   }
   void differentiate() final {
     const auto scale = static_cast<T>(this->pass().host_loss_scale());
-    const auto ignored = [](T loss) { return loss == static_cast<T>(kIgnoredRow); };
-    const auto counted = rows() - std::count_if(this->y(), this->y() + rows(), ignored);
-    for (std::int64_t row = 0; row < rows(); ++row) {
-      if (!ignored(this->y()[row])) row_gradient(row, scale / static_cast<T>(counted));
+    for (std::int64_t row = 0; row < rows() && divisor_ > 0; ++row) {
+      if (counts(row)) row_gradient(row, scale / static_cast<T>(divisor_));
     }
   }
+  [[nodiscard]] bool counts(std::int64_t row) const { return this->y()[row] != static_cast<T>(kIgnoredRow); }
+
+  double divisor_ = 0;
 };
 
-/// -sum_k q_k log softmax(x)_k with q = (1 - s) [k is the target] + s / K for label smoothing s, which is 0
-/// in evaluation.
+/// -sum_k w_k q_k log softmax(x)_k with class weights w and q = (1 - s) [k is the target] + s / K for label
+/// smoothing s, which is 0 in evaluation.
 template <class T>
 class CrossEntropyKernel final : public LossKernel<T> {
  public:
@@ -74,7 +80,18 @@ class CrossEntropyKernel final : public LossKernel<T> {
   }
   [[nodiscard]] T wanted(std::int64_t k, std::int64_t target) const {
     const T smoothing = this->pass().mode == Mode::evaluate ? T{0} : smoothing_;
-    return (k == target ? 1 - smoothing : T{0}) + smoothing / static_cast<T>(classes_);
+    return weight(k) * ((k == target ? 1 - smoothing : T{0}) + smoothing / static_cast<T>(classes_));
+  }
+  [[nodiscard]] T weight(std::int64_t k) const {
+    return op_.class_weights.empty() ? T{1} : static_cast<T>(op_.class_weights[static_cast<std::size_t>(k)]);
+  }
+  [[nodiscard]] T row_weight(std::int64_t row) const override { return weight(this->ids(1)[row]); }
+  /// The sum of wanted() over all classes.
+  [[nodiscard]] T all_wanted(std::int64_t target) const {
+    if (op_.class_weights.empty()) return 1;
+    T sum = 0;
+    for (std::int64_t k = 0; k < classes_; ++k) sum += wanted(k, target);
+    return sum;
   }
 
   T row_loss(std::int64_t row) override {
@@ -97,9 +114,10 @@ class CrossEntropyKernel final : public LossKernel<T> {
     const T* x = this->x() + first(row);
     T* dx = this->dx() + first(row);
     const auto [largest, log_sum] = normaliser(x);
+    const T all = all_wanted(this->ids(1)[row]);
     for (std::int64_t k = 0; k < classes_; ++k) {
       const T probability = std::exp(x[k * stride_] - largest - log_sum);
-      dx[k * stride_] += share * (probability - wanted(k, this->ids(1)[row]));
+      dx[k * stride_] += share * (all * probability - wanted(k, this->ids(1)[row]));
     }
   }
 
@@ -108,7 +126,7 @@ class CrossEntropyKernel final : public LossKernel<T> {
   std::int64_t classes_ = 0, stride_ = 1;
 };
 
-/// The mean of f(prediction - target) over a sample's elements with a target; NaN marks those without.
+/// The mean of f(prediction, target) over a sample's elements with a target; NaN marks those without.
 template <class T>
 class FieldLossKernel : public LossKernel<T> {
  public:
@@ -116,8 +134,8 @@ class FieldLossKernel : public LossKernel<T> {
       : LossKernel<T>(request), elements_(this->shape().count() / this->shape()[0]) {}
 
  protected:
-  [[nodiscard]] virtual T value(T difference) const = 0;
-  [[nodiscard]] virtual T slope(T difference) const = 0;
+  [[nodiscard]] virtual T value(T x, T target) const = 0;
+  [[nodiscard]] virtual T slope(T x, T target) const = 0;
 
  private:
   [[nodiscard]] bool has_target(std::int64_t i) const { return !std::isnan(this->x(1)[i]); }
@@ -132,14 +150,13 @@ class FieldLossKernel : public LossKernel<T> {
     if (count == 0) return static_cast<T>(kIgnoredRow);
     T sum = 0;
     for (std::int64_t i = row * elements_; i < (row + 1) * elements_; ++i)
-      if (has_target(i)) sum += value(this->x(0)[i] - this->x(1)[i]);
+      if (has_target(i)) sum += value(this->x(0)[i], this->x(1)[i]);
     return sum / static_cast<T>(count);
   }
   void row_gradient(std::int64_t row, T share) final {
     const std::int64_t count = targets(row);
     for (std::int64_t i = row * elements_; i < (row + 1) * elements_; ++i) {
-      if (has_target(i))
-        this->dx()[i] += share * slope(this->x(0)[i] - this->x(1)[i]) / static_cast<T>(count);
+      if (has_target(i)) this->dx()[i] += share * slope(this->x(0)[i], this->x(1)[i]) / static_cast<T>(count);
     }
   }
 
@@ -153,8 +170,8 @@ class MeanSquaredErrorKernel final : public FieldLossKernel<T> {
       : FieldLossKernel<T>(request) {}
 
  private:
-  [[nodiscard]] T value(T difference) const override { return difference * difference; }
-  [[nodiscard]] T slope(T difference) const override { return 2 * difference; }
+  [[nodiscard]] T value(T x, T target) const override { return (x - target) * (x - target); }
+  [[nodiscard]] T slope(T x, T target) const override { return 2 * (x - target); }
 };
 
 /// d^2 / (2 beta) near zero, |d| - beta / 2 outside (Girshick 2015).
@@ -165,13 +182,29 @@ class SmoothL1Kernel final : public FieldLossKernel<T> {
       : FieldLossKernel<T>(request), beta_(static_cast<T>(op.beta)) {}
 
  private:
-  [[nodiscard]] T value(T difference) const override {
-    const T size = std::abs(difference);
+  [[nodiscard]] T value(T x, T target) const override {
+    const T size = std::abs(x - target);
     return size < beta_ ? size * size / (2 * beta_) : size - beta_ / 2;
   }
-  [[nodiscard]] T slope(T difference) const override { return std::clamp(difference / beta_, T{-1}, T{1}); }
+  [[nodiscard]] T slope(T x, T target) const override {
+    return std::clamp((x - target) / beta_, T{-1}, T{1});
+  }
 
   T beta_;
+};
+
+/// -t log sigmoid(x) - (1 - t) log sigmoid(-x), in a form that cannot overflow.
+template <class T>
+class BinaryCrossEntropyKernel final : public FieldLossKernel<T> {
+ public:
+  BinaryCrossEntropyKernel(const BinaryCrossEntropy&, const KernelRequest& request)
+      : FieldLossKernel<T>(request) {}
+
+ private:
+  [[nodiscard]] T value(T x, T target) const override {
+    return std::max(x, T{0}) - x * target + std::log1p(std::exp(-std::abs(x)));
+  }
+  [[nodiscard]] T slope(T x, T target) const override { return 1 / (1 + std::exp(-x)) - target; }
 };
 
 }  // namespace
@@ -179,5 +212,6 @@ class SmoothL1Kernel final : public FieldLossKernel<T> {
 LOCKSTEP_REFERENCE_KERNEL(SoftmaxCrossEntropy, CrossEntropyKernel);
 LOCKSTEP_REFERENCE_KERNEL(MeanSquaredError, MeanSquaredErrorKernel);
 LOCKSTEP_REFERENCE_KERNEL(SmoothL1, SmoothL1Kernel);
+LOCKSTEP_REFERENCE_KERNEL(BinaryCrossEntropy, BinaryCrossEntropyKernel);
 
 }  // namespace lockstep::models::reference

@@ -177,7 +177,7 @@ TEST(CudaConvolutionChoice, timed_engines_agree_with_the_reference) {
 
 TEST(CudaConvolutionChoice, a_folded_first_convolution_agrees_with_the_reference) {
   LOCKSTEP_NEEDS_GPU();
-  const auto convolution = [](std::int64_t kernel, PerAxis stride, std::int64_t padding) {
+  const auto convolution = [](std::int64_t kernel, const PerAxis& stride, std::int64_t padding) {
     return Conv2d{
         .out_channels = 16, .kernel = {kernel, kernel}, .stride = stride, .padding = {padding, padding}};
   };

@@ -71,7 +71,9 @@ Values run_softmax(const OnnxCase& each, std::string_view backend) {
 Values run_cross_entropy(const OnnxCase& each, std::string_view backend) {
   const OnnxTensor& x = each.inputs[0];
   const Split parts = split(x.shape, 1);
-  const SoftmaxCrossEntropy op{.ignore_index = each.integer("ignore_index", -100)};
+  SoftmaxCrossEntropy op{.ignore_index = each.integer("ignore_index", -100)};
+  const Values weights = each.inputs.size() > 2 ? each.inputs[2].values : Values();
+  for (const double weight : weights) op.class_weights.push_back(static_cast<float>(weight));
   OnBackend run(backend, parts.before, [&](GraphBuilder& b) {
     const Shape sample = x.shape.rank() == 2 ? Shape{parts.at} : Shape{parts.at, 1, parts.after};
     b.predict(b.apply(LeakyRelu{1}, {b.input(sample, Dtype::f32)}, "identity"));
@@ -79,8 +81,11 @@ Values run_cross_entropy(const OnnxCase& each, std::string_view backend) {
   });
   Values rows = run.losses(x.values, each.inputs[1].values);
   const auto ignored = [](double loss) { return loss == static_cast<double>(kIgnoredRow); };
-  const auto counted =
-      static_cast<double>(rows.size()) - static_cast<double>(std::ranges::count_if(rows, ignored));
+  double counted = 0;
+  for (std::size_t row = 0; row < rows.size(); ++row) {
+    if (ignored(rows[row])) continue;
+    counted += weights.empty() ? 1 : weights[static_cast<std::size_t>(each.inputs[1].values[row])];
+  }
   std::ranges::replace_if(rows, ignored, 0.0);
   const std::string reduction = each.text("reduction", "mean");
   if (reduction == "none") return rows;

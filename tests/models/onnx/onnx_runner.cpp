@@ -40,7 +40,6 @@ std::string why_not_applicable(const OnnxCase& each) {
   if (each.op == "Adagrad") return "an optimizer, not an operation of a model";
   if (!runners().contains(each.op)) return "no such operation in our models";
   if (each.integer("ceil_mode", 0) != 0) return "pooling windows that reach over the edge (ceil_mode)";
-  if (each.op == "SoftmaxCrossEntropyLoss" && each.inputs.size() > 2) return "class weights";
   if (each.op == "Attention" && each.integer("is_causal", 0) == 0) return "attention that is not causal";
   if (each.op == "Gather" && each.integer("axis", 0) != 0) return "rows are gathered along axis 0 only";
   if (each.op == "ConvTranspose" && each.has("auto_pad")) return "padding that differs between the two ends";

@@ -59,22 +59,11 @@ INSTANTIATE_TEST_SUITE_P(Onnx, OnnxVector, ::testing::ValuesIn(applicable_cases(
                          [](const auto& each) { return each.param.name; });
 
 /// The operators of which some case does not apply, with the number of such cases.
-const std::map<std::string, int> kNotApplicable{{"Adagrad", 1},
-                                                {"Attention", 3},
-                                                {"AveragePool", 2},
-                                                {"Clip", 6},
-                                                {"ConvTranspose", 1},
-                                                {"Gather", 2},
-                                                {"MaxPool", 2},
-                                                {"NegativeLogLikelihoodLoss", 6},
-                                                {"Pad", 2},
-                                                {"ReduceSum", 7},
-                                                {"ReduceSumSquare", 3},
-                                                {"Resize", 3},
-                                                {"Sigmoid", 1},
-                                                {"SoftmaxCrossEntropyLoss", 6},
-                                                {"Softplus", 1},
-                                                {"Transpose", 5}};
+const std::map<std::string, int> kNotApplicable{
+    {"Adagrad", 1},       {"Attention", 3}, {"AveragePool", 2},     {"Clip", 6},
+    {"ConvTranspose", 1}, {"Gather", 2},    {"MaxPool", 2},         {"NegativeLogLikelihoodLoss", 6},
+    {"Pad", 2},           {"ReduceSum", 7}, {"ReduceSumSquare", 3}, {"Resize", 3},
+    {"Sigmoid", 1},       {"Softplus", 1},  {"Transpose", 5}};
 
 TEST(OnnxVectors, every_case_runs_or_is_known_not_to_apply) {
   if (all_cases().empty()) GTEST_SKIP() << "no " << kFile;

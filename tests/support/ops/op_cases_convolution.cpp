@@ -17,10 +17,39 @@ OpCase transposed(const std::string& name, const Shape& sample, const ConvTransp
           }};
 }
 
+/// Over one and three axes; every axis has its own size, window and padding.
+std::vector<OpCase> signal_and_volume_cases() {
+  const Conv2d cube{.out_channels = 17, .kernel = {3, 3, 3}, .padding = {1, 1, 1}};
+  const ConvTranspose2d doubling{
+      .out_channels = 3, .kernel = {2, 2, 2}, .stride = {2, 2, 2}, .output_padding = {1, 0, 1}};
+  return {
+      convolution("conv1d", {3, 1, 13}, {.out_channels = 5, .kernel = {5}, .stride = {2}, .padding = {2}}),
+      convolution("conv1d_dilated", {16, 1, 11}, {.out_channels = 8, .kernel = {3}, .dilation = {3}}),
+      convolution("conv3d_grey", {1, 3, 4, 5}, cube),
+      convolution("conv3d_one_plane", {8, 1, 4, 5}, cube),
+      convolution("conv3d_oblong", {2, 7, 5, 6},
+                  {.out_channels = 3,
+                   .kernel = {3, 1, 2},
+                   .stride = {2, 1, 3},
+                   .padding = {1, 0, 2},
+                   .dilation = {2, 1, 1}}),
+      convolution("conv3d_groups", {4, 3, 2, 3}, {.out_channels = 6, .kernel = {2, 2, 3}, .groups = 2}),
+      transposed("transposed1d", {3, 1, 5},
+                 {.out_channels = 4, .kernel = {2}, .stride = {2}, .output_padding = {1}}),
+      transposed("transposed_to_odd_size", {16, 3, 2}, {.out_channels = 8, .output_padding = {1, 1}}),
+      transposed("transposed3d", {2, 2, 3, 2}, doubling),
+      transposed("transposed3d_wide", {16, 1, 2, 3}, doubling),
+      {"batch_norm3d", [cube](GraphBuilder& b) {
+         const int x = b.conv2d(b.input({2, 2, 3, 5}, Dtype::f32), "conv", cube, {});
+         b.predict(b.batch_norm(x, "op", {}));
+         b.loss(MeanSquaredError{});
+       }}};
+}
+
 }  // namespace
 
 std::vector<OpCase> convolution_cases() {
-  std::vector<OpCase> cases;
+  std::vector<OpCase> cases = signal_and_volume_cases();
   for (std::int64_t in : {1, 3, 7, 16, 17}) {
     for (std::int64_t out : {1, 7, 16, 17}) {
       cases.push_back(convolution("conv_" + std::to_string(in) + "_to_" + std::to_string(out), {in, 6, 5},

@@ -2,9 +2,37 @@
 #include "tests/support/ops/op_cases.h"
 
 namespace lockstep::models::testing {
+namespace {
+
+OpCase loss_on(const std::string& name, const Shape& sample, const OpSpec& loss) {
+  return {name, [=](GraphBuilder& b) {
+            b.predict(sample.rank() > 2 ? image_behind_parameters(b, sample)
+                                        : sequence_behind_parameters(b, sample));
+            b.loss(loss);
+          }};
+}
+
+/// Weights 0.5, 2, 3.5 and so on.
+SoftmaxCrossEntropy weighted_loss(std::size_t classes, float smoothing) {
+  SoftmaxCrossEntropy loss{.label_smoothing = smoothing, .ignore_index = 3};
+  for (std::size_t k = 0; k < classes; ++k)
+    loss.class_weights.push_back(0.5F + 1.5F * static_cast<float>(k % 7));
+  return loss;
+}
+
+}  // namespace
 
 std::vector<OpCase> loss_cases() {
-  std::vector<OpCase> cases;
+  std::vector<OpCase> cases{loss_on("cross_entropy_voxels", {5, 2, 3, 2}, SoftmaxCrossEntropy{}),
+                            loss_on("weighted_rows", {5}, weighted_loss(5, 0)),
+                            loss_on("weighted_tokens_smooth", {4, 65}, weighted_loss(65, 0.2F)),
+                            loss_on("weighted_pixels_smooth", {5, 3, 4}, weighted_loss(5, 0.2F)),
+                            loss_on("weighted_voxels_with_zeros", {5, 2, 3, 2},
+                                    SoftmaxCrossEntropy{.class_weights = {0, 2, 0, 1, 7}}),
+                            loss_on("weighted_with_no_weight_in_the_batch", {6},
+                                    SoftmaxCrossEntropy{.class_weights = {0, 0, 0, 0, 0, 1}}),
+                            loss_on("binary_cross_entropy_rows", {37}, BinaryCrossEntropy{}),
+                            loss_on("binary_cross_entropy_voxels", {3, 2, 3, 5}, BinaryCrossEntropy{})};
   for (std::int64_t classes : {5, 16, 65}) {
     for (float smoothing : {0.0F, 0.2F}) {
       const std::string n = std::to_string(classes) + (smoothing > 0 ? "_smooth" : "");

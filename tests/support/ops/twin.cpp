@@ -237,7 +237,8 @@ void expect_agreement(const Graph& graph, const RunSettings& settings, double to
 
 int image_behind_parameters(GraphBuilder& builder, const Shape& sample) {
   const int x = builder.input(sample, Dtype::f32);
-  return builder.conv2d(x, "before", {.out_channels = sample[0], .kernel = {1, 1}}, {});
+  const PerAxis point(sample.extents().size() - 1, 1);
+  return builder.conv2d(x, "before", {.out_channels = sample[0], .kernel = point}, {});
 }
 
 int sequence_behind_parameters(GraphBuilder& builder, const Shape& sample) {

@@ -23,6 +23,7 @@ const std::map<std::string, Judged> kKinds = {
     {"numbers", {0, Shape{3}, false}},
     {"one number", {0, Shape{}, false}},
     {"a flat field", {0, Shape{8, 8}, false}},
+    {"several labels", {0, Shape{5}, false, nullptr, true}},
 };
 /// Which metrics judge them.
 const std::map<std::string, std::set<std::string>> kFits = {
@@ -32,10 +33,11 @@ const std::map<std::string, std::set<std::string>> kFits = {
     {"a class a place", {"iou", "perplexity"}},
     {"tokens", {"perplexity"}},
     {"a window of one token", {"perplexity"}},
-    {"fields", {"rmse"}},
-    {"numbers", {"rmse"}},
-    {"one number", {"rmse"}},
-    {"a flat field", {"rmse"}},
+    {"fields", {"rmse", "mae"}},
+    {"numbers", {"rmse", "mae"}},
+    {"one number", {"rmse", "mae"}},
+    {"a flat field", {"rmse", "mae"}},
+    {"several labels", {"auroc"}},
 };
 
 Options defaults(const std::string& name) { return Options::of(metrics().row(name).settings); }

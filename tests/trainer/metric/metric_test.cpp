@@ -56,6 +56,31 @@ Batch classes(std::vector<float> scores, std::int64_t classes, std::vector<std::
           std::move(labels), rows};
 }
 
+TEST(Auroc, averages_the_ordered_pairs_of_the_labels_that_have_both_values) {
+  // Label 0 orders 3.5 of 4 pairs, label 1 none of 2; label 2 has no positive. The last row is padding.
+  const Batch batch{{5, 3},
+                    {5, 3},
+                    {2, -1, -1, 0.5f, 1, -1, 0.5f, 3, 1, -1, 9, -1, 7, 7, 7},
+                    std::vector<float>(5, 0.5f),
+                    {1, 1, 0, 1, 0, 0, 0, 0, 0, 0, NAN, 0, 0, 0, 1},
+                    {},
+                    4};
+  const auto metric = make("auroc");
+  metric->add(batch.view());
+  const Results results = finish(*metric);
+  EXPECT_DOUBLE_EQ(value(results, "auroc"), (3.5 / 4 + 0) / 2);
+  EXPECT_DOUBLE_EQ(value(results, "f1"), (4.0 / 5 + 0 + 0) / 3);
+  EXPECT_DOUBLE_EQ(value(results, "label_accuracy"), 6.0 / 11);
+  EXPECT_DOUBLE_EQ(value(results, "loss"), 0.5);
+}
+
+TEST(Mae, is_the_mean_size_of_the_errors) {
+  const Batch batch{{2, 2}, {2, 2}, {1, 2, 3, 4}, {0, 0}, {2, 2, NAN, -1}, {}, 2};
+  const auto metric = make("mae", {{"unit", "10"}});
+  metric->add(batch.view());
+  EXPECT_EQ(finish(*metric).front(), (std::pair<std::string, double>("mae", 20)));
+}
+
 TEST(Accuracy, counts_the_largest_score) {
   const auto metric = make("accuracy");
   metric->add(classes({1, 2, 0, /**/ 5, 1, 1, /**/ 0, 0, 3, /**/ 2, 9, 1}, 3, {1, 0, 2, 0}, 4).view());

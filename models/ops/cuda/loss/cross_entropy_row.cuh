@@ -1,5 +1,5 @@
 // Softmax cross-entropy of one row, by the warp or block that shares it, in few instructions an element: with
-// tens of thousands of classes those are what a loss costs. For loss_cross_entropy.cu.
+// tens of thousands of classes those are what a loss costs.
 #pragma once
 
 #include "models/ops/cuda/aligned_vector.cuh"
