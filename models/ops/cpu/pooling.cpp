@@ -110,6 +110,25 @@ LOCKSTEP_INLINE void store_lanes(const typename Wide<kLanes>::Value& from, T* to
   }
 }
 
+/// Takes over the lanes in which `each` is greater or NaN, and notes `place` for them.
+template <class Value, class Whole>
+LOCKSTEP_INLINE void take_greater(const Value& each, std::int32_t place, Value& most, Whole& places) {
+  if constexpr (sizeof(Value) < 16 * sizeof(float)) {
+    const auto wins = (each > most) | (each != each);  // NOLINT(misc-redundant-expression): NaN
+    most = wins ? each : most;
+    places = wins ? Whole{} + place : places;
+  } else {
+    // For AVX-512, GCC 12 compiles the lines above lane by lane. Here a sign bit becomes the mask: it is set
+    // where the maximum changes or `each` is NaN.
+    constexpr std::int32_t kMagnitude = 0x7fffffff, kInfinity = 0x7f800000;
+    const Whole own = __builtin_bit_cast(Whole, each), best = __builtin_bit_cast(Whole, most);
+    const Whole change = __builtin_bit_cast(Whole, each > most ? each : most) ^ best;
+    const Whole wins = (change | -(change & kMagnitude) | (kInfinity - (own & kMagnitude))) >> 31;
+    most = __builtin_bit_cast(Value, best ^ ((best ^ own) & wins));
+    places ^= (places ^ place) & wins;
+  }
+}
+
 /// One output place for some channels. The first of equal numbers wins, and NaN beats all.
 template <int kLanes, class T>
 LOCKSTEP_INLINE void max_place(const Window& w, const Window::Places& p, const T* x, T* y,
@@ -120,9 +139,7 @@ LOCKSTEP_INLINE void max_place(const Window& w, const Window::Places& p, const T
   load_lanes<kLanes>(x + p.first_input, most);
   p.visit(w, [&](std::int64_t from, std::int32_t place) LOCKSTEP_INLINED {
     load_lanes<kLanes>(x + from, each);
-    const auto wins = (each > most) | (each != each);  // NOLINT(misc-redundant-expression): NaN
-    most = wins ? each : most;
-    places = wins ? typename Wide<kLanes>::Whole{} + place : places;
+    take_greater(each, place, most, places);
   });
   store_lanes<kLanes>(most, y);
   for (int i = 0; i < kLanes; ++i) winner[i] = static_cast<std::uint16_t>(places[i]);
