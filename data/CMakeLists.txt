@@ -31,6 +31,7 @@ lockstep_library(
           image/image_report.cpp
           image/image_tree.cpp
           image/label_list.cpp
+          image/mask_listing.cpp
           image/split_folders.cpp
           import/import_hdf5.cpp
           import/import_idx.cpp
@@ -77,6 +78,7 @@ lockstep_library(
       hdf5/row_reader.cpp
       hdf5/row_writer.cpp
       image/image_depth.cpp
+      image/masks.cpp
       image/square_image.cpp
       import/import_cifar.cpp
       import/import_table.cpp

@@ -20,6 +20,8 @@ inline constexpr int kSixteenToEightBits = 257;  ///< 65535 / 255
 class RowReceiver {
  public:
   virtual ~RowReceiver() = default;
+  /// Whether PNG palette indices and grey values of up to 8 bits are passed unchanged, as grey.
+  [[nodiscard]] virtual bool wants_indices() const noexcept { return false; }
   /// Comes first. Neither side is 0.
   virtual void begin(std::int64_t height, std::int64_t width) = 0;
   /// The next row from the top; its bytes are lent for the call.
@@ -34,12 +36,13 @@ struct ImageTraits {
   bool grey = false;
   bool cmyk = false;
   bool palette = false;
-  Dtype dtype = Dtype::u8;   ///< u8, u16, or f32 for signed, 32-bit and floating-point samples
-  bool more_frames = false;  ///< only the first page or frame was read
-  bool extra_band = false;   ///< a fourth band that is not alpha was dropped
-  bool transparent = false;  ///< some pixel is not opaque
-  int orientation = 1;       ///< EXIF's, 1 to 8: what must still be done to see it upright
-  std::string warning;       ///< the decoder's first about damage that left the image whole
+  Dtype dtype = Dtype::u8;             ///< u8, u16, or f32 for signed, 32-bit and floating-point samples
+  bool more_frames = false;            ///< only the first page or frame was read
+  bool extra_band = false;             ///< a fourth band that is not alpha was dropped
+  bool transparent = false;            ///< some pixel is not opaque
+  int orientation = 1;                 ///< EXIF's, 1 to 8: what must still be done to see it upright
+  std::string warning;                 ///< the decoder's first about damage that left the image whole
+  std::int64_t height = 0, width = 0;  ///< as stored; set by load_square()
 };
 
 /// What is decoded whole before its first row comes (progressive JPEG, interlaced PNG, WebP, BMP, a strip of

@@ -23,6 +23,7 @@ struct PngDecompressor {
   std::span<const std::byte> rest;  ///< not read yet
   std::array<char, 200> message{};
   bool all_rows = false;
+  bool indices = false;  ///< rows have one byte per pixel: see RowReceiver::wants_indices()
   ImageTraits traits;
   std::uint8_t background = 0;
   std::int64_t height = 0, width = 0;
@@ -69,6 +70,9 @@ void read_header(PngDecompressor& decompressor) {
   const auto stored =
       static_cast<std::size_t>(decompressor.height) * png_get_rowbytes(codec, decompressor.info);
   if (stored / kMostDeflated > decompressor.rest.size()) png_error(codec, "unexpected end of file");
+  decompressor.indices = decompressor.indices && decompressor.traits.dtype == Dtype::u8 &&
+                         (kind == PNG_COLOR_TYPE_PALETTE || kind == PNG_COLOR_TYPE_GRAY);
+  if (decompressor.indices) return png_set_packing(codec);
   png_set_expand(codec);
   png_set_gray_to_rgb(codec);
   png_set_add_alpha(codec, 0xffff, PNG_FILLER_AFTER);
@@ -76,6 +80,10 @@ void read_header(PngDecompressor& decompressor) {
 
 /// Composites RGBA over the background. Overwrites `row`.
 void hand_over(PngDecompressor& decompressor, png_byte* row, RowReceiver& rows) {
+  if (decompressor.indices) {
+    for (std::int64_t i = 3 * decompressor.width; i-- > 0;) row[i] = row[i / 3];
+    return rows.row(row);
+  }
   if (decompressor.traits.dtype == Dtype::u8) {
     decompressor.traits.transparent |= flatten_rgba(row, decompressor.width, decompressor.background);
     return rows.row(row);
@@ -139,6 +147,7 @@ ImageTraits decode_png(std::span<const std::byte> bytes, const std::string& path
   PngDecompressor decompressor;
   decompressor.rest = bytes;
   decompressor.background = background;
+  decompressor.indices = rows.wants_indices();
   decompressor.codec =
       png_create_read_struct(PNG_LIBPNG_VER_STRING, &decompressor, on_png_error, on_png_warning);
   if (decompressor.codec != nullptr) decompressor.info = png_create_info_struct(decompressor.codec);

@@ -67,10 +67,11 @@ void refuse_kinds_of_file(const ImageTree& folder) {
   for (const auto& below : folder.folders)
     if (names_a_kind_of_file(below.name) && below.count() > 0) kinds.push_back(below.name);
   if (kinds.size() < 2) return;
-  throw Error(Fault::data,
-              fmt::format("the subdirectories of '{}' do not look like classes: {}", folder.path,
-                          abbreviated_list(kinds)),
-              "pass the image directory as --input and the label list as --labels");
+  throw Error(
+      Fault::data,
+      fmt::format("the subdirectories of '{}' do not look like classes: {}", folder.path,
+                  abbreviated_list(kinds)),
+      "pass the image directory as --input and the label list as --labels, or the mask directory as --masks");
 }
 
 Named Lister::by_folders(const ImageTree& folder) {

@@ -13,6 +13,7 @@ namespace lockstep::data {
 struct ListedImage {
   std::string path;
   std::int32_t label = 0;
+  std::string mask = {};  ///< the path of its segmentation mask, which replaces the label
 };
 
 struct ListedSplit {

@@ -44,6 +44,7 @@ void SquareImage::begin(std::int64_t height, std::int64_t width) {
   const Box middle{(static_cast<double>(height) - side) / 2, (static_cast<double>(width) - side) / 2, side,
                    side};
   resampler_.emplace(PlaneSize{height, width}, middle, PlaneSize{size_, size_});
+  received_ = {height, width};
   next_row_ = 0;
   line_.resize(static_cast<std::size_t>(width));
   planes_.assign(channels_ * static_cast<std::size_t>(size_ * size_), 0.0F);
@@ -69,19 +70,21 @@ void SquareImage::typed_row(std::span<const float> pixels, Dtype dtype) {
   add_row(pixels.data(), dtype);
 }
 
-void SquareImage::store(int orientation, std::byte* into) const {
+std::int64_t unoriented_pixel(int orientation, std::int64_t size, std::int64_t pixel) {
+  if (orientation == 1) return pixel;
   const bool rows_become_columns = orientation >= 5;
   const bool from_below = orientation == 3 || orientation == 4 || orientation == 6 || orientation == 7;
   const bool from_right = orientation == 2 || orientation == 3 || orientation == 7 || orientation == 8;
+  const std::int64_t row = rows_become_columns ? pixel % size : pixel / size;
+  const std::int64_t col = rows_become_columns ? pixel / size : pixel % size;
+  return (from_below ? size - 1 - row : row) * size + (from_right ? size - 1 - col : col);
+}
+
+void SquareImage::store(int orientation, std::byte* into) const {
   for (std::size_t channel = 0; channel < channels_; ++channel) {
     const float* plane = planes_.data() + channel * static_cast<std::size_t>(size_ * size_);
-    for (std::int64_t i = 0; i < size_ * size_; ++i) {
-      std::int64_t row = rows_become_columns ? i % size_ : i / size_;
-      std::int64_t col = rows_become_columns ? i / size_ : i % size_;
-      if (from_below) row = size_ - 1 - row;
-      if (from_right) col = size_ - 1 - col;
-      into = store_pixel(plane[row * size_ + col], dtype_, into);
-    }
+    for (std::int64_t i = 0; i < size_ * size_; ++i)
+      into = store_pixel(plane[unoriented_pixel(orientation, size_, i)], dtype_, into);
   }
 }
 
@@ -107,6 +110,8 @@ ImageTraits load_square(std::span<const std::byte> bytes, const std::string& pat
                             path, name_of(form.dtype)),
                 "convert the image, or import the dataset with --dtype f32");
   }
+  traits.height = square.received().height;
+  traits.width = square.received().width;
   square.store(traits.orientation, into);
   return traits;
 }

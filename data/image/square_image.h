@@ -23,6 +23,7 @@ class SquareImage final : public RowReceiver {
   void typed_row(std::span<const float> pixels, Dtype dtype) override;
   /// Writes channels x size x size elements, applying the EXIF orientation.
   void store(int orientation, std::byte* into) const;
+  [[nodiscard]] PlaneSize received() const noexcept { return received_; }
 
  private:
   template <class T>
@@ -32,6 +33,7 @@ class SquareImage final : public RowReceiver {
   std::size_t channels_;
   Dtype dtype_;
   std::optional<Resampler> resampler_;
+  PlaneSize received_;
   std::int64_t next_row_ = 0;
   std::vector<float> line_;    ///< one channel of a row
   std::vector<float> planes_;  ///< resampling accumulators
@@ -44,6 +46,9 @@ struct SquareFormat {
   std::uint8_t background = 0;  ///< grey level behind transparent pixels
   Dtype dtype = Dtype::u8;
 };
+
+/// The stored pixel of a square that its EXIF orientation moves to `pixel`. Both count row by row.
+[[nodiscard]] std::int64_t unoriented_pixel(int orientation, std::int64_t size, std::int64_t pixel);
 
 /// Reads an image file. Throws Fault::data if it is missing or exceeds the size limit.
 [[nodiscard]] std::vector<std::byte> read_image(const std::string& path);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <atomic>
+#include <cstring>
 #include <exception>
 #include <mutex>
 #include <optional>
@@ -15,6 +16,8 @@
 #include "data/image/image_depth.h"
 #include "data/image/image_listing.h"
 #include "data/image/image_report.h"
+#include "data/image/mask_listing.h"
+#include "data/image/masks.h"
 #include "data/image/square_image.h"
 #include "data/import/labelled_images.h"
 #include "data/import/tools.h"
@@ -33,6 +36,11 @@ constexpr Setting kImagesOwnSettings[] = {
      "labels for images without class directories: a file of 'file name, class' lines, or 'names' to take "
      "the class from file names such as cat.0.jpg",
      kPath},
+    {"masks", SettingType::text, "",
+     "directory of segmentation masks with the names of the images; palette indices, grey values or colours "
+     "are the classes",
+     kPath},
+    {"skip_unmasked", SettingType::boolean, "false", "with masks: skip and report images that have no mask"},
     {"label_column", SettingType::texts, "[]",
      "class column of the label list, by header or 1-based position; several: one-hot; empty: detect"},
     {"file_column", SettingType::text, "", "file name column of the label list; empty: detect"},
@@ -107,7 +115,8 @@ class ImagesImporter {
  private:
   void draw_test(ImageListing& listing) const;
   void write_split(SetWriter& writer, const ListedSplit& split);
-  Outcome load(const std::string& path, std::byte* into) const;
+  void survey_masks(const ImageListing& listing);
+  Outcome load(const ListedImage& image, std::byte* into, std::byte* target) const;
   bool report(const std::string& path, const Outcome& outcome);
 
   const Options& settings_;
@@ -115,6 +124,7 @@ class ImagesImporter {
   std::vector<TensorSpec> tensors_;
   ChannelStatistics statistics_;
   ImageReport report_;
+  std::optional<MaskConverter> masks_;
 };
 
 /// Both splits keep the order of names.
@@ -137,8 +147,18 @@ void ImagesImporter::draw_test(ImageListing& listing) const {
   listing.splits = std::move(drawn);
 }
 
-/// Runs on several threads at once.
-Outcome ImagesImporter::load(const std::string& path, std::byte* into) const {
+void ImagesImporter::survey_masks(const ImageListing& listing) {
+  masks_.emplace(settings_.integer("size"));
+  for (const ListedSplit& split : listing.splits)
+    in_parallel(split.images.size(), settings_.integer("threads"),
+                [&](std::size_t i) { masks_->survey(split.images[i].mask); });
+  masks_->decide();
+  tensors_[1] = masks_->tensor();
+}
+
+/// Writes the image, and its label or mask. Runs on several threads at once.
+Outcome ImagesImporter::load(const ListedImage& image, std::byte* into, std::byte* target) const {
+  const std::string& path = image.path;
   Outcome outcome;
   std::vector<std::byte> bytes;
   try {
@@ -148,8 +168,11 @@ Outcome ImagesImporter::load(const std::string& path, std::byte* into) const {
     const std::uint8_t background = settings_.text("background") == "white" ? 255 : 0;
     outcome.traits =
         load_square(bytes, path, {settings_.integer("size"), channels_, background, tensors_[0].dtype}, into);
+    outcome.format = "mask";  // the image was good
+    if (masks_) masks_->load(image.mask, outcome.traits, target);
+    if (!masks_) std::memcpy(target, &image.label, sizeof image.label);
   } catch (const Error& error) {
-    outcome.format = image_format(bytes);
+    if (outcome.format.empty()) outcome.format = image_format(bytes);
     outcome.failure = error;
   }
   return outcome;
@@ -169,34 +192,36 @@ bool ImagesImporter::report(const std::string& path, const Outcome& outcome) {
 }
 
 void ImagesImporter::write_split(SetWriter& writer, const ListedSplit& split) {
-  const std::size_t image_bytes = tensors_[0].bytes();
+  const std::size_t image_bytes = tensors_[0].bytes(), target_bytes = tensors_[1].bytes();
   const std::size_t batch = std::clamp<std::size_t>(kBatchBytes / image_bytes, 1, kBatch);
   writer.begin_split(split.name, tensors_);
-  std::vector<std::byte> pixels(batch * image_bytes);
+  std::vector<std::byte> pixels(batch * image_bytes), targets(batch * target_bytes);
   std::vector<Outcome> outcomes(batch);
   for (std::size_t first = 0; first < split.images.size(); first += batch) {
     const std::size_t count = std::min(batch, split.images.size() - first);
     in_parallel(count, settings_.integer("threads"), [&](std::size_t i) {
-      outcomes[i] = load(split.images[first + i].path, pixels.data() + i * image_bytes);
+      outcomes[i] =
+          load(split.images[first + i], pixels.data() + i * image_bytes, targets.data() + i * target_bytes);
     });
-    std::vector<std::int32_t> labels;
+    std::size_t kept = 0;
     for (std::size_t i = 0; i < count; ++i) {
-      const auto& image = split.images[first + i];
-      if (!report(image.path, outcomes[i])) continue;
-      std::byte* const place = pixels.data() + labels.size() * image_bytes;
-      if (labels.size() != i) std::copy_n(pixels.data() + i * image_bytes, image_bytes, place);
-      labels.push_back(image.label);
+      if (!report(split.images[first + i].path, outcomes[i])) continue;
+      if (kept != i) {
+        std::copy_n(pixels.data() + i * image_bytes, image_bytes, pixels.data() + kept * image_bytes);
+        std::copy_n(targets.data() + i * target_bytes, target_bytes, targets.data() + kept * target_bytes);
+      }
+      ++kept;
     }
-    const auto kept = static_cast<std::int64_t>(labels.size());
-    if (split.name == "train") (void)statistics_.add(pixels.data(), kept);
-    const std::array<const std::byte*, 2> blocks{pixels.data(), bytes_of(labels)};
-    writer.append(kept, blocks);
+    if (split.name == "train") (void)statistics_.add(pixels.data(), static_cast<std::int64_t>(kept));
+    const std::array<const std::byte*, 2> blocks{pixels.data(), targets.data()};
+    writer.append(static_cast<std::int64_t>(kept), blocks);
   }
 }
 
 Written ImagesImporter::run(ImageListing& listing) {
   if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing);
   SetWriter writer(settings_);
+  if (!settings_.text("masks").empty()) survey_masks(listing);
   for (const auto& split : listing.splits) write_split(writer, split);
   if (!settings_.boolean("skip_broken")) report_.throw_if_unreadable();
   for (const auto& note : listing.notes) writer.note(note);
@@ -207,16 +232,26 @@ Written ImagesImporter::run(ImageListing& listing) {
                     "levels; --dtype selects the type",
                     name_of(dtype)));
   for (const auto& note : report_.notes(settings_.text("background"), channels_, dtype)) writer.note(note);
-  write_image_facts(writer, statistics_, static_cast<std::int64_t>(listing.class_names.size()),
-                    listing.class_names);
+  if (masks_) {
+    for (const auto& note : masks_->notes()) writer.note(note);
+    write_image_facts(writer, statistics_, masks_->classes(), masks_->class_names());
+  } else {
+    write_image_facts(writer, statistics_, std::ssize(listing.class_names), listing.class_names);
+  }
   writer.fact("background", settings_.text("background"));
   return writer.finish();
 }
 
 Written import_images(const Options& settings) {
+  const std::string masks = settings.text("masks");
+  if (!masks.empty() && !settings.text("labels").empty())
+    throw Error(Fault::config, "--masks and --labels cannot be combined",
+                "import either masks or one label per image");
   auto listing =
-      list_images(settings.text("input"), settings.text("labels"),
-                  {.file = settings.text("file_column"), .labels = settings.texts("label_column")});
+      !masks.empty()
+          ? list_masked_images({settings.text("input"), masks, settings.boolean("skip_unmasked")})
+          : list_images(settings.text("input"), settings.text("labels"),
+                        {.file = settings.text("file_column"), .labels = settings.texts("label_column")});
   return ImagesImporter(settings, listing).run(listing);
 }
 
