@@ -61,6 +61,8 @@ lockstep_library(
           schema/split_location.cpp
           schema/split_tensors.cpp
           schema/tensor_access.cpp
+          schema/tensor_roles.cpp
+          schema/time_series.cpp
           schema/cf/cf_conventions.cpp
           schema/cf/cf_coordinates.cpp
           schema/cf/cf_grid.cpp
@@ -74,6 +76,7 @@ lockstep_library(
       sampler.cpp
       source.cpp
       split.cpp
+      hdf5/chunk_boxes.cpp
       hdf5/hdf5_filters.cpp
       hdf5/row_reader.cpp
       hdf5/row_writer.cpp
@@ -102,7 +105,9 @@ lockstep_library(
       loader/loader_settings.cpp
       loader/missing.cpp
       loader/sample_inputs.cpp
+      loader/sample_views.cpp
       loader/store_images.cpp
+      loader/transform.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/hdf5_dataset.cpp

@@ -61,6 +61,9 @@ class Dataset {
   /// The files in sample order; their ranges tile [0, size()).
   [[nodiscard]] virtual std::span<const FileRange> files() const noexcept = 0;
 
+  /// How many samples a check at start-up may read: few, if each is a file of its own.
+  [[nodiscard]] virtual std::int64_t scan_limit() const noexcept { return size(); }
+
   /// Sentences on what was left out, changed or assumed when the data was opened.
   [[nodiscard]] virtual std::span<const std::string> notes() const noexcept { return {}; }
 

@@ -86,11 +86,16 @@ void Grid::reorder(std::size_t axis, const std::vector<std::size_t>& from) {
     const std::size_t stride = coordinate_stride(each, shape, axis);
     if (stride == 0) continue;
     const std::vector<double> before = each.values;
-    for (std::size_t i = 0; i < before.size(); ++i) {
-      const std::size_t position = i / stride % from.size();
-      each.values[i] = before[i - position * stride + from[position] * stride];
+    const auto length = static_cast<std::size_t>(shape.extents()[axis]);
+    each.values.resize(before.size() / length * from.size());
+    for (std::size_t i = 0; i < each.values.size(); ++i) {
+      const std::size_t outer = i / stride / from.size(), position = i / stride % from.size();
+      each.values[i] = before[(outer * length + from[position]) * stride + i % stride];
     }
   }
+  std::vector<std::int64_t> extents = shape.extents();
+  extents[axis] = std::ssize(from);
+  shape = Shape(extents);
 }
 
 std::vector<double> Grid::broadcast(const Coordinate& coordinate,

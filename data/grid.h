@@ -36,7 +36,7 @@ struct Grid {
   [[nodiscard]] Grid fitted(const Shape& other) const;
   /// Axis i of the result is axis order[i] of this grid.
   [[nodiscard]] Grid transposed(const std::vector<std::size_t>& order) const;
-  /// Moves position from[i] of an axis to position i.
+  /// Moves position from[i] of an axis to position i. The axis gets the length of `from`.
   void reorder(std::size_t axis, const std::vector<std::size_t>& from);
   /// The values of a coordinate in row-major order of `axes`, which include its own.
   [[nodiscard]] std::vector<double> broadcast(const Coordinate& coordinate,

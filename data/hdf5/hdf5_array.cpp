@@ -201,18 +201,36 @@ void Hdf5Array::read(FlatSpan into) const {
   read_rows(0, storage().shape.rank() == 0 ? 1 : storage().shape[0], into);
 }
 
-std::vector<std::byte> Hdf5Array::read_raw_chunk(std::int64_t row, std::uint32_t& skipped_filters) const {
+void Hdf5Array::read_box(const Hdf5Box& box, std::byte* into) const {
   const Hdf5Guard guard;
   const hid_t id = state_->id();
-  std::vector<hsize_t> corner(static_cast<std::size_t>(storage().shape.rank()), 0);
-  corner.at(0) = static_cast<hsize_t>(row);
+  const std::vector<hsize_t> corner(box.corner.begin(), box.corner.end());
+  const std::vector<hsize_t> extents(box.extents.begin(), box.extents.end());
+  const auto file_space = owned(H5Dget_space(id), H5Sclose);
+  H5Sselect_hyperslab(file_space.id(), H5S_SELECT_SET, corner.data(), nullptr, extents.data(), nullptr);
+  const auto memory_space = rows_in_memory(extents, box.extents.front());
+  if (H5Dread(id, hdf5_type(*storage().dtype), memory_space.id(), file_space.id(), H5P_DEFAULT, into) >= 0)
+    return;
+  const std::string reason = hdf5_reason();
+  require_filters(*this);
+  throw Error(Fault::data,
+              fmt::format("cannot read from row {} of {}: {}", box.corner.front(), where(), reason),
+              "the file is truncated or corrupt: copy or create it again");
+}
+
+std::vector<std::byte> Hdf5Array::read_raw_chunk(const std::vector<std::int64_t>& start,
+                                                 std::uint32_t& skipped_filters) const {
+  const Hdf5Guard guard;
+  const hid_t id = state_->id();
+  const std::vector<hsize_t> corner(start.begin(), start.end());
   hsize_t bytes = 0;
   if (H5Dget_chunk_storage_size(id, corner.data(), &bytes) < 0 || bytes == 0) return {};
   std::vector<std::byte> chunk(bytes);
   if (read_chunk(H5Dread_chunk, id, corner.data(), &skipped_filters, chunk) < 0) {
-    throw Error(Fault::data,
-                fmt::format("cannot read the chunk at row {} of {}: {}", row, where(), hdf5_reason()),
-                "the file is truncated or corrupt: copy or create it again");
+    throw Error(
+        Fault::data,
+        fmt::format("cannot read the chunk at row {} of {}: {}", start.front(), where(), hdf5_reason()),
+        "the file is truncated or corrupt: copy or create it again");
   }
   return chunk;
 }

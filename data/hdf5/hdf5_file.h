@@ -73,6 +73,11 @@ struct Hdf5Gap {
   [[nodiscard]] std::string text() const;
 };
 
+/// A hyperslab of a dataset.
+struct Hdf5Box {
+  std::vector<std::int64_t> corner, extents;
+};
+
 /// The numbers of an attribute.
 struct Hdf5Numbers {
   std::vector<double> values;
@@ -93,13 +98,16 @@ class Hdf5Array {
   void read_rows(std::int64_t first, std::int64_t count, FlatSpan into) const;
   /// The whole dataset.
   void read(FlatSpan into) const;
+  /// A box within the dataset, as a dense array of storage().dtype.
+  void read_box(const Hdf5Box& box, std::byte* into) const;
   /// Rows of a dataset of strings, one string each. Throws Fault::data when it holds anything else.
   [[nodiscard]] std::vector<std::string> read_texts(std::int64_t first, std::int64_t count) const;
   /// The names of an enumeration's values; empty for other types.
   [[nodiscard]] std::map<std::int64_t, std::string> enumeration() const;
-  /// The stored bytes of the chunk that starts at `row` (other coordinates 0), and the mask of the filters
-  /// that were skipped; empty when the chunk was never written.
-  [[nodiscard]] std::vector<std::byte> read_raw_chunk(std::int64_t row, std::uint32_t& skipped_filters) const;
+  /// The stored bytes of the chunk that starts at `start`, and the mask of the filters that were skipped;
+  /// empty when the chunk was never written.
+  [[nodiscard]] std::vector<std::byte> read_raw_chunk(const std::vector<std::int64_t>& start,
+                                                      std::uint32_t& skipped_filters) const;
   /// What elements hold that nobody wrote, when the file's maker chose it.
   [[nodiscard]] std::optional<double> chosen_fill() const;
   [[nodiscard]] bool has_unwritten_chunks() const;

@@ -8,17 +8,14 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
-#include "data/hdf5/hdf5_filters.h"
+#include "data/hdf5/chunk_boxes.h"
 #include "data/io/offset_file.h"
 
 namespace lockstep::data {
 namespace {
 
-constexpr int kShuffle = 2;  ///< HDF5's registered filter number
 /// Rows per block of a dataset that is not chunked but needs conversion.
 constexpr std::int64_t kConvertBlockBytes = 1 << 18;
-/// Chunks that are deep but hold parts of rows would make blocks of gigabytes.
-constexpr std::int64_t kLargestBlockBytes = 1 << 28;
 
 /// No sample is larger (a field of 2048^3 floats is half of it); a damaged shape easily is.
 constexpr std::size_t kLargestRow = std::size_t{1} << 36;
@@ -31,10 +28,10 @@ std::size_t row_bytes(const Hdf5Storage& storage) {
 /// Contiguous data in the file's own element type.
 class ContiguousReader final : public RowReader {
  public:
-  ContiguousReader(const std::string& path, Hdf5Array array)
-      : array_(std::move(array)), row_bytes_(row_bytes(array_.storage())), file_(path) {
+  ContiguousReader(const std::string& path, Hdf5Array array, std::size_t bytes_per_row)
+      : array_(std::move(array)), row_bytes_(bytes_per_row), file_(path) {
     const auto& storage = array_.storage();
-    const auto bytes = static_cast<std::uintmax_t>(storage.shape[0]) * row_bytes_;
+    const auto bytes = static_cast<std::uintmax_t>(storage.shape.count()) * size_of(*storage.dtype);
     if (static_cast<std::uintmax_t>(storage.offset) + bytes > std::filesystem::file_size(path)) {
       throw failure("the file is truncated");
     }
@@ -56,18 +53,19 @@ class ContiguousReader final : public RowReader {
   OffsetFile file_;
 };
 
-/// Undoes HDF5's shuffle, which stores byte 0 of all elements, then byte 1, ...
-std::vector<std::byte> unshuffle(const std::vector<std::byte>& from, std::size_t element) {
-  const std::size_t count = from.size() / element;
-  std::vector<std::byte> into(from.size());
-  for (std::size_t byte = 0; byte < element; ++byte) {
-    const std::byte* column = from.data() + byte * count;
-    for (std::size_t i = 0; i < count; ++i) into[i * element + byte] = column[i];
+/// A dataset that is one sample and needs decoding.
+class WholeReader final : public RowReader {
+ public:
+  explicit WholeReader(Hdf5Array array) : array_(std::move(array)) {}
+
+  void read(std::int64_t, std::int64_t count, std::byte* into) const override {
+    const Shape& shape = array_.storage().shape;
+    if (count > 0) read_layers(array_, 0, shape.rank() == 0 ? 1 : shape[0], into);
   }
-  std::copy(from.begin() + static_cast<std::ptrdiff_t>(count * element), from.end(),
-            into.begin() + static_cast<std::ptrdiff_t>(count * element));
-  return into;
-}
+
+ private:
+  Hdf5Array array_;
+};
 
 /// Blocks of rows, decoded whole and kept in the cache.
 class BlockReader : public RowReader {
@@ -76,7 +74,7 @@ class BlockReader : public RowReader {
       : array_(std::move(array)),
         row_bytes_(row_bytes(array_.storage())),
         block_rows_(block_rows),
-        cache_(cache) {}
+        cache_(cache.sequential() ? current_ : cache) {}
 
   void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
     if (row_bytes_ == 0) return;
@@ -102,9 +100,7 @@ class BlockReader : public RowReader {
     const std::int64_t first = number * block_rows_;
     const std::int64_t rows = std::min(block_rows_, array_.storage().shape[0] - first);
     std::vector<std::byte> block(static_cast<std::size_t>(rows) * row_bytes_);
-    const Dtype dtype = *array_.storage().dtype;
-    const auto elements = static_cast<std::int64_t>(block.size() / size_of(dtype));
-    array_.read_rows(first, rows, {block.data(), elements, dtype, Device{}});
+    read_layers(array_, first, rows, block.data());
     return block;
   }
 
@@ -113,6 +109,7 @@ class BlockReader : public RowReader {
   std::int64_t block_rows_;
 
  private:
+  BlockCache current_{0};  ///< one block, which other readers cannot evict
   BlockCache& cache_;
 };
 
@@ -123,24 +120,11 @@ class ChunkReader final : public BlockReader {
 
  private:
   [[nodiscard]] std::vector<std::byte> load(std::int64_t number) const override {
-    std::uint32_t skipped = 0;
-    auto chunk = array_.read_raw_chunk(number * block_rows_, skipped);
+    std::vector<std::int64_t> corner(array_.storage().shape.extents().size(), 0);
+    corner.front() = number * block_rows_;
+    auto chunk = decode_chunk(array_, corner);
     if (chunk.empty()) return BlockReader::load(number);  // never written: the library knows the fill value
-    const auto& filters = array_.storage().filters;
-    for (std::size_t i = filters.size(); i-- > 0;) {
-      if ((skipped >> i & 1U) != 0) continue;
-      chunk = filters[i].id == kShuffle ? unshuffle(chunk, size_of(*array_.storage().dtype))
-                                        : decompress_chunk(filters[i].id, chunk, block_bytes());
-    }
-    if (chunk.size() != block_bytes()) throw damaged(number);
     return chunk;
-  }
-
-  [[nodiscard]] Error damaged(std::int64_t number) const {
-    return {
-        Fault::data,
-        fmt::format("the compressed chunk at row {} of {} is corrupt", number * block_rows_, array_.where()),
-        "copy or create the file again"};
   }
 };
 
@@ -148,11 +132,7 @@ class ChunkReader final : public BlockReader {
 bool chunks_decodable(const Hdf5Storage& storage) {
   const auto& shape = storage.shape.extents();
   const auto& chunk = storage.chunk.extents();
-  return storage.exact && storage.layout == Hdf5Layout::chunked && storage.whole_edge_chunks &&
-         std::equal(shape.begin() + 1, shape.end(), chunk.begin() + 1) &&
-         std::ranges::all_of(storage.filters, [](const Hdf5Filter& filter) {
-           return can_decompress(filter.id) || filter.id == kShuffle;
-         });
+  return can_decode_chunks(storage) && std::equal(shape.begin() + 1, shape.end(), chunk.begin() + 1);
 }
 
 /// A part of a deep chunk's rows that memory can hold. Blocks that lie across two chunks would unpack both.
@@ -167,7 +147,8 @@ std::int64_t rows_per_block(const Hdf5Storage& storage) {
   const auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, row_bytes(storage)));
   if (chunks_decodable(storage)) return std::max<std::int64_t>(1, storage.chunk[0]);
   if (storage.layout == Hdf5Layout::chunked)
-    return rows_of_chunk(storage.chunk[0], std::max<std::int64_t>(1, kLargestBlockBytes / bytes));
+    return rows_of_chunk(storage.chunk[0],
+                         std::max<std::int64_t>(1, static_cast<std::int64_t>(kLargestBlockBytes) / bytes));
   return std::max<std::int64_t>(1, kConvertBlockBytes / bytes);
 }
 
@@ -219,11 +200,33 @@ std::unique_ptr<RowReader> make_row_reader(const Hdf5File& file, const std::stri
                 "the file is corrupt: copy or create it again");
   }
   if (storage.exact && storage.offset >= 0) {
-    return std::make_unique<ContiguousReader>(file.path(), std::move(array));
+    const std::size_t bytes = row_bytes(storage);
+    return std::make_unique<ContiguousReader>(file.path(), std::move(array), bytes);
   }
   const std::int64_t rows = rows_per_block(storage);
   if (chunks_decodable(storage)) return std::make_unique<ChunkReader>(std::move(array), rows, cache);
-  return std::make_unique<BlockReader>(std::move(array), rows, cache);
+  const auto& sequential = cache.sequential();
+  const std::int64_t depth = storage.layout == Hdf5Layout::chunked ? storage.chunk[0] : 1;
+  const auto layer_rows = static_cast<std::size_t>(std::min(depth, storage.shape[0]));
+  if (sequential && layer_rows > 1 && layer_rows * row_bytes(storage) > sequential->memory_bytes)
+    return make_spilling_reader(std::move(array), *sequential);
+  return std::make_unique<BlockReader>(std::move(array), sequential && depth > 1 ? depth : rows, cache);
+}
+
+std::unique_ptr<RowReader> make_whole_reader(const Hdf5File& file, const std::string& dataset) {
+  auto array = file.dataset(dataset);
+  const auto& storage = array.storage();
+  const std::size_t bytes =
+      storage.dtype ? static_cast<std::size_t>(storage.shape.count()) * size_of(*storage.dtype) : 0;
+  if (!storage.dtype || bytes > kLargestRow) {
+    throw Error(Fault::data,
+                fmt::format("{} cannot be read as one sample: type {}, shape {}", array.where(), storage.type,
+                            storage.shape.text()),
+                "store inputs as numeric arrays, and labels as class indices");
+  }
+  if (storage.exact && storage.offset >= 0)
+    return std::make_unique<ContiguousReader>(file.path(), std::move(array), bytes);
+  return std::make_unique<WholeReader>(std::move(array));
 }
 
 }  // namespace lockstep::data

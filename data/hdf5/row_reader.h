@@ -12,12 +12,24 @@
 #include <map>
 #include <memory>
 #include <mutex>
+#include <optional>
+#include <string>
 #include <utility>
 #include <vector>
 
 #include "data/hdf5/hdf5_file.h"
 
 namespace lockstep::data {
+
+/// Chunks that are deep but hold parts of rows would make blocks of gigabytes.
+inline constexpr std::size_t kLargestBlockBytes = std::size_t{1} << 28;
+
+/// For importers, which read rows in order: each reader keeps its current block, so that every chunk is
+/// decompressed once.
+struct SequentialReading {
+  std::string output;                             ///< temporary files go to the directory of this file
+  std::size_t memory_bytes = kLargestBlockBytes;  ///< a larger block is kept in a temporary file
+};
 
 /// Least recently used blocks of bytes within a budget. Thread-safe.
 class BlockCache {
@@ -28,6 +40,8 @@ class BlockCache {
   static constexpr std::size_t kEntryBytes = 256;
 
   explicit BlockCache(std::size_t budget_bytes) : budget_bytes_(budget_bytes) {}
+  explicit BlockCache(SequentialReading how) : sequential_(std::move(how)), budget_bytes_(0) {}
+  [[nodiscard]] const std::optional<SequentialReading>& sequential() const noexcept { return sequential_; }
   /// The block, made by `load` when absent. Two threads may load the same block; one result is kept.
   [[nodiscard]] Block get(const Key& key, const std::function<std::vector<std::byte>()>& load);
   [[nodiscard]] std::size_t bytes() const;
@@ -38,6 +52,7 @@ class BlockCache {
     Block block;
   };
   Block find(const Key& key);
+  std::optional<SequentialReading> sequential_;
   mutable std::mutex lock_;
   std::list<Entry> entries_;  ///< most recent first
   std::map<Key, std::list<Entry>::iterator> where_;
@@ -59,5 +74,8 @@ class RowReader {
 /// elements are not numbers.
 [[nodiscard]] std::unique_ptr<RowReader> make_row_reader(const Hdf5File& file, const std::string& dataset,
                                                          BlockCache& cache);
+
+/// A reader whose only row is the whole dataset, which may be a scalar. Throws like make_row_reader().
+[[nodiscard]] std::unique_ptr<RowReader> make_whole_reader(const Hdf5File& file, const std::string& dataset);
 
 }  // namespace lockstep::data

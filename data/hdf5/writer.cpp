@@ -62,6 +62,7 @@ struct SetWriter::State {
   std::vector<RowWriter> columns;  ///< of the split in the open file
   std::int64_t rows_in_file = 0;
   std::size_t parts_of_split = 0;
+  std::vector<std::int64_t> series_starts;  ///< of the split, over all its files
   bool finished = false;
 
   [[nodiscard]] bool many() const { return options.samples_per_file > 0; }
@@ -89,13 +90,23 @@ struct SetWriter::State {
     return std::min(fitting, wanted * std::max<std::int64_t>(1, static_cast<std::int64_t>(largest / bytes)));
   }
 
+  void write_series_starts() {
+    const auto& [name, end] = written.splits.back();
+    const std::int64_t first = end - rows_in_file;
+    std::string rows;
+    auto start = std::ranges::lower_bound(series_starts, first);
+    for (; start != series_starts.end() && *start < end; ++start)
+      rows += (rows.empty() ? "" : " ") + std::to_string(*start - first);
+    if (!rows.empty()) file->set_attribute("/" + name, kSeriesStartsAttribute, rows);
+  }
+
   void close_split() {
+    if (!columns.empty()) write_series_starts();
     for (RowWriter& column : columns) column.finish();
     columns.clear();
   }
 
   void open_split() {
-    close_split();
     file->make_group("/" + split);
     rows_in_file = 0;
     for (const auto& tensor : tensors) {
@@ -199,6 +210,8 @@ void SetWriter::fact(const std::string& key, std::int64_t number) { state_->fact
 void SetWriter::note(const std::string& sentence) { state_->written.notes.push_back(sentence); }
 
 void SetWriter::begin_split(const std::string& name, const std::vector<TensorSpec>& tensors) {
+  state_->close_split();
+  state_->series_starts.clear();
   state_->split = name;
   state_->tensors = tensors;
   state_->parts_of_split = 0;
@@ -209,6 +222,10 @@ void SetWriter::begin_split(const std::string& name, const std::vector<TensorSpe
   } else {
     state_->open_split();
   }
+}
+
+void SetWriter::series_starts(std::vector<std::int64_t> samples) {
+  state_->series_starts = std::move(samples);
 }
 
 void SetWriter::append(std::int64_t count, std::span<const std::byte* const> tensors) {

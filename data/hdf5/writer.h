@@ -16,6 +16,9 @@
 
 namespace lockstep::data {
 
+/// An attribute of a split: the rows that do not follow the previous row in time, separated by spaces.
+inline constexpr const char* kSeriesStartsAttribute = "series_starts";
+
 struct WriterOptions {
   std::string path;                   ///< "set.h5"; many files become "set-train-00000.h5", ...
   int deflate = 4;                    ///< 0 none ... 9 smallest
@@ -51,6 +54,9 @@ class SetWriter {
 
   /// What follows belongs to split `name`.
   void begin_split(const std::string& name, const std::vector<TensorSpec>& tensors);
+  /// Records, in ascending order, the samples of the current split that start a time series. Call it before
+  /// append().
+  void series_starts(std::vector<std::int64_t> samples);
   /// Adds `count` samples: a block [count, shape...] per tensor, in the order of begin_split().
   void append(std::int64_t count, std::span<const std::byte* const> tensors);
 

@@ -22,6 +22,7 @@
 #include "data/schema/split_tensors.h"
 #include "data/schema/stacked_tensor.h"
 #include "data/schema/statistics.h"
+#include "data/schema/time_series.h"
 #include "data/schema/unwritten_data.h"
 #include "data/split.h"
 #include "data/tensor_names.h"
@@ -61,8 +62,9 @@ struct Source {
   std::string where;                                ///< file and dataset, for errors
   std::vector<std::unique_ptr<BlockCache>> caches;  ///< one a dataset
   StoredTensor tensor;
-  std::int64_t gaps = 0;  ///< missing elements that were copied
-  TargetInfo classes;     ///< of labels
+  std::int64_t gaps = 0;            ///< missing elements that were copied
+  TargetInfo classes;               ///< of labels
+  std::vector<bool> series_starts;  ///< see TimeSeries
 
   [[nodiscard]] std::int64_t samples() const { return tensor.rows * tensor.samples_per_row; }
 };
@@ -142,10 +144,11 @@ Source open_mapping(const Hdf5File& file, const std::string& mapping, const Opti
   Source source{.where = fmt::format("'{}:{}'", file.path(), paths)};
   for (const auto& path : datasets_in(file, paths)) {
     // Places are read in order: one block is enough.
-    source.caches.push_back(std::make_unique<BlockCache>(0));
+    source.caches.push_back(std::make_unique<BlockCache>(SequentialReading{settings.text("output")}));
     StoredTensor& dataset =
         datasets.emplace_back(open_source(file, path, name, *source.caches.back(), sample_axes));
     read_grid(dataset, sample_axes);
+    source.series_starts = series_starts_of(dataset, sample_axes);
     if (datasets.size() == 1) continue;
     const std::string mismatch =
         align_grid(dataset, datasets.front().spec, datasets.front().where, GridRelation::same_samples).text;
@@ -259,6 +262,7 @@ class Copier {
     std::vector<TensorSpec> tensors;
     for (const auto& source : sources_) tensors.push_back(source.tensor.spec);
     writer_.begin_split(split, tensors);
+    writer_.series_starts(kept_series_starts(sources_.front().series_starts, held, which));
     for (std::size_t place = 0; place < held.size(); ++place) {
       if (held[place] == which) copy_place(static_cast<std::int64_t>(place), !which);
     }

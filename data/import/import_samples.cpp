@@ -13,6 +13,7 @@
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
 #include "data/schema/statistics.h"
+#include "data/schema/time_series.h"
 #include "data/split.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
@@ -29,7 +30,7 @@ constexpr const char* kFactsOfSamples[] = {
 /// Importer settings in the words of section "data".
 Options reading_settings(const Options& settings) {
   std::vector<std::pair<std::string, std::string>> given{
-      {"layout", settings.text("layout")}, {"cache_mb", "64"}, {"shuffle", "false"}, {"normalise", "false"}};
+      {"layout", settings.text("layout")}, {"shuffle", "false"}, {"normalise", "false"}};
   given.emplace_back("unwritten", settings.text("unwritten"));
   given.emplace_back("grid_mismatch",
                      "allow");  // each split keeps its coordinates, and training compares them
@@ -49,10 +50,11 @@ class SplitCopier {
     statistics_.emplace(trained.sample()[input_]);
   }
 
-  /// Copies the samples whose `held` is `which`.
-  void copy(const std::string& name, const Dataset& set, const std::vector<bool>& held, bool which,
-            bool measure) {
+  /// Copies the samples whose `held` is `which`. `starts` is TimeSeries::starts of the set.
+  void copy(const std::string& name, const Dataset& set, const std::vector<bool>& starts,
+            const std::vector<bool>& held, bool which, bool measure) {
     writer_.begin_split(name, {set.sample().begin(), set.sample().end()});
+    writer_.series_starts(kept_series_starts(starts, held, which));
     std::size_t bytes = 1;
     for (const auto& tensor : set.sample()) bytes += tensor.bytes();
     const std::size_t most = std::max<std::size_t>(1, kCopiedBytes / bytes);
@@ -121,6 +123,11 @@ std::vector<bool> draw(const Dataset& set, const Options& settings) {
                             static_cast<std::uint64_t>(settings.integer("seed")));
 }
 
+std::vector<bool> starts_in_split(const std::vector<std::string>& files, const std::string& split) {
+  BlockCache cache(0);
+  return find_series(open_parts(files, split, "data.split", {}, cache), false).starts;
+}
+
 /// The usual name of a split that is called otherwise.
 std::string written_name(const std::string& split) {
   const SplitKind kind = split_kind(split);
@@ -151,22 +158,26 @@ std::vector<std::int32_t> labels_of(const Dataset& dataset, int target) {
 Written import_samples(const Options& settings) {
   const std::vector<std::string> files{settings.text("input")};
   const ChosenSplit training = choose_training_split(files, "train");
-  ReadingOptions how{.settings = reading_settings(settings), .note = training.note};
+  ReadingOptions how{.settings = reading_settings(settings),
+                     .note = training.note,
+                     .import_output = settings.text("output")};
   if (const std::string task = settings.text("task"); task != "auto")
     how.targets = task == "classes" ? Targets::classes : Targets::numbers;
   const auto trained = open_samples(files, training.name, how);
   SetWriter writer(settings);
   SplitCopier copier(writer, *trained);
   const auto held = draw(*trained, settings);
-  copier.copy("train", *trained, held, false, true);
-  if (std::ranges::find(held, true) != held.end()) copier.copy("validation", *trained, held, true, false);
+  const auto starts = starts_in_split(files, training.name);
+  copier.copy("train", *trained, starts, held, false, true);
+  if (std::ranges::find(held, true) != held.end())
+    copier.copy("validation", *trained, starts, held, true, false);
   for (const auto& note : trained->notes()) writer.note(note);
   how.trained = trained.get();
   for (const auto& split : splits_of(Hdf5File::open(files.front()))) {
     if (split == training.name || written_name(split) == "train") continue;
     const auto set = open_samples(files, split, how);
-    copier.copy(written_name(split), *set, std::vector<bool>(static_cast<std::size_t>(set->size())), false,
-                false);
+    copier.copy(written_name(split), *set, starts_in_split(files, split),
+                std::vector<bool>(static_cast<std::size_t>(set->size())), false, false);
   }
   copier.write_facts(*trained);
   return writer.finish();

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cmath>
 #include <limits>
+#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
@@ -191,11 +192,12 @@ class Arrays final : public UnlabelledSamples {
     const SplitLocation place =
         find_split(file, split.name).value_or(SplitLocation{.group = "/", .tensors = {}});
     require_same_columns({path, SplitPart{file, place.group, {}, {}, {}}.fact("table")}, columns_);
-    auto tensors = open_tensors(file, place, {asked_.name, ""}, cache_).tensors;
+    const int sample_axes = static_cast<int>(form.settings.integer("sample_axes"));
+    auto tensors = open_tensors(file, place, {asked_.name, "", sample_axes}, cache_).tensors;
     StoredTensor tensor = std::move(tensors[choose(tensors, path)]);
     require_same_depth(path, tensor.spec, file.attribute("/", "background").has_value(), known);
     require_written({&tensor, 1}, form.settings);
-    read_grid(tensor);
+    read_grid(tensor, sample_axes);
     if (factor_ > 1) {
       order_axes(tensor, form.settings.text("layout"));
     } else {
@@ -214,8 +216,10 @@ class Arrays final : public UnlabelledSamples {
       notes_.push_back(
           fmt::format("{} contains 8-bit integers, but the model was trained on floats: 255 is scaled to 1",
                       tensor.where));
-    std::ranges::move(tensor.notes, std::back_inserter(notes_));
-    if (split.name != "/") notes_.push_back(fmt::format("'{}': reading split '{}'", path, split.name));
+    for (std::string& note : std::exchange(tensor.notes, {}))
+      if (std::ranges::find(notes_, note) == notes_.end()) notes_.push_back(std::move(note));
+    if (split.name != "/" && (sample_axes > 0 || parts_.empty()))
+      notes_.push_back(fmt::format("'{}': reading split '{}'", path, split.name));
     const std::int64_t rows = tensor.rows;
     parts_.push_back({path, std::move(tensor), size_, coarse});
     size_ += rows;

@@ -4,6 +4,28 @@
 
 namespace lockstep::data {
 
+void normalise(const Normalisation& normalisation, std::span<float> sample) {
+  const std::size_t channels = normalisation.scale.size();
+  for (std::size_t channel = 0; channel < channels; ++channel) {
+    const float scale = normalisation.scale[channel], offset = normalisation.offset[channel];
+    const std::size_t pixels = sample.size() / channels;
+    for (float& value : sample.subspan(channel * pixels, pixels)) value = value * scale + offset;
+  }
+}
+
+void describe_normalised_target(const Normalisation& normalisation, LoaderSpec& spec) {
+  for (std::size_t channel = 0; channel < normalisation.scale.size(); ++channel) {
+    const double scale = 1 / static_cast<double>(normalisation.scale[channel]);
+    spec.target_scale.push_back(scale);
+    spec.target_offset.push_back(-scale * static_cast<double>(normalisation.offset[channel]));
+  }
+}
+
+bool forecasts_itself(const Dataset& dataset, const Options& settings) {
+  const auto tensors = dataset.sample();
+  return settings.integer("lead") > 0 && tensors.size() == 2 && tensors[0].name == tensors[1].name;
+}
+
 std::unique_ptr<Assembler> make_assembler(const Dataset& dataset, const Options& settings,
                                           const AssemblerOptions& options) {
   const auto tensors = dataset.sample();

@@ -24,7 +24,8 @@ struct Scratch {
   std::vector<std::byte> input;
   std::vector<std::byte> target;
   std::vector<std::int64_t> indices;
-  std::vector<float> plane;
+  std::vector<float> plane, field;
+  std::vector<std::int32_t> labels;
 };
 
 class Assembler {
@@ -54,6 +55,15 @@ struct AssemblerOptions {
 /// Chooses by the data set's tensors. Throws Fault::config when the settings do not fit them.
 [[nodiscard]] std::unique_ptr<Assembler> make_assembler(const Dataset& dataset, const Options& settings,
                                                         const AssemblerOptions& options);
+
+/// Normalises one sample, channels first, in place.
+void normalise(const Normalisation& normalisation, std::span<float> sample);
+/// Sets the target_scale and target_offset that undo `normalisation`.
+void describe_normalised_target(const Normalisation& normalisation, LoaderSpec& spec);
+
+/// Whether data.lead pairs a tensor with its own later values. Tensor 0 is then the input, and tensor 1 the
+/// target, which is normalised in the same way.
+[[nodiscard]] bool forecasts_itself(const Dataset& dataset, const Options& settings);
 
 /// The kinds, each in its own file.
 [[nodiscard]] std::unique_ptr<Assembler> assemble_samples(const Dataset&, const Options&,

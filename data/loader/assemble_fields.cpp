@@ -8,6 +8,7 @@
 
 #include "core/error.h"
 #include "data/loader/assemble.h"
+#include "data/loader/sample_views.h"
 #include "data/resample.h"
 #include "data/tensor_names.h"
 
@@ -16,7 +17,7 @@ namespace {
 
 class FieldPairs final : public Assembler {
  public:
-  FieldPairs(const Dataset& dataset, const Options& settings, const AssemblerOptions&)
+  FieldPairs(const Dataset& dataset, const Options& settings, const AssemblerOptions& options)
       : dataset_(dataset), factor_(settings.integer("downsample")), upsample_(settings.text("upsample")) {
     tensor_ = choose_tensor(dataset, settings.text("target"), settings.where("target"), field_names());
     if (tensor_ < 0) tensor_ = 0;
@@ -25,10 +26,16 @@ class FieldPairs final : public Assembler {
     if (rank != 2 && rank != 3)
       throw misfit(spec, "is not a 2-D field: expected [height, width] or [channels, height, width]");
     channels_ = rank == 3 ? spec.shape[0] : 1;
-    height_ = spec.shape[rank - 2];
-    width_ = spec.shape[rank - 1];
+    target_ = forecasts_itself(dataset, settings) ? 1 : tensor_;
+    spec_.input = spec_.target = Shape{channels_, spec.shape[rank - 2], spec.shape[rank - 1]};
+    spec_.target_grid = spec.grid;
+    views_ = SampleViews::of(settings, options, {spec.name, spec.dtype, spec_.input}, spec);
+    if (views_) views_->describe(spec_);
+    height_ = spec_.target[1];
+    width_ = spec_.target[2];
     if (height_ % factor_ != 0 || width_ % factor_ != 0) {
-      throw misfit(spec, fmt::format("has a height or width that is not divisible by {}", factor_));
+      throw misfit(spec, fmt::format("{} a height or width that is not divisible by {}",
+                                     views_ ? "is cropped to" : "has", factor_));
     }
     if (upsample_ == "bilinear") {
       bilinear_.emplace(PlaneSize{height_ / factor_, width_ / factor_}, PlaneSize{height_, width_});
@@ -38,17 +45,11 @@ class FieldPairs final : public Assembler {
   }
 
   [[nodiscard]] LoaderSpec spec() const override {
-    LoaderSpec spec;
-    spec.target = Shape{channels_, height_, width_};
-    spec.input = upsample_ == "none" ? Shape{channels_, height_ / factor_, width_ / factor_} : spec.target;
+    LoaderSpec spec = spec_;
+    if (upsample_ == "none") spec.input = Shape{channels_, height_ / factor_, width_ / factor_};
     spec.target_dtype = Dtype::f32;
-    for (std::size_t channel = 0; channel < normalisation_.scale.size(); ++channel) {
-      const double scale = 1 / static_cast<double>(normalisation_.scale[channel]);
-      spec.target_scale.push_back(scale);
-      spec.target_offset.push_back(-scale * static_cast<double>(normalisation_.offset[channel]));
-    }
+    describe_normalised_target(normalisation_, spec);
     spec.target_units = dataset_.sample()[static_cast<std::size_t>(tensor_)].units;
-    spec.target_grid = dataset_.sample()[static_cast<std::size_t>(tensor_)].grid;
     spec.samples = dataset_.size();
     return spec;
   }
@@ -56,25 +57,37 @@ class FieldPairs final : public Assembler {
   [[nodiscard]] int input_tensor() const noexcept override { return tensor_; }
 
   void assemble(const Pick& pick, std::byte* input, std::byte* target, Scratch& scratch) const override {
-    const Dtype dtype = dataset_.sample()[static_cast<std::size_t>(tensor_)].dtype;
     const std::int64_t plane = height_ * width_;
     const std::int64_t input_plane = upsample_ == "none" ? plane / (factor_ * factor_) : plane;
     auto* fields = reinterpret_cast<float*>(target);
     auto* coarse = reinterpret_cast<float*>(input);
-    read_tensor(dataset_, tensor_, pick.samples, scratch.input);
-    const auto planes = static_cast<std::int64_t>(pick.samples.size()) * channels_;
-    to_floats(scratch.input.data(), dtype, static_cast<std::size_t>(planes * plane), fields);
-    for (std::int64_t p = 0; p < planes; ++p) {
-      const auto channel = static_cast<std::size_t>(p % channels_);
-      float* field = fields + p * plane;
-      for (std::int64_t i = 0; i < plane; ++i) {
-        field[i] = field[i] * normalisation_.scale[channel] + normalisation_.offset[channel];
+    scratch.field.resize(static_cast<std::size_t>(channels_ * plane));
+    for (std::size_t row = 0; row < pick.samples.size(); ++row, fields += channels_ * plane) {
+      const View view = views_ ? views_->view(pick, row) : View{};
+      load(target_, pick.samples[row], view, scratch, fields);
+      if (target_ == tensor_) std::copy_n(fields, scratch.field.size(), scratch.field.data());
+      if (target_ != tensor_) load(tensor_, pick.samples[row], view, scratch, scratch.field.data());
+      for (std::int64_t channel = 0; channel < channels_; ++channel, coarse += input_plane) {
+        float* const field = scratch.field.data() + channel * plane;
+        if (views_) views_->augment().blank(view, field);
+        coarsen(field, scratch, coarse);
       }
-      coarsen(field, scratch, coarse + p * input_plane);
     }
   }
 
  private:
+  /// One field at full resolution, normalised and augmented.
+  void load(int tensor, std::int64_t sample, const View& view, Scratch& scratch, float* into) const {
+    const TensorSpec& spec = dataset_.sample()[static_cast<std::size_t>(tensor)];
+    const auto count = static_cast<std::size_t>(spec.shape.count());
+    read_tensor(dataset_, tensor, {&sample, 1}, scratch.input);
+    if (views_) scratch.plane.resize(count);
+    float* const field = views_ ? scratch.plane.data() : into;
+    to_floats(scratch.input.data(), spec.dtype, count, field);
+    normalise(normalisation_, {field, count});
+    if (views_) views_->move_target(view, field, into);
+  }
+
   [[nodiscard]] Error misfit(const TensorSpec& spec, const std::string& why) const {
     return {Fault::config, fmt::format("tensor '{}' {} {}", spec.name, spec.shape.text(), why),
             "choose another data.target or data.downsample"};
@@ -103,7 +116,9 @@ class FieldPairs final : public Assembler {
   const Dataset& dataset_;
   std::int64_t factor_;
   std::string upsample_;
-  int tensor_;
+  int tensor_, target_ = 0;  ///< they differ with data.lead
+  LoaderSpec spec_;          ///< before downsampling
+  std::optional<SampleViews> views_;
   std::int64_t channels_ = 1, height_ = 0, width_ = 0;
   Normalisation normalisation_;
   std::optional<Resampler> bilinear_;

@@ -9,43 +9,20 @@
 #include "core/error.h"
 #include "data/elements.h"
 #include "data/loader/assemble.h"
-#include "data/loader/augment.h"
+#include "data/loader/sample_views.h"
 #include "data/schema/check_labels.h"
+#include "data/schema/layout.h"
 #include "data/schema/scales.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {
 namespace {
 
+/// Bounds a thread's scratch memory, however large the microbatch is.
+constexpr std::size_t kReadTogetherBytes = 8 << 20;
+
 bool is_integer(Dtype dtype) {
   return dtype == Dtype::i64 || dtype == Dtype::i32 || dtype == Dtype::u16 || dtype == Dtype::u8;
-}
-
-AugmentOptions augment_options(const Options& settings, const AssemblerOptions& how) {
-  const auto area = settings.reals("crop_scale");
-  const auto ratio = settings.reals("crop_ratio");
-  const std::string crop = settings.text("crop");
-  if (area.size() != 2 || ratio.size() != 2 || !(area[0] > 0 && area[0] <= area[1] && area[1] <= 1) ||
-      !(ratio[0] > 0 && ratio[0] <= ratio[1])) {
-    throw Error(Fault::config,
-                fmt::format("{} and {} must each be a valid range [min, max]", settings.where("crop_scale"),
-                            settings.where("crop_ratio")),
-                "use, for example, [0.08, 1] and [0.75, 1.3333]");
-  }
-  return {.crop = crop == "padded"    ? Crop::padded
-                  : crop == "resized" ? Crop::resized
-                                      : Crop::none,
-          .padding = settings.integer("crop_padding"),
-          .reflect = settings.text("crop_border") == "reflect",
-          .least_area = area[0],
-          .most_area = area[1],
-          .least_ratio = ratio[0],
-          .most_ratio = ratio[1],
-          .flip = settings.boolean("flip"),
-          .alternate = settings.text("flip_order") == "alternating",
-          .cutout = settings.integer("cutout"),
-          .random = how.train,
-          .seed = how.seed};
 }
 
 class SamplesWithTargets final : public Assembler {
@@ -54,9 +31,10 @@ class SamplesWithTargets final : public Assembler {
       : dataset_(dataset),
         train_(options.train),
         deals_views_(options.views),
+        own_future_(forecasts_itself(dataset, settings)),
         ignored_(ignored_label(dataset, settings)) {
     choose(settings);
-    const bool labels = is_integer(target().dtype);
+    const bool labels = is_integer(target().dtype) && !own_future_;
     classes_ = labels ? classes_of(dataset, settings) : 0;
     if (labels && classes_ < 1) {
       throw Error(Fault::config,
@@ -64,34 +42,23 @@ class SamplesWithTargets final : public Assembler {
                               dataset.files().front().path, target().name),
                   "set data.classes");
     }
-    shape_input();
-    normalisation_ = normalisation_of(dataset, settings, input().name, planes_.rank() == 3 ? planes_[0] : 1,
+    shape_input(settings);
+    const int spatial_axes = static_cast<int>(settings.integer("spatial_axes"));
+    normalisation_ = normalisation_of(dataset, settings, input().name, channels_of(planes_, spatial_axes),
                                       unit(input().dtype));
-    prepare_augment(settings, options);
-    if (classes_ == 0) read_target_scale(settings.boolean("normalise"));
+    views_ = SampleViews::of(settings, options, {input().name, input().dtype, planes_}, target());
+    if (classes_ == 0 && !own_future_) read_target_scale(settings.boolean("normalise"));
+    describe();
   }
 
-  [[nodiscard]] LoaderSpec spec() const override {
-    LoaderSpec spec;
-    spec.input = augment_ ? Shape{planes_[0], output_.height, output_.width} : planes_;
-    spec.target = target().shape;
-    spec.target_dtype = classes_ > 0 ? Dtype::i32 : Dtype::f32;
-    if (classes_ == 0) spec.target_units = target().units;
-    spec.target_grid = target().grid;
-    spec.target_offset = target_mean_;
-    spec.target_scale = target_deviation_;
-    spec.classes = classes_;
-    spec.samples = dataset_.size();
-    return spec;
-  }
+  [[nodiscard]] LoaderSpec spec() const override { return spec_; }
 
   [[nodiscard]] int input_tensor() const noexcept override { return input_; }
 
   [[nodiscard]] std::optional<StoredImages> images() const override {
-    const AugmentOptions how = augment_ ? augment_->options() : AugmentOptions{.random = train_};
-    const bool whole = output_.height == planes_[1] && output_.width == planes_[2];
+    const AugmentOptions how = views_ ? views_->augment().options() : AugmentOptions{.random = train_};
     if (input().dtype != Dtype::u8 || planes_.rank() != 3 || planes_[0] > StoredImages::kMostChannels ||
-        how.crop == Crop::resized || !(whole || train_))
+        (views_ && !views_->augment().fits_device()))
       return std::nullopt;
     StoredImages images{.pixels = {},
                         .channels = planes_[0],
@@ -106,17 +73,30 @@ class SamplesWithTargets final : public Assembler {
 
   void assemble(const Pick& pick, std::byte* input_to, std::byte* target_to,
                 Scratch& scratch) const override {
-    read_tensor(dataset_, target_, pick.samples, scratch.target);
-    const auto count = pick.samples.size() * static_cast<std::size_t>(target().shape.count());
-    if (classes_ > 0) {
-      copy_labels(pick, scratch.target, reinterpret_cast<std::int32_t*>(target_to));
-    } else {
-      to_floats(scratch.target.data(), target().dtype, count, reinterpret_cast<float*>(target_to));
-      if (normalises_target_) normalise_targets({reinterpret_cast<float*>(target_to), count});
+    const std::size_t target_bytes =
+        static_cast<std::size_t>(spec_.target.count()) * size_of(spec_.target_dtype);
+    const std::size_t group =
+        std::max<std::size_t>(1, kReadTogetherBytes / (1 + input().bytes() + target().bytes()));
+    for (std::size_t row = 0; row < pick.samples.size(); ++row) {
+      const std::size_t i = row % group;
+      if (i == 0)
+        read(std::span(pick.samples).subspan(row, std::min(group, pick.samples.size() - row)), scratch);
+      const View view = views_ ? views_->view(pick, row) : View{};
+      const std::byte* stored =
+          (input_ == target_ ? scratch.input : scratch.target).data() + i * target().bytes();
+      std::byte* const into = target_to + row * target_bytes;
+      if (classes_ > 0) {
+        feed_labels(pick.samples[row], view, stored, scratch, reinterpret_cast<std::int32_t*>(into));
+      } else {
+        feed_numbers(view, stored, scratch, reinterpret_cast<float*>(into));
+      }
+      if (deals_views_) {
+        reinterpret_cast<ImageView*>(input_to)[row] = stored_view(view, pick.samples[row]);
+      } else {
+        feed(view, scratch.input.data() + i * input().bytes(), scratch,
+             reinterpret_cast<float*>(input_to) + static_cast<std::int64_t>(row) * spec_.input.count());
+      }
     }
-    if (deals_views_) return deal_views(pick, reinterpret_cast<ImageView*>(input_to));
-    read_tensor(dataset_, input_, pick.samples, scratch.input);
-    feed(pick, scratch, reinterpret_cast<float*>(input_to));
   }
 
  private:
@@ -129,9 +109,9 @@ class SamplesWithTargets final : public Assembler {
   static double unit(Dtype dtype) { return dtype == Dtype::u8 ? 255 : 1; }
 
   /// Targets of tables are stored standardised, with the numbers that undo it. Others become so here.
-  void read_target_scale(bool normalise) {
+  void read_target_scale(bool enabled) {
     const bool in_units = !dataset_.fact(kNormaliseTarget).empty();
-    if (in_units && !normalise) return;
+    if (in_units && !enabled) return;
     const auto mean = stated_numbers(dataset_, "target_mean");
     const auto deviation = stated_numbers(dataset_, "target_deviation");
     const Shape& shape = target().shape;
@@ -145,14 +125,19 @@ class SamplesWithTargets final : public Assembler {
   void normalise_targets(std::span<float> targets) const {
     const std::size_t channels = target_mean_.size();
     const std::size_t plane = static_cast<std::size_t>(target().shape.count()) / channels;
-    for (std::size_t i = 0; i < targets.size(); ++i) {
-      const std::size_t channel = i / plane % channels;
-      const double value = static_cast<double>(targets[i]) - target_mean_[channel];
-      targets[i] = static_cast<float>(value / target_deviation_[channel]);
+    for (std::size_t channel = 0; channel < channels; ++channel) {
+      const double mean = target_mean_[channel], deviation = target_deviation_[channel];
+      for (float& value : targets.subspan(channel * plane, plane))
+        value = static_cast<float>((static_cast<double>(value) - mean) / deviation);
     }
   }
 
   void choose(const Options& settings) {
+    if (settings.integer("lead") > 0 && dataset_.sample().size() == 2) {
+      input_ = 0;
+      target_ = 1;
+      return;
+    }
     target_ = choose_tensor(dataset_, settings.text("target"), settings.where("target"), target_names());
     input_ = choose_tensor(dataset_, settings.text("input"), settings.where("input"), input_names());
     if (input_ < 0 && dataset_.sample().size() == 2 && target_ >= 0) input_ = 1 - target_;
@@ -167,77 +152,88 @@ class SamplesWithTargets final : public Assembler {
   }
 
   /// [height, width] becomes one channel.
-  void shape_input() {
+  void shape_input(const Options& settings) {
     const Shape& shape = input().shape;
-    planes_ = shape.rank() == 2 ? Shape{1, shape[0], shape[1]} : shape;
+    planes_ =
+        shape.rank() == 2 && settings.integer("spatial_axes") != 1 ? Shape{1, shape[0], shape[1]} : shape;
   }
 
-  void prepare_augment(const Options& settings, const AssemblerOptions& options) {
-    const auto augment = augment_options(settings, options);
-    const std::int64_t size = settings.integer("size");
-    if (planes_.rank() == 3) output_ = {planes_[1], planes_[2]};
-    if (augment.crop == Crop::none && !augment.flip && size == 0 && augment.cutout == 0) return;
-    if (planes_.rank() != 3 || target().shape.rank() != 0) {
-      throw Error(
-          Fault::config,
-          fmt::format("crop, size, flip and cutout need images with one label each, not '{}' {} with '{}' {}",
-                      input().name, input().shape.text(), target().name, target().shape.text()),
-          "leave data.crop, data.size, data.flip and data.cutout at their defaults");
+  void describe() {
+    spec_.input = planes_;
+    spec_.target = own_future_ ? planes_ : target().shape;
+    spec_.target_dtype = classes_ > 0 ? Dtype::i32 : Dtype::f32;
+    if (classes_ == 0) spec_.target_units = target().units;
+    spec_.target_grid = target().grid;
+    spec_.target_offset = target_mean_;
+    spec_.target_scale = target_deviation_;
+    if (own_future_) describe_normalised_target(normalisation_, spec_);
+    spec_.classes = classes_;
+    spec_.samples = dataset_.size();
+    if (views_) views_->describe(spec_);
+  }
+
+  /// Both tensors in one call, so that a file that is one sample is opened once.
+  void read(std::span<const std::int64_t> samples, Scratch& scratch) const {
+    SampleBuffers buffers{std::vector<std::byte*>(dataset_.sample().size(), nullptr)};
+    const auto want = [&](int index, std::vector<std::byte>& into) {
+      into.resize(std::max(into.size(), tensor(index).bytes() * samples.size()));
+      buffers.tensors[static_cast<std::size_t>(index)] = into.data();
+    };
+    if (input_ != target_) want(target_, scratch.target);
+    if (input_ == target_ || !deals_views_) want(input_, scratch.input);
+    dataset_.read(samples, buffers);
+  }
+
+  [[nodiscard]] bool moves_target() const { return views_ && views_->moves_target(); }
+
+  void feed_labels(std::int64_t sample, const View& view, const std::byte* stored, Scratch& scratch,
+                   std::int32_t* into) const {
+    const auto count = static_cast<std::size_t>(target().shape.count());
+    const Dtype dtype = target().dtype;
+    if (moves_target()) scratch.labels.resize(count);
+    std::int32_t* const labels = moves_target() ? scratch.labels.data() : into;
+    for (std::size_t i = 0; i < count; ++i) {
+      const auto label = is_missing(stored, dtype, i) ? ignored_ : element_as<std::int64_t>(stored, dtype, i);
+      if (label != ignored_ && (label < 0 || label >= classes_))
+        throw bad_label(dataset_, sample, target(), label, classes_);
+      labels[i] = static_cast<std::int32_t>(label);
     }
-    const PlaneSize stored = output_;
-    if (size > 0) output_ = {size, size};
-    augment_.emplace(augment, stored, output_);
+    if (moves_target()) views_->move_target(view, labels, static_cast<std::int32_t>(ignored_), into);
   }
 
-  void copy_labels(const Pick& pick, const std::vector<std::byte>& stored, std::int32_t* into) const {
-    const auto each = static_cast<std::size_t>(target().shape.count());
-    for (std::size_t row = 0; row < pick.samples.size(); ++row) {
-      for (std::size_t i = 0; i < each; ++i) {
-        const std::size_t at = row * each + i;
-        const auto label = is_missing(stored.data(), target().dtype, at)
-                               ? ignored_
-                               : element_as<std::int64_t>(stored.data(), target().dtype, at);
-        if (label != ignored_ && (label < 0 || label >= classes_))
-          throw bad_label(dataset_, pick.samples[row], target(), label, classes_);
-        *into++ = static_cast<std::int32_t>(label);
-      }
-    }
+  void feed_numbers(const View& view, const std::byte* stored, Scratch& scratch, float* into) const {
+    const auto count = static_cast<std::size_t>(target().shape.count());
+    if (moves_target()) scratch.plane.resize(std::max(scratch.plane.size(), count));
+    const std::span<float> numbers(moves_target() ? scratch.plane.data() : into, count);
+    to_floats(stored, target().dtype, count, numbers.data());
+    if (normalises_target_) normalise_targets(numbers);
+    if (own_future_) normalise(normalisation_, numbers);
+    if (moves_target()) views_->move_target(view, numbers.data(), into);
   }
 
-  [[nodiscard]] View view(const Pick& pick, std::size_t row) const {
-    return augment_->view(static_cast<std::uint64_t>(pick.first_position) + row,
-                          {pick.samples[row], pick.epoch});
+  [[nodiscard]] ImageView stored_view(const View& view, std::int64_t sample) const {
+    return views_ ? views_->augment().stored_view(view, sample)
+                  : ImageView{.image = static_cast<std::int32_t>(sample)};
   }
 
-  void deal_views(const Pick& pick, ImageView* into) const {
-    for (std::size_t row = 0; row < pick.samples.size(); ++row)
-      into[row] = augment_ ? augment_->stored_view(view(pick, row), pick.samples[row])
-                           : ImageView{.image = static_cast<std::int32_t>(pick.samples[row])};
-  }
-
-  void feed(const Pick& pick, Scratch& scratch, float* into) const {
+  void feed(const View& view, const std::byte* stored, Scratch& scratch, float* into) const {
     const auto count = static_cast<std::size_t>(input().shape.count());
-    const std::size_t channels = normalisation_.scale.size();
-    if (augment_) scratch.plane.resize(count);
-    for (std::size_t row = 0; row < pick.samples.size(); ++row) {
-      const std::byte* stored = scratch.input.data() + row * count * size_of(input().dtype);
-      if (augment_) {
-        to_floats(stored, input().dtype, count, scratch.plane.data());
-        augment_->apply(view(pick, row), scratch.plane.data(), normalisation_, into);
-        into += static_cast<std::int64_t>(channels) * output_.height * output_.width;
-        continue;
-      }
+    if (!views_) {
       to_floats(stored, input().dtype, count, into);
-      for (std::size_t i = 0; i < count; ++i) {
-        const std::size_t channel = i / (count / channels);
-        into[i] = into[i] * normalisation_.scale[channel] + normalisation_.offset[channel];
-      }
-      into += count;
+      return normalise(normalisation_, {into, count});
     }
+    const auto* values = reinterpret_cast<const float*>(stored);
+    if (input().dtype != Dtype::f32) {
+      scratch.plane.resize(std::max(scratch.plane.size(), count));
+      to_floats(stored, input().dtype, count, scratch.plane.data());
+      values = scratch.plane.data();
+    }
+    views_->augment().apply(view, values, normalisation_, into);
   }
 
   const Dataset& dataset_;
   bool train_, deals_views_;
+  bool own_future_;  ///< see forecasts_itself()
   std::int64_t ignored_;
   int input_ = -1, target_ = -1;
   std::int64_t classes_ = 0;
@@ -245,8 +241,8 @@ class SamplesWithTargets final : public Assembler {
   Normalisation normalisation_;
   std::vector<double> target_mean_, target_deviation_;  ///< per channel; empty: targets are fed as stored
   bool normalises_target_ = false;                      ///< stored ones are in their units
-  std::optional<Augment> augment_;
-  PlaneSize output_;
+  std::optional<SampleViews> views_;
+  LoaderSpec spec_;
 };
 
 }  // namespace

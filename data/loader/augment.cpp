@@ -4,12 +4,15 @@
 #include <cmath>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "core/random.h"
 
 namespace lockstep::data {
 namespace {
+
+constexpr std::size_t kDepthAxis = 0, kHeightAxis = 1, kWidthAxis = 2;
 
 /// Draws of one sample's view.
 enum Draw : std::uint64_t { kMirror, kTop, kLeft, kFirstTry };
@@ -25,64 +28,102 @@ std::int64_t offset_within(const RandomSource& random, std::uint64_t draw, std::
   return static_cast<std::int64_t>(random.below(draw, static_cast<std::uint64_t>(room) + 1));
 }
 
-Box box_at(std::int64_t top, std::int64_t left, PlaneSize size) {
-  return {static_cast<double>(top), static_cast<double>(left), static_cast<double>(size.height),
-          static_cast<double>(size.width)};
+void set_window(AxisTransform& axis, std::int64_t start, std::int64_t length) {
+  axis.start = start;
+  axis.length = length;
 }
 
-bool has_size(const Box& box, PlaneSize size) {
-  return box.height == static_cast<double>(size.height) && box.width == static_cast<double>(size.width);
-}
+/// Such as the height of signals stored as [C, 1, L]. Padding it would leave nothing of most samples.
+bool is_single_pixel(const AxisTransform& axis) { return axis.stored == 1 && axis.output == 1; }
+
+std::string sides_text(const Shape& sides) { return fmt::format("{}", fmt::join(sides.extents(), " x ")); }
 
 }  // namespace
 
 Augment::Augment(const AugmentOptions& options, PlaneSize stored, PlaneSize output)
-    : options_(options), stored_(stored), output_(output) {
+    : Augment(options, {Shape{stored.height, stored.width}, Shape{output.height, output.width}}) {}
+
+Augment::Augment(const AugmentOptions& options, const SpatialSizes& sizes)
+    : options_(options), first_axis_(3 - sizes.stored.extents().size()) {
+  options_.flip = options.flip || options.flip_axes[kWidthAxis];
   const std::int64_t room = options.crop == Crop::padded ? 2 * options.padding : 0;
-  const bool fits = output.height <= stored.height + room && output.width <= stored.width + room;
-  if (options.crop != Crop::resized && !fits) {
-    throw Error(Fault::config,
-                fmt::format("data.size {} x {} is larger than the stored images of {} x {}", output.height,
-                            output.width, stored.height, stored.width),
-                "reduce data.size, set data.crop to resized, or import larger images");
+  for (std::size_t i = first_axis_; i < 3; ++i) {
+    AxisTransform& axis = centred_.axes[i];
+    axis.stored = sizes.stored.extents()[i - first_axis_];
+    axis.output = sizes.output.extents()[i - first_axis_];
+    axis.border = options.periodic[i] ? Border::wrap : options.reflect ? Border::reflect : Border::constant;
+    if ((options.crop != Crop::resized || i == kDepthAxis) && axis.output > axis.stored + room) {
+      throw Error(Fault::config,
+                  fmt::format("data.size {} is larger than the stored images of {}", sides_text(sizes.output),
+                              sides_text(sizes.stored)),
+                  i == kDepthAxis ? "reduce data.size or data.crop_size: the depth of a volume is not resized"
+                                  : "reduce data.size, set data.crop to resized, or import larger images");
+    }
+    if (room > 0 && axis.border == Border::reflect && options.padding >= axis.stored &&
+        !is_single_pixel(axis)) {
+      throw Error(Fault::config,
+                  fmt::format("data.crop_padding {} is too large for reflection padding of {} images",
+                              options.padding, sides_text(sizes.stored)),
+                  "reduce data.crop_padding, or set data.crop_border to zeros");
+    }
   }
-  if (room > 0 && options.reflect && options.padding >= std::min(stored.height, stored.width)) {
-    throw Error(Fault::config,
-                fmt::format("data.crop_padding {} is too large for reflection padding of {} x {} images",
-                            options.padding, stored.height, stored.width),
-                "reduce data.crop_padding, or set data.crop_border to zeros");
-  }
+  centre(centred_);
 }
 
 /// The middle of the image; enlarged later when the image is smaller than the output.
-Box Augment::centre() const {
-  const double scale =
-      std::min({1.0, static_cast<double>(stored_.height) / static_cast<double>(output_.height),
-                static_cast<double>(stored_.width) / static_cast<double>(output_.width)});
-  const PlaneSize size{std::llround(scale * static_cast<double>(output_.height)),
-                       std::llround(scale * static_cast<double>(output_.width))};
-  return box_at((stored_.height - size.height) / 2, (stored_.width - size.width) / 2, size);
+void Augment::centre(Transform& transform) const {
+  double scale = 1;
+  for (const AxisTransform& axis : std::span(transform.axes).subspan(kHeightAxis))
+    scale = std::min(scale, static_cast<double>(axis.stored) / static_cast<double>(axis.output));
+  for (std::size_t i = first_axis_; i < 3; ++i) {
+    AxisTransform& axis = transform.axes[i];
+    const std::int64_t length =
+        i == kDepthAxis ? axis.output
+                        : std::max<std::int64_t>(1, std::llround(scale * static_cast<double>(axis.output)));
+    set_window(axis, (axis.stored - length) / 2, length);
+  }
 }
 
-Box Augment::random_part(std::uint64_t sample_number) const {
+bool Augment::pads() const {
+  const auto is_constant = [](const AxisTransform& axis) { return axis.border == Border::constant; };
+  return options_.crop == Crop::padded && options_.padding > 0 &&
+         std::ranges::any_of(std::span(centred_.axes).subspan(first_axis_), is_constant);
+}
+
+bool Augment::fits_device() const {
+  const auto is_whole = [](const AxisTransform& axis) { return axis.output == axis.stored; };
+  return first_axis_ == kHeightAxis && options_.crop != Crop::resized && !options_.pad_with_mean &&
+         !options_.flip_axes[kHeightAxis] && !options_.periodic[kHeightAxis] &&
+         !options_.periodic[kWidthAxis] && (options_.random || std::ranges::all_of(centred_.axes, is_whole));
+}
+
+/// Keeps the centre crop if no shape fits.
+void Augment::resize_randomly(std::uint64_t sample_number, Transform& transform) const {
   const RandomSource random(options_.seed, "augment", sample_number);
-  const double area = static_cast<double>(stored_.height * stored_.width);
+  auto& [depth, height, width] = transform.axes;
+  depth.start = offset_within(RandomSource(options_.seed, "augment depth", sample_number), 0,
+                              depth.stored - depth.output);
+  const auto area = static_cast<double>(height.stored * width.stored);
   for (std::uint64_t attempt = 0; attempt < kTries; ++attempt) {
     const std::uint64_t draw = kFirstTry + attempt * kDrawsPerTry;
     const double part = area * between(random, draw, options_.least_area, options_.most_area);
     const double ratio =
         std::exp(between(random, draw + 1, std::log(options_.least_ratio), std::log(options_.most_ratio)));
-    const PlaneSize size{std::llround(std::sqrt(part / ratio)), std::llround(std::sqrt(part * ratio))};
-    if (size.height < 1 || size.width < 1 || size.height > stored_.height || size.width > stored_.width) {
+    const PlaneSize size = first_axis_ == kWidthAxis ? PlaneSize{1, std::llround(part)}
+                                                     : PlaneSize{std::llround(std::sqrt(part / ratio)),
+                                                                 std::llround(std::sqrt(part * ratio))};
+    if (size.height < 1 || size.width < 1 || size.height > height.stored || size.width > width.stored)
       continue;
-    }
-    return box_at(offset_within(random, draw + 2, stored_.height - size.height),
-                  offset_within(random, draw + 3, stored_.width - size.width), size);
+    set_window(height, offset_within(random, draw + 2, height.stored - size.height), size.height);
+    set_window(width, offset_within(random, draw + 3, width.stored - size.width), size.width);
+    return;
   }
-  return centre();
 }
 
-bool Augment::mirrors(std::uint64_t sample_number, const Turn& turn) const {
+bool Augment::flips(std::size_t axis, std::uint64_t sample_number, const Turn& turn) const {
+  if (axis != kWidthAxis)
+    return options_.flip_axes[axis] &&
+           RandomSource(options_.seed, "flip", sample_number).uniform(axis) < 0.5F;
   if (!options_.flip) return false;
   if (!options_.alternate)
     return RandomSource(options_.seed, "augment", sample_number).uniform(kMirror) < 0.5F;
@@ -91,74 +132,64 @@ bool Augment::mirrors(std::uint64_t sample_number, const Turn& turn) const {
 }
 
 View Augment::view(std::uint64_t sample_number, const Turn& turn) const {
-  if (!options_.random) return {centre(), false};
+  constexpr std::array<std::uint64_t, 3> kStartDraws{kFirstTry, kTop, kLeft}, kHoleDraws{2, 0, 1};
+  View view{centred_};
+  if (!options_.random) return view;
+  if (options_.crop == Crop::resized) resize_randomly(sample_number, view.transform);
   const RandomSource random(options_.seed, "augment", sample_number);
-  View view{centre(), mirrors(sample_number, turn)};
-  if (options_.cutout > 0) {
-    const RandomSource middle(options_.seed, "cutout", sample_number);
-    view.hole_top = offset_within(middle, 0, output_.height - 1) - options_.cutout / 2;
-    view.hole_left = offset_within(middle, 1, output_.width - 1) - options_.cutout / 2;
-  }
-  if (options_.crop == Crop::resized) view.box = random_part(sample_number);
-  if (options_.crop == Crop::padded) {
-    const std::int64_t padding = options_.padding;
-    view.box =
-        box_at(offset_within(random, kTop, stored_.height + 2 * padding - output_.height) - padding,
-               offset_within(random, kLeft, stored_.width + 2 * padding - output_.width) - padding, output_);
+  for (std::size_t i = first_axis_; i < 3; ++i) {
+    AxisTransform& axis = view.transform.axes[i];
+    axis.flipped = flips(i, sample_number, turn);
+    if (options_.crop == Crop::padded && !is_single_pixel(axis)) {
+      const std::int64_t room = axis.stored + 2 * options_.padding - axis.output;
+      set_window(axis, offset_within(random, kStartDraws[i], room) - options_.padding, axis.output);
+    }
+    if (options_.periodic[i])
+      axis.start = offset_within(RandomSource(options_.seed, "shift", sample_number), i, axis.stored - 1);
+    if (options_.cutout > 0) {
+      const RandomSource middle(options_.seed, "cutout", sample_number);
+      view.hole[i] = offset_within(middle, kHoleDraws[i], axis.output - 1) - options_.cutout / 2;
+    }
   }
   return view;
 }
 
 ImageView Augment::stored_view(const View& view, std::int64_t image) const {
+  const auto& axes = view.transform.axes;
   return {.image = static_cast<std::int32_t>(image),
-          .top = static_cast<std::int32_t>(view.box.top),
-          .left = static_cast<std::int32_t>(view.box.left),
-          .mirrored = view.mirror ? 1 : 0,
-          .hole_top = static_cast<std::int32_t>(view.hole_top),
-          .hole_left = static_cast<std::int32_t>(view.hole_left)};
+          .top = static_cast<std::int32_t>(axes[kHeightAxis].start),
+          .left = static_cast<std::int32_t>(axes[kWidthAxis].start),
+          .mirrored = axes[kWidthAxis].flipped ? 1 : 0,
+          .hole_top = static_cast<std::int32_t>(view.hole[kHeightAxis]),
+          .hole_left = static_cast<std::int32_t>(view.hole[kWidthAxis])};
 }
 
-void Augment::copy(const View& view, const float* plane, float* into) const {
-  const auto top = static_cast<std::int64_t>(view.box.top);
-  const auto left = static_cast<std::int64_t>(view.box.left);
-  for (std::int64_t row = 0; row < output_.height; ++row) {
-    const std::int64_t from = seen_at(top + row, stored_.height, options_.reflect);
-    for (std::int64_t col = 0; col < output_.width; ++col) {
-      const std::int64_t at = seen_at(left + col, stored_.width, options_.reflect);
-      into[row * output_.width + col] = from >= 0 && at >= 0 ? plane[from * stored_.width + at] : 0.0F;
+void Augment::blank(const View& view, float* channel) const {
+  if (!options_.random || options_.cutout == 0) return;
+  const auto& axes = view.transform.axes;
+  VolumeSize low{}, high{};
+  for (std::size_t i = 0; i < 3; ++i) {
+    low[i] = std::max<std::int64_t>(0, view.hole[i]);
+    high[i] = std::min(view.hole[i] + options_.cutout, axes[i].output);
+  }
+  for (std::int64_t plane = low[kDepthAxis]; plane < high[kDepthAxis]; ++plane) {
+    for (std::int64_t row = low[kHeightAxis]; row < high[kHeightAxis]; ++row) {
+      float* line = channel + (plane * axes[kHeightAxis].output + row) * axes[kWidthAxis].output;
+      std::fill(line + low[kWidthAxis], line + high[kWidthAxis], 0.0F);
     }
   }
-}
-
-void Augment::blank(const View& view, float* plane) const {
-  const std::int64_t bottom = std::min(view.hole_top + options_.cutout, output_.height);
-  const std::int64_t left = std::max<std::int64_t>(0, view.hole_left);
-  const std::int64_t right = std::min(view.hole_left + options_.cutout, output_.width);
-  for (std::int64_t row = std::max<std::int64_t>(0, view.hole_top); row < bottom; ++row)
-    std::fill(plane + row * output_.width + left, plane + row * output_.width + right, 0.0F);
 }
 
 void Augment::apply(const View& view, const float* planes, const Normalisation& normalisation,
                     float* into) const {
-  const std::int64_t plane = output_.height * output_.width;
-  const bool resize = !has_size(view.box, output_);
-  const auto resampler = resize ? Resampler(stored_, view.box, output_) : Resampler({}, {});
-  for (std::size_t channel = 0; channel < normalisation.scale.size(); ++channel) {
-    const float* from = planes + static_cast<std::int64_t>(channel) * stored_.height * stored_.width;
-    if (resize) {
-      resampler.apply(from, into);
-    } else {
-      copy(view, from, into);
-    }
-    for (std::int64_t row = 0; view.mirror && row < output_.height; ++row) {
-      std::reverse(into + row * output_.width, into + (row + 1) * output_.width);
-    }
-    for (std::int64_t i = 0; i < plane; ++i) {
-      into[i] = into[i] * normalisation.scale[channel] + normalisation.offset[channel];
-    }
-    if (options_.random) blank(view, into);
-    into += plane;
-  }
+  std::vector<float> padding(normalisation.scale.size(), 0.0F);
+  for (std::size_t channel = 0; options_.pad_with_mean && channel < padding.size(); ++channel)
+    padding[channel] = -normalisation.offset[channel] / normalisation.scale[channel];
+  view.transform.apply(planes, padding, into);
+  const auto& [depth, height, width] = view.transform.axes;
+  const auto pixels = static_cast<std::size_t>(depth.output * height.output * width.output);
+  normalise(normalisation, {into, pixels * padding.size()});
+  for (std::size_t channel = 0; channel < padding.size(); ++channel) blank(view, into + channel * pixels);
 }
 
 }  // namespace lockstep::data

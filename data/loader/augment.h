@@ -1,13 +1,14 @@
-// Random crops, mirror images and blanked squares, keyed by the global sample number: a sample gets the same
-// view whatever rank, thread or order reads it.
+// Random crops, flips, periodic shifts and blanked squares, keyed by the global sample number: a sample gets
+// the same view whatever rank, thread or order reads it.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <vector>
 
 #include "core/device/stored_images.h"
 #include "data/loader/assemble.h"
-#include "data/resample.h"
+#include "data/loader/transform.h"
 
 namespace lockstep::data {
 
@@ -15,11 +16,14 @@ enum class Crop : std::uint8_t { none, padded, resized };
 
 struct AugmentOptions {
   Crop crop = Crop::none;
-  std::int64_t padding = 4;  ///< pixels on each side before a padded crop
-  bool reflect = false;      ///< they mirror the image at its border; else they are zeros
+  std::int64_t padding = 4;    ///< pixels on each side before a padded crop
+  bool reflect = false;        ///< they mirror the image at its border; else they are zeros
+  bool pad_with_mean = false;  ///< instead of zeros
   double least_area = 0.08, most_area = 1;
   double least_ratio = 0.75, most_ratio = 1.3333333;  ///< width to height
-  bool flip = false;
+  bool flip = false;                                  ///< along the last axis
+  std::array<bool, 3> flip_axes = {};                 ///< further flips; indexed like VolumeSize
+  std::array<bool, 3> periodic = {};                  ///< axes that wrap around and are shifted at random
   /// With `flip`: every image in every other epoch, from a random first one (Jordan, 2024), so that two
   /// epochs show it both ways.
   bool alternate = false;
@@ -28,12 +32,15 @@ struct AugmentOptions {
   std::uint64_t seed = 0;
 };
 
-/// What is seen of an image: a box of it (which may reach into the padding), resized when its size is not the
-/// output's, maybe mirrored, maybe with a hole in the output, which may reach beyond it.
+/// The spatial extents of a sample, one to three, before and after augmentation.
+struct SpatialSizes {
+  Shape stored, output;
+};
+
+/// What is seen of a sample.
 struct View {
-  Box box;
-  bool mirror = false;
-  std::int64_t hole_top = 0, hole_left = 0;
+  Transform transform;
+  VolumeSize hole = {};  ///< the first corner of the cutout in the output, which it may reach beyond
 };
 
 /// Which image of the data set is looked at, and in which epoch: for what alternates.
@@ -44,7 +51,15 @@ struct Turn {
 class Augment {
  public:
   /// Throws Fault::config when an output larger than the (padded) image is asked for.
+  Augment(const AugmentOptions& options, const SpatialSizes& sizes);
   Augment(const AugmentOptions& options, PlaneSize stored, PlaneSize output);
+
+  /// The transform of evaluation: a centre crop.
+  [[nodiscard]] const Transform& centred() const noexcept { return centred_; }
+  /// Whether a view may contain constant padding.
+  [[nodiscard]] bool pads() const;
+  /// Whether stored_view() can express every view.
+  [[nodiscard]] bool fits_device() const;
 
   /// The view of the sample with this global number.
   [[nodiscard]] View view(std::uint64_t sample_number, const Turn& turn = {}) const;
@@ -54,15 +69,16 @@ class Augment {
   /// Writes the view of `channels` planes, normalised; outside the image is the stored value 0, in a hole the
   /// number 0, which is the mean of normalised images.
   void apply(const View& view, const float* planes, const Normalisation& normalisation, float* into) const;
+  /// Zeroes the cutout in one channel of the output.
+  void blank(const View& view, float* channel) const;
 
  private:
-  [[nodiscard]] Box centre() const;
-  [[nodiscard]] Box random_part(std::uint64_t sample_number) const;
-  [[nodiscard]] bool mirrors(std::uint64_t sample_number, const Turn& turn) const;
-  void copy(const View& view, const float* plane, float* into) const;
-  void blank(const View& view, float* plane) const;
+  void centre(Transform& transform) const;
+  void resize_randomly(std::uint64_t sample_number, Transform& transform) const;
+  [[nodiscard]] bool flips(std::size_t axis, std::uint64_t sample_number, const Turn& turn) const;
   AugmentOptions options_;
-  PlaneSize stored_, output_;
+  std::size_t first_axis_;  ///< of VolumeSize that the samples have
+  Transform centred_;
 };
 
 }  // namespace lockstep::data

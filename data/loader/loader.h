@@ -36,6 +36,7 @@ struct LoaderSpec {
   std::int64_t steps_per_epoch = 0;
   std::string tail_note;  ///< a sentence for the log on samples that fill no step; empty when all do
   std::shared_ptr<const Grid> target_grid = {};  ///< null if the targets have no coordinates
+  bool pads_targets = false;                     ///< augmentation may add padding, which the loss ignores
 };
 
 /// The tensors "input" and "target".

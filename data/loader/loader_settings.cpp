@@ -19,6 +19,14 @@ constexpr std::array kSettings{
     Setting{"ignore_label", SettingType::integer, "-100",
             "label that the loss and the metrics ignore (PyTorch's ignore_index), such as 255 in "
             "segmentation masks"},
+    Setting{"sample_axes", SettingType::integer, "1",
+            "number of leading axes that index samples; 0: each file is one sample, and is opened when it is "
+            "read",
+            "[0,1]"},
+    Setting{"spatial_axes", SettingType::integer, "0",
+            "number of spatial axes of an input; 1: signals [C, L] or [L]; 3: volumes [C, D, H, W] or [D, H, "
+            "W]; 0: samples of two or three axes are images, and of four are volumes",
+            "[0,3]"},
     Setting{"layout", SettingType::text, "auto",
             "axis order of the stored images (CHW or HWC); auto: inferred from the axis names or sizes, and "
             "logged",
@@ -32,6 +40,9 @@ constexpr std::array kSettings{
             "mean per channel for input normalisation; empty: read from the files"},
     Setting{"deviation", SettingType::reals, "[]",
             "standard deviation per channel for input normalisation; empty: read from the files"},
+    Setting{"estimate_statistics", SettingType::boolean, "false",
+            "estimate the mean and standard deviation per channel from evenly spaced training samples at "
+            "start-up, instead of reading them from the files"},
     Setting{"normalise_target", SettingType::boolean, "false",
             "standardise regression targets with the mean and standard deviation of the training split; "
             "predictions stay in the original units, and so do errors if all channels have the same standard "
@@ -57,7 +68,9 @@ constexpr std::array kSettings{
     Setting{"crop_padding", SettingType::integer, "4", "padding on each side for crop: padded, in pixels",
             "[0,inf)"},
     Setting{"crop_border", SettingType::text, "zeros",
-            "padding mode for crop: padded; zeros, or reflection at the image border", "zeros|reflect"},
+            "padding mode for crop: padded; zeros, reflection at the image border, or the mean; the loss "
+            "ignores targets in zero or mean padding",
+            "zeros|reflect|mean"},
     Setting{"crop_scale", SettingType::reals, "[0.08, 1]",
             "minimum and maximum fraction of the image area for crop: resized"},
     Setting{"crop_ratio", SettingType::reals, "[0.75, 1.3333333]",
@@ -65,8 +78,16 @@ constexpr std::array kSettings{
     Setting{"size", SettingType::integer, "0",
             "side length of the square input image in pixels; evaluation uses a centre crop; 0: as stored",
             "[0,inf)"},
+    Setting{"crop_size", SettingType::integers, "[]",
+            "like size, but per spatial axis, such as [256, 512]; empty: use size"},
     Setting{"flip", SettingType::boolean, "false",
             "horizontal flip augmentation: flip half of the training images"},
+    Setting{"flip_axes", SettingType::integers, "[]",
+            "spatial axes that are each flipped with probability 0.5, counted from 0; -1 is the last, which "
+            "flip also selects"},
+    Setting{"shift_axes", SettingType::integers, "[]",
+            "periodic spatial axes, such as [-1] for longitude: training samples get a random circular shift "
+            "along them, and crops wrap around"},
     Setting{"flip_order", SettingType::text, "random",
             "which images are flipped; random: each with probability 0.5; alternating: each in every other "
             "epoch, so that two epochs cover both orientations",
@@ -81,6 +102,14 @@ constexpr std::array kSettings{
             "how training sequences are cut from a token dataset; tiled: without overlap, each token once "
             "per epoch; random: at random offsets",
             "tiled|random"},
+    Setting{"lead", SettingType::integer, "0",
+            "lead time for forecasting, in time steps: the target of sample t is that of sample t + lead; "
+            "without a separate input, a field predicts its own future; 0: off",
+            "[0,2147483647]"},
+    Setting{"series", SettingType::text, "auto",
+            "which samples data.lead treats as consecutive; auto: a series ends at an irregular time step, "
+            "and between files unless their times continue; continuous: all, regardless of files and times",
+            "auto|continuous"},
     Setting{"downsample", SettingType::integer, "1",
             "downsampling factor for super-resolution: the input is the target field, average-pooled by this "
             "factor",

@@ -1,6 +1,7 @@
 // Applies the setting data.missing to assembled samples.
 
 #include <algorithm>
+#include <bit>
 #include <cmath>
 #include <optional>
 #include <utility>
@@ -9,14 +10,19 @@
 
 #include "core/error.h"
 #include "data/loader/assemble.h"
+#include "data/loader/transform.h"
 
 namespace lockstep::data {
 namespace {
 
-/// NaN among `count` floats.
+bool is_gap(float value) {
+  return std::isnan(value) && std::bit_cast<std::uint32_t>(value) != kPaddedTargetBits;
+}
+
+/// Missing values among `count` floats.
 std::int64_t count_gaps(const float* values, std::int64_t count) {
   std::int64_t gaps = 0;
-  for (std::int64_t i = 0; i < count; ++i) gaps += std::isnan(values[i]) ? 1 : 0;
+  for (std::int64_t i = 0; i < count; ++i) gaps += is_gap(values[i]) ? 1 : 0;
   return gaps;
 }
 
@@ -30,7 +36,7 @@ class Treated final : public Assembler {
         dataset_(dataset),
         spec_(assembler_->spec()),
         where_(settings.where("missing")),
-        makes_input_(settings.integer("downsample") > 1) {
+        makes_input_(settings.integer("downsample") > 1 || forecasts_itself(dataset, settings)) {
     const std::string policy = settings.text("missing");
     policy_ = policy == "mask" ? Policy::mask : policy == "mean" ? Policy::mean : Policy::refuse;
     const bool declared = std::ranges::any_of(dataset.sample(), &TensorSpec::missing);
@@ -83,8 +89,7 @@ class Treated final : public Assembler {
 
   /// The mean is 0 after normalisation.
   static void fill(float* values, std::int64_t count) {
-    std::replace_if(
-        values, values + count, [](float value) { return value != value; }, 0.0F);
+    std::replace_if(values, values + count, is_gap, 0.0F);
   }
 
   [[nodiscard]] Error refused(std::int64_t sample, std::int64_t gaps, std::int64_t all,

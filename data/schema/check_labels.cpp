@@ -22,7 +22,8 @@ template <class Use>
 bool each_label(const Dataset& dataset, int target, const Use& use) {
   const TensorSpec& spec = dataset.sample()[static_cast<std::size_t>(target)];
   const std::int64_t each = std::max<std::int64_t>(1, spec.shape.count());
-  const std::int64_t wanted = each == 1 ? dataset.size() : std::max<std::int64_t>(1, kMostLabels / each);
+  const std::int64_t wanted = std::max<std::int64_t>(
+      1, std::min(dataset.scan_limit(), each == 1 ? dataset.size() : kMostLabels / each));
   const std::int64_t stride = std::max<std::int64_t>(1, (dataset.size() + wanted - 1) / wanted);
   std::vector<std::byte> stored;
   std::vector<std::int64_t> samples;

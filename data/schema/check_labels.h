@@ -18,8 +18,8 @@ namespace lockstep::data {
 [[nodiscard]] std::int64_t count_classes(const Dataset& dataset, int target, std::int64_t ignored);
 
 /// Throws Fault::data naming the first sample with a label that is neither in [0, classes) nor `ignored`.
-/// Reads all scalar labels, or evenly spaced masks up to 16 million labels. Returns true if it read all
-/// labels and none is ignored or missing.
+/// Reads all scalar labels, or evenly spaced masks up to 16 million labels, within Dataset::scan_limit().
+/// Returns true if it read all labels and none is ignored or missing.
 bool check_labels(const Dataset& dataset, int target, std::int64_t classes, std::int64_t ignored);
 
 }  // namespace lockstep::data

@@ -9,12 +9,16 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "data/elements.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/open_samples.h"
 
 namespace lockstep::data {
 namespace {
+
+/// Every rank opens these at start-up, so their number must not grow with the dataset.
+constexpr std::int64_t kScannedFiles = 64;
 
 Error no_split(const Hdf5File& file, const std::string& split, const std::string& key) {
   const auto splits = splits_of(file);
@@ -34,6 +38,15 @@ bool same_tensors(const std::vector<TensorSpec>& a, const std::vector<StoredTens
   return std::ranges::equal(a, b, [](const TensorSpec& x, const StoredTensor& y) {
     return x.name == y.spec.name && x.dtype == y.spec.dtype && x.shape == y.spec.shape;
   });
+}
+
+/// "data f32 [16, 8, 12], labels i32 [8, 12]".
+std::string tensors_text(const SplitPart& part) {
+  std::vector<std::string> texts;
+  for (const StoredTensor& tensor : part.tensors)
+    texts.push_back(
+        fmt::format("{} {} {}", tensor.spec.name, name_of(tensor.spec.dtype), tensor.spec.shape.text()));
+  return texts.empty() ? "none" : fmt::format("{}", fmt::join(texts, ", "));
 }
 
 /// The number of classes that the file states as `text`.
@@ -106,6 +119,7 @@ void Hdf5Samples::note(const std::string& sentence) {
 }
 
 void Hdf5Samples::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
+  if (open_) return read_files(indices, into);
   for (std::size_t tensor = 0; tensor < tensors_.size(); ++tensor) {
     if (into.tensors.at(tensor) != nullptr) read_tensor(tensor, indices, into.tensors[tensor]);
   }
@@ -122,18 +136,50 @@ std::int64_t Hdf5Samples::classes() const {
 
 std::string Hdf5Samples::where(std::int64_t index) const {
   const auto part = part_of(index);
+  if (open_) return fmt::format("'{}'", ranges_[part].path);
   return fmt::format("'{}', sample {} of split '{}'", ranges_[part].path, index - ranges_[part].first,
                      split_);
 }
 
-void Hdf5Samples::add(const SplitPart& part) {
-  if (!same_tensors(tensors_, part.tensors)) {
-    throw Error(Fault::data,
-                fmt::format("'{}' and '{}' contain different tensors in split '{}'",
-                            parts_.front().file.path(), part.file.path(), split_),
-                "use the same tensors, dtypes and shapes in all files of a dataset; if inputs and targets "
-                "are in separate files, list each pair consecutively in data.files");
+void Hdf5Samples::require_same_tensors(const SplitPart& part) const {
+  if (same_tensors(tensors_, part.tensors)) return;
+  throw Error(
+      Fault::data,
+      fmt::format("'{}' and '{}' contain different tensors in split '{}': {} in the first, {} in the second",
+                  parts_.front().file.path(), part.file.path(), split_, tensors_text(parts_.front()),
+                  tensors_text(part)),
+      open_ ? "use the same tensors, dtypes and shapes in all files of a dataset"
+            : "use the same tensors, dtypes and shapes in all files of a dataset; if inputs and targets "
+              "are in separate files, list each pair consecutively in data.files");
+}
+
+void Hdf5Samples::read_on_demand(std::vector<std::string> paths, PartOpener open) {
+  open_ = std::move(open);
+  parts_.erase(parts_.begin() + 1, parts_.end());
+  ranges_.clear();
+  for (std::string& path : paths) ranges_.push_back({std::move(path), std::ssize(ranges_), 1});
+  size_ = std::ssize(ranges_);
+  // A file that has not been opened yet may declare missing values.
+  for (TensorSpec& tensor : tensors_) tensor.missing = tensor.missing || is_float(tensor.dtype);
+}
+
+std::int64_t Hdf5Samples::scan_limit() const noexcept { return open_ ? kScannedFiles : size_; }
+
+void Hdf5Samples::read_files(std::span<const std::int64_t> indices, SampleBuffers& into) const {
+  for (std::size_t row = 0; row < indices.size(); ++row) {
+    const SplitPart part = open_(ranges_[part_of(indices[row])].path);
+    require_same_tensors(part);
+    std::vector<TensorSpec> joined = tensors_;
+    join_conventions(joined, part.tensors, part.file.path());
+    for (std::size_t tensor = 0; tensor < tensors_.size(); ++tensor) {
+      if (into.tensors.at(tensor) != nullptr)
+        part.tensors[tensor].reader->read(0, 1, into.tensors[tensor] + row * tensors_[tensor].bytes());
+    }
   }
+}
+
+void Hdf5Samples::add(const SplitPart& part) {
+  require_same_tensors(part);
   if (!ranges_.empty()) join_conventions(tensors_, part.tensors, part.file.path());
   const std::int64_t rows = part.tensors.front().rows;
   ranges_.push_back({part.file.path(), size_, rows});

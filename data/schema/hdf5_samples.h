@@ -2,6 +2,7 @@
 // format, then concatenated.
 #pragma once
 
+#include <functional>
 #include <map>
 #include <memory>
 #include <string>
@@ -35,12 +36,19 @@ class Hdf5Samples final : public Dataset {
   /// Throws Fault::data when the parts hold different tensors.
   Hdf5Samples(std::string split, std::unique_ptr<BlockCache> cache, std::vector<SplitPart> parts);
 
+  /// Opens and converts a file like the parts. Called from several threads.
+  using PartOpener = std::function<SplitPart(const std::string& path)>;
+  /// From now on sample i is the file `paths[i]`, which is open only while it is read. The parts were a few
+  /// of these files; read() throws Fault::data for a file that differs from them.
+  void read_on_demand(std::vector<std::string> paths, PartOpener open);
+
   /// Sets inferred metadata, which overrides that of the files.
   void state(const std::string& key, const std::string& text) { found_[key] = text; }
   /// Adds to notes(), ignoring duplicates and empty strings.
   void note(const std::string& sentence);
 
   [[nodiscard]] std::int64_t size() const noexcept override { return size_; }
+  [[nodiscard]] std::int64_t scan_limit() const noexcept override;
   [[nodiscard]] std::span<const TensorSpec> sample() const noexcept override { return tensors_; }
   [[nodiscard]] std::span<const FileRange> files() const noexcept override { return ranges_; }
   [[nodiscard]] std::span<const std::string> notes() const noexcept override { return notes_; }
@@ -51,6 +59,8 @@ class Hdf5Samples final : public Dataset {
 
  private:
   void add(const SplitPart& part);
+  void require_same_tensors(const SplitPart& part) const;
+  void read_files(std::span<const std::int64_t> indices, SampleBuffers& into) const;
   [[nodiscard]] std::size_t part_of(std::int64_t index) const;
   void read_tensor(std::size_t tensor, std::span<const std::int64_t> indices, std::byte* into) const;
 
@@ -58,6 +68,7 @@ class Hdf5Samples final : public Dataset {
   std::unique_ptr<BlockCache> cache_;
   std::vector<TensorSpec> tensors_;
   std::vector<SplitPart> parts_;
+  PartOpener open_;  ///< empty: parts_ are all the files
   std::vector<FileRange> ranges_;
   std::int64_t size_ = 0;
   std::map<std::string, std::string, std::less<>> found_;

@@ -23,12 +23,12 @@ constexpr Axes kMatlab{0, 2, 1};
 /// Samples of three axes, read in another order.
 class Reordered final : public RowReader {
  public:
-  Reordered(StoredTensor& tensor, const Axes& axes)
+  Reordered(StoredTensor& tensor, const Shape& stored, const Axes& axes)
       : stored_(std::move(tensor.reader)),
         samples_per_row_(tensor.samples_per_row),
         element_(size_of(tensor.spec.dtype)),
         bytes_(tensor.spec.bytes()) {
-    const auto& extents = tensor.spec.shape.extents();
+    const auto& extents = stored.extents();
     const std::array<std::size_t, 3> strides{static_cast<std::size_t>(extents[1] * extents[2]),
                                              static_cast<std::size_t>(extents[2]), 1};
     for (std::size_t i = 0; i < 3; ++i) {
@@ -55,12 +55,20 @@ class Reordered final : public RowReader {
  private:
   template <class T>
   void reorder(const std::byte* from, std::byte* into) const {
+    constexpr std::size_t kColumns = 256;  // all their channels stay in the cache
     const T* stored = reinterpret_cast<const T*>(from);
-    T* next = reinterpret_cast<T*>(into);
-    for (std::size_t channel = 0; channel < extents_[0]; ++channel)
-      for (std::size_t row = 0; row < extents_[1]; ++row)
-        for (std::size_t column = 0; column < extents_[2]; ++column)
-          *next++ = stored[channel * strides_[0] + row * strides_[1] + column * strides_[2]];
+    const auto [channels, height, width] = extents_;
+    const auto [channel_stride, row_stride, column_stride] = strides_;
+    for (std::size_t row = 0; row < height; ++row) {
+      for (std::size_t first = 0; first < width; first += kColumns) {
+        const std::size_t end = std::min(width, first + kColumns);
+        for (std::size_t channel = 0; channel < channels; ++channel) {
+          T* line = reinterpret_cast<T*>(into) + (channel * height + row) * width;
+          for (std::size_t column = first; column < end; ++column)
+            line[column] = stored[channel * channel_stride + row * row_stride + column * column_stride];
+        }
+      }
+    }
   }
 
   std::unique_ptr<RowReader> stored_;
@@ -101,19 +109,53 @@ std::pair<Axes, std::string> guess(const StoredTensor& tensor) {
                               shape[0], shape[1], shape[2], settable("channels_last"))};
 }
 
+/// For signals and volumes. Their shape decides only if data.spatial_axes confirms that there are channels.
+void move_channels_first(StoredTensor& tensor, const std::string& layout, int spatial_axes) {
+  const Shape stored = tensor.spec.shape;
+  const std::int64_t last = stored.extents().back();
+  const int named = named_channels(tensor.axes);
+  const bool looks_last =
+      named > 0 ? named == stored.rank() : counts_channels(last) && !counts_channels(stored[0]);
+  if (layout == "channels_first" || (layout == "auto" && !looks_last) || stored.count() == 0) return;
+  if (layout == "auto" && spatial_axes == 0)
+    return tensor.notes.push_back(fmt::format("'{}' {} is read as {} channel(s){}", tensor.spec.name,
+                                              stored.text(), stored[0], settable("channels_last")));
+  tensor.reader = std::make_unique<Reordered>(tensor, Shape{1, stored.count() / last, last}, kLast);
+  std::vector<std::size_t> order{stored.extents().size() - 1};
+  while (order.size() < stored.extents().size()) order.push_back(order.size() - 1);
+  if (auto& grid = tensor.spec.grid) grid = std::make_shared<Grid>(grid->fitted(stored).transposed(order));
+  std::vector<std::int64_t> extents = stored.extents();
+  std::ranges::rotate(extents, extents.end() - 1);
+  tensor.spec.shape = Shape(extents);
+  tensor.notes.push_back(fmt::format("'{}' {} is stored with channels last: it is read as {}{}",
+                                     tensor.spec.name, stored.text(), tensor.spec.shape.text(),
+                                     layout == "auto" ? settable("channels_first") : ""));
+}
+
 }  // namespace
 
-void order_axes(StoredTensor& tensor, const std::string& layout) {
+Shape spatial_shape(const Shape& sample, int spatial_axes) {
+  const int rank = sample.rank();
+  if (spatial_axes > 0 ? rank != spatial_axes + 1 : rank != 3 && rank != 4) return {};
+  return Shape(std::vector(sample.extents().begin() + 1, sample.extents().end()));
+}
+
+std::int64_t channels_of(const Shape& sample, int spatial_axes) {
+  return spatial_shape(sample, spatial_axes).rank() > 0 ? sample[0] : 1;
+}
+
+void order_axes(StoredTensor& tensor, const std::string& layout, int spatial_axes) {
   Shape& shape = tensor.spec.shape;
   if (tensor.matlab && shape.rank() == 2) shape = Shape{1, shape[0], shape[1]};
-  if (shape.rank() != 3) return;
+  if (spatial_shape(shape, spatial_axes).rank() == 0) return;
+  if (shape.rank() != 3) return move_channels_first(tensor, layout, spatial_axes);
   const auto [axes, note] = layout == "channels_first"  ? std::pair(kFirst, std::string())
                             : layout == "channels_last" ? std::pair(kLast, std::string())
                                                         : guess(tensor);
   if (!note.empty()) tensor.notes.push_back(note);
   if (axes == kFirst) return;
   const Shape stored = shape;
-  tensor.reader = std::make_unique<Reordered>(tensor, axes);
+  tensor.reader = std::make_unique<Reordered>(tensor, stored, axes);
   if (auto& grid = tensor.spec.grid)
     grid = std::make_shared<Grid>(grid->fitted(stored).transposed({axes.begin(), axes.end()}));
   shape = Shape{stored[axes[0]], stored[axes[1]], stored[axes[2]]};

@@ -8,9 +8,15 @@
 
 namespace lockstep::data {
 
-/// Converts a 3-D tensor to channels first; other tensors are unchanged. `layout` is "channels_first",
-/// "channels_last" or "auto", which infers it from the axis names or the shape. Adds a note on any conversion
-/// or assumption.
-void order_axes(StoredTensor& tensor, const std::string& layout);
+/// The spatial extents of a sample that is stored channels first; empty if it has no channel axis.
+/// `spatial_axes` is the setting: with 0, samples of three or four axes have channels.
+[[nodiscard]] Shape spatial_shape(const Shape& sample, int spatial_axes);
+/// The extent of that channel axis, or else 1.
+[[nodiscard]] std::int64_t channels_of(const Shape& sample, int spatial_axes);
+
+/// Converts a tensor with a channel axis to channels first; other tensors are unchanged. `layout` is
+/// "channels_first", "channels_last" or "auto", which infers it from the axis names or the shape. Adds a note
+/// on any conversion or assumption.
+void order_axes(StoredTensor& tensor, const std::string& layout, int spatial_axes = 0);
 
 }  // namespace lockstep::data

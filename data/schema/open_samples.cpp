@@ -23,55 +23,25 @@
 #include "data/schema/schema_check.h"
 #include "data/schema/set_alignment.h"
 #include "data/schema/tensor_access.h"
+#include "data/schema/tensor_roles.h"
+#include "data/schema/time_series.h"
 #include "data/schema/unwritten_data.h"
-#include "data/tensor_names.h"
 
 namespace lockstep::data {
 namespace {
 
 constexpr std::size_t kNamedBeside = 5;  ///< datasets that nobody uses and the log names
 
-/// The two tensors that count, by name.
-struct Pair {
-  std::string input, target;
-};
-
-StoredTensor* find(SplitPart& part, const std::string& name) {
-  const auto found =
-      std::ranges::find_if(part.tensors, [&](const StoredTensor& each) { return each.spec.name == name; });
-  return found == part.tensors.end() ? nullptr : &*found;
-}
-
-/// None for text and for super-resolution of one field, and where names do not tell.
-std::optional<Pair> find_pair(SplitPart& part, const Options& settings) {
-  const std::string given = settings.text("input");
-  const bool text = find(part, "tokens") != nullptr && find(part, "tokens")->spec.shape.rank() == 0;
-  if ((text && (given.empty() || given == "tokens")) || settings.integer("downsample") > 1) return {};
-  std::vector<std::string> names;
-  for (const auto& tensor : part.tensors) names.push_back(tensor.spec.name);
-  int input = find_named(names, given, input_names());
-  const int target = find_named(names, settings.text("target"), target_names());
-  if (input < 0 && given.empty() && names.size() == 2 && target >= 0) input = 1 - target;
-  if (input < 0 || target < 0 || input == target) return {};
-  return Pair{names[static_cast<std::size_t>(input)], names[static_cast<std::size_t>(target)]};
-}
-
-/// Leaves the two tensors; the others lie beside them.
-void keep_pair(SplitPart& part, const Pair& pair) {
-  const auto is_beside = [&](const StoredTensor& each) {
-    return each.spec.name != pair.input && each.spec.name != pair.target;
-  };
-  for (const auto& tensor : part.tensors) {
-    if (is_beside(tensor)) part.beside.push_back(tensor.spec.name);
-  }
-  std::erase_if(part.tensors, is_beside);
-}
+/// With one sample per file, these many decide the tensors, the label encoding and the grid.
+constexpr std::size_t kProbedFiles = 8;
 
 /// Some publish images and labels in files of their own: such neighbours are one part.
 void join_halves(std::vector<SplitPart>& parts, std::vector<std::string>& notes) {
   std::vector<SplitPart> joined;
   for (SplitPart& next : parts) {
-    const auto in_next = [&](const StoredTensor& each) { return find(next, each.spec.name) != nullptr; };
+    const auto in_next = [&](const StoredTensor& each) {
+      return find_tensor(next, each.spec.name) != nullptr;
+    };
     const bool apart = !joined.empty() && std::ranges::none_of(joined.back().tensors, in_next);
     if (apart) align_rows(next.tensors, joined.back().tensors.front());
     if (!apart || next.tensors.front().rows != joined.back().tensors.front().rows) {
@@ -88,7 +58,8 @@ void join_halves(std::vector<SplitPart>& parts, std::vector<std::string>& notes)
 /// Checks that the data of the tensors in use exists, and reads their coordinates.
 void inspect_tensors(SplitPart& part, const Options& settings) {
   require_written(part.tensors, settings);
-  for (StoredTensor& tensor : part.tensors) read_grid(tensor);
+  for (StoredTensor& tensor : part.tensors)
+    read_grid(tensor, static_cast<int>(settings.integer("sample_axes")));
 }
 
 void name_classes(const SplitPart& part, StoredTensor& target) {
@@ -106,32 +77,46 @@ std::int64_t stated_by(const std::vector<SplitPart>& parts) {
   return classes;
 }
 
-TargetInfo read_pairs(std::vector<SplitPart>& parts, const Pair& pair, const ReadingOptions& how,
-                      SetAlignment& alignment) {
+/// Converts the input of a part and returns its target; null if one is absent, which joining the parts
+/// reports.
+StoredTensor* prepare_pair(SplitPart& part, const TensorPair& pair, const ReadingOptions& how,
+                           SetAlignment& alignment) {
+  const Options& settings = how.settings;
+  keep_pair(part, pair);
+  StoredTensor* const input = find_tensor(part, pair.input);
+  StoredTensor* const target = find_tensor(part, pair.target);
+  if (input == nullptr || target == nullptr) return nullptr;
+  inspect_tensors(part, settings);
+  read_inputs(*input, settings);
+  if (how.targets == Targets::numbers)
+    order_axes(*target, settings.text("layout"), static_cast<int>(settings.integer("spatial_axes")));
+  if (how.targets != Targets::numbers) name_classes(part, *target);
+  alignment.add(*input, *target);
+  return target;
+}
+
+/// Also sets `question` to the request that converts the target of a further file in the same way.
+TargetInfo read_pairs(std::vector<SplitPart>& parts, const TensorPair& pair, const ReadingOptions& how,
+                      SetAlignment& alignment, TargetRequest& question) {
   const Options& settings = how.settings;
   std::vector<StoredTensor*> targets;
-  for (SplitPart& part : parts) {
-    keep_pair(part, pair);
-    StoredTensor* const input = find(part, pair.input);
-    StoredTensor* const target = find(part, pair.target);
-    if (input == nullptr || target == nullptr) continue;  // joining the parts tells which is unlike
-    inspect_tensors(part, settings);
-    read_inputs(*input, settings);
-    if (how.targets == Targets::numbers) order_axes(*target, settings.text("layout"));
-    if (how.targets != Targets::numbers) name_classes(part, *target);
-    alignment.add(*input, *target);
-    targets.push_back(target);
-  }
-  TargetRequest question{.kind = how.targets,
-                         .classes = std::max(settings.integer("classes"), stated_by(parts)),
-                         .ignored = settings.integer("ignore_label"),
-                         .first = settings.integer("first_label"),
-                         .input = find(parts.front(), pair.input)->spec.shape};
+  for (SplitPart& part : parts)
+    if (StoredTensor* const target = prepare_pair(part, pair, how, alignment)) targets.push_back(target);
+  question = {.kind = how.targets,
+              .classes = std::max(settings.integer("classes"), stated_by(parts)),
+              .ignored = settings.integer("ignore_label"),
+              .first = settings.integer("first_label"),
+              .input = find_tensor(parts.front(), pair.input)->spec.shape,
+              .spatial_axes = static_cast<int>(settings.integer("spatial_axes")),
+              .always_i32 = settings.integer("sample_axes") == 0};
   if (how.trained != nullptr) question.trained_classes = how.trained->classes();
   std::istringstream names(how.trained == nullptr ? "" : how.trained->fact("class_names"));
   for (std::string name; std::getline(names, name);) question.names.push_back(name);
   TargetInfo answer = read_targets(targets, question);
   if (answer.count == 0) answer.count = stated_by(parts);
+  question.kind = answer.classes ? Targets::classes : how.targets;
+  question.names = answer.names;
+  question.white = answer.white;
   return answer;
 }
 
@@ -242,7 +227,7 @@ void compare_units(Hdf5Samples& set, const Dataset& trained) {
 }
 
 /// What needs all parts at once: normalisation and classes.
-void settle(Hdf5Samples& set, const std::optional<Pair>& pair, const TargetInfo& answer,
+void settle(Hdf5Samples& set, const std::optional<TensorPair>& pair, const TargetInfo& answer,
             const ReadingOptions& how) {
   if (how.trained != nullptr) {
     keep_normalisation(set, *how.trained);
@@ -251,35 +236,88 @@ void settle(Hdf5Samples& set, const std::optional<Pair>& pair, const TargetInfo&
       require_same_depth(set.files().front().path, tensor, !set.fact("background").empty(), *how.trained);
   }
   if (set.size() == 0) return;
-  if (!pair && how.trained == nullptr && how.settings.integer("downsample") > 1)
-    note_input_scale(set, 0, how.settings);
+  if (!pair && how.trained == nullptr &&
+      (how.settings.integer("downsample") > 1 || how.settings.integer("lead") > 0))
+    scale_inputs(set, 0, how.settings);
   if (!pair) {
     state_ignored(set, how.settings);  // tokens have labels too
     return;
   }
   const int target = tensor_index(set, pair->target);
-  if (how.trained == nullptr) note_input_scale(set, tensor_index(set, pair->input), how.settings);
+  if (how.trained == nullptr) scale_inputs(set, tensor_index(set, pair->input), how.settings);
   if (how.trained == nullptr && !answer.classes) scale_targets(set, target, how.settings);
   if (answer.classes) decide_classes(set, answer, target, how);
 }
 
-/// Super-resolution needs the field alone: files may differ in what lies beside it.
-void read_fields(std::vector<SplitPart>& parts, const Options& settings, SetAlignment& alignment) {
+/// Super-resolution and forecasts need one `field` alone: files may differ in what lies beside it.
+void read_fields(SplitPart& part, const std::string& field, const Options& settings,
+                 SetAlignment& alignment) {
   const bool refined = settings.integer("downsample") > 1;
-  std::vector<std::string> names;
-  for (const auto& tensor : parts.front().tensors) names.push_back(tensor.spec.name);
-  const std::string given = settings.text("target");
-  const int found = find_named(names, given, field_names());
-  const std::string name = names[static_cast<std::size_t>(std::max(found, 0))];
-  for (SplitPart& part : parts) {
-    const bool known = found >= 0 || given.empty();
-    if (refined && known && find(part, name) != nullptr) keep_pair(part, {name, name});
-    inspect_tensors(part, settings);
-    for (StoredTensor& field : part.tensors) {
-      if (refined) order_axes(field, settings.text("layout"));
-      alignment.add(field);
-    }
+  if (find_tensor(part, field) != nullptr) keep_pair(part, {field, field});
+  inspect_tensors(part, settings);
+  for (StoredTensor& tensor : part.tensors) {
+    if (refined) order_axes(tensor, settings.text("layout"));
+    if (!refined && !field.empty()) read_inputs(tensor, settings);
+    alignment.add(tensor);
   }
+}
+
+WantedTensors wanted_by(const Options& settings) {
+  const std::string input = settings.text("input"), target = settings.text("target");
+  // A forecast needs no other input, so a second dataset, such as latitudes, is not taken for one.
+  return {input.empty() && settings.integer("lead") > 0 ? target : input, target,
+          static_cast<int>(settings.integer("sample_axes"))};
+}
+
+/// Everything that the first files decide, and that converts any other file in the same way.
+struct Conversion {
+  std::string split;
+  ReadingOptions how;
+  SetAlignment alignment;
+  std::optional<TensorPair> pair = {};
+  std::string field = {};  ///< without a pair
+  TargetRequest request = {};
+
+  /// A file that is one sample. Unlike with larger files, it must have the split.
+  [[nodiscard]] SplitPart open(const std::string& path) const {
+    BlockCache unused(0);
+    return std::move(open_parts({path}, split, how.split_key, wanted_by(how.settings), unused).front());
+  }
+
+  /// Thread-safe.
+  SplitPart operator()(const std::string& path) const {
+    SplitPart part = open(path);
+    SetAlignment own = alignment;
+    if (!pair) read_fields(part, field, how.settings, own);
+    StoredTensor* const target = pair ? prepare_pair(part, *pair, how, own) : nullptr;
+    if (target != nullptr && request.kind != Targets::any)
+      static_cast<void>(read_targets({&target, 1}, request));
+    return part;
+  }
+
+  TargetInfo decide(std::vector<SplitPart>& parts) {
+    TargetInfo answer;
+    pair = find_pair(parts.front(), how.settings);
+    if (pair) {
+      answer = read_pairs(parts, *pair, how, alignment, request);
+    } else {
+      field = find_field(parts.front(), how.settings);
+      for (SplitPart& part : parts) read_fields(part, field, how.settings, alignment);
+    }
+    alignment.describe(parts.front());
+    alignment.forget_training_data();
+    how.trained = nullptr;
+    return answer;
+  }
+};
+
+/// Evenly spaced files, from the first to the last.
+std::vector<SplitPart> open_probes(const std::vector<std::string>& paths, const Conversion& conversion) {
+  const std::size_t count = std::min(kProbedFiles, paths.size());
+  std::vector<SplitPart> parts;
+  for (std::size_t i = 0; i < count; ++i)
+    parts.push_back(conversion.open(paths[i == 0 ? 0 : i * (paths.size() - 1) / (count - 1)]));
+  return parts;
 }
 
 }  // namespace
@@ -287,28 +325,36 @@ void read_fields(std::vector<SplitPart>& parts, const Options& settings, SetAlig
 std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, const std::string& split,
                                       const ReadingOptions& how) {
   const Options& settings = how.settings;
-  const WantedTensors wanted{settings.text("input"), settings.text("target")};
-  auto cache = std::make_unique<BlockCache>(cache_bytes_of(settings));
-  auto parts = open_parts(files, split, how.split_key, wanted, *cache);
+  const std::int64_t lead = settings.integer("lead");
+  const bool on_demand = settings.integer("sample_axes") == 0 && !files.empty();
+  auto cache = how.import_output.empty() ? std::make_unique<BlockCache>(cache_bytes_of(settings))
+                                         : std::make_unique<BlockCache>(SequentialReading{how.import_output});
+  Conversion conversion{split, how, SetAlignment(how)};
+  std::vector<std::string> paths = on_demand ? expand_globs(files) : std::vector<std::string>{};
+  auto parts = on_demand ? open_probes(paths, conversion)
+                         : open_parts(files, split, how.split_key, wanted_by(settings), *cache);
   std::vector<std::string> notes{how.note};
-  join_halves(parts, notes);
+  if (!on_demand) join_halves(parts, notes);
   check_meaning(parts, how.trained);
-  const auto pair = find_pair(parts.front(), settings);
-  TargetInfo answer;
-  SetAlignment alignment(how);
-  if (pair) {
-    answer = read_pairs(parts, *pair, how, alignment);
-  } else {
-    read_fields(parts, settings, alignment);
-  }
-  alignment.describe(parts.front());
+  TimeSeries series{.starts = std::vector<bool>(paths.size())};
+  if (lead > 0 && !on_demand) series = find_series(parts, settings.text("series") == "continuous");
+  if (lead > 0 && on_demand)
+    notes.emplace_back("the files are read as consecutive time steps, in the order listed");
+  const TargetInfo answer = conversion.decide(parts);
   std::ranges::move(notes_of(parts), std::back_inserter(notes));
   if (how.trained == nullptr) notes.push_back(order_note(parts, settings));
   notes.push_back(answer.note);
   auto set = std::make_unique<Hdf5Samples>(split, std::move(cache), std::move(parts));
+  if (on_demand) set->read_on_demand(std::move(paths), conversion);
   for (const std::string& note : notes) set->note(note);
+  const std::optional<TensorPair>& pair = conversion.pair;
   settle(*set, pair, answer, how);
-  return set;
+  if (lead == 0) return set;
+  const LeadOptions options{.input = pair ? tensor_index(*set, pair->input) : 0,
+                            .target = pair ? tensor_index(*set, pair->target) : 0,
+                            .lead = lead,
+                            .trained = how.trained};
+  return pair_time_steps(std::move(set), series, options);
 }
 
 std::size_t cache_bytes_of(const Options& settings) {

@@ -43,8 +43,9 @@ struct ReadingOptions {
   const Dataset* trained =
       nullptr;  ///< what the model was trained on: its classes and its normalisation hold
   std::string split_key = "data.split";
-  std::string note = {};     ///< a sentence to go before those of the data
-  bool check_labels = true;  ///< refuse labels outside the classes now, not when they are fed
+  std::string note = {};           ///< a sentence to go before those of the data
+  bool check_labels = true;        ///< refuse labels outside the classes now, not when they are fed
+  std::string import_output = {};  ///< set by importers, which read in order: see SequentialReading
 };
 
 /// The same as people mean it (docs/data-format.md): channels first, one class number a label whatever its

@@ -55,10 +55,10 @@ bool are_booleans(const std::map<std::int64_t, std::string>& names) {
 }  // namespace
 
 StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
-                         BlockCache& cache) {
+                         BlockCache& cache, int sample_axes) {
   const Hdf5Array array = file.dataset(path);
-  if (array.storage().type == "string") return open_texts(file, path, name);
-  StoredTensor tensor = open_tensor(file, path, name, cache);
+  if (array.storage().type == "string" && sample_axes == 1) return open_texts(file, path, name);
+  StoredTensor tensor = open_tensor(file, path, name, cache, sample_axes);
   if (auto names = array.enumeration(); !are_booleans(names)) tensor.names = std::move(names);
   return tensor;
 }

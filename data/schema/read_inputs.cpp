@@ -22,7 +22,17 @@ void read_inputs(StoredTensor& input, const Options& settings) {
     }
     input.spec.shape = shape;
   }
-  order_axes(input, settings.text("layout"));
+  const int spatial_axes = static_cast<int>(settings.integer("spatial_axes"));
+  std::vector<std::int64_t> extents = input.spec.shape.extents();
+  if (spatial_axes == 0 || std::ssize(extents) == spatial_axes + 1)
+    return order_axes(input, settings.text("layout"), spatial_axes);
+  if (std::ssize(extents) != spatial_axes)
+    throw Error(Fault::config,
+                fmt::format("{} is {}, but samples of '{}' have shape {}", settings.where("spatial_axes"),
+                            spatial_axes, input.spec.name, input.spec.shape.text()),
+                "count the axes of a sample without its channel axis");
+  extents.insert(extents.begin(), 1);
+  input.spec.shape = Shape(extents);
 }
 
 }  // namespace lockstep::data

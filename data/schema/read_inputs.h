@@ -6,8 +6,9 @@
 
 namespace lockstep::data {
 
-/// Reshapes flat rows to `data.shape` and converts to channels first according to `data.layout`. Throws
-/// Fault::config if the shape has a different number of elements.
+/// Reshapes flat rows to `data.shape` and converts to channels first according to `data.layout`. A sample of
+/// only `data.spatial_axes` axes gets one channel. Throws Fault::config if these settings do not match the
+/// samples.
 void read_inputs(StoredTensor& input, const Options& settings);
 
 }  // namespace lockstep::data

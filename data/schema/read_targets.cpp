@@ -81,17 +81,17 @@ LabelEncoding form_of(const Shape& stored, const TargetRequest& question) {
   std::vector<std::int64_t> wide;
   std::ranges::copy_if(stored.extents(), std::back_inserter(wide),
                        [](std::int64_t each) { return each != 1; });
-  const Shape& input = question.input;
-  const Shape plane = input.rank() == 3 ? Shape{input[1], input[2]} : Shape{};
-  const bool three = stored.rank() == 3 && plane.count() > 1;
+  const Shape plane = spatial_shape(question.input, question.spatial_axes);
+  const bool has_channels = stored.rank() == plane.rank() + 1 && plane.count() > 1;
+  const auto& extents = stored.extents();
   if (stored == plane && plane.count() > 1) return form;
-  if (three && Shape{stored[1], stored[2]} == plane) {
+  if (has_channels && std::equal(extents.begin() + 1, extents.end(), plane.extents().begin())) {
     form.shape = plane;
     form.one_hot = stored[0] > 1 ? stored[0] : 0;
     form.stride = plane.count();
-  } else if (three && Shape{stored[0], stored[1]} == plane) {
+  } else if (has_channels && std::equal(extents.begin(), extents.end() - 1, plane.extents().begin())) {
     form.shape = plane;
-    form.one_hot = stored[2] > 1 ? stored[2] : 0;
+    form.one_hot = extents.back() > 1 ? extents.back() : 0;
   } else if (wide.size() < 2) {
     form.shape = Shape{};
     form.one_hot = wide.empty() ? 0 : wide.front();
@@ -129,9 +129,9 @@ bool map_white(std::span<StoredTensor* const> files, const TargetRequest& questi
                std::vector<LabelEncoding>& forms, TargetInfo& answer) {
   const std::int64_t classes = question.trained_classes > 0 ? question.trained_classes : question.classes;
   const LabelEncoding& form = forms.front();
-  if (form.shape.rank() < 2 || form.one_hot > 0 || form.first != 0 || (classes != 0 && classes != 2))
+  if (form.shape.rank() == 0 || form.one_hot > 0 || form.first != 0 || (classes != 0 && classes != 2))
     return false;
-  const std::int64_t white = mask_foreground_value(files);
+  const std::int64_t white = question.white ? *question.white : mask_foreground_value(files);
   if (white == 0 || files.front()->names.contains(white)) return false;
   const std::string found =
       fmt::format("the masks '{}' contain only 0 and {}", files.front()->spec.name, white);
@@ -147,6 +147,7 @@ bool map_white(std::span<StoredTensor* const> files, const TargetRequest& questi
     };
     each.numbers = {{0, class_of(0)}, {white, class_of(1)}};
   }
+  answer.white = white;
   answer.note = found + ": they are read as classes 0 and 1";
   return true;
 }
@@ -175,7 +176,8 @@ TargetInfo read_targets(std::span<StoredTensor* const> files, const TargetReques
     return is_float(file->spec.dtype) || file->spec.dtype != files.front()->spec.dtype;
   });
   for (std::size_t i = 0; i < files.size(); ++i) {
-    if (renumbered || binary || one_hot || shifted || unlike) read_as_classes(*files[i], forms[i]);
+    if (renumbered || binary || one_hot || shifted || unlike || question.always_i32)
+      read_as_classes(*files[i], forms[i]);
     files[i]->spec.shape = forms[i].shape;
   }
   if (renumbered && question.names.empty()) {

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <string>
 #include <vector>
@@ -21,6 +22,9 @@ struct TargetRequest {
   Shape input;                       ///< input shape, channels first; masks have its height and width
   std::vector<std::string> names;    ///< class names of the trained model; empty: use those of the files
   std::int64_t trained_classes = 0;  ///< class count of the trained model; 0 for training data
+  int spatial_axes = 0;              ///< of the input; 0: inferred from its rank
+  bool always_i32 = false;           ///< other files, whose dtypes are unknown, will be converted later
+  std::optional<std::int64_t> white = {};  ///< TargetInfo::white of the other files, if it is known
 };
 
 struct TargetInfo {
@@ -29,6 +33,7 @@ struct TargetInfo {
   std::int64_t first = 0;          ///< stored label of the first class
   std::vector<std::string> names;  ///< class names in order; empty if unnamed
   std::string note;
+  std::int64_t white = 0;  ///< the stored value of class 1 in black-and-white masks; otherwise 0
 };
 
 /// Wraps the readers of `files` (one tensor per file) to produce the requested target type. Throws

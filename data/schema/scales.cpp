@@ -9,6 +9,8 @@
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
+#include "core/error.h"
+#include "data/schema/layout.h"
 #include "data/schema/split_tensors.h"
 #include "data/schema/statistics.h"
 #include "data/schema/tensor_access.h"
@@ -30,13 +32,16 @@ struct Scale {
 };
 
 /// Of up to `most` samples, the first ones or spread over the set; none where numbers are infinite.
-std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, bool spread) {
+std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, bool spread,
+                             std::int64_t channels = 0) {
   TensorSpec spec = set.sample()[static_cast<std::size_t>(tensor)];
   const auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, spec.bytes()));
   if (spread) most = std::max(most, kNumbers / std::max<std::int64_t>(1, spec.shape.count()));
-  const std::int64_t count = std::min({most, set.size(), std::max<std::int64_t>(1, kMostBytes / bytes)});
+  const std::int64_t count =
+      std::min({most, set.size(), set.scan_limit(), std::max<std::int64_t>(1, kMostBytes / bytes)});
   spec.missing = true;  // NaN that no attribute names is refused when it is fed
-  ChannelStatistics statistics(spec);
+  auto statistics =
+      channels > 0 ? ChannelStatistics(spec, static_cast<std::size_t>(channels)) : ChannelStatistics(spec);
   std::vector<std::byte> stored;
   for (std::int64_t i = 0; i < count; ++i) {
     const std::int64_t sample[] = {spread ? i * set.size() / count : i};
@@ -86,13 +91,27 @@ std::string list_of(const std::vector<double>& numbers) {
   return fmt::format("[{:.8g}]", fmt::join(numbers, ", "));
 }
 
+void estimate_statistics(Hdf5Samples& set, int input, const Options& settings) {
+  const TensorSpec& spec = set.sample()[static_cast<std::size_t>(input)];
+  const std::int64_t channels = channels_of(spec.shape, static_cast<int>(settings.integer("spatial_axes")));
+  const auto scale = measure(set, input, kMeasured, true, channels);
+  if (!scale)
+    throw Error(Fault::data, fmt::format("cannot estimate the mean of '{}', which contains Inf", spec.name),
+                "replace the infinite values, or set data.mean and data.deviation");
+  set.state("mean", fmt::format("{}", fmt::join(scale->mean, ", ")));
+  set.state("deviation", fmt::format("{}", fmt::join(scale->deviation, ", ")));
+  set.state("mean_of", "");
+}
+
 }  // namespace
 
 bool is_regression_target(const TensorSpec& tensor) {
   return (tensor.dtype == Dtype::f32 || tensor.dtype == Dtype::f64) && is_target_name(tensor.name);
 }
 
-void note_input_scale(Hdf5Samples& set, int input, const Options& settings) {
+void scale_inputs(Hdf5Samples& set, int input, const Options& settings) {
+  const bool given = !settings.reals("mean").empty() && !settings.reals("deviation").empty();
+  if (settings.boolean("estimate_statistics") && !given) estimate_statistics(set, input, settings);
   for (const char* key : {"mean", "deviation"})
     if (!settings.reals(key).empty() || !set.fact(key).empty()) return;
   const TensorSpec& spec = set.sample()[static_cast<std::size_t>(input)];
@@ -100,11 +119,11 @@ void note_input_scale(Hdf5Samples& set, int input, const Options& settings) {
   if (const std::string note = range_note(set, input); !note.empty()) return set.note(note);
   const auto scale = far_scale(set, input);
   if (!scale) return;
-  const std::string cure =
-      scale->mean.size() > kMostNamed
-          ? "convert the file with `lockstep data import hdf5`, which stores the mean and standard deviation"
-          : fmt::format("set data.mean to {} and data.deviation to {}", list_of(scale->mean),
-                        list_of(scale->deviation));
+  const std::string cure = scale->mean.size() > kMostNamed
+                               ? "set data.estimate_statistics to true, or convert the file with `lockstep "
+                                 "data import hdf5`, which stores the mean and standard deviation"
+                               : fmt::format("set data.mean to {} and data.deviation to {}",
+                                             list_of(scale->mean), list_of(scale->deviation));
   set.note(
       fmt::format("'{}' is not normalised, and its values are far from unit scale: {}", spec.name, cure));
 }

@@ -14,9 +14,10 @@ inline constexpr const char* kNormaliseTarget = "normalise_target";
 /// Whether this is a float tensor with a common target name.
 [[nodiscard]] bool is_regression_target(const TensorSpec& tensor);
 
-/// Adds a note, with suggested settings, on unnormalised inputs that range from 0 to 255 or are far from unit
+/// With data.estimate_statistics, records the mean and standard deviation of evenly spaced inputs. Otherwise
+/// adds a note, with suggested settings, on unnormalised inputs that range from 0 to 255 or are far from unit
 /// scale.
-void note_input_scale(Hdf5Samples& set, int input, const Options& settings);
+void scale_inputs(Hdf5Samples& set, int input, const Options& settings);
 
 /// For the regression targets of a training split: records their mean and standard deviation if the settings
 /// or files request normalisation; otherwise adds a note if they are far from unit scale.

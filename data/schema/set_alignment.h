@@ -22,6 +22,8 @@ class SetAlignment {
   void add(StoredTensor& tensor);
   /// Assigns the grids of the dataset to the tensors of a part.
   void describe(SplitPart& part) const;
+  /// Drops the reference to the training data. Later files are aligned with those added so far.
+  void forget_training_data() noexcept { trained_ = nullptr; }
 
  private:
   struct Reference {

@@ -17,7 +17,9 @@ std::vector<std::string> names_in_split(const SplitLocation& place) {
   return names;
 }
 
-bool can_be_samples(const Hdf5Storage& storage) { return storage.dtype && storage.shape.rank() > 0; }
+bool can_be_samples(const Hdf5Storage& storage, int sample_axes) {
+  return storage.dtype && storage.shape.rank() >= sample_axes;
+}
 
 Error unlike_rows(const StoredTensor& tensor, std::int64_t samples) {
   return {
@@ -81,11 +83,11 @@ SplitTensors open_tensors(const Hdf5File& file, const SplitLocation& place, cons
   const Opened roles(place, wanted);
   const auto open = [&](std::size_t i) {
     const auto& [path, name] = place.tensors[i];
-    return roles.is_target(static_cast<int>(i)) ? open_target(file, path, name, cache)
-                                                : open_tensor(file, path, name, cache);
+    return roles.is_target(static_cast<int>(i)) ? open_target(file, path, name, cache, wanted.sample_axes)
+                                                : open_tensor(file, path, name, cache, wanted.sample_axes);
   };
   if (place.tensors.empty()) return split;
-  const std::int64_t samples = roles.samples(file, place);
+  const std::int64_t samples = wanted.sample_axes == 0 ? 1 : roles.samples(file, place);
   for (std::size_t i = 0; i < place.tensors.size(); ++i) {
     const auto& [path, name] = place.tensors[i];
     const bool counts = roles.counts(static_cast<int>(i));
@@ -93,7 +95,7 @@ SplitTensors open_tensors(const Hdf5File& file, const SplitLocation& place, cons
       split.beside.insert(split.beside.begin(), name + " (unreadable, see `lockstep data info`)");
       continue;
     }
-    if (!counts && roles.known() && !can_be_samples(file.dataset(path).storage())) {
+    if (!counts && roles.known() && !can_be_samples(file.dataset(path).storage(), wanted.sample_axes)) {
       split.beside.push_back(name);
       continue;
     }

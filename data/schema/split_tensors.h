@@ -14,6 +14,7 @@ namespace lockstep::data {
 /// Names of the input and target tensors; empty: search the common names.
 struct WantedTensors {
   std::string input, target;
+  int sample_axes = 1;  ///< 0: each HDF5 dataset is one sample
 };
 
 /// Index of the tensor named `given`, or else of the first common name; -1 if there is none.

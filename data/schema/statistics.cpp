@@ -8,8 +8,10 @@
 
 namespace lockstep::data {
 
-ChannelStatistics::ChannelStatistics(const TensorSpec& tensor) : tensor_(tensor) {
-  const auto channels = static_cast<std::size_t>(tensor.shape.rank() == 3 ? tensor.shape[0] : 1);
+ChannelStatistics::ChannelStatistics(const TensorSpec& tensor)
+    : ChannelStatistics(tensor, static_cast<std::size_t>(tensor.shape.rank() == 3 ? tensor.shape[0] : 1)) {}
+
+ChannelStatistics::ChannelStatistics(const TensorSpec& tensor, std::size_t channels) : tensor_(tensor) {
   plane_ = static_cast<std::size_t>(tensor.shape.count()) / std::max<std::size_t>(1, channels);
   shifts_.assign(channels, 0);
   sums_.assign(channels, 0);

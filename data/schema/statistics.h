@@ -15,6 +15,8 @@ class ChannelStatistics {
  public:
   /// For samples of this shape: the first of three axes counts channels, else there is one.
   explicit ChannelStatistics(const TensorSpec& tensor);
+  /// For samples that consist of `channels` equal parts.
+  ChannelStatistics(const TensorSpec& tensor, std::size_t channels);
   /// Adds `count` samples but for what is missing in them. Returns false, having added nothing more, at the
   /// first that is not finite.
   [[nodiscard]] bool add(const std::byte* samples, std::int64_t count);

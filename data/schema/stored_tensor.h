@@ -32,13 +32,14 @@ struct StoredTensor {
 };
 
 /// Opens the HDF5 dataset `path` as the tensor `name`. Its first `sample_axes` axes must exist and index
-/// samples. `cache` must outlive the tensor. Throws Fault::data if the elements cannot be read as samples.
+/// samples; with 0, it is one sample and `cache` is unused. Otherwise `cache` must outlive the tensor. Throws
+/// Fault::data if the elements cannot be read as samples.
 [[nodiscard]] StoredTensor open_tensor(const Hdf5File& file, const std::string& path, const std::string& name,
                                        BlockCache& cache, int sample_axes = 1);
 
 /// Like open_tensor(), but also accepts strings: each becomes its index among the sorted distinct strings.
 [[nodiscard]] StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
-                                       BlockCache& cache);
+                                       BlockCache& cache, int sample_axes = 1);
 
 /// Transposes a table so that its columns become samples. Loads all of it into memory.
 void transpose_table(StoredTensor& tensor);

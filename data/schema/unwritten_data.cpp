@@ -48,16 +48,38 @@ class BlankRows {
   }
 
  private:
+  [[nodiscard]] bool is_fill(double value) const {
+    return std::isnan(fill_) ? std::isnan(value) : value == fill_;
+  }
+
+  /// Reads only the row's part of one chunk, where the whole row would decompress many.
+  [[nodiscard]] bool starts_with_data(std::int64_t row) const {
+    const Hdf5Storage& storage = array_.storage();
+    if (storage.layout != Hdf5Layout::chunked) return false;
+    Hdf5Box box{std::vector<std::int64_t>(storage.chunk.extents().size(), 0), storage.chunk.extents()};
+    for (std::size_t axis = 1; axis < box.extents.size(); ++axis)
+      box.extents[axis] = std::min(box.extents[axis], storage.shape.extents()[axis]);
+    box.corner.front() = row;
+    box.extents.front() = 1;
+    const std::int64_t count = Shape(box.extents).count();
+    if (count == storage.shape.count() / rows()) return false;
+    std::vector<std::byte> stored(static_cast<std::size_t>(count) * size_of(*storage.dtype));
+    array_.read_box(box, stored.data());
+    for (std::size_t i = 0; i < static_cast<std::size_t>(count); ++i)
+      if (!is_fill(element_as<double>(stored.data(), *storage.dtype, i))) return true;
+    return false;
+  }
+
   [[nodiscard]] bool is_blank(std::int64_t row) const {
     if (row >= rows()) return false;
     if (!reader_) return array_.read_texts(row, 1).front().empty();
     const Dtype dtype = *array_.storage().dtype;
     const auto elements = static_cast<std::size_t>(array_.storage().shape.count() / rows());
+    if (starts_with_data(row)) return false;
     std::vector<std::byte> stored(elements * size_of(dtype));
     reader_->read(row, 1, stored.data());
     for (std::size_t i = 0; i < elements; ++i) {
-      const auto value = element_as<double>(stored.data(), dtype, i);
-      if (std::isnan(fill_) ? !std::isnan(value) : value != fill_) return false;
+      if (!is_fill(element_as<double>(stored.data(), dtype, i))) return false;
     }
     return true;
   }
@@ -104,7 +126,7 @@ std::int64_t last_proven_row(const Hdf5Storage& storage) {
 void check_blank_tail(StoredTensor& tensor, const Hdf5Array& array, std::span<const StoredTensor> all) {
   const Shape& shape = array.storage().shape;
   const std::int64_t proven = last_proven_row(array.storage());
-  if (shape.count() == 0 || shape[0] != tensor.rows || proven + 1 >= shape[0]) return;
+  if (shape.rank() == 0 || shape.count() == 0 || shape[0] != tensor.rows || proven + 1 >= shape[0]) return;
   if (marks_missing(*tensor.file, tensor.path, array.chosen_fill().value_or(0))) return;
   const BlankRows blank(tensor);
   const std::int64_t first = blank.tail(), rows = shape[0], each = shape.count() / rows;

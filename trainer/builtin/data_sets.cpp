@@ -1,6 +1,7 @@
 // Opens the splits that a config names: which one where it names none, and what their targets are for.
 #include <algorithm>
 #include <filesystem>
+#include <map>
 #include <set>
 
 #include "data/schema/class_labels.h"
@@ -28,6 +29,12 @@ std::vector<std::string> files_of(const Config& config) {
               "set data.files to the dataset's HDF5 file; create one with `lockstep data`");
 }
 
+/// The files whose splits count. With one sample per file, the first stands for all.
+std::vector<std::string> representative_files(const Config& config, const std::vector<std::string>& files) {
+  if (config.section("data").integer("sample_axes") > 0) return files;
+  return {data::expand_globs({files.front()}).front()};
+}
+
 /// What the loss compares with. Cross-entropy says nothing: it is the default, which may have been forgotten.
 data::Targets targets_of(const Config& config) {
   return has_class_labels(config) ? data::Targets::any : data::Targets::numbers;
@@ -50,8 +57,9 @@ Options reading_settings(const Config& config) {
 data::ChosenSplit training_split(const Config& config) {
   const Options settings = config.section("data");
   const std::string split = settings.text("split");
-  return settings.given("split") ? data::ChosenSplit{split, ""}
-                                 : data::choose_training_split(files_of(config), split);
+  return settings.given("split")
+             ? data::ChosenSplit{split, ""}
+             : data::choose_training_split(representative_files(config, files_of(config)), split);
 }
 
 /// Test splits of competitions have no targets.
@@ -102,11 +110,19 @@ std::string sample_text(const data::LoaderSpec& spec) {
 
 /// A warning if training reads the same split of one of eval.files.
 std::string overlap_note(const Config& config, const std::string& split, const data::Dataset& trained) {
-  const auto resolved = [](const std::string& path) {
+  const bool per_sample = config.section("data").integer("sample_axes") == 0;
+  std::map<std::filesystem::path, std::filesystem::path> directories;
+  const auto resolved = [&](const std::filesystem::path& path) {
     std::error_code ignored;
-    return std::filesystem::weakly_canonical(path, ignored);
+    if (!per_sample) return std::filesystem::weakly_canonical(path, ignored);
+    // Every rank runs this, so it must not query the file system for each of very many files.
+    const auto [directory, fresh] = directories.try_emplace(path.parent_path());
+    if (fresh) directory->second = std::filesystem::weakly_canonical("." / path.parent_path(), ignored);
+    return directory->second / path.filename();
   };
-  if (split != "/" && split != config.section("data").text("split")) return {};
+  if (split != "/" && split != config.section("data").text("split") &&
+      !(per_sample && split == training_split(config).name))
+    return {};
   std::set<std::filesystem::path> training;
   for (const data::FileRange& file : trained.files()) training.insert(resolved(file.path));
   for (const std::string& path : data::expand_globs(config.section("eval").texts("files")))
@@ -119,15 +135,17 @@ std::unique_ptr<data::Dataset> open_evaluation_split(const Config& config, const
   const Options settings = config.section("eval");
   const std::string split = settings.text("split");
   if (const auto files = settings.texts("files"); !files.empty()) {
-    auto chosen =
-        settings.given("split") ? data::ChosenSplit{split, ""} : data::choose_held_out_split(files, split);
+    auto chosen = settings.given("split")
+                      ? data::ChosenSplit{split, ""}
+                      : data::choose_held_out_split(representative_files(config, files), split);
     if (trained != nullptr && chosen.note.empty()) chosen.note = overlap_note(config, chosen.name, *trained);
     return open_split(config, "eval", chosen, trained);
   }
   const std::string training = training_split(config).name;
-  const data::ChosenSplit chosen = settings.given("split") && split != training
-                                       ? data::ChosenSplit{split, ""}
-                                       : data::choose_evaluation_split(files_of(config), split, training);
+  const data::ChosenSplit chosen =
+      settings.given("split") && split != training
+          ? data::ChosenSplit{split, ""}
+          : data::choose_evaluation_split(representative_files(config, files_of(config)), split, training);
   return open_split(config, "eval", chosen, trained);
 }
 
@@ -153,7 +171,8 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
 std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config) {
   if (config.section("data").texts("files").empty()) return open_evaluation_split(config, nullptr);
   const std::string split = training_split(config).name;
-  if (!data::has_split(files_of(config), split)) return open_evaluation_split(config, nullptr);
+  if (!data::has_split(representative_files(config, files_of(config)), split))
+    return open_evaluation_split(config, nullptr);
   // Classes and normalisation are those of the training split; its labels are nobody's concern here.
   const auto trained = data::open_samples(
       files_of(config), split,
@@ -201,6 +220,7 @@ std::vector<std::string> data_notes(const data::Dataset& trained, const data::Da
 bool may_mask(const Config& config, const data::Dataset& dataset) {
   const Options settings = config.section("data");
   const data::LoaderSpec samples = data::describe_samples(dataset, settings, true);
+  if (samples.pads_targets) return true;
   if (samples.target_dtype == Dtype::f32) return settings.text("missing") == "mask";
   if (const std::int64_t ignored = ignore_index(config); ignored >= 0 && ignored < samples.classes)
     return true;

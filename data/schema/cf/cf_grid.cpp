@@ -142,7 +142,7 @@ class GridReader {
     const auto extents = file_.dataset(path_).storage().shape.extents();
     grid_.shape = Shape(std::vector(extents.begin() + sample_axes, extents.end()));
     scales_.resize(extents.size());
-    row_scale_ = scales_.front();
+    if (sample_axes > 0) row_scale_ = scales_.front();
     scales_.erase(scales_.begin(), scales_.begin() + sample_axes);
   }
 

@@ -20,14 +20,21 @@ std::vector<float> seen(const Augment& augment, const View& view, const Normalis
   return into;
 }
 
+View moved(const Augment& augment, std::int64_t top, std::int64_t left) {
+  View view{augment.centred()};
+  view.transform.axes[1].start = top;
+  view.transform.axes[2].start = left;
+  return view;
+}
+
 TEST(AugmentBorder, reflection_repeats_what_lies_inside) {
   const Augment augment({.crop = Crop::padded, .padding = 3, .reflect = true}, kSize, kSize);
-  const View up_left{{-3, -2, 5, 4}};
+  const View up_left = moved(augment, -3, -2);
   // Rows 3, 2, 1, 0, 1 and columns 2, 1, 0, 1.
   EXPECT_EQ(seen(augment, up_left, {{1}, {0}}),
             (std::vector<float>{15, 14, 13, 14, 11, 10, 9, 10, 7, 6, 5, 6,  //
                                 3,  2,  1,  2,  7,  6,  5, 6}));
-  const View down_right{{3, 2, 5, 4}};
+  const View down_right = moved(augment, 3, 2);
   // Rows 3, 4, 3, 2, 1 and columns 2, 3, 2, 1.
   EXPECT_EQ(seen(augment, down_right, {{1}, {0}}),
             (std::vector<float>{15, 16, 15, 14, 19, 20, 19, 18, 15, 16, 15, 14, 11, 12, 11, 10, 7, 8, 7, 6}));

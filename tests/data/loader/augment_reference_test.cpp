@@ -24,9 +24,9 @@ std::vector<float> plane_of(PlaneSize size, float first = 1) {
 /// Pixel (row, col) of the padded, cropped, mirrored image; outside is zero.
 float expected_pixel(const std::vector<float>& plane, PlaneSize stored, PlaneSize output, const View& view,
                      std::int64_t row, std::int64_t col) {
-  const std::int64_t from_col = view.mirror ? output.width - 1 - col : col;
-  const std::int64_t y = static_cast<std::int64_t>(view.box.top) + row;
-  const std::int64_t x = static_cast<std::int64_t>(view.box.left) + from_col;
+  const std::int64_t from_col = view.transform.axes[2].flipped ? output.width - 1 - col : col;
+  const std::int64_t y = static_cast<std::int64_t>(view.transform.box().top) + row;
+  const std::int64_t x = static_cast<std::int64_t>(view.transform.box().left) + from_col;
   if (y < 0 || x < 0 || y >= stored.height || x >= stored.width) return 0;
   return plane[static_cast<std::size_t>(y * stored.width + x)];
 }
@@ -58,7 +58,7 @@ TEST(AugmentReference, padded_crops_reach_every_offset_about_equally_often) {
   const Augment augment({.crop = Crop::padded, .padding = 1, .seed = 4}, {4, 4}, {4, 4});
   std::map<std::pair<double, double>, int> seen;
   for (std::uint64_t sample = 0; sample < 9000; ++sample) {
-    const Box box = augment.view(sample).box;
+    const Box box = augment.view(sample).transform.box();
     ++seen[{box.top, box.left}];
   }
   EXPECT_EQ(seen.size(), 9U);  // -1, 0, 1 each way
@@ -70,7 +70,8 @@ TEST(AugmentReference, mirror_does_not_depend_on_the_crop) {
   std::map<double, std::pair<int, int>> by_top;
   for (std::uint64_t sample = 0; sample < 6000; ++sample) {
     const View view = augment.view(sample);
-    ++(view.mirror ? by_top[view.box.top].first : by_top[view.box.top].second);
+    ++(view.transform.axes[2].flipped ? by_top[view.transform.box().top].first
+                                      : by_top[view.transform.box().top].second);
   }
   for (const auto& [top, counts] : by_top) {
     EXPECT_NEAR(counts.first, (counts.first + counts.second) / 2.0, 120) << top;  // over five deviations
@@ -130,12 +131,12 @@ TEST(AugmentReference, resized_crops_match_the_filter_on_the_box_of_the_view) {
   int mirrored = 0;
   for (std::uint64_t sample = 0; sample < 30; ++sample) {
     const View view = augment.view(sample);
-    mirrored += view.mirror ? 1 : 0;
+    mirrored += view.transform.axes[2].flipped ? 1 : 0;
     augment.apply(view, plane.data(), {{1.0F}, {0.0F}}, image.data());
     for (std::int64_t i = 0; i < 64; ++i) {
-      const std::int64_t col = view.mirror ? 7 - i % 8 : i % 8;
+      const std::int64_t col = view.transform.axes[2].flipped ? 7 - i % 8 : i % 8;
       ASSERT_NEAR(image[static_cast<std::size_t>(i)],
-                  resized_pixel(plane, stored, view.box, output, i / 8, col), 1e-3);
+                  resized_pixel(plane, stored, view.transform.box(), output, i / 8, col), 1e-3);
     }
   }
   EXPECT_GT(mirrored, 5);
@@ -151,7 +152,7 @@ TEST(AugmentReference, resized_crops_fill_area_and_ratio_evenly) {
   double most = 0;
   constexpr int kSamples = 4000;
   for (std::uint64_t sample = 0; sample < kSamples; ++sample) {
-    const Box box = augment.view(sample).box;
+    const Box box = augment.view(sample).transform.box();
     const double part = box.height * box.width / 160000;
     area += part / kSamples;
     log_ratio += std::log(box.width / box.height) / kSamples;
@@ -169,7 +170,7 @@ TEST(AugmentReference, crop_that_never_fits_falls_back_to_the_centre) {
   const Augment augment(
       {.crop = Crop::resized, .least_area = 1, .most_area = 1, .least_ratio = 2, .most_ratio = 2, .seed = 1},
       {10, 10}, {6, 6});
-  const Box box = augment.view(3).box;
+  const Box box = augment.view(3).transform.box();
   EXPECT_EQ(box.top, 2);
   EXPECT_EQ(box.left, 2);
   EXPECT_EQ(box.height, 6);
@@ -178,12 +179,12 @@ TEST(AugmentReference, crop_that_never_fits_falls_back_to_the_centre) {
 
 TEST(AugmentReference, evaluation_of_a_small_image_enlarges_its_middle) {
   const Augment augment({.crop = Crop::resized, .random = false}, {4, 8}, {8, 8});
-  const Box box = augment.view(5).box;
+  const Box box = augment.view(5).transform.box();
   EXPECT_EQ(box.top, 0);
   EXPECT_EQ(box.left, 2);
   EXPECT_EQ(box.height, 4);
   EXPECT_EQ(box.width, 4);
-  EXPECT_FALSE(augment.view(5).mirror);
+  EXPECT_FALSE(augment.view(5).transform.axes[2].flipped);
 }
 
 // ---- through the loader

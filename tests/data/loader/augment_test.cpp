@@ -45,12 +45,12 @@ TEST(Augment, padded_crops_shift_by_at_most_the_padding_and_fill_with_zero) {
   std::array<int, 5> lefts{};
   for (std::uint64_t sample = 0; sample < 500; ++sample) {
     const auto view = augment.view(sample);
-    ++tops.at(static_cast<std::size_t>(view.box.top + 2));
-    ++lefts.at(static_cast<std::size_t>(view.box.left + 2));
+    ++tops.at(static_cast<std::size_t>(view.transform.box().top + 2));
+    ++lefts.at(static_cast<std::size_t>(view.transform.box().left + 2));
     const auto image = seen(augment, sample, {8, 8}, {8, 8});
     const auto zeros = std::count(image.begin(), image.end(), 0.0F);
-    const double rows = 8 - std::abs(view.box.top);
-    const double columns = 8 - std::abs(view.box.left);
+    const double rows = 8 - std::abs(view.transform.box().top);
+    const double columns = 8 - std::abs(view.transform.box().left);
     EXPECT_EQ(static_cast<double>(zeros), 64 - rows * columns);
   }
   for (const int count : tops) EXPECT_NEAR(count, 100, 50);
@@ -75,7 +75,7 @@ TEST(Augment, resized_crops_stay_inside_and_within_area_and_shape) {
   const AugmentOptions options{.crop = Crop::resized, .least_area = 0.2, .most_area = 0.9, .seed = 5};
   const Augment augment(options, {40, 60}, {16, 16});
   for (std::uint64_t sample = 0; sample < 500; ++sample) {
-    const auto box = augment.view(sample).box;
+    const auto box = augment.view(sample).transform.box();
     EXPECT_GE(box.top, 0);
     EXPECT_GE(box.left, 0);
     EXPECT_LE(box.top + box.height, 40);
@@ -102,9 +102,9 @@ TEST(Augment, view_depends_on_seed_and_sample_number_only) {
   const Augment c(other, {32, 32}, {32, 32});
   int same = 0;
   for (std::uint64_t sample = 0; sample < 50; ++sample) {
-    EXPECT_EQ(a.view(sample).box.top, b.view(sample).box.top);
-    EXPECT_EQ(a.view(sample).box.width, b.view(sample).box.width);
-    same += a.view(sample).box.width == c.view(sample).box.width ? 1 : 0;
+    EXPECT_EQ(a.view(sample).transform.box().top, b.view(sample).transform.box().top);
+    EXPECT_EQ(a.view(sample).transform.box().width, b.view(sample).transform.box().width);
+    same += a.view(sample).transform.box().width == c.view(sample).transform.box().width ? 1 : 0;
   }
   EXPECT_LT(same, 25);
 }
@@ -229,8 +229,12 @@ TEST_F(AssembleTest, bytes_are_scaled_and_planes_get_a_channel) {
   EXPECT_FLOAT_EQ(static_cast<const float*>(each->next().at("input").data)[1], 0.2F);
 }
 
-TEST_F(AssembleTest, crops_of_anything_but_labelled_images_are_refused) {
-  EXPECT_EQ(error_of([&] { (void)loader({{"crop", "padded"}}); }).fault(), Fault::config);
+TEST_F(AssembleTest, crops_of_vectors_and_invalid_ranges_are_refused) {
+  EXPECT_TRUE(mentions(error_of([&] {
+                         (void)loader({{"crop", "padded"}, {"input", "target"}, {"normalise", "false"}});
+                       }),
+                       "spatial axes"));
+  EXPECT_EQ(loader({{"crop", "padded"}})->spec().target, Shape{3}) << "a vector target stays as it is";
   EXPECT_EQ(error_of([&] { (void)loader({{"crop_scale", "[1, 0.5]"}}); }).fault(), Fault::config);
 }
 
