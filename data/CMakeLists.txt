@@ -31,6 +31,7 @@ lockstep_library(
           image/image_report.cpp
           image/image_tree.cpp
           image/label_list.cpp
+          image/mask_listing.cpp
           image/split_folders.cpp
           import/import_hdf5.cpp
           import/import_idx.cpp
@@ -60,6 +61,8 @@ lockstep_library(
           schema/split_location.cpp
           schema/split_tensors.cpp
           schema/tensor_access.cpp
+          schema/tensor_roles.cpp
+          schema/time_series.cpp
           schema/cf/cf_conventions.cpp
           schema/cf/cf_coordinates.cpp
           schema/cf/cf_grid.cpp
@@ -73,10 +76,12 @@ lockstep_library(
       sampler.cpp
       source.cpp
       split.cpp
+      hdf5/chunk_boxes.cpp
       hdf5/hdf5_filters.cpp
       hdf5/row_reader.cpp
       hdf5/row_writer.cpp
       image/image_depth.cpp
+      image/masks.cpp
       image/square_image.cpp
       import/import_cifar.cpp
       import/import_table.cpp
@@ -100,7 +105,9 @@ lockstep_library(
       loader/loader_settings.cpp
       loader/missing.cpp
       loader/sample_inputs.cpp
+      loader/sample_views.cpp
       loader/store_images.cpp
+      loader/transform.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/hdf5_dataset.cpp
