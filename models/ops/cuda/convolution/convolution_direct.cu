@@ -76,15 +76,21 @@ template <class T>
 __device__ float result_at(const Sizes& z, const T* image, const T* weight, const Voxel& at, int k) {
   const int channel = k / z.kg * z.cg;
   float sum = 0;
-  for (int t = 0; t < z.d.kernel; ++t)
-    for (int r = 0; r < z.h.kernel; ++r)
+  for (int t = 0; t < z.d.kernel; ++t) {
+    const int plane = z.d.read_by(at.d, t);
+    if (plane < 0) continue;
+    for (int r = 0; r < z.h.kernel; ++r) {
+      const int row = z.h.read_by(at.h, r);
+      if (row < 0) continue;
       for (int s = 0; s < z.w.kernel; ++s) {
-        const Voxel read{at.n, z.d.read_by(at.d, t), z.h.read_by(at.h, r), z.w.read_by(at.w, s)};
-        if (read.d < 0 || read.h < 0 || read.w < 0) continue;
+        const Voxel read{at.n, plane, row, z.w.read_by(at.w, s)};
+        if (read.w < 0) continue;
         const T* from = image + index_of<&Axis::image>(z, read) * z.c + channel;
         const T* by = weight + index_of<&Axis::kernel>(z, {k, t, r, s}) * z.cg;
         for (int c = 0; c < z.cg; ++c) sum += to_float(from[c]) * to_float(by[c]);
       }
+    }
+  }
   return sum;
 }
 
@@ -100,16 +106,22 @@ template <class T>
 __device__ float image_gradient_at(const Sizes& z, const T* weight, const T* result, const Voxel& at, int c) {
   const int k0 = c / z.cg * z.kg;
   float sum = 0;
-  for (int t = 0; t < z.d.kernel; ++t)
-    for (int r = 0; r < z.h.kernel; ++r)
+  for (int t = 0; t < z.d.kernel; ++t) {
+    const int plane = z.d.reader_of(at.d, t);
+    if (plane < 0) continue;
+    for (int r = 0; r < z.h.kernel; ++r) {
+      const int row = z.h.reader_of(at.h, r);
+      if (row < 0) continue;
       for (int s = 0; s < z.w.kernel; ++s) {
-        const Voxel reader{at.n, z.d.reader_of(at.d, t), z.h.reader_of(at.h, r), z.w.reader_of(at.w, s)};
-        if (reader.d < 0 || reader.h < 0 || reader.w < 0) continue;
+        const Voxel reader{at.n, plane, row, z.w.reader_of(at.w, s)};
+        if (reader.w < 0) continue;
         const T* from = result + index_of<&Axis::result>(z, reader) * z.k + k0;
         for (int k = 0; k < z.kg; ++k)
           sum += to_float(from[k]) *
                  to_float(weight[index_of<&Axis::kernel>(z, {k0 + k, t, r, s}) * z.cg + c % z.cg]);
       }
+    }
+  }
   return sum;
 }
 
