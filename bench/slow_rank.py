@@ -84,7 +84,7 @@ def main() -> None:
     """Measures what is missing and prints the tables."""
     parser = argument_parser(__doc__, ["throughput", "tune", "target", "pause"])
     parser.add_argument("--step-ms", type=float, default=56.0, help="emulated compute time per step")
-    parser.add_argument("--windows", type=int, default=5, help="throughput measurements for the first three rules")
+    parser.add_argument("--windows", type=int, default=3, help="throughput measurements for the first three rules")
     parser.set_defaults(rates="0.025,0.05,0.1,0.2")
     options = parser.parse_args()
     study = Study(options)
