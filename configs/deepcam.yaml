@@ -3,6 +3,8 @@
 # not been trained on its data; the batch size and learning rate are starting points.
 #   mpirun -n 4 --bind-to none build/release/lockstep train configs/deepcam.yaml
 model: {name: unet, unet: {channels: 32, levels: 4}}
+# The weights are DeepCAM's: class frequency^-0.125.
+loss: {name: softmax_cross_entropy, softmax_cross_entropy: {class_weights: [1.002, 2.613, 1.717]}}
 metric: iou
 data:
   files: ["build/data/deepcam/train/data-*.h5"]

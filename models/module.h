@@ -96,8 +96,8 @@ class Module {
   virtual void feed(const Microbatch& batch, Stream& stream) = 0;
   /// Computes all heads. `pass` is valid only during the call.
   virtual void forward(const Pass& pass, Stream& stream) = 0;
-  /// Adds a head's unweighted loss, divided by loss_denominator(), to *sum in device memory. Adds 0 if
-  /// that is 0.
+  /// Adds a head's loss, without Head::weight and divided by loss_denominator(), to *sum in device memory.
+  /// Adds 0 if the denominator is 0.
   virtual void add_loss(std::size_t head, float* sum, Stream& stream) = 0;
   /// Writes the gradient of the sum of Pass::scale_of(head) times each mean loss to Pass::gradients, or adds
   /// it if Pass::accumulate is set. Calling `ready` is optional.

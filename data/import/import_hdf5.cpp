@@ -285,6 +285,7 @@ class Copier {
     if (!statistics_) return;
     writer_.fact("mean", statistics_->mean());
     writer_.fact("deviation", statistics_->deviation());
+    writer_.fact("mean_of", sources_[measured_].tensor.spec.name);
   }
 
  private:

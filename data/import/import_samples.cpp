@@ -70,9 +70,9 @@ class SplitCopier {
   void write_facts(const Dataset& trained) const {
     writer_.fact("mean", statistics_->mean());
     writer_.fact("deviation", statistics_->deviation());
+    const auto tensors = trained.sample();
+    writer_.fact("mean_of", tensors[input_].name);
     if (guessed_) {
-      const auto tensors = trained.sample();
-      writer_.fact("mean_of", tensors[input_].name);
       writer_.note(
           fmt::format("mean and standard deviation were computed for '{}'; --tensors '[field=/{}]' imports "
                       "another tensor with its own statistics",

@@ -47,6 +47,7 @@ SampleSchema::SampleSchema(const Dataset& trained, const Options& settings)
   input_ = make_assembler(trained, settings, {.train = false})->input_tensor();
   for (const char* key : kFacts)
     if (const std::string text = trained.fact(key); !text.empty()) facts_[key] = text;
+  facts_[kLoaderVersion] = "2";
   if (!trained.files().empty()) files_ = {{trained.files().front().path, 0, size_}};
 }
 

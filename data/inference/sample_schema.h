@@ -14,6 +14,10 @@
 
 namespace lockstep::data {
 
+/// A fact of the schema. Runs without it ignored data.layout for volumes, and augmentation with
+/// data.downsample.
+inline constexpr const char* kLoaderVersion = "loader_version";
+
 class SampleSchema final : public Dataset {
  public:
   /// `settings` is the "data" section that `trained` was opened with.

@@ -155,7 +155,10 @@ class Arrays final : public UnlabelledSamples {
     const auto width = static_cast<std::size_t>(field[field.rank() - 1]);
     const auto factor = static_cast<std::size_t>(factor_);
     const std::size_t plane = i / (height * width), row = i / width % height, column = i % width;
-    return (plane * (height / factor) + row / factor) * (width / factor) + column / factor;
+    // A remainder that fills no cell is outside the centre crop.
+    const std::size_t rows = height / factor, columns = width / factor;
+    return (plane * rows + std::min(row / factor, rows - 1)) * columns +
+           std::min(column / factor, columns - 1);
   }
 
   /// The tensor of a file that has the name that was trained on, or a usual one, or no other beside it.

@@ -1,5 +1,7 @@
 // The files that a user names, one by one or by patterns.
+#include <algorithm>
 #include <filesystem>
+#include <utility>
 
 #include <glob.h>
 
@@ -28,12 +30,37 @@ std::vector<std::string> expand(const std::string& pattern) {
   return paths;
 }
 
+/// `path` with every run of digits padded to one width, so that alphabetical order is numeric order.
+std::string with_padded_numbers(const std::string& path) {
+  constexpr std::size_t kWidth = 20;  // digits of a 64-bit integer
+  constexpr const char* kDigits = "0123456789";
+  std::string padded;
+  for (std::size_t at = 0; at < path.size();) {
+    const std::size_t first = std::min(path.find_first_of(kDigits, at), path.size());
+    const std::size_t end = std::min(path.find_first_not_of(kDigits, first), path.size());
+    padded.append(path, at, first - at);
+    if (end > first)
+      padded.append(kWidth - std::min(kWidth, end - first), '0').append(path, first, end - first);
+    at = end;
+  }
+  return padded;
+}
+
+void sort_naturally(std::vector<std::string>& paths) {
+  std::vector<std::pair<std::string, std::string>> keyed;
+  for (const std::string& path : paths) keyed.emplace_back(with_padded_numbers(path), path);
+  std::ranges::sort(keyed);
+  for (std::size_t i = 0; i < paths.size(); ++i) paths[i] = std::move(keyed[i].second);
+}
+
 }  // namespace
 
-std::vector<std::string> expand_globs(const std::vector<std::string>& patterns) {
+std::vector<std::string> expand_globs(const std::vector<std::string>& patterns, GlobOrder order) {
   std::vector<std::string> paths;
   for (const auto& pattern : patterns) {
-    for (auto& path : expand(pattern)) paths.push_back(std::move(path));
+    auto matches = expand(pattern);
+    if (order == GlobOrder::natural) sort_naturally(matches);
+    for (auto& path : matches) paths.push_back(std::move(path));
   }
   return paths;
 }

@@ -1,13 +1,18 @@
 // Expands the paths and glob patterns that a user gives.
 #pragma once
 
+#include <cstdint>
 #include <string>
 #include <vector>
 
 namespace lockstep::data {
 
+/// How the matches of one glob are sorted. Natural order compares runs of digits as numbers: t2 before t10.
+enum class GlobOrder : std::uint8_t { alphabetical, natural };
+
 /// The files that paths and globs name, in the order given, each glob sorted. Throws Fault::data for one that
 /// matches nothing.
-[[nodiscard]] std::vector<std::string> expand_globs(const std::vector<std::string>& patterns);
+[[nodiscard]] std::vector<std::string> expand_globs(const std::vector<std::string>& patterns,
+                                                    GlobOrder order = GlobOrder::alphabetical);
 
 }  // namespace lockstep::data

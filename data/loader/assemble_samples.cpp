@@ -115,7 +115,8 @@ class SamplesWithTargets final : public Assembler {
     const auto mean = stated_numbers(dataset_, "target_mean");
     const auto deviation = stated_numbers(dataset_, "target_deviation");
     const Shape& shape = target().shape;
-    const bool each = shape.rank() == 3 && std::ssize(mean) == shape[0];
+    // The stored values decide, so that a run keeps the normalisation it was trained with.
+    const bool each = shape.rank() >= 2 && std::ssize(mean) == shape[0];
     if (mean.size() != deviation.size() || (mean.size() != 1 && !each)) return;
     target_mean_ = mean;
     target_deviation_ = deviation;

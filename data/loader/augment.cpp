@@ -80,7 +80,7 @@ void Augment::centre(Transform& transform) const {
     const std::int64_t length =
         i == kDepthAxis ? axis.output
                         : std::max<std::int64_t>(1, std::llround(scale * static_cast<double>(axis.output)));
-    set_window(axis, (axis.stored - length) / 2, length);
+    set_window(axis, (axis.stored - length) / 2 / options_.alignment * options_.alignment, length);
   }
 }
 

@@ -30,6 +30,8 @@ struct AugmentOptions {
   std::int64_t cutout = 0;  ///< side of a square that is blanked (DeVries & Taylor, 2017)
   bool random = true;       ///< false (evaluation): centre crop, never mirrored
   std::uint64_t seed = 0;
+  std::int64_t alignment =
+      1;  ///< the centre crop starts at a multiple of it: a cell of the downsampled field
 };
 
 /// The spatial extents of a sample, one to three, before and after augmentation.

@@ -37,6 +37,7 @@ struct LoaderSpec {
   std::string tail_note;  ///< a sentence for the log on samples that fill no step; empty when all do
   std::shared_ptr<const Grid> target_grid = {};  ///< null if the targets have no coordinates
   bool pads_targets = false;                     ///< augmentation may add padding, which the loss ignores
+  std::string augment_note = {};  ///< for the log, if augmentation leaves a vector target unchanged
 };
 
 /// The tensors "input" and "target".

@@ -37,7 +37,8 @@ AugmentOptions augment_options(const Options& settings, const AssemblerOptions& 
           .alternate = settings.text("flip_order") == "alternating",
           .cutout = settings.integer("cutout"),
           .random = how.train,
-          .seed = how.seed};
+          .seed = how.seed,
+          .alignment = settings.integer("downsample")};
 }
 
 /// The axes that a setting lists, indexed like VolumeSize.
@@ -88,6 +89,30 @@ std::shared_ptr<const Grid> transformed_grid(Grid grid, const Transform& transfo
   return std::make_shared<Grid>(std::move(grid));
 }
 
+/// Whether `count` values may be a flattened field on the grid `stored`, or on a slightly coarser one.
+bool is_flattened_field(std::int64_t count, const Shape& stored) {
+  // Shorter vectors and larger factors match lists of labels or parameters too often.
+  constexpr std::int64_t kLeastValues = 8, kMostFactor = 4;
+  if (count < kLeastValues) return false;
+  for (std::int64_t factor = 2; factor <= kMostFactor; ++factor) {
+    std::int64_t cells = 1;
+    for (const std::int64_t extent : stored.extents())
+      cells *= extent == 1 ? 1 : extent % factor == 0 ? extent / factor : 0;
+    if (count == cells) return true;
+  }
+  return count % stored.count() == 0;
+}
+
+/// Whether a target that is not on the grid `stored` is a label or a vector, which augmentation must not
+/// move.
+bool is_vector_target(const Shape& target, const Shape& stored) {
+  if (target.rank() == 0) return true;
+  if (target.rank() == 1) return !is_flattened_field(target.count(), stored);
+  if (target.rank() < stored.rank()) return target.count() == std::ranges::max(target.extents());
+  return std::all_of(target.extents().end() - stored.rank(), target.extents().end(),
+                     [](std::int64_t extent) { return extent == 1; });
+}
+
 }  // namespace
 
 std::optional<SampleViews> SampleViews::of(const Options& settings, const AssemblerOptions& options,
@@ -107,29 +132,27 @@ std::optional<SampleViews> SampleViews::of(const Options& settings, const Assemb
   augment.flip_axes = listed_axes(settings, "flip_axes", stored);
   augment.periodic = listed_axes(settings, "shift_axes", stored);
   SampleViews views(augment, {stored, output_size(settings, stored)});
-  views.fit_target(input, target);
+  views.fit_target(input, target, stored);
   return views;
 }
 
-void SampleViews::fit_target(const TensorSpec& input, const TensorSpec& target) {
+void SampleViews::fit_target(const TensorSpec& input, const TensorSpec& target, const Shape& stored) {
   const auto& extents = target.shape.extents();
-  if (extents.size() < axes_) return;
-  const Transform whole = augment_.centred();
   std::int64_t pixels = 1;
-  bool fits = true;
-  for (std::size_t i = 1; i <= axes_; ++i) {
-    const std::int64_t extent = extents[extents.size() - i], stored = whole.axes[3 - i].stored;
-    fits = fits && extent > 0 && extent % stored == 0;
-    target_factors_[3 - i] = extent / stored;
+  bool fits = extents.size() >= axes_;
+  for (std::size_t i = 1; fits && i <= axes_; ++i) {
+    const std::int64_t extent = extents[extents.size() - i], whole = stored.extents()[axes_ - i];
+    fits = extent > 0 && extent % whole == 0;
+    target_factors_[3 - i] = extent / whole;
     pixels *= extent;
   }
   if (fits) target_channels_ = static_cast<std::size_t>(target.shape.count() / pixels);
-  if (fits || extents.size() == 1 || pixels == 1) return;
+  if (fits || is_vector_target(target.shape, stored)) return;
   throw Error(Fault::config,
               fmt::format("the target '{}' {} cannot be cropped, flipped or shifted with the input '{}' {}",
                           target.name, target.shape.text(), input.name, input.shape.text()),
-              "store a mask or field channels first, at the input's resolution or a multiple of it; store a "
-              "target that augmentation must not change as a vector");
+              "store a mask or field unflattened and channels first, at the input's resolution or a multiple "
+              "of it; store K values that augmentation must not change with shape [K, 1, 1, 1]");
 }
 
 View SampleViews::view(const Pick& pick, std::size_t row) const {
@@ -139,6 +162,9 @@ View SampleViews::view(const Pick& pick, std::size_t row) const {
 
 void SampleViews::describe(LoaderSpec& spec) const {
   spec.input = transformed_shape(spec.input, augment_.centred(), axes_);
+  if (!moves_target() && spec.target.count() > 1)
+    spec.augment_note = fmt::format(
+        "the target {} is treated as a vector: augmentation changes only the input", spec.target.text());
   if (!moves_target()) return;
   const Transform transform = augment_.centred().refined(target_factors_);
   const Shape stored = std::exchange(spec.target, transformed_shape(spec.target, transform, axes_));

@@ -20,7 +20,7 @@ class SampleViews {
   [[nodiscard]] View view(const Pick& pick, std::size_t row) const;
   /// Whether the target is a mask or field, as opposed to a label or vector.
   [[nodiscard]] bool moves_target() const noexcept { return target_channels_ > 0; }
-  /// Sets the shapes, the grid and pads_targets of stored samples to those of their views.
+  /// Sets the shapes, grid, pads_targets and augment_note of stored samples to those of their views.
   void describe(LoaderSpec& spec) const;
 
   /// Transforms one target. Requires moves_target(). Padding becomes `ignored`, or padded_target().
@@ -31,7 +31,7 @@ class SampleViews {
  private:
   SampleViews(const AugmentOptions& options, const SpatialSizes& sizes)
       : augment_(options, sizes), axes_(sizes.stored.extents().size()) {}
-  void fit_target(const TensorSpec& input, const TensorSpec& target);
+  void fit_target(const TensorSpec& input, const TensorSpec& target, const Shape& stored);
 
   Augment augment_;
   std::size_t axes_;

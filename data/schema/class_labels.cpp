@@ -75,10 +75,11 @@ class ClassReader final : public RowReader {
   }
 
   [[noreturn]] std::int64_t refuse_soft(std::int64_t row) const {
-    throw bad(row,
-              fmt::format("is not one-hot: one of its {} values must be 1 and the others 0", form_.one_hot),
-              "store one class index per sample, or set loss.name to binary_cross_entropy for multi-label "
-              "classification, or to mse for regression on these values");
+    throw bad(
+        row, fmt::format("is not one-hot: one of its {} values must be 1 and the others 0", form_.one_hot),
+        "store one class index per sample, or set loss.name to binary_cross_entropy for multi-label "
+        "classification, or to mse for regression on these values; if these are masks, set data.spatial_axes "
+        "to 1 for signals or 3 for volumes, and data.sample_axes to 0 if each file is one sample");
   }
 
   [[nodiscard]] std::int32_t class_of(std::int64_t number, std::int64_t row) const {

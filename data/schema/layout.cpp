@@ -144,6 +144,17 @@ std::int64_t channels_of(const Shape& sample, int spatial_axes) {
   return spatial_shape(sample, spatial_axes).rank() > 0 ? sample[0] : 1;
 }
 
+std::int64_t target_channels_of(const Shape& target, const Shape& input, int spatial_axes) {
+  return channels_of(target, spatial_shape(input, spatial_axes).rank());
+}
+
+void order_target_axes(StoredTensor& target, const Shape& input, const std::string& layout,
+                       int spatial_axes) {
+  const int axes = spatial_shape(input, spatial_axes).rank();
+  if (axes == 0 || target.spec.shape.rank() == axes + 1 || (target.matlab && axes == 2))
+    order_axes(target, layout, spatial_axes);
+}
+
 void order_axes(StoredTensor& tensor, const std::string& layout, int spatial_axes) {
   Shape& shape = tensor.spec.shape;
   if (tensor.matlab && shape.rank() == 2) shape = Shape{1, shape[0], shape[1]};

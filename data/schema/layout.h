@@ -14,9 +14,15 @@ namespace lockstep::data {
 /// The extent of that channel axis, or else 1.
 [[nodiscard]] std::int64_t channels_of(const Shape& sample, int spatial_axes);
 
+/// The number of channels of a target, given its `input` with channels first. Next to a volume, [D, H, W] is
+/// one channel, although it has the rank of an image.
+[[nodiscard]] std::int64_t target_channels_of(const Shape& target, const Shape& input, int spatial_axes);
+
 /// Converts a tensor with a channel axis to channels first; other tensors are unchanged. `layout` is
 /// "channels_first", "channels_last" or "auto", which infers it from the axis names or the shape. Adds a note
 /// on any conversion or assumption.
 void order_axes(StoredTensor& tensor, const std::string& layout, int spatial_axes = 0);
+/// The same for a target, which has as many spatial axes as its `input`, given with channels first.
+void order_target_axes(StoredTensor& target, const Shape& input, const std::string& layout, int spatial_axes);
 
 }  // namespace lockstep::data

@@ -32,7 +32,7 @@ namespace {
 
 constexpr std::size_t kNamedBeside = 5;  ///< datasets that nobody uses and the log names
 
-/// With one sample per file, these many decide the tensors, the label encoding and the grid.
+/// With one sample per file: the number of files that determine the tensors, label encoding and grid.
 constexpr std::size_t kProbedFiles = 8;
 
 /// Some publish images and labels in files of their own: such neighbours are one part.
@@ -89,7 +89,8 @@ StoredTensor* prepare_pair(SplitPart& part, const TensorPair& pair, const Readin
   inspect_tensors(part, settings);
   read_inputs(*input, settings);
   if (how.targets == Targets::numbers)
-    order_axes(*target, settings.text("layout"), static_cast<int>(settings.integer("spatial_axes")));
+    order_target_axes(*target, input->spec.shape, settings.text("layout"),
+                      static_cast<int>(settings.integer("spatial_axes")));
   if (how.targets != Targets::numbers) name_classes(part, *target);
   alignment.add(*input, *target);
   return target;
@@ -196,6 +197,7 @@ std::string order_note(const std::vector<SplitPart>& parts, const Options& setti
 /// What the model was trained with holds for other splits too, also when that was nothing.
 void keep_normalisation(Hdf5Samples& set, const Dataset& trained) {
   for (const char* key : {"mean", "deviation", kNormaliseTarget}) set.state(key, trained.fact(key));
+  set.state("mean_of", "");  // it describes the statistics that were just replaced
   if (trained.fact(kNormaliseTarget).empty()) return;
   for (const char* key : {"target_mean", "target_deviation"}) set.state(key, trained.fact(key));
 }
@@ -244,8 +246,9 @@ void settle(Hdf5Samples& set, const std::optional<TensorPair>& pair, const Targe
     return;
   }
   const int target = tensor_index(set, pair->target);
-  if (how.trained == nullptr) scale_inputs(set, tensor_index(set, pair->input), how.settings);
-  if (how.trained == nullptr && !answer.classes) scale_targets(set, target, how.settings);
+  const int input = tensor_index(set, pair->input);
+  if (how.trained == nullptr) scale_inputs(set, input, how.settings);
+  if (how.trained == nullptr && !answer.classes) scale_targets(set, input, target, how.settings);
   if (answer.classes) decide_classes(set, answer, target, how);
 }
 
@@ -297,7 +300,8 @@ struct Conversion {
 
   TargetInfo decide(std::vector<SplitPart>& parts) {
     TargetInfo answer;
-    pair = find_pair(parts.front(), how.settings);
+    pair = how.trained != nullptr ? find_pair_like(*how.trained, parts.front(), how.settings)
+                                  : find_pair(parts.front(), how.settings);
     if (pair) {
       answer = read_pairs(parts, *pair, how, alignment, request);
     } else {
@@ -330,12 +334,14 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   auto cache = how.import_output.empty() ? std::make_unique<BlockCache>(cache_bytes_of(settings))
                                          : std::make_unique<BlockCache>(SequentialReading{how.import_output});
   Conversion conversion{split, how, SetAlignment(how)};
-  std::vector<std::string> paths = on_demand ? expand_globs(files) : std::vector<std::string>{};
+  std::vector<std::string> paths =
+      on_demand || lead > 0 ? expand_globs(files, glob_order_of(settings)) : files;
   auto parts = on_demand ? open_probes(paths, conversion)
-                         : open_parts(files, split, how.split_key, wanted_by(settings), *cache);
+                         : open_parts(paths, split, how.split_key, wanted_by(settings), *cache);
   std::vector<std::string> notes{how.note};
   if (!on_demand) join_halves(parts, notes);
   check_meaning(parts, how.trained);
+  if (lead > 0) infer_measured_tensor(parts.front());
   TimeSeries series{.starts = std::vector<bool>(paths.size())};
   if (lead > 0 && !on_demand) series = find_series(parts, settings.text("series") == "continuous");
   if (lead > 0 && on_demand)
@@ -355,6 +361,10 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
                             .lead = lead,
                             .trained = how.trained};
   return pair_time_steps(std::move(set), series, options);
+}
+
+GlobOrder glob_order_of(const Options& settings) {
+  return settings.integer("lead") > 0 ? GlobOrder::natural : GlobOrder::alphabetical;
 }
 
 std::size_t cache_bytes_of(const Options& settings) {

@@ -9,6 +9,7 @@
 
 #include "core/config/options.h"
 #include "data/dataset.h"
+#include "data/io/globs.h"
 
 namespace lockstep::data {
 
@@ -21,6 +22,9 @@ inline constexpr const char* kAllLabelsCount = "all_labels_count";
 /// What a model predicts, where the type of the targets leaves it open: whole numbers in floats may be
 /// either.
 enum class Targets : std::uint8_t { any, classes, numbers };
+
+/// Natural order with data.lead, because the files are then consecutive in time.
+[[nodiscard]] GlobOrder glob_order_of(const Options& settings);
 
 /// The setting "cache_mb" in bytes.
 [[nodiscard]] std::size_t cache_bytes_of(const Options& settings);

@@ -33,15 +33,14 @@ struct Scale {
 
 /// Of up to `most` samples, the first ones or spread over the set; none where numbers are infinite.
 std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, bool spread,
-                             std::int64_t channels = 0) {
+                             std::int64_t channels) {
   TensorSpec spec = set.sample()[static_cast<std::size_t>(tensor)];
   const auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, spec.bytes()));
   if (spread) most = std::max(most, kNumbers / std::max<std::int64_t>(1, spec.shape.count()));
   const std::int64_t count =
       std::min({most, set.size(), set.scan_limit(), std::max<std::int64_t>(1, kMostBytes / bytes)});
   spec.missing = true;  // NaN that no attribute names is refused when it is fed
-  auto statistics =
-      channels > 0 ? ChannelStatistics(spec, static_cast<std::size_t>(channels)) : ChannelStatistics(spec);
+  ChannelStatistics statistics(spec, static_cast<std::size_t>(channels));
   std::vector<std::byte> stored;
   for (std::int64_t i = 0; i < count; ++i) {
     const std::int64_t sample[] = {spread ? i * set.size() / count : i};
@@ -60,10 +59,10 @@ bool is_far(const Scale& scale) {
 }
 
 /// The numbers of a tensor whose first samples are far from 1.
-std::optional<Scale> far_scale(const Dataset& set, int tensor) {
-  const auto first = measure(set, tensor, kFirstSeen, false);
+std::optional<Scale> far_scale(const Dataset& set, int tensor, std::int64_t channels) {
+  const auto first = measure(set, tensor, kFirstSeen, false, channels);
   if (!first || !is_far(*first)) return {};
-  return measure(set, tensor, kMeasured, true);
+  return measure(set, tensor, kMeasured, true, channels);
 }
 
 /// What to do where pictures of 0 to 255 lie in other numbers than bytes; empty where none do.
@@ -91,9 +90,11 @@ std::string list_of(const std::vector<double>& numbers) {
   return fmt::format("[{:.8g}]", fmt::join(numbers, ", "));
 }
 
+int spatial_axes_of(const Options& settings) { return static_cast<int>(settings.integer("spatial_axes")); }
+
 void estimate_statistics(Hdf5Samples& set, int input, const Options& settings) {
   const TensorSpec& spec = set.sample()[static_cast<std::size_t>(input)];
-  const std::int64_t channels = channels_of(spec.shape, static_cast<int>(settings.integer("spatial_axes")));
+  const std::int64_t channels = channels_of(spec.shape, spatial_axes_of(settings));
   const auto scale = measure(set, input, kMeasured, true, channels);
   if (!scale)
     throw Error(Fault::data, fmt::format("cannot estimate the mean of '{}', which contains Inf", spec.name),
@@ -117,7 +118,7 @@ void scale_inputs(Hdf5Samples& set, int input, const Options& settings) {
   const TensorSpec& spec = set.sample()[static_cast<std::size_t>(input)];
   if (!settings.boolean("normalise") || spec.dtype == Dtype::u8) return;
   if (const std::string note = range_note(set, input); !note.empty()) return set.note(note);
-  const auto scale = far_scale(set, input);
+  const auto scale = far_scale(set, input, channels_of(spec.shape, spatial_axes_of(settings)));
   if (!scale) return;
   const std::string cure = scale->mean.size() > kMostNamed
                                ? "set data.estimate_statistics to true, or convert the file with `lockstep "
@@ -128,13 +129,17 @@ void scale_inputs(Hdf5Samples& set, int input, const Options& settings) {
       fmt::format("'{}' is not normalised, and its values are far from unit scale: {}", spec.name, cure));
 }
 
-void scale_targets(Hdf5Samples& set, int target, const Options& settings) {
+void scale_targets(Hdf5Samples& set, int input, int target, const Options& settings) {
   const bool wanted = settings.given(kNormaliseTarget) ? settings.boolean(kNormaliseTarget)
                                                        : !set.fact(kNormaliseTarget).empty();
   if (!settings.boolean("normalise")) return;
   if (!wanted) set.state(kNormaliseTarget, "");
   if (!set.fact("target_mean").empty()) return;
-  const auto scale = wanted ? measure(set, target, kMeasured, true) : far_scale(set, target);
+  const auto shape_of = [&](int tensor) { return set.sample()[static_cast<std::size_t>(tensor)].shape; };
+  const std::int64_t channels =
+      target_channels_of(shape_of(target), shape_of(input), spatial_axes_of(settings));
+  const auto scale =
+      wanted ? measure(set, target, kMeasured, true, channels) : far_scale(set, target, channels);
   if (!scale || (!wanted && settings.given(kNormaliseTarget))) return;
   const std::string& name = set.sample()[static_cast<std::size_t>(target)].name;
   if (!wanted) {

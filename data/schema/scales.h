@@ -21,6 +21,6 @@ void scale_inputs(Hdf5Samples& set, int input, const Options& settings);
 
 /// For the regression targets of a training split: records their mean and standard deviation if the settings
 /// or files request normalisation; otherwise adds a note if they are far from unit scale.
-void scale_targets(Hdf5Samples& set, int target, const Options& settings);
+void scale_targets(Hdf5Samples& set, int input, int target, const Options& settings);
 
 }  // namespace lockstep::data

@@ -4,12 +4,13 @@
 #include <cmath>
 
 #include "data/elements.h"
+#include "data/schema/layout.h"
 #include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
 
 ChannelStatistics::ChannelStatistics(const TensorSpec& tensor)
-    : ChannelStatistics(tensor, static_cast<std::size_t>(tensor.shape.rank() == 3 ? tensor.shape[0] : 1)) {}
+    : ChannelStatistics(tensor, static_cast<std::size_t>(channels_of(tensor.shape, 0))) {}
 
 ChannelStatistics::ChannelStatistics(const TensorSpec& tensor, std::size_t channels) : tensor_(tensor) {
   plane_ = static_cast<std::size_t>(tensor.shape.count()) / std::max<std::size_t>(1, channels);

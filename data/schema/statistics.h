@@ -13,7 +13,7 @@ namespace lockstep::data {
 
 class ChannelStatistics {
  public:
-  /// For samples of this shape: the first of three axes counts channels, else there is one.
+  /// For samples of this shape: the first of three or four axes counts channels, else there is one.
   explicit ChannelStatistics(const TensorSpec& tensor);
   /// For samples that consist of `channels` equal parts.
   ChannelStatistics(const TensorSpec& tensor, std::size_t channels);

@@ -68,7 +68,9 @@ void expect_own_mean(const Dataset& dataset, const std::string& name) {
   if (measured.empty() || measured == name) return;
   throw Error(Fault::config,
               fmt::format("the stored mean was computed for '{}', not for '{}'", measured, name),
-              fmt::format("set data.mean and data.deviation, or import with --tensors '[field=/{}]'", name));
+              fmt::format("set data.estimate_statistics to true, set data.mean and data.deviation, or import "
+                          "with --tensors '[field=/{}]'",
+                          name));
 }
 
 }  // namespace

@@ -76,6 +76,29 @@ std::string find_field(const SplitPart& part, const Options& settings) {
               "set data.target to one of them, and data.input if the input is another");
 }
 
+std::optional<TensorPair> find_pair_like(const Dataset& trained, const SplitPart& part,
+                                         const Options& settings) {
+  auto pair = find_pair(part, settings);
+  const auto learned = trained.sample();
+  if (settings.integer("lead") == 0 || learned.size() != 2) return pair;
+  if (learned[0].name == learned[1].name) return {};
+  const auto names = names_in_part(part);
+  if (pair || find_named(names, learned[0].name, {}) >= 0) return pair;
+  throw Error(Fault::data,
+              fmt::format("'{}' has no input '{}', from which the model forecasts '{}'; it has: {}",
+                          part.file.path(), learned[0].name, learned[1].name, fmt::join(names, ", ")),
+              "evaluate files that contain both the input and the target");
+}
+
+void infer_measured_tensor(SplitPart& part) {
+  if (part.fact("format").empty() || part.fact("mean").empty() || !part.fact("mean_of").empty()) return;
+  const auto names = names_in_part(part);
+  int input = find_named(names, "", input_names());
+  const int target = find_named(names, "", target_names());
+  if (input < 0 && target >= 0 && names.size() == 2) input = 1 - target;
+  if (input >= 0) part.known["mean_of"] = names[static_cast<std::size_t>(input)];
+}
+
 void keep_pair(SplitPart& part, const TensorPair& pair) {
   const auto is_beside = [&](const StoredTensor& each) {
     return each.spec.name != pair.input && each.spec.name != pair.target;

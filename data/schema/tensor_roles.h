@@ -23,6 +23,15 @@ struct TensorPair {
 /// empty. Throws Fault::config if data.lead is set and there is no such tensor.
 [[nodiscard]] std::string find_field(const SplitPart& part, const Options& settings);
 
+/// find_pair() for evaluation data: a forecast keeps the roles that its tensors had in `trained`. Throws
+/// Fault::data if the part lacks the input.
+[[nodiscard]] std::optional<TensorPair> find_pair_like(const Dataset& trained, const SplitPart& part,
+                                                       const Options& settings);
+
+/// Sets the fact "mean_of" of an imported file that lacks it: importers measure the input that they recognise
+/// by name.
+void infer_measured_tensor(SplitPart& part);
+
 /// Moves all other tensors to SplitPart::beside.
 void keep_pair(SplitPart& part, const TensorPair& pair);
 

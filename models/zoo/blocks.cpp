@@ -3,7 +3,6 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include <array>
 #include <cmath>
 
 #include "core/error.h"
@@ -12,15 +11,15 @@ namespace lockstep::models {
 
 namespace {
 
-/// The sample as [C, 1, L], [C, H, W] or [C, D, H, W]; empty if it has no such form. Loaders deliver a
-/// sample [C, L] as the grey image [1, C, L].
-Shape with_spatial_axes(const Shape& sample, std::size_t axes) {
-  const int rank = sample.rank();
-  if (axes == 2) return rank == 3 ? sample : Shape{};
-  if (axes == 3 && rank == 3) return {1, sample[0], sample[1], sample[2]};
-  if (axes == 3) return rank == 4 ? sample : Shape{};
-  if (rank == 0 || rank > 3 || (rank == 3 && sample[0] > 1 && sample[1] > 1)) return {};
-  return {sample.count() / sample[rank - 1], 1, sample[rank - 1]};
+Error unfit_samples(const Task& task, std::string_view model, std::string_view expected) {
+  return {Fault::config,
+          fmt::format("model '{}' expects f32 {}, but the dataset has shape {} and dtype {}", model, expected,
+                      task.input.text(), name_of(task.input_dtype)),
+          task.input_dtype == Dtype::i32 ? "for tokens use model gpt2"
+          : task.input.rank() > 1
+              ? "for signals and volumes use model cnn, resnet, unet or layers; otherwise set data.shape"
+              : "for flat samples use model mlp, or set data.shape, such as [1, 28, 28]; for signals set "
+                "data.spatial_axes to 1"};
 }
 
 }  // namespace
@@ -31,22 +30,17 @@ MaxPool Space::halving(const Shape& batch) const {
   return {.kernel = window, .stride = window};
 }
 
-Space space_of(const Task& task, std::int64_t axes, std::string_view model) {
-  constexpr std::array kForms{"signals [C, L]", "images [C, H, W]", "volumes [C, D, H, W]"};
-  const auto count = static_cast<std::size_t>(axes > 0 ? axes : task.input.rank() > 3 ? 3 : 2);
-  const Space space{with_spatial_axes(task.input, count), count};
-  if (space.input.rank() > 0 && task.input_dtype == Dtype::f32) return space;
-  throw Error(Fault::config,
-              fmt::format("model '{}' expects f32 {}, but the dataset has shape {} and dtype {}", model,
-                          kForms.at(count - 1), task.input.text(), name_of(task.input_dtype)),
-              task.input_dtype == Dtype::i32 ? "for tokens use model gpt2"
-              : task.input.rank() > 1
-                  ? "use model cnn, resnet, unet or layers, with the setting axes that fits the samples"
-                  : "for flat samples use model mlp, or set data.shape, such as [1, 28, 28]; for signals set "
-                    "axes to 1 in model cnn, resnet, unet or layers");
+Space space_of(const Task& task, std::string_view model) {
+  const Shape& sample = task.input;
+  if (sample.rank() < 2 || sample.rank() > 4 || task.input_dtype != Dtype::f32)
+    throw unfit_samples(task, model, "images [C, H, W], signals [C, L] or volumes [C, D, H, W]");
+  return {sample.rank() == 2 ? Shape{sample[0], 1, sample[1]} : sample, sample.extents().size() - 1};
 }
 
-void expect_images(const Task& task, std::string_view model) { static_cast<void>(space_of(task, 2, model)); }
+void expect_images(const Task& task, std::string_view model) {
+  if (task.input.rank() != 3 || task.input_dtype != Dtype::f32)
+    throw unfit_samples(task, model, "images [C, H, W]");
+}
 
 std::int64_t outputs_per_sample(const Task& task, std::string_view model) {
   if (task.classes > 0 && task.target.count() == 1) return task.classes;

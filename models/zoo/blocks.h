@@ -15,13 +15,6 @@ namespace lockstep::models {
 inline constexpr Setting kSynchronisedNorm{"synchronised_norm", SettingType::boolean, "false",
                                            "compute batch norm statistics across all ranks (SyncBatchNorm)"};
 
-/// Of every model that convolves over 1, 2 or 3 axes.
-inline constexpr Setting kSpatialAxes{"axes", SettingType::integer, "0",
-                                      "number of spatial axes; 1: signals [C, L]; 2: images [C, H, W]; 3: "
-                                      "volumes [C, D, H, W] or [D, H, W]; 0: 3 "
-                                      "for samples with four axes, otherwise 2",
-                                      "[0,3]"};
-
 /// The samples as a convolutional model sees them.
 struct Space {
   Shape input;  ///< [C, 1, L], [C, H, W] or [C, D, H, W]
@@ -41,8 +34,8 @@ struct Space {
   /// Max pooling that halves a batch. Axes of size 1 are left alone while another can still be halved.
   [[nodiscard]] MaxPool halving(const Shape& batch) const;
 };
-/// `axes` is the value of kSpatialAxes. Throws Fault::config unless the samples are floats with such axes.
-[[nodiscard]] Space space_of(const Task& task, std::int64_t axes, std::string_view model);
+/// Throws Fault::config unless the samples are floats with a channel axis and 1 to 3 spatial axes.
+[[nodiscard]] Space space_of(const Task& task, std::string_view model);
 
 /// Throws Fault::config unless samples are images [C, H, W] of floats.
 void expect_images(const Task& task, std::string_view model);

@@ -17,7 +17,6 @@ constexpr Setting kCnnSettings[] = {
     {"convolutions", SettingType::integer, "1", "convolutions per stage", "[1,inf)"},
     {"hidden", SettingType::integer, "0", "width of a hidden linear layer, 0 for none", "[0,inf)"},
     {"dropout", SettingType::real, "0.25", "dropout probability before each linear layer", "[0,1)"},
-    kSpatialAxes,
     kSynchronisedNorm,
 };
 
@@ -27,7 +26,6 @@ class Cnn final : public Model {
       : channels_(options.integers("channels")),
         convolutions_(options.integer("convolutions")),
         hidden_(options.integer("hidden")),
-        axes_(options.integer("axes")),
         dropout_(options.real("dropout")),
         norm_{.synchronised = options.boolean("synchronised_norm")} {
     if (channels_.empty() || std::ranges::any_of(channels_, [](std::int64_t width) { return width <= 0; })) {
@@ -38,7 +36,7 @@ class Cnn final : public Model {
   }
 
   void build(GraphBuilder& builder, const Task& task) const override {
-    const Space space = space_of(task, axes_, "cnn");
+    const Space space = space_of(task, "cnn");
     const std::int64_t outputs = outputs_per_sample(task, "cnn");
     int x = builder.input(space.input, task.input_dtype);
     for (std::size_t i = 0; i < channels_.size(); ++i) x = stage(builder, space, x, i);
@@ -63,7 +61,7 @@ class Cnn final : public Model {
   }
 
   std::vector<std::int64_t> channels_;
-  std::int64_t convolutions_, hidden_, axes_;
+  std::int64_t convolutions_, hidden_;
   double dropout_;
   BatchNorm norm_;
 };

@@ -17,7 +17,6 @@ namespace {
 constexpr Setting kLayersSettings[] = {
     {"list", SettingType::texts, "[]",
      "layers from first to last, such as [conv 32, norm, relu, max_pool, flatten, linear]"},
-    kSpatialAxes,
     kSynchronisedNorm,
 };
 
@@ -269,8 +268,7 @@ std::int64_t outputs_of(const Task& task, const Space& space, const Shape& batch
 
 class Layers final : public Model {
  public:
-  explicit Layers(const Options& options)
-      : axes_(options.integer("axes")), norm_{.synchronised = options.boolean("synchronised_norm")} {
+  explicit Layers(const Options& options) : norm_{.synchronised = options.boolean("synchronised_norm")} {
     for (const std::string& line : options.texts("list")) layers_.push_back(read_layer(line, layers_.size()));
     if (layers_.empty())
       throw Error(Fault::config, fmt::format("{} has no layers", options.where("list")),
@@ -281,8 +279,8 @@ class Layers final : public Model {
     if (task.input_dtype != Dtype::f32)
       throw Error(Fault::config, "model 'layers' expects floating-point inputs, but the dataset has tokens",
                   "use model gpt2");
-    const bool spatial = axes_ > 0 || task.input.rank() == 4;
-    const Space space = spatial ? space_of(task, axes_, "layers") : Space{task.input};
+    const bool spatial = task.input.rank() == 2 || task.input.rank() == 4;
+    const Space space = spatial ? space_of(task, "layers") : Space{task.input};
     int x = builder.input(space.input, task.input_dtype);
     for (std::size_t i = 0; i < layers_.size(); ++i) {
       const Layer& layer = layers_[i];
@@ -306,8 +304,8 @@ class Layers final : public Model {
   }
   /// A class or some numbers a sample; whatever maps fields is compared with its targets later.
   void expect_answer(const Shape& answer, const Task& task) const {
-    const bool signal =
-        axes_ == 1 && answer.rank() == 3 && task.classes == 0 && answer.count() == task.target.count();
+    const bool signal = task.input.rank() == 2 && answer.rank() == 3 &&
+                        answer.count() == std::max<std::int64_t>(1, task.classes) * task.target.count();
     if (task.target.rank() > 1 || signal || answer == Shape{outputs_of(task)}) return;
     throw Error(Fault::config,
                 fmt::format("{} is the last layer and outputs shape {}, but the dataset needs {}",
@@ -316,7 +314,6 @@ class Layers final : public Model {
   }
 
   std::vector<Layer> layers_;
-  std::int64_t axes_;
   BatchNorm norm_;
 };
 

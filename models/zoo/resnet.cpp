@@ -26,7 +26,6 @@ constexpr Setting kResnetSettings[] = {
     {"zero_last_gamma", SettingType::boolean, "false",
      "zero-initialise the last batch norm weight of each block, so that it starts as the identity "
      "(zero_init_residual; Goyal et al., 2017)"},
-    kSpatialAxes,
     kSynchronisedNorm,
 };
 
@@ -66,7 +65,6 @@ class ResNet final : public Model {
  public:
   explicit ResNet(const Options& options)
       : depth_(options.integer("depth")),
-        axes_(options.integer("axes")),
         plan_(plan_of(options)),
         small_stem_(plan_.cifar || options.text("stem") == "3x3"),
         last_gamma_(options.boolean("zero_last_gamma") ? 0.f : 1.f),
@@ -76,7 +74,7 @@ class ResNet final : public Model {
   }
 
   void build(GraphBuilder& builder, const Task& task) const override {
-    const Space space = space_of(task, axes_, "resnet");
+    const Space space = space_of(task, "resnet");
     const std::int64_t outputs = outputs_per_sample(task, "resnet");
     int x = stem(builder, space, builder.input(space.input, task.input_dtype));
     std::int64_t width = plan_.cifar ? 16 : 64;
@@ -150,7 +148,7 @@ class ResNet final : public Model {
     return conv_norm(builder, x, conv(name + ".0", name + ".1", space.conv(channels, 1, stride)));
   }
 
-  std::int64_t depth_, axes_;
+  std::int64_t depth_;
   Plan plan_;
   bool small_stem_;
   bool pads_ = false;

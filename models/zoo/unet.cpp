@@ -25,7 +25,6 @@ constexpr Setting kUnetSettings[] = {
     {"residual", SettingType::boolean, "true",
      "regression only: predict the residual from the (upsampled) input, if it has as many channels as the "
      "target"},
-    kSpatialAxes,
     kSynchronisedNorm,
 };
 
@@ -33,14 +32,13 @@ class UNet final : public Model {
  public:
   explicit UNet(const Options& options)
       : channels_(options.integer("channels")),
-        axes_(options.integer("axes")),
         levels_(static_cast<int>(options.integer("levels"))),
         with_norm_(options.boolean("batch_norm")),
         residual_(options.boolean("residual")),
         norm_{.synchronised = options.boolean("synchronised_norm")} {}
 
   void build(GraphBuilder& builder, const Task& task) const override {
-    const Space space = space_of(task, axes_, "unet");
+    const Space space = space_of(task, "unet");
     const PerAxis grid = last_axes(task.target.extents(), space.axes, 1);
     const std::int64_t scale = enlargement(task, space, grid);
     const bool fields = task.classes == 0;
@@ -127,7 +125,7 @@ class UNet final : public Model {
     return x;
   }
 
-  std::int64_t channels_, axes_;
+  std::int64_t channels_;
   int levels_;
   bool with_norm_, residual_;
   BatchNorm norm_;

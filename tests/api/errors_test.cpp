@@ -54,6 +54,8 @@ TEST_F(Library, invalid_options_are_rejected) {
   EXPECT_PRED2(contains, lockstep_error_message(), "model is NULL");
   EXPECT_THROW(Context{MPI_COMM_NULL}, Error);
   expect_error(LOCKSTEP_ERROR_CONFIG, "but a model was passed", {"model.name=cnn"});
+  expect_error(LOCKSTEP_ERROR_CONFIG, "class_weights has no effect",
+               {"loss.name=softmax_cross_entropy", "loss.softmax_cross_entropy.class_weights=[1, 2]"});
   expect_error(LOCKSTEP_ERROR_CONFIG, "an override is NULL", {nullptr});
   model_.on_forward = [&](const lockstep_batch&) { run(); };
   expect_error(LOCKSTEP_ERROR_BUSY, "already running");

@@ -42,7 +42,7 @@ inline std::vector<Case> cases_of(std::string_view model) {
       {"cnn",
        {{{{"channels", "[4, 6]"}, {"convolutions", "2"}, {"hidden", "5"}}, images({2, 8, 8}, 3)},
         {{{"channels", "[3, 4]"}}, fields({2, 2, 5, 4}, {2})},
-        {{{"channels", "[3]"}, {"axes", "1"}}, images({1, 2, 7}, 3)}}},
+        {{{"channels", "[3]"}}, images({2, 7}, 3)}}},
       {"resnet",
        {{{}, images({3, 8, 8}, 4)},
         {{{"shortcut", "B"}, {"zero_last_gamma", "true"}}, images({3, 8, 8}, 4)}}},

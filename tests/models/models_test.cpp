@@ -248,16 +248,14 @@ TEST(Models, weights_have_as_many_spatial_axes_as_the_samples) {
     return graph_of(model, given, fields(sample, {2})).parameters().front().shape;
   };
   EXPECT_EQ(first("cnn", {}, {4, 8, 8, 8}), (Shape{32, 4, 3, 3, 3}));
-  EXPECT_EQ(first("cnn", {{"axes", "3"}}, {8, 8, 8}), (Shape{32, 1, 3, 3, 3}));
   EXPECT_EQ(first("cnn", {}, {1, 12, 50}), (Shape{32, 1, 3, 3}));
-  for (const Shape& signal : {Shape{1, 12, 50}, Shape{12, 1, 50}, Shape{12, 50}})
-    EXPECT_EQ(first("cnn", {{"axes", "1"}}, signal), (Shape{32, 12, 3})) << signal.text();
-  EXPECT_EQ(first("resnet", {{"depth", "18"}, {"axes", "1"}}, {50}), (Shape{64, 1, 7}));
+  EXPECT_EQ(first("cnn", {}, {12, 50}), (Shape{32, 12, 3}));
+  EXPECT_EQ(first("resnet", {{"depth", "18"}}, {1, 50}), (Shape{64, 1, 7}));
   EXPECT_EQ(first("resnet", {}, {2, 5, 6, 7}), (Shape{16, 2, 3, 3, 3}));
   const Given listed{{"list", "[conv 5 kernel=1x3x5, max_pool 1x2x2, flatten, linear]"}};
   EXPECT_EQ(first("layers", listed, {2, 5, 6, 7}), (Shape{5, 2, 1, 3, 5}));
   expect_says(refusal([&] { (void)first("layers", listed, {2, 6, 7}); }), "3 values for 2 spatial axes");
-  expect_says(refusal([&] { (void)first("cnn", {{"axes", "1"}}, {3, 8, 8}); }), "signals [C, L]");
+  expect_says(refusal([&] { (void)first("cnn", {}, {50}); }), "data.spatial_axes");
 }
 
 TEST(UNet, keeps_any_grid_with_the_same_parameters) {

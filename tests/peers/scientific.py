@@ -94,13 +94,14 @@ def twin(described, make, sample, kind, microbatch):
         split = {"input": inputs.numpy(), "target": targets.numpy()}
         bench.write_data(len(WEIGHTS), train=split, test=split)
         bench.config(described, loss=loss, batch=f"{{global: {SAMPLES}, microbatch: {microbatch}}}", train="{steps: 1}")
-        bench.train("still", "init.weights=start.safetensors", NO_STEP)
+        start = "init.weights=start.safetensors", f"data.spatial_axes={len(sample) - 1}"
+        bench.train("still", *start, NO_STEP)
         theirs = in_training(model.train()(inputs.double()), targets)
         theirs.backward()
         with open(bench.path("still/summary.json")) as file, torch.no_grad():
             wanted = in_evaluation(model.eval()(inputs.double()), targets).item()
             report.at_most(f"{name}: evaluation loss, relative", abs(json.load(file)["eval"]["loss"] / wanted - 1), 1e-5)
-        ours = bench.train("run", "init.weights=start.safetensors", f"rate.peak={GRADIENT_RATE}")
+        ours = bench.train("run", *start, f"rate.peak={GRADIENT_RATE}")
         report.at_most(f"{name}: training loss, relative", abs(ours[0] / theirs.item() - 1), 1e-5)
         after, exact = bench.export("run"), {key: value.grad for key, value in model.named_parameters()}
         report.at_most(f"{name}: tensors of another shape", float(sum(after[key].shape != exact[key].shape for key in exact)), 0.0)
@@ -110,16 +111,16 @@ def twin(described, make, sample, kind, microbatch):
     return check
 
 
-CNN = "{{name: cnn, cnn: {{channels: [4, 5], dropout: 0, axes: {}}}}}"
-UNET = "{{name: unet, unet: {{channels: 4, levels: 2, batch_norm: false, axes: {}}}}}"
+CNN = "{name: cnn, cnn: {channels: [4, 5], dropout: 0}}"
+UNET = "{name: unet, unet: {channels: 4, levels: 2, batch_norm: false}}"
 LISTED = "{name: layers, layers: {list: [conv 4 kernel=1x3x5 stride=2x1x1, relu, average_pool 3 stride=2 padding=1, conv, global_pool]}}"
 CLASSES, LABELS = "softmax_cross_entropy", "binary_cross_entropy"
 ALL = [(f"twin {name}", twin(*case), False) for name, *case in [
-    ("cnn 1-D, multi-label", CNN.format(1), lambda: Cnn(1, 2, 5 * 3, 4), (2, 13), LABELS, SAMPLES),
-    ("cnn 3-D, regression", CNN.format(0), lambda: Cnn(3, 2, 5 * 2, 4), (2, 5, 9, 7), "mse", SAMPLES),
+    ("cnn 1-D, multi-label", CNN, lambda: Cnn(1, 2, 5 * 3, 4), (2, 13), LABELS, SAMPLES),
+    ("cnn 3-D, regression", CNN, lambda: Cnn(3, 2, 5 * 2, 4), (2, 5, 9, 7), "mse", SAMPLES),
     ("layers 3-D, class weights", LISTED, listed, (2, 5, 6, 7), CLASSES, 2),
-    ("unet 1-D, regression", UNET.format(1), lambda: UNet(1, 2, 3), (2, 11), "mse", 3),
-    ("unet 13 x 11, class weights", UNET.format(0), lambda: UNet(2, 1, 3), (1, 13, 11), CLASSES, 1),
-    ("unet 3-D, class weights", UNET.format(0), lambda: UNet(3, 2, 3), (2, 5, 6, 7), CLASSES, 2),
-    ("unet 3-D, multi-label", UNET.format(0), lambda: UNet(3, 2, 2), (2, 7, 4, 5), LABELS, 3),
+    ("unet 1-D, regression", UNET, lambda: UNet(1, 2, 3), (2, 11), "mse", 3),
+    ("unet 13 x 11, class weights", UNET, lambda: UNet(2, 1, 3), (1, 13, 11), CLASSES, 1),
+    ("unet 3-D, class weights", UNET, lambda: UNet(3, 2, 3), (2, 5, 6, 7), CLASSES, 2),
+    ("unet 3-D, multi-label", UNET, lambda: UNet(3, 2, 2), (2, 7, 4, 5), LABELS, 3),
 ]]

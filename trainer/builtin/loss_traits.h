@@ -13,7 +13,7 @@ namespace lockstep::trainer {
   return models::losses().row(config.part_name("loss")).traits.multi_label;
 }
 
-/// Empty if all classes weigh the same. Throws Fault::config for invalid weights.
+/// Empty if all classes have equal weight. Throws Fault::config for invalid weights.
 [[nodiscard]] inline std::vector<float> class_weights(const Config& config) {
   const models::OpSpec loss = models::losses().create(config.part_name("loss"), config.part("loss"))->spec();
   const auto* classes = std::get_if<models::SoftmaxCrossEntropy>(&loss);

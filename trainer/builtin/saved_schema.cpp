@@ -185,6 +185,30 @@ std::string schema_mismatch(const std::string& place, const data::Dataset& datas
   }
 }
 
+std::string ignored_settings(const std::string& place, const Options& settings, bool resumes) {
+  std::optional<data::SampleSchema> learned;
+  try {
+    learned = read_saved_schema(run_around(place));
+  } catch (const Error&) {  // damaged, or of another version
+    return {};
+  }
+  if (!learned || learned->is_text() || !learned->fact(data::kLoaderVersion).empty()) return {};
+  std::vector<std::string> overrides;
+  if (learned->input().shape.rank() == 4 && settings.text("layout") == "channels_last")
+    overrides.emplace_back("data.layout=channels_first");
+  if (settings.integer("downsample") > 1) {
+    if (settings.integer("size") > 0) overrides.emplace_back("data.size=0");
+    if (resumes && settings.text("crop") != "none") overrides.emplace_back("data.crop=none");
+    if (resumes && settings.boolean("flip")) overrides.emplace_back("data.flip=false");
+    if (resumes && settings.integer("cutout") > 0) overrides.emplace_back("data.cutout=0");
+  }
+  if (overrides.empty()) return {};
+  return fmt::format(
+      "'{}' was trained by an earlier release, which ignored data settings that now apply: its inputs need "
+      "--set {}",
+      place, fmt::join(overrides, " --set "));
+}
+
 std::string normalisation_mismatch(const std::string& weights, const data::Dataset& dataset,
                                    const Options& settings) {
   try {
@@ -241,6 +265,8 @@ Config with_initial_normalisation(const Config& config, const std::string& resum
 }
 
 void require_same_schema(const std::string& weights, const data::Dataset& dataset, const Options& settings) {
+  if (const std::string ignored = ignored_settings(weights, settings, false); !ignored.empty())
+    throw Error(Fault::config, ignored, "add these options to the command");
   const std::string difference = schema_mismatch(weights, dataset, settings);
   if (difference.empty()) return;
   throw Error(Fault::data, difference,

@@ -26,6 +26,10 @@ void write_saved_schema(const std::string& run_directory, const data::Dataset& t
 [[nodiscard]] std::string schema_mismatch(const std::string& place, const data::Dataset& dataset,
                                           const Options& settings);
 
+/// If the run at `place` was trained while the loader ignored some of `settings`: a message with the
+/// overrides that restore its inputs; otherwise empty. Random augmentation counts only if the run `resumes`.
+[[nodiscard]] std::string ignored_settings(const std::string& place, const Options& settings, bool resumes);
+
 /// A warning if the input normalisation clearly differs from the one that `weights` were trained with; empty
 /// if it does not or there is no metadata.
 [[nodiscard]] std::string normalisation_mismatch(const std::string& weights, const data::Dataset& dataset,
@@ -42,7 +46,8 @@ void write_saved_schema(const std::string& run_directory, const data::Dataset& t
 /// The same for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.
 [[nodiscard]] Config with_initial_normalisation(const Config& config, const std::string& resumed);
 
-/// Throws the message of schema_mismatch() as Fault::data, because metrics and labels would be wrong.
+/// Throws the message of ignored_settings() as Fault::config or that of schema_mismatch() as Fault::data,
+/// because metrics and labels would be wrong.
 void require_same_schema(const std::string& weights, const data::Dataset& dataset, const Options& settings);
 
 }  // namespace lockstep::trainer

@@ -12,6 +12,7 @@
 #include "core/device/memory.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/self_contained.h"
+#include "data/schema/open_samples.h"
 #include "trainer/files/file_broadcast.h"
 #include "trainer/setup/config_change.h"
 
@@ -22,9 +23,9 @@ namespace {
 namespace fs = std::filesystem;
 
 /// What rank 0 found, as text for the others.
-std::string find_sources(const Options& section) {
+std::string find_sources(const Options& section, data::GlobOrder order) {
   std::string found;
-  for (const std::string& path : data::expand_globs(section.texts("files"))) {
+  for (const std::string& path : data::expand_globs(section.texts("files"), order)) {
     if (const std::string object = data::find_external_object(path); !object.empty())
       throw Error(Fault::data,
                   "data.stage_in cannot copy '" + path + "': its " + object + " is stored in another file",
@@ -70,11 +71,12 @@ struct StagedFiles {
 
 /// Collective.
 StagedFiles list_staged_files(const Config& config, comm::Control& control) {
+  const data::GlobOrder order = data::glob_order_of(config.section("data"));
   StagedFiles staged;
   std::map<std::string, std::size_t> positions;
   for (const std::string section : {"data", "eval"}) {
     const std::string found =
-        control.broadcast(control.rank() == 0 ? find_sources(config.section(section)) : "");
+        control.broadcast(control.rank() == 0 ? find_sources(config.section(section), order) : "");
     for (const SourceFile& source : read_sources(found)) {
       const auto [position, fresh] = positions.try_emplace(source.path, staged.sources.size());
       if (fresh) staged.sources.push_back(source);
@@ -108,7 +110,8 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
   control_.emplace(std::move(all_ranks));
   const StagedFiles staged = list_staged_files(config, *control_);
   const std::vector<SourceFile>& sources = staged.sources;
-  keeps_names_ = control_->maximum(are_reopened(staged) ? 1.0 : 0.0) > 0;
+  const bool on_demand = config.section("data").integer("sample_axes") == 0;
+  keeps_names_ = control_->maximum(on_demand || are_reopened(staged) ? 1.0 : 0.0) > 0;
   const std::vector<ScratchFiles::File> files = copies_of(sources);
   if (world.local_rank() == 0)
     copies_ = std::make_unique<ScratchFiles>(

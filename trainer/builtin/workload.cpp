@@ -75,6 +75,9 @@ class BuiltinWorkload final : public Workload {
     const auto on_rank_zero = [&](auto compare) {
       return control.broadcast(control.rank() == 0 ? compare(run, *train_set_, settings_) : std::string());
     };
+    const std::string ignored =
+        control.broadcast(control.rank() == 0 ? ignored_settings(run, settings_, true) : "");
+    if (!ignored.empty()) throw Error(Fault::config, ignored, "add these options to the command");
     if (const std::string difference = on_rank_zero(schema_mismatch); !difference.empty()) {
       throw Error(
           Fault::data, difference,
@@ -88,6 +91,7 @@ class BuiltinWorkload final : public Workload {
     evaluation_->keep_images_on(device_);  // in the memory that training has left
     Messages messages = data_notes(*train_set_, *eval_set_);
     messages.insert(messages.begin(), stage_in_->text());
+    if (const std::string& note = training_->samples().augment_note; !note.empty()) messages.push_back(note);
     return messages;
   }
 

@@ -1,5 +1,5 @@
 // Multi-label classification: the area under the ROC curve and the F1 score, both averaged over labels, and
-// the share of correct decisions. A target of at least 0.5 is positive, and so is a logit above 0.
+// the fraction of correct predictions. A target of at least 0.5 is positive, and so is a logit above 0.
 //
 // Each label keeps a histogram of the logits of its positives and one of its negatives. Counts add up over
 // ranks, so results do not depend on the sharding. For the area, two logits in one bin are a tie.

@@ -87,13 +87,6 @@ TEST_F(StoredImagesOnGpu, are_fed_whole) {
       with(kConvolution, {"allreduce.name=auto", "allreduce.auto.cache=false", "train.reproducible=false"}));
 }
 
-TEST_F(StoredImagesOnGpu, are_fed_as_volumes_and_signals) {
-  LOCKSTEP_NEEDS_VISIBLE_GPU();
-  expect_same_bits(with(kConvolution, {"model.layers.axes=3"}));
-  expect_same_bits(with(kConvolution, {"model.layers.axes=1", "data.shape=[1, 27, 8]", "data.mean=[0.4]",
-                                       "data.deviation=[0.2]"}));
-}
-
 TEST_F(StoredImagesOnGpu, are_cropped_mirrored_and_blanked) {
   LOCKSTEP_NEEDS_VISIBLE_GPU();
   const Overrides crop = with(kConvolution, {"data.crop=padded", "data.crop_padding=3", "data.flip=true"});
