@@ -255,7 +255,7 @@ TEST(Models, weights_have_as_many_spatial_axes_as_the_samples) {
   const Given listed{{"list", "[conv 5 kernel=1x3x5, max_pool 1x2x2, flatten, linear]"}};
   EXPECT_EQ(first("layers", listed, {2, 5, 6, 7}), (Shape{5, 2, 1, 3, 5}));
   expect_says(refusal([&] { (void)first("layers", listed, {2, 6, 7}); }), "3 values for 2 spatial axes");
-  expect_says(refusal([&] { (void)first("cnn", {}, {50}); }), "data.spatial_axes");
+  expect_says(refusal([&] { (void)first("cnn", {}, {50}); }), "signals [C, L]");
 }
 
 TEST(UNet, keeps_any_grid_with_the_same_parameters) {
