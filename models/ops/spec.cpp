@@ -38,7 +38,7 @@ struct NameOf {
 
 }  // namespace
 
-const char* op_family(const OpSpec& spec) noexcept { return std::visit(NameOf{}, spec); }
+const char* op_family(const OpSpec& spec) { return std::visit(NameOf{}, spec); }
 
 const char* op_name(const OpSpec& spec) noexcept {
   if (const auto* op = std::get_if<Conv2d>(&spec); op != nullptr && op->kernel.size() != 2)

@@ -129,6 +129,6 @@ using OpSpec =
 /// "conv3d", "batch_norm", ...
 [[nodiscard]] const char* op_name(const OpSpec& spec) noexcept;
 /// The same for any number of spatial axes: every convolution is a "conv2d" here.
-[[nodiscard]] const char* op_family(const OpSpec& spec) noexcept;
+[[nodiscard]] const char* op_family(const OpSpec& spec);
 
 }  // namespace lockstep::models
