@@ -8,6 +8,7 @@ import numpy
 from safetensors.torch import load_file
 
 ROUNDING = 4  # two orders of summation differ by less
+WINOGRAD = 2  # our default convolution has about twice the rounding error of a direct one
 
 
 class Report:
@@ -22,10 +23,10 @@ class Report:
         self.failed += not good
         print(f"{'ok  ' if good else 'FAIL'} {name:<66} {value:9.2e}  (at most {bound:.1e})", flush=True)
 
-    def rounded(self, name, triples):
+    def rounded(self, name, triples, factor=1):
         """Holds tensors of ours, PyTorch's in f32 and in f64 together: ours may be ROUNDING times as far from f64 as PyTorch's own f32."""
         theirs = max(difference(single, double) for _, single, double in triples)
-        self.at_most(name, max(difference(ours, double) for ours, _, double in triples), ROUNDING * theirs)
+        self.at_most(name, max(difference(ours, double) for ours, _, double in triples), factor * ROUNDING * theirs)
 
 
 def difference(ours, theirs):

@@ -10,7 +10,7 @@ from safetensors import safe_open
 from safetensors.torch import load_file, save_file
 from transformers import GPT2LMHeadModel
 
-from bench import difference
+from bench import WINOGRAD, difference
 from models import Mlp, ResNet20, decaying, gpt2, loss_of, stir
 
 NO_STEP = "rate.peak=1e-60"  # zero in f32
@@ -106,7 +106,7 @@ def compare_gradients(bench, report, name, models, inputs, targets):
     report.at_most(f"{name}: gradients, best of {len(ours)}, relative (PyTorch f32: {draws})", min(ours),
                    max(1e-4, 2 * min(theirs)))
     if statistics:
-        report.rounded(f"{name}: batch statistics after the step", statistics)
+        report.rounded(f"{name}: batch statistics after the step", statistics, WINOGRAD)
 
 
 def distance(gradients, judge):
