@@ -13,7 +13,8 @@ set_tests_properties(cluster.slow_link PROPERTIES LABELS mpi SKIP_RETURN_CODE 77
 if(Python3_FOUND)
   set(slurm ${CMAKE_CURRENT_SOURCE_DIR}/slurm.sh)
   set(rows ${CMAKE_CURRENT_SOURCE_DIR}/slurm_rows.py $<TARGET_FILE:lockstep>)
-  add_test(NAME cluster.slurm COMMAND ${slurm} -- ${Python3_EXECUTABLE} ${rows})
+  # The python3 on PATH at test time, which has PyTorch. A pyenv shim found at configure time would hide it from the jobs.
+  add_test(NAME cluster.slurm COMMAND ${slurm} -- python3 ${rows})
   add_test(NAME cluster.slurm_cores COMMAND ${slurm} --nodes 1 --cores true -- ${Python3_EXECUTABLE} ${rows} --groups cores)
   add_test(NAME cluster.slurm_elastic COMMAND ${slurm} --gpus 4 -- ${Python3_EXECUTABLE} -B
                                               ${CMAKE_CURRENT_SOURCE_DIR}/slurm_elastic.py $<TARGET_FILE:lockstep>)

@@ -140,7 +140,7 @@ def overrun(launcher: str) -> str:
 
 def torch_overrun(launcher: str) -> str:
     """As overrun, so TERM also reaches the data workers. Submitted by root, whose Python and build tree may be private."""
-    if not user("python3 -c 'import importlib.util as u; print(u.find_spec(\"torch\") or \"\")'", root=True).strip():
+    if not user("cd / && python3 -c 'import importlib.util as u; print(u.find_spec(\"torch\") or \"\")'", root=True).strip():
         return "SKIPPED: python3 has no PyTorch"
     options = f"--nodes 2 --launcher {launcher} --time 5 --signal=B:CONT@1 --submit --parsable"
     job = Job(user(f"torch/lockstep slurm torch/q.yaml {options}", root=True).strip())
