@@ -40,6 +40,7 @@ struct NameOf {
 
 const char* op_family(const OpSpec& spec) { return std::visit(NameOf{}, spec); }
 
+// NOLINTNEXTLINE(bugprone-exception-escape): a spec is valueless only after a failed assignment
 const char* op_name(const OpSpec& spec) noexcept {
   if (const auto* op = std::get_if<Conv2d>(&spec); op != nullptr && op->kernel.size() != 2)
     return op->kernel.size() == 1 ? "conv1d" : "conv3d";
