@@ -7,6 +7,7 @@
 #include <optional>
 
 #include "core/error.h"
+#include "models/ops/cpu/convolution/explicit_padding.h"
 #include "models/ops/cpu/convolution/weight_order.h"
 #include "models/ops/cpu/kernel_base.h"
 #include "models/ops/cpu/primitive.h"
@@ -87,7 +88,8 @@ class DirectConvolution final : public ConvolutionPlan {
   std::vector<std::int32_t> stored_places_;  ///< of canonical elements; empty when gradients need no move
   std::vector<std::int32_t> gradient_places_;
   std::size_t gradient_count_ = 0, bias_count_ = 0;
-  std::size_t scratch_bytes_ = 0;
+  std::optional<ExplicitPadding> padding_;  ///< of the source of the weight gradient
+  std::size_t padded_source_offset_ = 0, scratch_bytes_ = 0;
 };
 
 DirectConvolution::DirectConvolution(const ConvolutionGeometry& geometry, const Wants& wants) {
@@ -111,6 +113,11 @@ DirectConvolution::DirectConvolution(const ConvolutionGeometry& geometry, const 
   if (data) plan_data(*data);
   onednn::ConvolutionShape gradient = shape;
   gradient.weights = Layout(weight_dims(geometry), Type::f32, Tag::any);
+  if (needs_explicit_padding(geometry, wants.compute)) {
+    padding_.emplace(geometry.source, wants.compute, shape.padding_low, shape.padding_high);
+    gradient.source = image(padding_->shape(), wants.compute);
+    gradient.padding_low = gradient.padding_high = Dims(geometry.kernel.size(), 0);
+  }
   plan_weights(onednn::convolution_backward_weights(gradient, plain, forward), wants);
 }
 
@@ -165,8 +172,10 @@ void DirectConvolution::plan_weights(const dnnl::convolution_backward_weights::p
     gradient_places_ = std::move(places);
     stored_places_ = std::move(stored);
   }
-  scratch_bytes_ = std::max(scratch_bytes_, weights_.own_scratch + padded(gradient_count_ * sizeof(float)) +
-                                                padded(bias_count_ * sizeof(float)));
+  padded_source_offset_ =
+      weights_.own_scratch + padded(gradient_count_ * sizeof(float)) + padded(bias_count_ * sizeof(float));
+  scratch_bytes_ =
+      std::max(scratch_bytes_, padded_source_offset_ + (padding_ ? padded(padding_->bytes()) : 0));
 }
 
 const void* DirectConvolution::weight_for(Step& step, const void* stored, void* scratch) {
@@ -201,6 +210,11 @@ void DirectConvolution::weight_gradient(const void* source, const void* destinat
   auto* own = reinterpret_cast<float*>(static_cast<std::byte*>(scratch) + weights_.own_scratch);
   float* own_bias = own + padded(gradient_count_ * sizeof(float)) / sizeof(float);
   const bool moves = !gradient_places_.empty();
+  if (padding_) {
+    std::byte* copy = static_cast<std::byte*>(scratch) + padded_source_offset_;
+    padding_->copy(static_cast<const std::byte*>(source), copy);
+    source = copy;
+  }
   weights_.primitive.set(kScratch, scratch);
   weights_.primitive.set(DNNL_ARG_SRC, source);
   weights_.primitive.set(DNNL_ARG_DIFF_DST, destination);
