@@ -46,6 +46,7 @@ lockstep_library(
           scaling/run_times.cpp
           scaling/study.cpp
           scaling/study_file.cpp
+          scaling/study_forecast.cpp
           scaling/study_page.cpp
           scaling/tables.cpp
           scaling/traces.cpp

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "tools/report/statistics.h"
+#include "tools/scaling/study_forecast.h"
 
 namespace lockstep::scaling {
 
@@ -66,46 +67,17 @@ struct Point {
   std::int64_t batch = 0;             ///< global
   std::vector<std::string> settings;  ///< sweep settings: "allreduce.name=ring"
   std::vector<Launch> launches;
+  int nodes = 0;  ///< on which its ranks ran; 0: unknown
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
   }
 };
-
-enum class Mode { strong, weak };
-[[nodiscard]] const char* mode_name(Mode mode);
 
 /// The points of one line in a chart, by ascending rank count; the first is the reference.
 struct Curve {
   Mode mode = Mode::strong;
   std::vector<std::string> settings;
   std::vector<std::size_t> points;  ///< indices into Study::points
-};
-
-/// A forecast point.
-struct Predicted {
-  Mode mode = Mode::strong;
-  int ranks = 1;
-  std::int64_t batch = 0;  ///< global
-  std::string schedule;    ///< the fastest all-reduce algorithm
-  double step_ms = 0;
-  double compute_ms = 0;  ///< of the slowest rank
-  double even_ms = 0;     ///< of the average rank
-  double speedup = 1;     ///< relative to one rank
-  [[nodiscard]] double efficiency() const { return speedup / ranks; }
-};
-
-/// The last point of a mode with different settings.
-struct Alternative {
-  Mode mode = Mode::strong;
-  std::string settings;
-  double gain = 1;  ///< relative throughput
-};
-
-struct StudyForecast {
-  std::string machine;  ///< the assumed network and nodes
-  std::vector<Predicted> points;
-  std::vector<Alternative> alternatives;  ///< the best first
-  std::vector<std::string> notes;         ///< scope and limitations of the forecast
 };
 
 struct Study {

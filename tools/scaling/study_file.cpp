@@ -162,44 +162,6 @@ OrderedJson results_json(const Study& study) {
   return results;
 }
 
-OrderedJson outlook_json(const StudyForecast& outlook) {
-  OrderedJson points = OrderedJson::array(), alternatives = OrderedJson::array();
-  for (const Predicted& point : outlook.points)
-    points.push_back({{"mode", mode_name(point.mode)},
-                      {"ranks", point.ranks},
-                      {"global_batch", point.batch},
-                      {"schedule", point.schedule},
-                      {"step_ms", point.step_ms},
-                      {"compute_ms", point.compute_ms},
-                      {"even_compute_ms", point.even_ms},
-                      {"speedup", point.speedup},
-                      {"efficiency", point.efficiency()}});
-  for (const Alternative& each : outlook.alternatives)
-    alternatives.push_back(
-        {{"mode", mode_name(each.mode)}, {"settings", each.settings}, {"gain", each.gain}});
-  return {{"machine", outlook.machine},
-          {"points", points},
-          {"alternatives", alternatives},
-          {"notes", outlook.notes}};
-}
-
-StudyForecast outlook_of(const OrderedJson& json) {
-  StudyForecast outlook{.machine = json.at("machine"),
-                        .notes = json.at("notes").get<std::vector<std::string>>()};
-  for (const OrderedJson& point : json.at("points"))
-    outlook.points.push_back({.mode = mode_of(point),
-                              .ranks = point.at("ranks"),
-                              .batch = point.at("global_batch"),
-                              .schedule = point.at("schedule"),
-                              .step_ms = point.at("step_ms"),
-                              .compute_ms = point.at("compute_ms"),
-                              .even_ms = point.at("even_compute_ms"),
-                              .speedup = point.at("speedup")});
-  for (const OrderedJson& each : json.at("alternatives"))
-    outlook.alternatives.push_back({mode_of(each), each.at("settings"), each.at("gain")});
-  return outlook;
-}
-
 Study study_of(const OrderedJson& json) {
   if (json.at("format") != kFormat || json.at("version") != kVersion)
     throw OrderedJson::other_error::create(501, "another format", &json);
@@ -208,7 +170,7 @@ Study study_of(const OrderedJson& json) {
               .launcher = json.value("launcher", ""),
               .machine = json.at("machine").get<std::vector<std::string>>(),
               .notes = json.at("notes").get<std::vector<std::string>>()};
-  if (json.contains("forecast")) study.outlook = outlook_of(json.at("forecast"));
+  if (json.contains("forecast")) study.outlook = read_forecast(json.at("forecast"));
   for (const OrderedJson& point : json.at("points")) study.points.push_back(point_of(point));
   for (const OrderedJson& curve : json.at("curves"))
     study.curves.push_back(curve_of(curve, study.points.size()));
@@ -229,7 +191,7 @@ std::string study_text(const Study& study) {
                    {"curves", curves},       {"points", points},
                    {"config", study.config}};
   if (!study.launcher.empty()) json["launcher"] = study.launcher;
-  if (!study.outlook.machine.empty()) json["forecast"] = outlook_json(study.outlook);
+  if (!study.outlook.machine.empty()) json["forecast"] = forecast_json(study.outlook);
   return json.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";
 }
 

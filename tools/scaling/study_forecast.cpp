@@ -1,0 +1,54 @@
+#include "tools/scaling/study_forecast.h"
+
+#include <nlohmann/json.hpp>
+
+namespace lockstep::scaling {
+
+namespace {
+
+Mode forecast_mode(const nlohmann::ordered_json& json) {
+  return json.at("mode") == "weak" ? Mode::weak : Mode::strong;
+}
+
+}  // namespace
+
+nlohmann::ordered_json forecast_json(const StudyForecast& outlook) {
+  nlohmann::ordered_json points = nlohmann::ordered_json::array(),
+                         alternatives = nlohmann::ordered_json::array();
+  for (const Predicted& point : outlook.points)
+    points.push_back({{"mode", mode_name(point.mode)},
+                      {"ranks", point.ranks},
+                      {"global_batch", point.batch},
+                      {"schedule", point.schedule},
+                      {"step_ms", point.step_ms},
+                      {"compute_ms", point.compute_ms},
+                      {"even_compute_ms", point.even_ms},
+                      {"speedup", point.speedup},
+                      {"efficiency", point.efficiency()}});
+  for (const Alternative& each : outlook.alternatives)
+    alternatives.push_back(
+        {{"mode", mode_name(each.mode)}, {"settings", each.settings}, {"gain", each.gain}});
+  return {{"machine", outlook.machine},
+          {"points", points},
+          {"alternatives", alternatives},
+          {"notes", outlook.notes}};
+}
+
+StudyForecast read_forecast(const nlohmann::ordered_json& json) {
+  StudyForecast outlook{.machine = json.at("machine"),
+                        .notes = json.at("notes").get<std::vector<std::string>>()};
+  for (const nlohmann::ordered_json& point : json.at("points"))
+    outlook.points.push_back({.mode = forecast_mode(point),
+                              .ranks = point.at("ranks"),
+                              .batch = point.at("global_batch"),
+                              .schedule = point.at("schedule"),
+                              .step_ms = point.at("step_ms"),
+                              .compute_ms = point.at("compute_ms"),
+                              .even_ms = point.at("even_compute_ms"),
+                              .speedup = point.at("speedup")});
+  for (const nlohmann::ordered_json& each : json.at("alternatives"))
+    outlook.alternatives.push_back({forecast_mode(each), each.at("settings"), each.at("gain")});
+  return outlook;
+}
+
+}  // namespace lockstep::scaling

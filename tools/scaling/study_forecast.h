@@ -1,0 +1,47 @@
+// The forecast of a scaling study, and its part of scaling.json.
+#pragma once
+
+#include <cstdint>
+#include <nlohmann/json_fwd.hpp>
+#include <string>
+#include <vector>
+
+namespace lockstep::scaling {
+
+enum class Mode { strong, weak };
+[[nodiscard]] const char* mode_name(Mode mode);
+
+/// A forecast point.
+struct Predicted {
+  Mode mode = Mode::strong;
+  int ranks = 1;
+  std::int64_t batch = 0;  ///< global
+  std::string schedule;    ///< the fastest all-reduce algorithm
+  double step_ms = 0;
+  double compute_ms = 0;  ///< of the slowest rank
+  double even_ms = 0;     ///< of the average rank
+  double speedup = 1;     ///< relative to one rank
+  int nodes = 1;
+  double speedup_low = 0, speedup_high = 0;  ///< the range of `speedup`; 0: unknown
+  [[nodiscard]] double efficiency() const { return speedup / ranks; }
+};
+
+/// The last point of a mode with different settings.
+struct Alternative {
+  Mode mode = Mode::strong;
+  std::string settings;
+  double gain = 1;  ///< relative throughput
+};
+
+struct StudyForecast {
+  std::string machine;  ///< the assumed network and nodes
+  std::vector<Predicted> points;
+  std::vector<Alternative> alternatives;  ///< the best first
+  std::vector<std::string> notes;         ///< scope and limitations of the forecast
+};
+
+[[nodiscard]] nlohmann::ordered_json forecast_json(const StudyForecast& outlook);
+/// Throws the JSON library's exceptions for invalid input.
+[[nodiscard]] StudyForecast read_forecast(const nlohmann::ordered_json& json);
+
+}  // namespace lockstep::scaling
