@@ -163,7 +163,6 @@ lockstep_library(
           weights/weights.cpp
   HOT device/cpu/orthogonal.cpp
       device/cpu/step_kernels.cpp
-      device/cpu/updater.cpp
       inference/prediction_file.cpp
       inference/prediction_run.cpp
       metric/accuracy.cpp
@@ -179,6 +178,7 @@ lockstep_library(
       weights/torch_file.cpp
   LINKS lockstep::comm lockstep::data lockstep::models
   PRIVATE_LINKS nlohmann_json::nlohmann_json ZLIB::ZLIB lockstep_hdf5)
+lockstep_sources(lockstep_trainer threaded PROFILE openmp SOURCES device/cpu/updater.cpp)
 
 # Step kernels and optimizers on CUDA.
 lockstep_backend_registry(device/backends.cpp)

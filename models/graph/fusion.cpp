@@ -28,6 +28,7 @@ constexpr std::array kPatterns{
     Pattern{"conv2d", "gelu"},
     Pattern{"conv2d", "add"},
     Pattern{"conv_transpose2d", "relu"},
+    Pattern{"conv_transpose2d", "leaky_relu"},
     Pattern{"linear", "relu"},
     Pattern{"linear", "leaky_relu"},
     Pattern{"linear", "gelu"},

@@ -184,8 +184,8 @@ constexpr Setting kReferenceSettings[] = {kThreads};
 constexpr Setting kCpuSettings[] = {
     kThreads,
     {"winograd", SettingType::boolean, "true",
-     "use Winograd's algorithm for 3 x 3 convolutions in f32: about twice as fast, with rounding errors near "
-     "1e-6"},
+     "use Winograd's algorithm for f32 convolutions where it is faster: 2 to 3 times for large layers, with "
+     "rounding errors near 1e-6"},
 };
 constexpr Setting kCudaSettings[] = {
     {"index", SettingType::integer, "-1", "index of the GPU among the visible devices; -1: the local rank",

@@ -8,6 +8,7 @@ lockstep_sources(
           backend.cpp
           batch_norm.cpp
           batch_norm_loops.cpp
+          channels_last.cpp
           dropout.cpp
           embedding.cpp
           kernel_base.cpp
@@ -25,8 +26,15 @@ lockstep_sources(
           storage.cpp
           convolution/convolution.cpp
           convolution/convolution_plan.cpp
+          convolution/filter_transforms.cpp
+          convolution/panels.cpp
+          convolution/tile_transforms.cpp
+          convolution/tiled_convolution.cpp
+          convolution/tiled_pass.cpp
+          convolution/tiled_weight_gradient.cpp
+          convolution/tiling.cpp
           convolution/weight_order.cpp
-          convolution/winograd.cpp
-          convolution/winograd_loops.cpp
   LINKS DNNL::dnnl)
-lockstep_allow_fma(convolution/winograd_loops.cpp)
+lockstep_allow_fma(convolution/filter_transforms.cpp)
+lockstep_allow_fma(convolution/panels.cpp)
+lockstep_allow_fma(convolution/tile_transforms.cpp)

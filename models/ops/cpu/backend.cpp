@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "core/error.h"
+#include "models/ops/cpu/channels_last.h"
 #include "models/ops/cpu/dnnl_compat.h"
 #include "models/ops/cpu/kernels.h"
 #include "models/ops/cpu/rowwise.h"
@@ -111,18 +112,12 @@ class CpuBackend final : public Backend {
       std::memcpy(stored, host, count(layout) * sizeof(std::int32_t));
       return;
     }
-    std::vector<float> ordered;
-    const std::span dense(static_cast<const float*>(host), count(layout));
-    const float* from = dense.data();
-    if (layout.storage) {
-      ordered.resize(dense.size());
-      layout.storage->to_storage(dense, ordered);
-      from = ordered.data();
-    }
-    if (layout.dtype == Dtype::bf16)
-      store(from, static_cast<Bf16*>(stored), layout.shape.count(), false, 1);
-    else
-      store(from, static_cast<float*>(stored), layout.shape.count(), false, 1);
+    const auto* dense = static_cast<const float*>(host);
+    const auto convert = [&](auto* to) {
+      if (layout.storage) return store_channels_last(dense, layout.shape, to, options_.threads);
+      store(dense, to, layout.shape.count(), false, options_.threads);
+    };
+    layout.dtype == Dtype::bf16 ? convert(static_cast<Bf16*>(stored)) : convert(static_cast<float*>(stored));
   }
 
   void convert_out(const void* stored, const TensorLayout& layout, float* host) const {

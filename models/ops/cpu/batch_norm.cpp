@@ -69,13 +69,18 @@ class BatchNormKernel final : public CpuKernel {
     for (std::int64_t c = folded_.channels; c < folded_.width(); ++c)
       wide(i)[c] = wide(i)[c - folded_.channels];
   }
-  /// Sum over blocks and folds of partial array `i` for channel c.
-  double gathered(int i, std::int64_t c) const {
-    double sum = 0;
+  /// Adds up both partial arrays over blocks and folds.
+  void gather() {
+    gathered_.assign(static_cast<std::size_t>(2 * folded_.channels), 0);
     for (std::int64_t block = 0; block < folded_.blocks.pieces; ++block)
-      for (std::int64_t column = c; column < folded_.width(); column += folded_.channels)
-        sum += partial(block, i)[column];
-    return sum;
+      for (int i = 0; i < 2; ++i) {
+        double* sums = gathered_.data() + i * folded_.channels;
+        for (const float* from = partial(block, i); from != partial(block, i + 1); from += folded_.channels)
+          for (std::int64_t c = 0; c < folded_.channels; ++c) sums[c] += from[c];
+      }
+  }
+  [[nodiscard]] double gathered(int i, std::int64_t c) const {
+    return gathered_[static_cast<std::size_t>(i * folded_.channels + c)];
   }
   template <class Body>
   void for_blocks(const Body& body) const {
@@ -97,6 +102,7 @@ class BatchNormKernel final : public CpuKernel {
     for (std::int64_t c = 0; c < folded_.channels; ++c) wide(0)[c] = static_cast<float>(in<T>()[c]);
     repeat(0);
     for_blocks([&](std::int64_t b) { moments(in<T>(), folded_, b, wide(0), partial(b, 0), partial(b, 1)); });
+    gather();
   }
 
   void local_moments(const Pass&) {
@@ -172,6 +178,7 @@ class BatchNormKernel final : public CpuKernel {
     repeat(2);
     const auto plan = backward_plan();
     for_blocks([&](std::int64_t b) { gradient_sums(plan, folded_, b, partial(b, 0), partial(b, 1)); });
+    gather();
     float* gamma = gradient_slot(pass, 0);
     float* beta = gradient_slot(pass, 1);
     for (std::int64_t c = 0; c < folded_.channels; ++c) {
@@ -208,6 +215,7 @@ class BatchNormKernel final : public CpuKernel {
   Folded folded_;
   double total_;
   bool relu_, residual_;
+  std::vector<double> gathered_;
 };
 
 }  // namespace

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <algorithm>
+#include <atomic>
 #include <cstdint>
 
 namespace lockstep::models::cpu {
@@ -16,6 +17,22 @@ void parallel_for(int threads, std::int64_t count, const Body& body) {
   }
 #pragma omp parallel for schedule(static) num_threads(threads)
   for (std::int64_t i = 0; i < count; ++i) body(i);
+}
+
+/// Calls body(i, thread) for every i in [0, count), with thread < threads to select private scratch. Threads
+/// take consecutive tasks in shrinking batches, so they finish together even if tasks or cores differ in
+/// speed.
+template <class Body>
+void parallel_tasks(int threads, std::int64_t count, const Body& body) {
+  std::atomic<std::int64_t> next = 0;
+  parallel_for(threads, std::min<std::int64_t>(threads, count), [&](std::int64_t thread) {
+    while (true) {
+      const std::int64_t batch = std::max<std::int64_t>((count - next.load()) / 4 / threads, 1);
+      const std::int64_t first = next.fetch_add(batch);
+      if (first >= count) return;
+      for (std::int64_t i = first; i < std::min(first + batch, count); ++i) body(i, thread);
+    }
+  });
 }
 
 /// A cut of [0, count) into `pieces` ranges of `length` (the last may be shorter).

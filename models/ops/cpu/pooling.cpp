@@ -3,6 +3,7 @@
 // window.
 #include <algorithm>
 #include <limits>
+#include <vector>
 
 #include "models/ops/cpu/element.h"
 #include "models/ops/cpu/kernels.h"
@@ -216,24 +217,62 @@ LOCKSTEP_HOT_LOOP void average_image_backward(const Window& w, const T* dy, T* d
   });
 }
 
+/// A part of one image that can be pooled like an image of its own, and its first input and output elements.
+struct Slab {
+  Window window;
+  std::int64_t input = 0, output = 0;
+};
+
+/// Cuts the outermost axis if the windows do not overlap along it, so that one large image has work for all
+/// threads and its gradient is cleared in the cache.
+std::vector<Slab> slabs_of(const Window& image) {
+  constexpr std::int64_t kSlabElements = 32768;
+  PoolAxis Window::*const outer =
+      image.deep.size > 1 || image.deep.out_size > 1 ? &Window::deep : &Window::down;
+  const PoolAxis axis = image.*outer;
+  if (axis.kernel > axis.stride || image.in_count() < 2 * kSlabElements) return {{image}};
+  const std::int64_t input_line = image.in_count() / axis.size,
+                     output_line = image.out_count() / axis.out_size;
+  const Cut parts = cut(axis.out_size, kSlabElements / (input_line * axis.stride), axis.out_size);
+  std::vector<Slab> slabs;
+  for (std::int64_t i = 0; i < parts.pieces; ++i) {
+    const PoolAxis::Range first = axis.clip(parts.first(i));
+    const std::int64_t end = i + 1 < parts.pieces ? axis.clip(parts.first(i + 1)).first : axis.size;
+    Slab& slab = slabs.emplace_back(Slab{image, first.first * input_line, parts.first(i) * output_line});
+    slab.window.*
+        outer = {end - first.first, parts.size(i), axis.kernel, axis.stride, first.first - first.start};
+  }
+  return slabs;
+}
+
 template <class T>
 class PoolKernel : public CpuKernel {
  public:
-  PoolKernel(const Site& site, const Window& window) : CpuKernel(site), window_(window) {}
+  PoolKernel(const Site& site, const Window& window)
+      : CpuKernel(site), window_(window), slabs_(slabs_of(window)) {}
   [[nodiscard]] bool backward_needs_input(int) const override { return false; }
   [[nodiscard]] bool backward_needs_output() const override { return false; }
 
  protected:
+  [[nodiscard]] std::int64_t outputs() const { return window_.images * window_.out_count(); }
+  /// Calls body(window, first input element, first output element) for the slabs of all images.
   template <class Body>
-  void for_images(const Body& body) const {
-    parallel_for(threads(), window_.images, body);
+  void for_slabs(const Body& body) const {
+    parallel_for(threads(), window_.images * std::ssize(slabs_), [&](std::int64_t task) {
+      const std::int64_t image = task / std::ssize(slabs_);
+      const Slab& slab = slabs_[static_cast<std::size_t>(task) % slabs_.size()];
+      body(slab.window, image * window_.in_count() + slab.input, image * window_.out_count() + slab.output);
+    });
   }
-  [[nodiscard]] T* cleared_gradient(std::int64_t image) const {
-    T* dx = in_gradient<T>() + image * window_.in_count();
-    if (!adds()) std::fill(dx, dx + window_.in_count(), T(0.0F));
+  [[nodiscard]] T* cleared_gradient(const Window& w, std::int64_t first) const {
+    T* dx = in_gradient<T>() + first;
+    if (!adds()) std::fill(dx, dx + w.in_count(), T(0.0F));
     return dx;
   }
+
+ private:
   Window window_;
+  std::vector<Slab> slabs_;
 };
 
 template <class T>
@@ -243,25 +282,21 @@ class MaxPoolKernel final : public PoolKernel<T> {
       : PoolKernel<T>(site,
                       window_of(std::get<MaxPool>(site.request.node->spec), site.input(), site.output())) {}
   [[nodiscard]] std::size_t saved_bytes() const override {
-    return static_cast<std::size_t>(w().images * w().out_count()) * sizeof(std::uint16_t);
+    return static_cast<std::size_t>(this->outputs()) * sizeof(std::uint16_t);
   }
 
  private:
-  [[nodiscard]] const Window& w() const { return this->window_; }
-  [[nodiscard]] std::uint16_t* winner(std::int64_t image) const {
-    return this->template saved<std::uint16_t>() + image * w().out_count();
-  }
+  [[nodiscard]] std::uint16_t* winners() const { return this->template saved<std::uint16_t>(); }
   void run_forward(const Pass&) override {
-    this->for_images([&](std::int64_t n) {
-      max_image(w(), this->template in<T>() + n * w().in_count(),
-                this->template out<T>() + n * w().out_count(), winner(n));
+    this->for_slabs([&](const Window& w, std::int64_t from, std::int64_t to) {
+      max_image(w, this->template in<T>() + from, this->template out<T>() + to, winners() + to);
     });
   }
   void run_backward(const Pass&) override {
     if (this->template in_gradient<T>() == nullptr) return;
-    this->for_images([&](std::int64_t n) {
-      max_image_backward(w(), this->template out_gradient<T>() + n * w().out_count(), winner(n),
-                         this->cleared_gradient(n));
+    this->for_slabs([&](const Window& w, std::int64_t from, std::int64_t to) {
+      max_image_backward(w, this->template out_gradient<T>() + to, winners() + to,
+                         this->cleared_gradient(w, from));
     });
   }
 };
@@ -270,25 +305,20 @@ template <class T>
 class AveragePoolKernel final : public PoolKernel<T> {
  public:
   AveragePoolKernel(const Site& site, const Window& window) : PoolKernel<T>(site, window) {}
-  [[nodiscard]] std::size_t workspace_bytes() const override {
-    return float_bytes(this->window_.images * this->window_.out_count());
-  }
+  [[nodiscard]] std::size_t workspace_bytes() const override { return float_bytes(this->outputs()); }
 
  private:
   void run_forward(const Pass&) override {
-    const Window& w = this->window_;
-    this->for_images([&](std::int64_t n) {
-      vectorised<average_image<T>>(w, this->template in<T>() + n * w.in_count(),
-                                   this->template out<T>() + n * w.out_count(),
-                                   this->template workspace<float>() + n * w.out_count());
+    this->for_slabs([&](const Window& w, std::int64_t from, std::int64_t to) {
+      vectorised<average_image<T>>(w, this->template in<T>() + from, this->template out<T>() + to,
+                                   this->template workspace<float>() + to);
     });
   }
   void run_backward(const Pass&) override {
     if (this->template in_gradient<T>() == nullptr) return;
-    const Window& w = this->window_;
-    this->for_images([&](std::int64_t n) {
-      vectorised<average_image_backward<T>>(w, this->template out_gradient<T>() + n * w.out_count(),
-                                            this->cleared_gradient(n));
+    this->for_slabs([&](const Window& w, std::int64_t from, std::int64_t to) {
+      vectorised<average_image_backward<T>>(w, this->template out_gradient<T>() + to,
+                                            this->cleared_gradient(w, from));
     });
   }
 };

@@ -2,7 +2,6 @@
 #include <gtest/gtest.h>
 
 #include "core/cpu_dispatch.h"
-#include "models/ops/cpu/convolution/winograd_loops.h"
 #include "tests/support/ops/twin.h"
 
 namespace lockstep::models::testing::cpu_winograd_test {

@@ -9,7 +9,9 @@
 #include <vector>
 
 #include "core/cpu_dispatch.h"
+#include "core/system/threads.h"
 #include "core/vector/vector.h"
+#include "models/ops/cpu/parallel.h"
 #include "trainer/device/cpu/kernels.h"
 #include "trainer/device/cpu/orthogonal.h"
 
@@ -126,6 +128,21 @@ void momentum_loop(const SlotArrays& slot, const MuonNumbers& n, std::span<float
   for (std::size_t i = 0; i < count; ++i) direction[i] = muon_direction(gradients[i], momenta[i], n);
 }
 
+/// Runs an elementwise loop on the threads of the stream.
+template <auto kLoop, class Numbers>
+void in_parallel(const SlotArrays& slot, const Numbers& numbers) {
+  constexpr std::int64_t kElementsPerTask = 32768;
+  const models::cpu::Cut parts = models::cpu::cut(std::ssize(slot.values), kElementsPerTask);
+  models::cpu::parallel_for(library_threads(), parts.pieces, [&](std::int64_t i) {
+    const auto part = [&](auto array) {
+      return array.empty() ? array
+                           : array.subspan(static_cast<std::size_t>(parts.first(i)),
+                                           static_cast<std::size_t>(parts.size(i)));
+    };
+    kLoop({part(slot.values), part(slot.gradients), part(slot.first), part(slot.second)}, numbers);
+  });
+}
+
 AdamNumbers numbers_of(const AdamRule& rule, const StepScalars& scalars, const Slot& slot,
                        const SlotArrays& own) {
   const auto t = static_cast<double>(update_number(scalars) - own.missed);
@@ -143,16 +160,16 @@ class CpuUpdater final : public Updater {
   void sgd(const UpdateArrays& arrays, const SgdRule& rule, const StepScalars* scalars,
            Stream& stream) override {
     update(arrays, scalars, stream, [=](const Slot& slot, float factor, const SlotArrays& own) {
-      vectorised<sgd_loop>(own,
-                           with_factors(sgd_numbers(rule, *scalars, slot.decays), factor, slot.decay_factor));
+      in_parallel<vectorised<sgd_loop>>(
+          own, with_factors(sgd_numbers(rule, *scalars, slot.decays), factor, slot.decay_factor));
     });
   }
 
   void adam(const UpdateArrays& arrays, const AdamRule& rule, const StepScalars* scalars,
             Stream& stream) override {
     update(arrays, scalars, stream, [=](const Slot& slot, float factor, const SlotArrays& own) {
-      vectorised<adam_loop>(own,
-                            with_factors(numbers_of(rule, *scalars, slot, own), factor, slot.decay_factor));
+      in_parallel<vectorised<adam_loop>>(
+          own, with_factors(numbers_of(rule, *scalars, slot, own), factor, slot.decay_factor));
     });
   }
 

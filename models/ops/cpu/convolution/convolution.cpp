@@ -43,7 +43,8 @@ class Convolution final : public CpuKernel {
     return orders;
   }
   [[nodiscard]] std::size_t workspace_bytes() const override {
-    return fresh_offset() + padded(static_cast<std::size_t>(input_count_) * sizeof(T));
+    const std::int64_t fresh = plan_->fuses_epilogues() ? 0 : input_count_;
+    return fresh_offset() + padded(static_cast<std::size_t>(fresh) * sizeof(T));
   }
   [[nodiscard]] bool backward_needs_output() const override {
     return epilogue_.activation != Activation::none;
@@ -52,16 +53,14 @@ class Convolution final : public CpuKernel {
  private:
   [[nodiscard]] std::unique_ptr<ConvolutionPlan> plan_of(const Site& site) const {
     const ConvolutionGeometry geometry = geometry_of(settings_, site.input(), site.output());
-    const ConvolutionPlan::Wants wants{
-        .compute = site.options.compute,
-        .bias = settings_.bias && !settings_.transposed,
-        .relu = epilogue_.activation != Activation::none && !settings_.transposed,
-        .slope = epilogue_.parameter,
-        .transposed = settings_.transposed,
-        .input_gradient = wants_input_,
-        .threads = site.options.threads};
-    if (site.options.winograd)
-      if (auto plan = plan_winograd(geometry, wants)) return plan;
+    const ConvolutionPlan::Wants wants{.compute = site.options.compute,
+                                       .bias = settings_.bias,
+                                       .relu = epilogue_.activation != Activation::none,
+                                       .slope = epilogue_.parameter,
+                                       .transposed = settings_.transposed,
+                                       .input_gradient = wants_input_,
+                                       .threads = site.options.threads};
+    if (auto plan = plan_tiled(geometry, wants, site.options.winograd)) return plan;
     return plan_direct(geometry, wants);
   }
   /// Where backward puts an input gradient that is then added.
@@ -73,6 +72,7 @@ class Convolution final : public CpuKernel {
     const ConvolutionPlan::Weights weights{weight<T>(pass, 0), settings_.bias ? master(pass, 1) : nullptr};
     if (!settings_.transposed) return plan_->convolve(in<T>(), weights, out<T>(), bound().workspace);
     plan_->convolve_back(in<T>(), weights, out<T>(), bound().workspace);
+    if (plan_->fuses_epilogues()) return;
     bias_activation_in_place(out<T>(), static_cast<const float*>(weights.bias), rows_, epilogue_, threads());
   }
 
@@ -80,13 +80,14 @@ class Convolution final : public CpuKernel {
     activation_gradient(out<T>(), out_gradient<T>(), rows_.count * rows_.width, epilogue_, threads());
     weight_gradients(pass);
     if (in_gradient<T>() == nullptr) return;
-    T* target = adds() ? workspace<T>(fresh_offset()) : in_gradient<T>();
-    const ConvolutionPlan::Weights weights{weight<T>(pass, 0), nullptr};
+    const bool adds_later = adds() && !plan_->fuses_epilogues();
+    T* target = adds_later ? workspace<T>(fresh_offset()) : in_gradient<T>();
+    const ConvolutionPlan::Weights weights{weight<T>(pass, 0), nullptr, adds() && !adds_later};
     if (settings_.transposed)
       plan_->convolve(out_gradient<T>(), weights, target, bound().workspace);
     else
       plan_->convolve_back(out_gradient<T>(), weights, target, bound().workspace);
-    if (adds()) store(target, in_gradient<T>(), input_count_, true, threads());
+    if (adds_later) store(target, in_gradient<T>(), input_count_, true, threads());
   }
 
   void weight_gradients(const Pass& pass) {

@@ -235,7 +235,9 @@ void DirectConvolution::weight_gradient(const void* source, const void* destinat
 
 std::unique_ptr<ConvolutionPlan> plan_direct(const ConvolutionGeometry& geometry,
                                              const ConvolutionPlan::Wants& wants) {
-  return std::make_unique<DirectConvolution>(geometry, wants);
+  ConvolutionPlan::Wants supported = wants;
+  if (wants.transposed) supported.bias = supported.relu = false;
+  return std::make_unique<DirectConvolution>(geometry, supported);
 }
 
 }  // namespace lockstep::models::cpu

@@ -24,8 +24,8 @@ class ConvolutionPlan {
  public:
   struct Wants {
     Dtype compute;
-    bool bias;  ///< added by convolve() and differentiated by weight_gradient()
-    bool relu;  ///< in convolve()
+    bool bias;  ///< of the layer; weight_gradient() differentiates it unless `transposed`
+    bool relu;  ///< likewise after the layer
     float slope;
     bool transposed;      ///< the layer runs convolve_back() as its forward
     bool input_gradient;  ///< of the layer
@@ -37,10 +37,14 @@ class ConvolutionPlan {
   [[nodiscard]] virtual StorageOrderPtr weight_order() const = 0;
   /// Bytes of scratch that any of the calls needs.
   [[nodiscard]] virtual std::size_t scratch_bytes() const = 0;
+  /// Whether both directions support the bias, the ReLU and Weights::add. Otherwise only convolve() applies
+  /// the first two, and only if the layer is not transposed.
+  [[nodiscard]] virtual bool fuses_epilogues() const { return false; }
 
   struct Weights {
     const void* weight;
     const void* bias;  ///< f32, or null
+    bool add = false;  ///< to the result, for a gradient
   };
   struct WeightGradients {
     float* weight;
@@ -59,9 +63,9 @@ class ConvolutionPlan {
 /// Uses oneDNN's direct convolutions.
 [[nodiscard]] std::unique_ptr<ConvolutionPlan> plan_direct(const ConvolutionGeometry& geometry,
                                                            const ConvolutionPlan::Wants& wants);
-/// Uses Winograd's algorithm, which takes about half the time. Returns null unless the kernel is 3 x 3 with
-/// stride 1 in f32 and the channel counts are multiples of 8.
-[[nodiscard]] std::unique_ptr<ConvolutionPlan> plan_winograd(const ConvolutionGeometry& geometry,
-                                                             const ConvolutionPlan::Wants& wants);
+/// Uses our own kernels (tiling.h), with Winograd's algorithm if it is allowed and faster. Returns null if
+/// oneDNN is faster, and unless the convolution is in f32, with one group and multiples of 8 channels.
+[[nodiscard]] std::unique_ptr<ConvolutionPlan> plan_tiled(const ConvolutionGeometry& geometry,
+                                                          const ConvolutionPlan::Wants& wants, bool winograd);
 
 }  // namespace lockstep::models::cpu
