@@ -26,10 +26,8 @@ import torch.nn.functional as F
 import torchvision
 from torch import Tensor, nn
 
-Array = np.ndarray[Any, Any]
 
-
-class Detector(nn.Module):
+class Detector(nn.Module):  # type: ignore[misc]
     """The published size of Racah et al. The box loss is replaced by a cheaper one, which favours PyTorch."""
 
     def __init__(self) -> None:
@@ -53,7 +51,7 @@ def unet_stage(inputs: int, width: int) -> nn.Module:
                          nn.Conv2d(width, width, 3, padding=1, bias=False), nn.BatchNorm2d(width), nn.ReLU(inplace=True))
 
 
-class UNet(nn.Module):
+class UNet(nn.Module):  # type: ignore[misc]
     """The network of the recipe deepcam."""
 
     def __init__(self) -> None:
@@ -75,7 +73,7 @@ class UNet(nn.Module):
         return F.cross_entropy(self.head(x), labels)
 
 
-class CosmoFlow(nn.Module):
+class CosmoFlow(nn.Module):  # type: ignore[misc]
     """The network of the recipe cosmoflow."""
 
     def __init__(self) -> None:
@@ -92,7 +90,7 @@ class CosmoFlow(nn.Module):
         return F.mse_loss(1.2 * torch.tanh(self.layers(x) / 1.2), y)
 
 
-class ResNet50(nn.Module):
+class ResNet50(nn.Module):  # type: ignore[misc]
     def __init__(self) -> None:
         super().__init__()
         self.net = torchvision.models.resnet50(num_classes=200)
@@ -108,7 +106,7 @@ class Network:
     batch: int
     sample: tuple[int, ...]
     tensors: tuple[str, str]  # names in the file
-    targets: Callable[[int], Array]  # of that many samples
+    targets: Callable[[int], np.ndarray[Any, Any]]  # of that many samples
     steps: int  # per round, including warm-up
 
 
@@ -147,7 +145,7 @@ def lockstep_step_s(lockstep: str, folder: pathlib.Path, threads: int) -> float:
 def pytorch_timer(network: Network, compiled: bool) -> Callable[[], float]:
     """Returns a function that measures one round."""
     order = torch.channels_last if len(network.sample) == 3 else torch.channels_last_3d
-    module = network.module().to(memory_format=order)  # type: ignore[call-overload]
+    module = network.module().to(memory_format=order)
     optimizer = torch.optim.SGD(module.parameters(), 1e-6, 0.9, fused=True)
     x = torch.randn(network.batch, *network.sample).contiguous(memory_format=order)
     y = torch.from_numpy(network.targets(network.batch))

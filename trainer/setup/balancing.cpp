@@ -30,9 +30,8 @@ std::vector<Error> balancing_conflicts(const Config& config, const WorkloadTrait
 
 std::string microbatch_note(std::int64_t size) {
   return fmt::format(
-      "using a microbatch size of {}, which is also the batch size of any batch norm; set batch.microbatch "
-      "to "
-      "choose another",
+      "using a microbatch size of {}, which is also the batch size of any batch norm; "
+      "set batch.microbatch to choose another",
       size);
 }
 
