@@ -208,18 +208,32 @@ void Compressor::save_owner(StateWriter& writer) const {
 
 void Compressor::load(const StateReader& reader) {
   if (feedback_) load_pieces(reader.scope("residual"), residual_, 1);
-  if (const FlatSpan owned = owner_residual(); owned.count > 0) {
-    const FlatArray whole = make_array(context_.device, Dtype::f32, group().count);
-    const StateReader owner = reader.scope("owner");
-    for (const Piece& piece : group().pieces) {
-      const Slot slot = packed_slot(piece);
-      if (owner.has(slot.name)) write_slot(slot, whole.span, owner.floats(slot.name, slot.shape));
-    }
-    std::vector<float> host(static_cast<std::size_t>(owned.count));
-    copy_to_host(whole.span.part(owner_first(), owned.count), host.data());
-    restore_owner(host);
-  }
+  if (feedback_) load_owner(reader.scope("owner"));
   load_more(reader);
+}
+
+/// Chunks are ranges in storage order, which depends on the device and the version. Elements that this rank
+/// no longer owns move to its own residual, scaled so that the mean over ranks keeps them.
+void Compressor::load_owner(const StateReader& owner) {
+  const std::span pieces(group().pieces);
+  if (std::ranges::none_of(pieces, [&](const Piece& piece) { return owner.has(piece.slot->name); })) return;
+  std::vector<float> whole(static_cast<std::size_t>(group().count));
+  for (const Piece& piece : pieces) {
+    const Slot slot = packed_slot(piece);
+    if (owner.has(slot.name))
+      write_slot(slot, {whole.data(), group().count, Dtype::f32, Device{}},
+                 owner.floats(slot.name, slot.shape));
+  }
+  const std::span owned = std::span(whole).subspan(static_cast<std::size_t>(owner_first()),
+                                                   static_cast<std::size_t>(owner_residual().count));
+  if (!owned.empty()) restore_owner(owned);
+  std::ranges::fill(owned, 0.0F);
+  if (std::ranges::all_of(whole, [](float value) { return value == 0; })) return;
+  std::vector<float> residual(whole.size());
+  copy_to_host(residual_.committed(), residual.data());
+  for (std::size_t i = 0; i < whole.size(); ++i) residual[i] += static_cast<float>(context_.ranks) * whole[i];
+  copy_from_host(residual.data(), residual_.committed());
+  copy_from_host(residual.data(), residual_.current());
 }
 
 void Compressor::carry(const StateReader& reader, float share) {

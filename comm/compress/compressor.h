@@ -184,6 +184,7 @@ class Compressor {
   void pack(FlatSpan gradients, FlatSpan values, float factor, FlatSpan nonfinite, Stream& stream);
   void unpack(FlatSpan mean, FlatSpan gradients, float factor, Stream& stream);
   void save_owner(StateWriter& writer) const;
+  void load_owner(const StateReader& owner);
   [[nodiscard]] bool other_units(const StateReader& reader, const Piece& piece) const;
   void load_piece(const Piece& piece, const StateReader& reader, RevertibleState& state, float share) const;
 

@@ -112,7 +112,7 @@ class CpuBackend final : public Backend {
       std::memcpy(stored, host, count(layout) * sizeof(std::int32_t));
       return;
     }
-    const auto* dense = static_cast<const float*>(host);
+    const auto* dense = static_cast<const float*>(host);  // `layout` is from input_layout()
     const auto convert = [&](auto* to) {
       if (layout.storage) return store_channels_last(dense, layout.shape, to, options_.threads);
       store(dense, to, layout.shape.count(), false, options_.threads);

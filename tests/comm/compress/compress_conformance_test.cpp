@@ -87,6 +87,22 @@ TEST_P(EveryFeedback, another_number_of_ranks_keeps_the_mean_residual) {
   }
 }
 
+/// Another storage order moves the owners' chunks, as exchanging the states of the ranks does.
+TEST_P(EveryFeedback, moved_chunks_keep_the_mean_residual) {
+  std::vector<StateMap> saved(3);
+  run_ranks_as_threads(3, [&](World& world) {
+    Rig before(world, GetParam());
+    for (std::int64_t step = 0; step < 3; ++step) before.step(step, 1);
+    saved[static_cast<std::size_t>(world.rank())] = before.state();
+    const std::vector<double> owed = before.debt();  // collective, so all states are saved afterwards
+    Rig after(world, GetParam());
+    EXPECT_TRUE(after.exchange().compression().load(
+        StateReader(saved[static_cast<std::size_t>(world.rank() + 1) % 3])));
+    const std::vector<double> debt = after.debt();
+    for (std::size_t i = 0; i < debt.size(); ++i) ASSERT_NEAR(debt[i], owed[i], 1e-2) << i;
+  });
+}
+
 // ---- an exact start
 
 /// How many steps are exact with `name` alone, of 25, when so many are asked for.
