@@ -16,6 +16,8 @@ lockstep_library(
           ops/work.cpp
           zoo/blocks.cpp
           zoo/cnn.cpp
+          zoo/detection_loss.cpp
+          zoo/detector.cpp
           zoo/gpt2.cpp
           zoo/layers.cpp
           zoo/lenet.cpp
@@ -39,6 +41,7 @@ lockstep_library(
       ops/reference/attention.cpp
       ops/reference/backend.cpp
       ops/reference/batch_norm.cpp
+      ops/reference/boxes.cpp
       ops/reference/convolution.cpp
       ops/reference/dropout.cpp
       ops/reference/embedding.cpp

@@ -42,6 +42,7 @@ struct Head {
   /// If not empty, the mean loss divides by the sum of the labels' weights instead of their number.
   std::vector<float> class_weights = {};
   bool multi_label = false;  ///< the output holds logits of independent labels, the target values in [0, 1]
+  bool auxiliary = false;  ///< a term of the training loss that evaluation leaves out
 };
 
 struct ModuleSpec {
@@ -94,6 +95,13 @@ class Module {
   /// Takes the input of the next forward pass. The batch is valid until the stream has run this call's work,
   /// so copy what is needed later. Never part of a CUDA graph.
   virtual void feed(const Microbatch& batch, Stream& stream) = 0;
+  /// What training calls instead of feed() if it keeps an EMA of the weights, so that a module can derive
+  /// targets from it. `teacher` is a training pass whose `values` are the EMA; it has no `statistics`, and no
+  /// `working` copy in reduced precision. `step` counts from 0.
+  virtual void feed_with_teacher(const Microbatch& batch, const Pass& /*teacher*/, std::int64_t /*step*/,
+                                 Stream& stream) {
+    feed(batch, stream);
+  }
   /// Computes all heads. `pass` is valid only during the call.
   virtual void forward(const Pass& pass, Stream& stream) = 0;
   /// Adds a head's loss, without Head::weight and divided by loss_denominator(), to *sum in device memory.

@@ -8,6 +8,7 @@
 #include "core/device/trace.h"
 #include "core/error.h"
 #include "core/round_up.h"
+#include "core/vector/vector.h"
 #include "models/graph/fusion.h"
 #include "models/graph/plan.h"
 
@@ -68,9 +69,13 @@ class PlannedExecutor final : public Executor {
   [[nodiscard]] int kernels() const noexcept override { return static_cast<int>(units_.units.size()); }
 
   void feed(const void* input, const void* target, Stream& stream) override {
-    backend_.upload(input, layout(graph_.input()), activation(graph_.input()), stream);
-    if (target != nullptr && graph_.target() >= 0)
-      backend_.upload(target, layout(graph_.target()), activation(graph_.target()), stream);
+    const auto values = graph_.values();
+    for (const int value : graph_.fed()) {
+      const bool is_input = values[at(value)].name == values[at(graph_.input())].name;
+      const bool is_target = values[at(value)].target && layout(value).shape == layout(graph_.target()).shape;
+      const void* host = is_input ? input : is_target ? target : nullptr;
+      if (host != nullptr) backend_.upload(host, layout(value), activation(value), stream);
+    }
   }
   void feed(const Microbatch& batch, Stream& stream) override {
     for (const int value : graph_.fed()) {
@@ -106,6 +111,7 @@ class PlannedExecutor final : public Executor {
       }
       if (backward_[u].runs) {
         const Trace::Span span = span_of(pass, "backward", units_.units[u], stream);
+        if (!pass.accumulate) clear_gradients(backward_[u].cleared, pass, stream);
         units_.units[u].kernel->backward(pass_of(held, u), stream);
       }
       if (slots_.ready[u] == complete) continue;
@@ -176,6 +182,12 @@ class PlannedExecutor final : public Executor {
     backward_ = plan_backward(graph_, units_);
     line_ =
         recompute ? plan_recompute(graph_, units_, backward_) : make_timeline(graph_, units_, backward_, {0});
+  }
+
+  void clear_gradients(const std::vector<int>& parameters, const Pass& pass, Stream& stream) const {
+    for (const int p : parameters)
+      if (const Slot* slot = trainable_.find(graph_.parameters()[at(p)].name))
+        vector::fill(pass.gradients.part(slot->offset, slot->stored_count), 0, stream);
   }
 
   const Held& hold(const Pass& pass) {

@@ -46,7 +46,8 @@ class Executor {
   [[nodiscard]] virtual const Graph& graph() const noexcept = 0;
 
   /// Feeds dense host elements ([microbatch, ...] in the value's dtype) in stream order; `host` must stay
-  /// valid until the stream passed.
+  /// valid until the stream passed. `input` also feeds a reconstruction loss, and `target` all targets of its
+  /// shape.
   virtual void feed(const void* input, const void* target, Stream& stream) = 0;
   /// Feeds all inputs and targets by name. Throws Fault::config for a missing or mismatched tensor.
   virtual void feed(const Microbatch& batch, Stream& stream) = 0;

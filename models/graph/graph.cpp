@@ -173,6 +173,28 @@ int GraphBuilder::tied_linear(int x, const std::string& name, const std::string&
   return add(std::move(node));
 }
 
+const Node& GraphBuilder::node(const std::string& name) const {
+  const auto found = std::ranges::find(graph_.nodes_, name, &Node::name);
+  if (found == graph_.nodes_.end()) throw Error(Fault::internal, "the graph has no node '" + name + "'");
+  return *found;
+}
+
+int GraphBuilder::tied_conv_transpose2d(int x, const std::string& name, const ConvTranspose2d& spec,
+                                        const std::string& convolution) {
+  const Node& shared = node(convolution);
+  const auto* conv = std::get_if<Conv2d>(&shared.spec);
+  if (conv == nullptr || spec.bias || !is_spatial(shape(x)) || shape(x)[1] != conv->out_channels ||
+      spec.out_channels != shape(shared.inputs.front())[1] || spec.kernel != conv->kernel ||
+      spec.groups != conv->groups) {
+    throw Error(Fault::config,
+                fmt::format("node '{}' is tied to '{}', but is not its transpose without a bias", name,
+                            convolution));
+  }
+  Node tied = make_node(name, spec, {x});
+  tied.parameters = {shared.parameters.front()};
+  return add(std::move(tied));
+}
+
 int GraphBuilder::apply(const OpSpec& spec, const std::vector<int>& inputs, const std::string& name) {
   return add(make_node(name, spec, inputs));
 }
@@ -191,11 +213,20 @@ void GraphBuilder::loss(const OpSpec& spec, const HeadOptions& options) {
   const bool labels = std::holds_alternative<SoftmaxCrossEntropy>(spec);
   GraphHead& head = graph_.heads_.back();
   head.options = options;
-  const ValueSpec prediction = value(head.prediction);
-  graph_.values_.push_back({options.target, target_shape(spec, prediction.shape, options.name),
+  OpSpec op = spec;
+  int compared = head.prediction;
+  if (auto* box_loss = std::get_if<BoxLoss>(&op)) {
+    const auto decode = std::ranges::find(graph_.nodes_, head.prediction, &Node::output);
+    if (decode == graph_.nodes_.end() || !std::holds_alternative<BoxDecode>(decode->spec))
+      throw Error(Fault::internal, "a box loss needs decoded boxes as the prediction");
+    box_loss->grid = std::get<BoxDecode>(decode->spec).grid;
+    compared = decode->inputs.front();
+  }
+  const ValueSpec prediction = value(compared);
+  graph_.values_.push_back({options.target, target_shape(op, prediction.shape, options.name),
                             labels ? Dtype::i32 : prediction.dtype, true});
   head.target = graph_.fed_.emplace_back(static_cast<int>(graph_.values_.size()) - 1);
-  head.loss = add(make_node(options.name, spec, {head.prediction, head.target}));
+  head.loss = add(make_node(options.name, op, {compared, head.target}));
 }
 
 /// Weights of convolutions and linear layers hold one matrix, those that make queries, keys and values three;
@@ -219,7 +250,8 @@ void GraphBuilder::count_matrices() {
     if (ParameterSpec* const joined = weight_behind(node.inputs[0])) joined->matrices = 3;
   }
   for (const GraphHead& head : graph_.heads_)
-    if (ParameterSpec* const last = weight_behind(head.prediction)) last->matrices = 0;
+    if (ParameterSpec* const last = weight_behind(head.prediction); last != nullptr && !head.options.auxiliary)
+      last->matrices = 0;
 }
 
 Graph GraphBuilder::finish() && {

@@ -64,6 +64,7 @@ struct HeadOptions {
   std::string target = kTargetTensor;
   float weight = 1;
   std::string metric = "auto";
+  bool auxiliary = false;
 };
 /// The values of a head. Without a loss, `target` and `loss` are -1.
 struct GraphHead {
@@ -128,13 +129,21 @@ class GraphBuilder {
   int position_embedding(int x, const std::string& name, const PositionEmbedding& spec, Init weight);
   /// `embedding` is the name of the Embedding node whose weight is shared.
   int tied_linear(int x, const std::string& name, const std::string& embedding);
+  /// `convolution` is the name of the Conv2d node whose weight is shared. `spec` must have no bias.
+  int tied_conv_transpose2d(int x, const std::string& name, const ConvTranspose2d& spec,
+                            const std::string& convolution);
   /// Ops without parameters.
   int apply(const OpSpec& spec, const std::vector<int>& inputs, const std::string& name);
 
   [[nodiscard]] const Shape& shape(int value) const;
   [[nodiscard]] Dtype dtype(int value) const;
+  /// Valid until the next node is added. Throws Fault::internal if there is none of that name.
+  [[nodiscard]] const Node& node(const std::string& name) const;
+  /// The prediction of the last head.
+  [[nodiscard]] int prediction() const { return graph_.heads_.back().prediction; }
   void predict(int index);  ///< marks the prediction of the current head
   /// Completes the current head with a loss and a new target value. The next predict() starts another head.
+  /// A BoxLoss needs the output of a BoxDecode as the prediction, and reads the input of that node.
   void loss(const OpSpec& spec, const HeadOptions& options = {});
   /// The graph. Throws Fault::internal without an input or a prediction.
   [[nodiscard]] Graph finish() &&;

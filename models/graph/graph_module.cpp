@@ -25,6 +25,8 @@ std::vector<Head> module_heads(const Graph& graph) {
       heads.back().class_weights = loss->class_weights;
     }
     heads.back().multi_label = std::holds_alternative<BinaryCrossEntropy>(loss_op(graph, head));
+    heads.back().auxiliary = options.auxiliary;
+    if (options.target == kInputTensor) heads.back().target.clear();  // reconstruction needs no labels
   }
   return heads;
 }
@@ -64,7 +66,7 @@ GraphModule::GraphModule(std::string name, Graph graph, const ModuleOptions& opt
            .buffers = executor_->state_layout(),
            .buffer_momenta = batch_norm_momenta(graph_),
            .capturable = true,
-           .recomputes_losses = true};
+           .recomputes_losses = !std::holds_alternative<BoxLoss>(loss_op(graph_, graph_.heads().front()))};
 }
 
 void GraphModule::losses_of(std::size_t head, const float* output, const Microbatch& batch, float* losses) {

@@ -10,7 +10,7 @@
 
 namespace lockstep::models {
 
-class GraphModule final : public Module {
+class GraphModule : public Module {
  public:
   /// Every head of `graph` needs a loss. `recompute` enables activation checkpointing. Throws Fault::config
   /// or Fault::device.

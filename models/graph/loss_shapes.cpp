@@ -5,10 +5,12 @@
 
 #include "core/error.h"
 #include "models/graph/shape_inference.h"
+#include "models/ops/box_cells.h"
 
 namespace lockstep::models {
 
 Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::string& node) {
+  if (const auto* op = std::get_if<BoxLoss>(&loss)) return {prediction[0], op->rows, boxes::kRowValues};
   if (!std::holds_alternative<SoftmaxCrossEntropy>(loss)) return prediction;
   const auto& extents = prediction.extents();
   switch (prediction.rank()) {
@@ -32,7 +34,7 @@ Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::strin
 bool is_loss(const OpSpec& spec) noexcept {
   return std::holds_alternative<SoftmaxCrossEntropy>(spec) ||
          std::holds_alternative<MeanSquaredError>(spec) || std::holds_alternative<SmoothL1>(spec) ||
-         std::holds_alternative<BinaryCrossEntropy>(spec);
+         std::holds_alternative<BinaryCrossEntropy>(spec) || std::holds_alternative<BoxLoss>(spec);
 }
 
 }  // namespace lockstep::models

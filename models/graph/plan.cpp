@@ -29,15 +29,13 @@ void check_all_trained(const Graph& graph, const std::vector<bool>& written) {
   }
 }
 
-/// Notes that backward of `unit` writes its slots; returns whether they held something before.
-bool claim_parameters(const Unit& unit, std::vector<bool>& written) {
-  const auto before = std::ranges::count_if(unit.parameters, [&](int p) { return written[at(p)]; });
-  if (before != 0 && before != std::ssize(unit.parameters)) {
-    throw Error(Fault::internal,
-                fmt::format("node '{}' ties only some of its parameters", unit.nodes[0]->name));
+/// Notes that backward of `unit` writes its slots, and whether they held something before.
+void claim_parameters(const Unit& unit, std::vector<bool>& written, BackwardStep& step) {
+  step.adds_parameters = std::ranges::any_of(unit.parameters, [&](int p) { return written[at(p)]; });
+  for (int p : unit.parameters) {
+    if (step.adds_parameters && !written[at(p)]) step.cleared.push_back(p);
+    written[at(p)] = true;
   }
-  for (int p : unit.parameters) written[at(p)] = true;
-  return before != 0;
 }
 
 }  // namespace
@@ -59,7 +57,7 @@ std::vector<BackwardStep> plan_backward(const Graph& graph, const Units& units) 
       step.inputs[i] = {leads_somewhere[input], has_gradient[input]};
       has_gradient[input] = true;
     }
-    step.adds_parameters = claim_parameters(unit, written);
+    claim_parameters(unit, written, step);
   }
   check_all_trained(graph, written);
   return steps;

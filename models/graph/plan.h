@@ -24,6 +24,8 @@ struct BackwardStep {
   };
   std::vector<InputGradient> inputs;
   bool adds_parameters = false;  ///< its (tied) slots already hold the part of a later node
+  /// Then those of its parameters that no later node wrote, such as the bias of a tied weight.
+  std::vector<int> cleared = {};
 };
 
 /// Per unit. Throws Fault::config when a parameter does not influence the loss.

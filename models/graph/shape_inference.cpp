@@ -8,6 +8,7 @@
 #include <variant>
 
 #include "core/error.h"
+#include "models/ops/box_cells.h"
 #include "models/ops/spatial.h"
 
 namespace lockstep::models {
@@ -289,6 +290,14 @@ Shape shape_of(const TiedLinear&, const Site& site) {
   return replace_last(x, weight[0]);
 }
 
+Shape shape_of(const BoxDecode& op, const Site& site) {
+  const Shape& x = site.image();
+  site.expect(x[1] > boxes::kFirstClass,
+              fmt::format("expected {} channels and one per class, got {}", boxes::kFirstClass, x.text()));
+  site.expect(op.grid.stride > 0 && op.grid.anchor > 0, "stride and anchor must be positive");
+  return {x[0], boxes::kCorners + x[1] - boxes::kFirstClass, x[2] * x[3]};
+}
+
 template <class Loss>
 Shape loss_rows(const Loss& op, const Site& site) {
   site.expect_inputs(2);
@@ -309,6 +318,10 @@ Shape shape_of(const SoftmaxCrossEntropy& op, const Site& site) {
   return rows;
 }
 Shape shape_of(const BinaryCrossEntropy& op, const Site& site) { return loss_rows(op, site); }
+Shape shape_of(const BoxLoss& op, const Site& site) {
+  site.expect(op.rows > 0, "the target needs at least one row");
+  return loss_rows(op, site);
+}
 Shape shape_of(const MeanSquaredError& op, const Site& site) { return loss_rows(op, site); }
 Shape shape_of(const SmoothL1& op, const Site& site) {
   site.expect(op.beta > 0, fmt::format("beta {} must be positive", op.beta));

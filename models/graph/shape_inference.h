@@ -16,7 +16,7 @@ namespace lockstep::models {
 /// The target that a loss compares a prediction of this shape with. Throws as infer_shape.
 [[nodiscard]] Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::string& node);
 
-/// True for both cross-entropies, mean squared error and smooth L1.
+/// True for both cross-entropies, mean squared error, smooth L1 and the box loss.
 [[nodiscard]] bool is_loss(const OpSpec& spec) noexcept;
 
 /// How a window of `kernel` elements slides along an axis: (extent + 2 padding - dilation (kernel - 1) - 1) /

@@ -2,6 +2,8 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
+
 #include "core/error.h"
 #include "models/ops/epilogue.h"
 #include "models/ops/spatial.h"
@@ -10,6 +12,12 @@ namespace lockstep::models {
 
 const Shape& Site::output() const {
   return request.graph->values()[static_cast<std::size_t>(last().output)].shape;
+}
+
+bool Site::shares(std::size_t i) const {
+  return std::ranges::any_of(request.graph->nodes(), [&](const Node& other) {
+    return &other != request.node && std::ranges::count(other.parameters, request.node->parameters[i]) > 0;
+  });
 }
 
 bool joins_product(const Node* node) {

@@ -28,6 +28,8 @@ struct Site {
     const auto parameter = static_cast<std::size_t>(request.node->parameters[i]);
     return request.graph->parameters()[parameter].trains();
   }
+  /// Another node also uses parameter `i`, and must choose the same storage order for it.
+  [[nodiscard]] bool shares(std::size_t i) const;
   [[nodiscard]] bool bf16() const { return options.compute == Dtype::bf16; }
 };
 

@@ -34,6 +34,8 @@ struct NameOf {
   const char* operator()(const MeanSquaredError&) const { return "mse"; }
   const char* operator()(const SmoothL1&) const { return "smooth_l1"; }
   const char* operator()(const BinaryCrossEntropy&) const { return "binary_cross_entropy"; }
+  const char* operator()(const BoxDecode&) const { return "box_decode"; }
+  const char* operator()(const BoxLoss&) const { return "detection"; }
 };
 
 }  // namespace

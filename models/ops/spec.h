@@ -101,6 +101,20 @@ struct Resize {
 /// Tied output layer of a language model: logits = x weight^T with the Embedding's weight.
 struct TiedLinear {};
 
+/// How to read a detector's raw outputs [N, 6 + K, H, W]. A cell has the offset (y, x) of a box's centre from
+/// the cell's middle, in cells; log2 of the box's height and width, in anchors; the logits of background and
+/// object; and the logits of K classes.
+struct BoxGrid {
+  float stride = 1;       ///< pixels per cell
+  float anchor = 1;       ///< in pixels
+  float object_bias = 0;  ///< added to the logit of an object
+};
+/// Raw outputs -> f32 [N, 4 + K, H * W]: ymin, xmin, ymax, xmax in pixels, then objectness x the probability
+/// of each class. It has no gradient: BoxLoss reads the raw outputs.
+struct BoxDecode {
+  BoxGrid grid;
+};
+
 // Losses: (prediction, target) -> per-row losses [rows] f32, a row being a sample, a token or a pixel; a row
 // that does not count holds kIgnoredRow. The scalar loss is the mean over rows that count; its gradient
 // starts backward.
@@ -119,12 +133,23 @@ struct SmoothL1 {
 };  ///< row = sample, likewise
 /// Of logits and independent targets in [0, 1]; row = sample, likewise.
 struct BinaryCrossEntropy {};
+/// Of raw outputs and a target [N, rows, 5] of ymin, xmin, ymax, xmax, class; row = sample: the sum over its
+/// cells (models/ops/box_cells.h). Rows of class -1 are unused. A sample that is all NaN does not count.
+struct BoxLoss {
+  /// True: the GIoU loss, and objectness learns the IoU, through which no gradient flows. False: smooth L1.
+  bool giou = false;
+  float radius = 0;  ///< in cells: cells this near to a box's centre also predict it
+  float box_weight = 1;
+  float background_weight = 1;  ///< of the objectness loss in cells without a box
+  std::int64_t rows = 1;
+  BoxGrid grid = {};  ///< GraphBuilder::loss() copies it from the BoxDecode of the prediction
+};
 
 using OpSpec =
     std::variant<Conv2d, ConvTranspose2d, BatchNorm, LayerNorm, RmsNorm, Linear, Relu, LeakyRelu, Gelu,
                  SquaredRelu, SoftCap, MaxPool, AveragePool, GlobalAveragePool, Dropout, Embedding,
                  PositionEmbedding, RotaryPositions, CausalAttention, Add, Concat, ShortcutA, Flatten, Resize,
-                 TiedLinear, SoftmaxCrossEntropy, MeanSquaredError, SmoothL1, BinaryCrossEntropy>;
+                 TiedLinear, SoftmaxCrossEntropy, MeanSquaredError, SmoothL1, BinaryCrossEntropy, BoxDecode, BoxLoss>;
 
 /// "conv3d", "batch_norm", ...
 [[nodiscard]] const char* op_name(const OpSpec& spec) noexcept;

@@ -103,6 +103,9 @@ Work flops(const MeanSquaredError&, const OpSizes& sizes) {
 Work flops(const BinaryCrossEntropy&, const OpSizes& sizes) {
   return {6 * sizes.in_count(), 4 * sizes.in_count(), 0, 0};
 }
+Work flops(const BoxDecode&, const OpSizes& sizes) { return {4 * sizes.in_count(), 0, 0, 0}; }
+/// Nearly all cells have only an objectness loss, of about one operation per channel.
+Work flops(const BoxLoss&, const OpSizes& sizes) { return {sizes.in_count(), sizes.in_count(), 0, 0}; }
 Work flops(const SmoothL1&, const OpSizes& sizes) {
   return {4 * sizes.in_count(), 3 * sizes.in_count(), 0, 0};
 }

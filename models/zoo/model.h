@@ -21,6 +21,7 @@ struct Task {
   Shape target;  ///< of one sample: [] for a class, [64] for next tokens, [1, 64, 128] for a field
   std::int64_t classes = 0;  ///< labels or vocabulary size; 0 for fields
   bool multi_label = false;  ///< targets are independent labels, outputs their logits; set by build_graph()
+  bool boxes = false;  ///< targets are [rows, 5] boxes of `classes` classes
 };
 
 class Model : public WeightConventions {
@@ -28,14 +29,27 @@ class Model : public WeightConventions {
   /// Adds nodes from input to prediction (not the loss). Throws Fault::config when the task does not fit,
   /// with the cure.
   virtual void build(GraphBuilder& builder, const Task& task) const = 0;
+  /// Whether the prediction is the output of a BoxDecode.
+  [[nodiscard]] virtual bool predicts_boxes() const { return false; }
+  /// After build(): adds a decoder and returns its reconstruction of the input. The default throws
+  /// Fault::config.
+  virtual int reconstruct(GraphBuilder& builder) const;
 };
 
 [[nodiscard]] const Registry<Model>& models();
+
+/// The weights of the terms of the training loss that need no labels. Each positive one adds a head.
+struct AuxiliaryLosses {
+  float reconstruction = 0;
+  float pseudo_labels = 0;  ///< the loss again, on the batch tensor kPseudoLabels
+};
+inline constexpr const char* kPseudoLabels = "pseudo_labels";
 
 /// Losses by name as settings of the config kind "loss".
 struct LossChoice {
   virtual ~LossChoice() = default;
   [[nodiscard]] virtual OpSpec spec() const = 0;
+  [[nodiscard]] virtual AuxiliaryLosses auxiliary() const { return {}; }
 };
 
 }  // namespace lockstep::models
@@ -53,6 +67,6 @@ namespace lockstep::models {
 /// The whole graph: model, then loss (null: none, for inference). Throws Fault::config when the loss or the
 /// model's output does not fit the task's targets.
 [[nodiscard]] Graph build_graph(const Model& model, const Task& task, std::int64_t microbatch,
-                                const OpSpec* loss);
+                                const OpSpec* loss, const AuxiliaryLosses& auxiliary = {});
 
 }  // namespace lockstep::models

@@ -27,6 +27,9 @@ namespace lockstep::models {
 [[nodiscard]] std::span<const Setting> unet_settings() noexcept;
 [[nodiscard]] std::unique_ptr<Model> make_unet(const Options& options);
 
+[[nodiscard]] std::span<const Setting> detector_settings() noexcept;
+[[nodiscard]] std::unique_ptr<Model> make_detector(const Options& options);
+
 [[nodiscard]] std::span<const Setting> gpt2_settings() noexcept;
 [[nodiscard]] std::unique_ptr<Model> make_gpt2(const Options& options);
 
@@ -42,5 +45,8 @@ namespace lockstep::models {
 
 [[nodiscard]] std::span<const Setting> smooth_l1_settings() noexcept;
 [[nodiscard]] std::unique_ptr<LossChoice> make_smooth_l1(const Options& options);
+
+[[nodiscard]] std::span<const Setting> detection_settings() noexcept;
+[[nodiscard]] std::unique_ptr<LossChoice> make_detection(const Options& options);
 
 }  // namespace lockstep::models

@@ -95,7 +95,7 @@ class Bench {
           random.below(inputs + i, static_cast<std::uint64_t>(std::max<std::int64_t>(task.classes, 1)))));
     }
     input_ = task.input_dtype == Dtype::i32 ? static_cast<const void*>(ids_.data()) : numbers_.data();
-    target_ = task.classes > 0 ? static_cast<const void*>(labels_.data()) : wanted_.data();
+    target_ = task.classes > 0 && !task.boxes ? static_cast<const void*>(labels_.data()) : wanted_.data();
   }
   [[nodiscard]] Pass pass() {
     const FlatSpan parameters = flat(std::span(values));

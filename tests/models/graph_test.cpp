@@ -210,7 +210,7 @@ TEST(OpNames, are_all_different) {
                                 SoftmaxCrossEntropy{},
                                 MeanSquaredError{},
                                 SmoothL1{},
-                                BinaryCrossEntropy{}};
+                                BinaryCrossEntropy{}, BoxDecode{}, BoxLoss{}};
   std::vector<std::string> names;
   for (const OpSpec& op : all) names.emplace_back(op_name(op));
   std::ranges::sort(names);

@@ -53,6 +53,9 @@ inline std::vector<Case> cases_of(std::string_view model) {
        {{{{"channels", "3"}, {"levels", "2"}}, fields({1, 4, 4}, {1, 8, 8})},
         {{{"channels", "3"}, {"levels", "1"}, {"batch_norm", "false"}}, labels},
         {{{"channels", "2"}, {"levels", "2"}}, fields({1, 3, 7, 5}, {2, 3, 7, 5})}}},
+      {"detector",
+       {{{{"channels", "[3, 4]"}}, frames({2, 9, 7}, 3)},
+        {{{"preset", "racah"}, {"channels", "[3, 4]"}, {"strides", "[1, 3]"}}, frames({1, 8, 7}, 2)}}},
       {"layers",
        {{{{"list", "[conv 3, norm, relu, residual 4 stride=2, average_pool, dropout 0.2, flatten, linear]"}},
          images({2, 8, 8}, 3)},
@@ -66,10 +69,6 @@ inline std::vector<Case> cases_of(std::string_view model) {
   };
   const auto found = cases.find(model);
   return found == cases.end() ? std::vector<Case>{} : found->second;
-}
-
-inline OpSpec loss_for(const Task& task) {
-  return make_loss(task.classes > 0 ? "softmax_cross_entropy" : "mse");
 }
 
 inline std::vector<std::string_view> model_names() {

@@ -29,10 +29,19 @@ inline Task tokens(std::int64_t length, std::int64_t vocabulary) {
 inline Task fields(const Shape& input, const Shape& target) {
   return {.input = input, .input_dtype = Dtype::f32, .target = target, .classes = 0};
 }
+inline Task frames(const Shape& input, std::int64_t classes, std::int64_t rows = 40) {
+  return {.input = input, .target = Shape{rows, 5}, .classes = classes, .boxes = true};
+}
+
+/// For boxes, the form of the loss whose gradient is exactly its slope.
+inline OpSpec loss_for(const Task& task) {
+  if (task.boxes) return make_loss("detection", {{"form", "racah"}});
+  return make_loss(task.classes > 0 ? "softmax_cross_entropy" : "mse");
+}
 
 inline Graph graph_of(std::string_view name, const Given& given, const Task& task,
                       std::int64_t microbatch = 1) {
-  const OpSpec loss = make_loss(task.classes > 0 ? "softmax_cross_entropy" : "mse");
+  const OpSpec loss = loss_for(task);
   return build_graph(*make_model(name, given), task, microbatch, &loss);
 }
 inline std::int64_t parameters_of(const Graph& graph) {

@@ -18,6 +18,7 @@ try:
     import transformers
 
     import checks
+    import detector
     import scientific
     from bench import Bench, Report
 except ImportError as error:
@@ -35,7 +36,7 @@ def main():
     torch.set_num_threads(int(os.environ.get("OMP_NUM_THREADS", "2")))
     print(f"PyTorch {torch.__version__}, torchvision {torchvision.__version__}, transformers {transformers.__version__}")
     report = Report()
-    for name, check, large in checks.ALL + scientific.ALL:
+    for name, check, large in checks.ALL + scientific.ALL + detector.ALL:
         if words.only in name and not (large and words.quick):
             with tempfile.TemporaryDirectory() as folder:
                 check(Bench(os.path.abspath(words.program), folder), report, name)

@@ -27,9 +27,10 @@ std::unique_ptr<models::Model> configured_model(const Config& config) {
 models::Graph graph_of(const Config& config, const data::LoaderSpec& samples,
                        const models::ModuleOptions& options) {
   const auto model = configured_model(config);
-  const models::OpSpec loss =
-      models::losses().create(config.part_name("loss"), loss_settings(config))->spec();
-  models::Graph graph = models::build_graph(*model, task_of(samples), options.microbatch, &loss);
+  const auto choice = models::losses().create(config.part_name("loss"), loss_settings(config));
+  const models::OpSpec loss = choice->spec();
+  models::Graph graph = models::build_graph(*model, task_of(samples), options.microbatch, &loss,
+                                            options.training ? choice->auxiliary() : models::AuxiliaryLosses{});
   graph.freeze_if(options.frozen);
   return graph;
 }

@@ -25,6 +25,7 @@ class Evaluator {
       : module_(replica.module()), own_sums_(2 * replica.spec().metrics.size() + 1) {
     heads_.reserve(replica.spec().heads.size());
     for (std::size_t head = 0; head < replica.spec().heads.size(); ++head) {
+      if (replica.spec().heads[head].auxiliary) continue;
       heads_.emplace_back(replica, head, data, options, primary_ == nullptr);
       if (primary_ == nullptr && heads_.back().has_metric()) primary_ = &heads_.back();
       if (options.views == 1) continue;

@@ -139,7 +139,7 @@ void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, co
       labels_ && !labels_->late() ? labels_->weights(step, loader, agreement_) : std::vector<LossWeight>();
   const std::size_t per_microbatch = weights.size() / static_cast<std::size_t>(options_.microbatches);
   for (std::int64_t j = 0; j < options_.microbatches; ++j) {
-    microbatches_.feed(loader);
+    microbatches_.feed(loader, step, model_.ema().values());
     microbatches_.weigh(
         std::span(weights).subspan(static_cast<std::size_t>(j) * per_microbatch, per_microbatch));
     microbatch(j, opening);

@@ -27,7 +27,7 @@ Microbatches::Microbatches(const StepContext& site, StepReduction& agreement, Lo
   if (can_record(site.replica.device())) position_ = make_array(site.replica.device(), Dtype::i64, 1);
 }
 
-void Microbatches::feed(data::Loader& loader) {
+void Microbatches::feed(data::Loader& loader, std::int64_t step, FlatSpan ema) {
   // Fed arrays stay valid for two further reads: the third must wait for the first to be consumed.
   while (feeds_.size() >= 2) {
     feeds_.front().wait();
@@ -39,7 +39,11 @@ void Microbatches::feed(data::Loader& loader) {
     site_.trace->add("host", "wait for data", asked, std::chrono::steady_clock::now());
   {
     const Trace::Span span(site_.trace, "compute", "feed", site_.compute);
-    site_.replica.module().feed(batch, site_.compute);
+    models::Module& module = site_.replica.module();
+    if (ema.count == 0)
+      module.feed(batch, site_.compute);
+    else
+      module.feed_with_teacher(batch, site_.replica.pass(models::Mode::train, ema), step, site_.compute);
     feeds_.push_back(site_.compute.record());
   }
   first_position_ = batch.first_position;

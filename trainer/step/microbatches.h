@@ -24,8 +24,9 @@ class Microbatches {
   Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm, LabelCounts* labels,
                const StepOptions& options);
 
-  /// Enqueues feeding the loader's next microbatch. Blocks for data and for buffers in use.
-  void feed(data::Loader& loader);
+  /// Enqueues feeding the loader's next microbatch. Blocks for data and for buffers in use. `ema` holds the
+  /// averaged weights, or is empty.
+  void feed(data::Loader& loader, std::int64_t step, FlatSpan ema);
   /// Enqueues storing that microbatch's loss weights; call before each run(). `of_labels` has one entry per
   /// head, or none if no labels are masked.
   void weigh(std::span<const LossWeight> of_labels);

@@ -8,6 +8,7 @@ lockstep_sources(
           backend.cpp
           batch_norm.cpp
           batch_norm_loops.cpp
+          boxes.cpp
           dropout.cpp
           embedding.cpp
           kernel_base.cpp

@@ -46,6 +46,8 @@ std::unique_ptr<Kernel> make(const RotaryPositions&, const Site& s) { return mak
 std::unique_ptr<Kernel> make(const CausalAttention&, const Site& s) { return make_attention(s); }
 std::unique_ptr<Kernel> make(const Resize&, const Site& s) { return make_resize(s); }
 std::unique_ptr<Kernel> make(const MeanSquaredError&, const Site& s) { return make_mean_squared_error(s); }
+std::unique_ptr<Kernel> make(const BoxDecode&, const Site& s) { return make_box_decode(s); }
+std::unique_ptr<Kernel> make(const BoxLoss&, const Site& s) { return make_box_loss(s); }
 std::unique_ptr<Kernel> make(const SmoothL1&, const Site& s) { return make_smooth_l1(s); }
 std::unique_ptr<Kernel> make(const BinaryCrossEntropy&, const Site& s) {
   return make_binary_cross_entropy(s);

@@ -33,5 +33,7 @@ namespace lockstep::models::cpu {
 [[nodiscard]] std::unique_ptr<Kernel> make_mean_squared_error(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_smooth_l1(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_binary_cross_entropy(const Site& site);
+[[nodiscard]] std::unique_ptr<Kernel> make_box_decode(const Site& site);
+[[nodiscard]] std::unique_ptr<Kernel> make_box_loss(const Site& site);
 
 }  // namespace lockstep::models::cpu

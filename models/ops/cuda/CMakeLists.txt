@@ -28,6 +28,7 @@ set(cuda_sources
     linear/linear.cpp
     linear/linear_products.cpp
     linear/linear_products_fp8.cpp
+    loss/loss_boxes.cu
     loss/loss_cross_entropy.cu
     loss/loss_field.cu
     loss/loss_weighted_cross_entropy.cu

@@ -36,6 +36,8 @@ std::unique_ptr<Kernel> make(const Dropout&, const Site& s) { return make_dropou
 std::unique_ptr<Kernel> make(const Add&, const Site& s) { return make_add(s); }
 std::unique_ptr<Kernel> make(const Flatten&, const Site& s) { return make_flatten(s); }
 std::unique_ptr<Kernel> make(const MeanSquaredError&, const Site& s) { return make_mean_squared_error(s); }
+std::unique_ptr<Kernel> make(const BoxDecode&, const Site& s) { return make_box_decode(s); }
+std::unique_ptr<Kernel> make(const BoxLoss&, const Site& s) { return make_box_loss(s); }
 std::unique_ptr<Kernel> make(const SmoothL1&, const Site& s) { return make_smooth_l1(s); }
 std::unique_ptr<Kernel> make(const BinaryCrossEntropy&, const Site& s) {
   return make_binary_cross_entropy(s);

@@ -28,6 +28,8 @@ namespace lockstep::models::cuda {
 [[nodiscard]] std::unique_ptr<Kernel> make_mean_squared_error(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_smooth_l1(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_binary_cross_entropy(const Site& site);
+[[nodiscard]] std::unique_ptr<Kernel> make_box_decode(const Site& site);
+[[nodiscard]] std::unique_ptr<Kernel> make_box_loss(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_average_pool(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_batch_norm(const Site& site);
 [[nodiscard]] std::unique_ptr<Kernel> make_concat(const Site& site);

@@ -38,6 +38,8 @@ template <class T> KernelPtr make(const SoftmaxCrossEntropy& op, const KernelReq
 template <class T> KernelPtr make(const MeanSquaredError& op, const KernelRequest& request);
 template <class T> KernelPtr make(const SmoothL1& op, const KernelRequest& request);
 template <class T> KernelPtr make(const BinaryCrossEntropy& op, const KernelRequest& request);
+template <class T> KernelPtr make(const BoxDecode& op, const KernelRequest& request);
+template <class T> KernelPtr make(const BoxLoss& op, const KernelRequest& request);
 // clang-format on
 
 /// Batch norm also needs the sum over ranks: `options` must outlive the kernel.

@@ -20,6 +20,32 @@ SoftmaxCrossEntropy weighted_loss(std::size_t classes, float smoothing) {
   return loss;
 }
 
+/// The random targets lie within a few pixels of the origin, and one row in eight is a box.
+OpCase boxes_on(const std::string& name, const Shape& raw, BoxLoss loss) {
+  loss.rows = 60;
+  return {name, [=](GraphBuilder& b) {
+            b.predict(b.apply(BoxDecode{{0.25F, 0.75F, -1}}, {image_behind_parameters(b, raw)}, "boxes"));
+            b.loss(loss);
+          }};
+}
+
+/// A convolution with a bias, and its transpose with the same weight.
+OpCase reconstruction_on(const std::string& name, const Shape& sample, std::int64_t channels,
+                         std::int64_t kernel, std::int64_t stride) {
+  return {name, [=](GraphBuilder& b) {
+            const Conv2d conv{channels, {kernel, kernel}, {stride, stride}, {kernel / 2, kernel / 2}};
+            const ConvTranspose2d back{.out_channels = sample[0],
+                                       .kernel = conv.kernel,
+                                       .stride = conv.stride,
+                                       .padding = conv.padding,
+                                       .output_padding = {(sample[1] - 1) % stride, (sample[2] - 1) % stride},
+                                       .bias = false};
+            const int code = b.conv2d(b.input(sample, Dtype::f32), "encoder", conv, {});
+            b.predict(b.tied_conv_transpose2d(code, "decoder", back, "encoder"));
+            b.loss(MeanSquaredError{}, {.target = kInputTensor});
+          }};
+}
+
 }  // namespace
 
 std::vector<OpCase> loss_cases() {
@@ -57,6 +83,12 @@ std::vector<OpCase> loss_cases() {
                      b.predict(image_behind_parameters(b, {3, 4, 5}));
                      b.loss(SmoothL1{0.7F});
                    }});
+  cases.push_back(boxes_on("boxes_smooth_l1", {9, 5, 7}, {.background_weight = 0.5F}));
+  cases.push_back(boxes_on("boxes_giou", {8, 17, 19}, {.giou = true, .radius = 1.5F, .box_weight = 2}));
+  cases.push_back(boxes_on("boxes_one_cell_one_class", {7, 1, 1}, {.giou = true}));
+  cases.push_back(reconstruction_on("reconstruction_strided", {3, 9, 8}, 20, 5, 2));
+  cases.push_back(reconstruction_on("reconstruction_wide", {16, 6, 7}, 32, 5, 2));
+  cases.push_back(reconstruction_on("reconstruction_3x3", {8, 8, 8}, 16, 3, 1));
   return cases;
 }
 

@@ -37,6 +37,7 @@ const std::vector<Kind>& kinds() {
       {"resnet", {{"depth", "20"}, {"shortcut", "B"}}, images({3, 32, 32}, 7)},
       {"vgg16", {{"channels", "3"}, {"hidden", "11"}, {"batch_norm", "true"}}, images({3, 32, 32}, 5)},
       {"unet", {{"channels", "3"}, {"levels", "2"}}, fields({2, 8, 8}, {2, 16, 16})},
+      {"detector", {{"channels", "[3, 5]"}}, models::frames({2, 9, 7}, 3)},
       {"gpt2", {{"layers", "2"}, {"width", "12"}, {"heads", "3"}}, tokens(9, 13)},
       {"gpt2", {{"norm", "rms_norm"}, {"positions", "rotary"}, {"tied", "false"}}, tokens(9, 13)},
       {"layers", {{"list", "[conv 3, norm, residual 5, flatten, linear]"}}, images({2, 5, 5}, 3)}};

@@ -59,7 +59,8 @@ class Convolution final : public CpuKernel {
         .slope = epilogue_.parameter,
         .transposed = settings_.transposed,
         .input_gradient = wants_input_,
-        .threads = site.options.threads};
+        .threads = site.options.threads,
+        .tied = site.shares(0)};
     if (site.options.winograd)
       if (auto plan = plan_winograd(geometry, wants)) return plan;
     return plan_direct(geometry, wants);

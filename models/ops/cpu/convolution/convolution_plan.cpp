@@ -107,7 +107,7 @@ DirectConvolution::DirectConvolution(const ConvolutionGeometry& geometry, const 
   const bool needs_forward = !wants.transposed || wants.input_gradient;
   std::optional<dnnl::convolution_backward_data::primitive_desc> data;
   if (needs_data) data = onednn::convolution_backward_data(shape, plain, forward);
-  stored_ = wants.transposed ? data->weights_desc() : forward.weights_desc();
+  stored_ = wants.transposed && !wants.tied ? data->weights_desc() : forward.weights_desc();
   weight_order_ = order_of(stored_);
   if (needs_forward) plan_forward(forward, wants);
   if (data) plan_data(*data);

@@ -30,6 +30,7 @@ class ConvolutionPlan {
     bool transposed;      ///< the layer runs convolve_back() as its forward
     bool input_gradient;  ///< of the layer
     int threads;
+    bool tied = false;  ///< a convolution and its transpose share the weight, and so its order
   };
   virtual ~ConvolutionPlan() = default;
 
