@@ -42,7 +42,7 @@ struct Head {
   /// If not empty, the mean loss divides by the sum of the labels' weights instead of their number.
   std::vector<float> class_weights = {};
   bool multi_label = false;  ///< the output holds logits of independent labels, the target values in [0, 1]
-  bool auxiliary = false;  ///< a term of the training loss that evaluation leaves out
+  bool auxiliary = false;    ///< a term of the training loss that evaluation leaves out
 };
 
 struct ModuleSpec {

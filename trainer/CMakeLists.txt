@@ -9,6 +9,7 @@ lockstep_library(
           builtin/examples.cpp
           builtin/generated_data.cpp
           builtin/graph_replica.cpp
+          builtin/mean_teacher.cpp
           builtin/saved_schema.cpp
           builtin/stage_in.cpp
           builtin/workload.cpp

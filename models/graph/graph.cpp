@@ -186,9 +186,9 @@ int GraphBuilder::tied_conv_transpose2d(int x, const std::string& name, const Co
   if (conv == nullptr || spec.bias || !is_spatial(shape(x)) || shape(x)[1] != conv->out_channels ||
       spec.out_channels != shape(shared.inputs.front())[1] || spec.kernel != conv->kernel ||
       spec.groups != conv->groups) {
-    throw Error(Fault::config,
-                fmt::format("node '{}' is tied to '{}', but is not its transpose without a bias", name,
-                            convolution));
+    throw Error(
+        Fault::config,
+        fmt::format("node '{}' is tied to '{}', but is not its transpose without a bias", name, convolution));
   }
   Node tied = make_node(name, spec, {x});
   tied.parameters = {shared.parameters.front()};
@@ -250,7 +250,8 @@ void GraphBuilder::count_matrices() {
     if (ParameterSpec* const joined = weight_behind(node.inputs[0])) joined->matrices = 3;
   }
   for (const GraphHead& head : graph_.heads_)
-    if (ParameterSpec* const last = weight_behind(head.prediction); last != nullptr && !head.options.auxiliary)
+    if (ParameterSpec* const last = weight_behind(head.prediction);
+        last != nullptr && !head.options.auxiliary)
       last->matrices = 0;
 }
 

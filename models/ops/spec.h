@@ -145,11 +145,11 @@ struct BoxLoss {
   BoxGrid grid = {};  ///< GraphBuilder::loss() copies it from the BoxDecode of the prediction
 };
 
-using OpSpec =
-    std::variant<Conv2d, ConvTranspose2d, BatchNorm, LayerNorm, RmsNorm, Linear, Relu, LeakyRelu, Gelu,
-                 SquaredRelu, SoftCap, MaxPool, AveragePool, GlobalAveragePool, Dropout, Embedding,
-                 PositionEmbedding, RotaryPositions, CausalAttention, Add, Concat, ShortcutA, Flatten, Resize,
-                 TiedLinear, SoftmaxCrossEntropy, MeanSquaredError, SmoothL1, BinaryCrossEntropy, BoxDecode, BoxLoss>;
+using OpSpec = std::variant<Conv2d, ConvTranspose2d, BatchNorm, LayerNorm, RmsNorm, Linear, Relu, LeakyRelu,
+                            Gelu, SquaredRelu, SoftCap, MaxPool, AveragePool, GlobalAveragePool, Dropout,
+                            Embedding, PositionEmbedding, RotaryPositions, CausalAttention, Add, Concat,
+                            ShortcutA, Flatten, Resize, TiedLinear, SoftmaxCrossEntropy, MeanSquaredError,
+                            SmoothL1, BinaryCrossEntropy, BoxDecode, BoxLoss>;
 
 /// "conv3d", "batch_norm", ...
 [[nodiscard]] const char* op_name(const OpSpec& spec) noexcept;

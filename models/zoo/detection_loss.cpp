@@ -6,7 +6,8 @@ namespace {
 
 constexpr Setting kDetectionSettings[] = {
     {"form", SettingType::text, "giou",
-     "giou: generalised IoU loss in the cells near the centre of a box, whose objectness learns the IoU; racah: "
+     "giou: generalised IoU loss in the cells near the centre of a box, whose objectness learns the IoU; "
+     "racah: "
      "the published loss of Racah et al., smooth L1 in the one cell that holds the centre",
      "giou|racah"},
     {"radius", SettingType::real, "1.5",
@@ -15,7 +16,8 @@ constexpr Setting kDetectionSettings[] = {
     {"box_weight", SettingType::real, "5",
      "form giou: weight of the IoU loss, relative to the objectness and class losses", "(0,inf)"},
     {"reconstruction", SettingType::real, "0",
-     "weight of the mean squared error of reconstructing all frames, labelled or not; 0: no decoder", "[0,inf)"},
+     "weight of the mean squared error of reconstructing all frames, labelled or not; 0: no decoder",
+     "[0,inf)"},
     {"pseudo_weight", SettingType::real, "0",
      "weight of the loss on unlabelled frames, whose pseudo-labels come from the EMA weights (mean teacher); "
      "needs train.ema; 0: off",

@@ -1,7 +1,8 @@
-// A single-stage box detector after Racah et al., "ExtremeWeather" (2017): an encoder of strided convolutions,
-// a head that predicts one box per cell, and a decoder with the encoder's weights that reconstructs the input.
-// Optional residual convolutions and a top-down path (Lin et al., 2017) give a fine grid a wide view.
-// Any input size fits: a stage rounds the size up, and output padding restores it on the way back.
+// A single-stage box detector after Racah et al., "ExtremeWeather" (2017): an encoder of strided
+// convolutions, a head that predicts one box per cell, and a decoder with the encoder's weights that
+// reconstructs the input. Optional residual convolutions and a top-down path (Lin et al., 2017) give a fine
+// grid a wide view. Any input size fits: a stage rounds the size up, and output padding restores it on the
+// way back.
 #include <spdlog/fmt/fmt.h>
 
 #include <cmath>
@@ -35,7 +36,8 @@ constexpr Setting kDetectorSettings[] = {
      "boxes finer; -1: from the preset",
      "[-1,inf)"},
     {"norm", SettingType::text, "auto",
-     "where batch norm is used: after all convolutions, only before the head, or nowhere; auto: from the preset",
+     "where batch norm is used: after all convolutions, only before the head, or nowhere; auto: from the "
+     "preset",
      "auto|all|head|none"},
     {"anchor", SettingType::real, "0",
      "side in pixels of the box that an untrained cell predicts; 0: four cells, or one cell for preset racah",
@@ -78,9 +80,10 @@ DetectorShape detector_shape(const Options& options) {
     throw Error(Fault::config, options.where("kernel") + " must be odd", "use 3 or 5, for example");
   const std::int64_t top_down = options.integer("top_down"), most = std::ssize(shape.channels) - 1;
   if (top_down > most)
-    throw Error(Fault::config,
-                fmt::format("{} is {}, but there are only {} stages", options.where("top_down"), top_down, stages),
-                fmt::format("set it to at most {}", most));
+    throw Error(
+        Fault::config,
+        fmt::format("{} is {}, but there are only {} stages", options.where("top_down"), top_down, stages),
+        fmt::format("set it to at most {}", most));
   shape.top_down = top_down >= 0 ? top_down : std::min(shape.top_down, most);
   if (options.text("norm") != "auto") shape.norm = options.text("norm");
   return shape;
@@ -157,13 +160,15 @@ class Detector final : public Model {
   int convolve(GraphBuilder& builder, int x, const std::string& name, Conv2d spec) const {
     spec.bias = shape_.norm != "all";
     const auto fan_in = static_cast<float>(builder.shape(x)[1] * product_of(spec.kernel));
-    return normalise(builder, builder.conv2d(x, name + ".conv", spec, Init::normal(std::sqrt(2 / fan_in))), name);
+    return normalise(builder, builder.conv2d(x, name + ".conv", spec, Init::normal(std::sqrt(2 / fan_in))),
+                     name);
   }
   int add_and_activate(GraphBuilder& builder, int x, int skip, const std::string& name) const {
     return activate(builder, builder.apply(Add{}, {x, skip}, name + ".add"), name);
   }
   int residual(GraphBuilder& builder, int x, const std::string& name) const {
-    return add_and_activate(builder, convolve(builder, x, name, Space{}.conv(builder.shape(x)[1], 3)), x, name);
+    return add_and_activate(builder, convolve(builder, x, name, Space{}.conv(builder.shape(x)[1], 3)), x,
+                            name);
   }
 
   int encode(GraphBuilder& builder, int x, std::size_t stage) const {

@@ -13,9 +13,10 @@ void check_boxes(const Model& model, const Task& task) {
   if (task.boxes)
     throw Error(Fault::config, "the dataset has boxes as targets, which this model does not predict",
                 "set model.name to detector and loss.name to detection");
-  throw Error(Fault::config,
-              fmt::format("the model predicts boxes, but the dataset has targets of shape {}", task.target.text()),
-              "use a dataset with boxes (see docs/detection.md), or another model");
+  throw Error(
+      Fault::config,
+      fmt::format("the model predicts boxes, but the dataset has targets of shape {}", task.target.text()),
+      "use a dataset with boxes (see docs/detection.md), or another model");
 }
 
 void add_losses(const Model& model, const Task& task, OpSpec loss, const AuxiliaryLosses& auxiliary,

@@ -21,7 +21,7 @@ struct Task {
   Shape target;  ///< of one sample: [] for a class, [64] for next tokens, [1, 64, 128] for a field
   std::int64_t classes = 0;  ///< labels or vocabulary size; 0 for fields
   bool multi_label = false;  ///< targets are independent labels, outputs their logits; set by build_graph()
-  bool boxes = false;  ///< targets are [rows, 5] boxes of `classes` classes
+  bool boxes = false;        ///< targets are [rows, 5] boxes of `classes` classes
 };
 
 class Model : public WeightConventions {

@@ -16,7 +16,8 @@ const Registry<Model>& models() {
       {"vgg16", "VGG-16, with or without batch norm: 138 M parameters", vgg16_settings(), make_vgg16},
       {"unet", "U-Net for per-pixel regression, super-resolution and segmentation", unet_settings(),
        make_unet},
-      {"detector", "single-stage box detector, from small to the 66.5 M parameters of Racah et al.", detector_settings(), make_detector},
+      {"detector", "single-stage box detector, from small to the 66.5 M parameters of Racah et al.",
+       detector_settings(), make_detector},
       {"gpt2", "decoder-only transformer: GPT-2, 124M to 1558M or any size", gpt2_settings(), make_gpt2},
       {"layers", "custom sequential model, defined as a list of layers in the config", layers_settings(),
        make_layers},
@@ -43,7 +44,8 @@ const Registry<LossChoice>& losses() {
       {"mse", "mean squared error, for regression", {}, make_mse},
       {"smooth_l1", "smooth L1 (Huber-style) loss, for regression with outliers", smooth_l1_settings(),
        make_smooth_l1},
-      {"detection", "box, objectness and class losses of a detector, with reconstruction and pseudo-labels", detection_settings(), make_detection},
+      {"detection", "box, objectness and class losses of a detector, with reconstruction and pseudo-labels",
+       detection_settings(), make_detection},
   };
   static const Registry<LossChoice> table("loss", rows);
   return table;

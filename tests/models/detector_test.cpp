@@ -48,7 +48,8 @@ TEST(Detector, preset_racah_has_the_published_size) {
 
 TEST(Detector, any_input_size_is_covered_and_reconstructed) {
   for (const Shape& input : {Shape{2, 1, 1}, Shape{2, 13, 24}, Shape{2, 31, 6}}) {
-    const Graph graph = with_decoder({{"channels", "[3, 4, 5]"}, {"strides", "[2, 3, 2]"}}, frames(input, 1), 2);
+    const Graph graph =
+        with_decoder({{"channels", "[3, 4, 5]"}, {"strides", "[2, 3, 2]"}}, frames(input, 1), 2);
     EXPECT_EQ(output_of(graph, 0), (Shape{2, 5, (input[1] + 5) / 6 * ((input[2] + 5) / 6)}));
     EXPECT_EQ(output_of(graph, 1), (Shape{2, 2, input[1], input[2]}));
   }
@@ -62,14 +63,14 @@ TEST(Detector, rejects_what_does_not_fit) {
     };
   };
   const Task boxed = frames({2, 8, 8}, 3), classes = images({2, 8, 8}, 3);
-  expect_error(Fault::config, {"set loss.name to detection"}, build("detector", {}, boxed, "mse"));
-  expect_error(Fault::config, {"set model.name to detector"}, build("cnn", {}, boxed, "detection"));
+  expect_error(Fault::config, {"'mse'", "with boxes"}, build("detector", {}, boxed, "mse"));
+  expect_error(Fault::config, {"does not predict"}, build("cnn", {}, boxed, "detection"));
   expect_error(Fault::config, {"predicts boxes"}, build("detector", {}, classes, "detection"));
   expect_error(Fault::config, {"without boxes"}, build("cnn", {}, classes, "detection"));
   expect_error(Fault::config, {"must be odd"}, build("detector", {{"kernel", "4"}}, boxed, "detection"));
   expect_error(Fault::config, {"2 values for 3 stages"},
                build("detector", {{"strides", "[2, 2]"}}, boxed, "detection"));
-  expect_error(Fault::config, {"at most 2"}, build("detector", {{"top_down", "3"}}, boxed, "detection"));
+  expect_error(Fault::config, {"only 3 stages"}, build("detector", {{"top_down", "3"}}, boxed, "detection"));
 }
 
 constexpr BoxGrid kGrid{.stride = 4, .anchor = 8};
@@ -95,7 +96,8 @@ TEST(BoxAssignment, takes_the_cell_of_the_centre_and_those_near_it_inside_the_bo
   EXPECT_EQ(assignment(1.5F, {{4, 0, 5, 20, 1}}), "..... .111. ..... .....");
   EXPECT_EQ(assignment(0, {{0, 0, 8, 8, 1}}), "..... .1... ..... .....");  // a centre on a corner
   EXPECT_EQ(assignment(0, {{14, 18, 30, 30, 2}, {-9, -9, 1, 1, 3}}), "3.... ..... ..... ....2");
-  EXPECT_EQ(assignment(9, {{-1, -1, -1, -1, -1}, {0, 0, 8, 8, 9}, {4, 4, 4, 8, 1}}), "..... ..... ..... .....");
+  EXPECT_EQ(assignment(9, {{-1, -1, -1, -1, -1}, {0, 0, 8, 8, 9}, {4, 4, 4, 8, 1}}),
+            "..... ..... ..... .....");
 }
 
 TEST(BoxAssignment, does_not_depend_on_the_order_of_rows) {
@@ -139,14 +141,16 @@ TEST(BoxLosses, giou_gradient_is_the_slope) {
       Raw ahead = raw, behind = raw;
       ahead[i] += 1e-6;
       behind[i] -= 1e-6;
-      const double change = loss_at(loss, ahead, box.data(), unused) - loss_at(loss, behind, box.data(), unused);
+      const double change =
+          loss_at(loss, ahead, box.data(), unused) - loss_at(loss, behind, box.data(), unused);
       EXPECT_NEAR(gradient[i], change / 2e-6, 1e-7) << i;
     }
   }
 }
 
 TEST(Detector, tied_gradients_are_complete_when_reported_and_survive_recomputation) {
-  const Graph graph = with_decoder({{"preset", "racah"}, {"channels", "[3, 4, 2]"}}, frames({2, 21, 14}, 2), 2);
+  const Graph graph =
+      with_decoder({{"preset", "racah"}, {"channels", "[3, 4, 2]"}}, frames({2, 21, 14}, 2), 2);
   testing::WholeGraph whole(graph), recomputed(graph, {.recompute = true});
   std::ranges::fill(whole.gradients, 77);  // overwritten, also the biases of tied weights
   whole.forward();
@@ -159,7 +163,8 @@ TEST(Detector, tied_gradients_are_complete_when_reported_and_survive_recomputati
   recomputed.backward();
   ASSERT_GT(reported.size(), 3U);
   for (const auto& [complete, then] : reported)
-    for (const Slot& slot : whole.executor().parameter_layout().slots().first(static_cast<std::size_t>(complete)))
+    for (const Slot& slot :
+         whole.executor().parameter_layout().slots().first(static_cast<std::size_t>(complete)))
       EXPECT_TRUE(std::equal(then.begin() + slot.offset, then.begin() + slot.offset + slot.stored_count,
                              recomputed.gradients.begin() + slot.offset))
           << slot.name;

@@ -210,7 +210,9 @@ TEST(OpNames, are_all_different) {
                                 SoftmaxCrossEntropy{},
                                 MeanSquaredError{},
                                 SmoothL1{},
-                                BinaryCrossEntropy{}, BoxDecode{}, BoxLoss{}};
+                                BinaryCrossEntropy{},
+                                BoxDecode{},
+                                BoxLoss{}};
   std::vector<std::string> names;
   for (const OpSpec& op : all) names.emplace_back(op_name(op));
   std::ranges::sort(names);

@@ -110,8 +110,10 @@ class Detector(nn.Module):
     def pseudo_labels(self, raw: Tensor) -> Tensor:
         corners, logit = self.decode(raw.detach())
         scores = logit.sigmoid()[:, None] * raw.detach().flatten(0, 1)[:, 6:].softmax(1)
+        corners = torch.minimum(corners.clamp(min=0), torch.tensor([HEIGHT, WIDTH] * 2))
+        scores[(corners[:, 2:] <= corners[:, :2]).any(1)] = 0
         cell, label = (scores >= THRESHOLD).nonzero().T
-        kept = batched_nms(corners[cell], scores[cell, label], label, 0.5)[:ROWS]
+        kept = batched_nms(corners[cell], scores[cell, label], label, 0.45)[:ROWS]
         assert len(kept) > 0
         return torch.cat([corners[cell], label[:, None]], 1)[kept]
 

@@ -4,7 +4,8 @@ lockstep_test(
           masked_loss_test.cpp moving_average_test.cpp recompute_test.cpp reproducible_test.cpp run_plan_test.cpp signals_test.cpp
           step_engine_test.cpp step_rules_test.cpp target_test.cpp time_limit_test.cpp training_test.cpp
   SOURCES recipes_test.cpp settings_page_test.cpp
-  UNSANITIZED all_pairs_test.cpp data_forms_test.cpp layers_start_test.cpp layers_test.cpp schema_laws_test.cpp stage_in_test.cpp
+  UNSANITIZED all_pairs_test.cpp data_forms_test.cpp detector_test.cpp layers_start_test.cpp layers_test.cpp
+              schema_laws_test.cpp stage_in_test.cpp
   LINKS lockstep::trainer lockstep_hdf5 lockstep_test_support)
 
 if(NOT LOCKSTEP_SANITIZE) # it replaces operator new and pthread_create, as the sanitizers do

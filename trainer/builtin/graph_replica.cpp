@@ -1,14 +1,18 @@
 #include "trainer/builtin/graph_replica.h"
 
 #include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/mean_teacher.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
 models::Task task_of(const data::LoaderSpec& spec) {
-  return {
-      .input = spec.input, .input_dtype = spec.input_dtype, .target = spec.target, .classes = spec.classes};
+  return {.input = spec.input,
+          .input_dtype = spec.input_dtype,
+          .target = spec.target,
+          .classes = spec.classes,
+          .boxes = spec.boxes};
 }
 
 }  // namespace
@@ -29,16 +33,22 @@ models::Graph graph_of(const Config& config, const data::LoaderSpec& samples,
   const auto model = configured_model(config);
   const auto choice = models::losses().create(config.part_name("loss"), loss_settings(config));
   const models::OpSpec loss = choice->spec();
-  models::Graph graph = models::build_graph(*model, task_of(samples), options.microbatch, &loss,
-                                            options.training ? choice->auxiliary() : models::AuxiliaryLosses{});
+  models::Graph graph =
+      models::build_graph(*model, task_of(samples), options.microbatch, &loss,
+                          options.training ? choice->auxiliary() : models::AuxiliaryLosses{});
   graph.freeze_if(options.frozen);
   return graph;
 }
 
 std::unique_ptr<models::GraphModule> make_graph_module(const Config& config, const data::LoaderSpec& samples,
                                                        const models::ModuleOptions& options) {
-  return std::make_unique<models::GraphModule>(config.part_name("model"), graph_of(config, samples, options),
-                                               options, config.section("model").text("recompute") == "blocks",
+  const std::string name = config.part_name("model");
+  const bool recompute = config.section("model").text("recompute") == "blocks";
+  models::Graph graph = graph_of(config, samples, options);
+  if (options.training && uses_pseudo_labels(config))
+    return std::make_unique<MeanTeacherModule>(name, std::move(graph), options, recompute,
+                                               configured_model(config), config.part("loss"));
+  return std::make_unique<models::GraphModule>(name, std::move(graph), options, recompute,
                                                configured_model(config));
 }
 

@@ -7,6 +7,7 @@
 #include "trainer/builtin/data_weights.h"
 #include "trainer/builtin/examples.h"
 #include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/mean_teacher.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/stage_in.h"
 #include "trainer/external/torch_model.h"
@@ -37,7 +38,10 @@ class BuiltinWorkload final : public Workload {
     return {.synchronised_norm =
                 declared && settings.boolean(kKey) ? "model." + model + "." + std::string(kKey) : "",
             .rank_dependent_order = settings_.text("sharding") == "files" ? "data.sharding=files" : "",
-            .check = [&config = config_] { static_cast<void>(configured_model(config)); }};
+            .check = [&config = config_] {
+              static_cast<void>(configured_model(config));
+              static_cast<void>(uses_pseudo_labels(config));
+            }};
   }
 
   void open(comm::World& world, Device device) override {

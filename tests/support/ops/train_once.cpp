@@ -63,7 +63,8 @@ Outcome train_once(const How& how, std::string_view model, const Case& which) {
   FlatArray statistics = make_array(device, Dtype::f32, store.state().count);
   FlatArray working = make_array(device, how.compute, store.values().count);
   const Samples samples(which.task);
-  const bool tokens = which.task.input_dtype == Dtype::i32, labelled = which.task.classes > 0 && !which.task.boxes;
+  const bool tokens = which.task.input_dtype == Dtype::i32,
+             labelled = which.task.classes > 0 && !which.task.boxes;
   const auto stream = make_stream(device, {.threads = how.threads});
   vector::cast(store.values(), working.span, *stream);
 

@@ -68,7 +68,8 @@ __global__ void __launch_bounds__(kBlockThreads)
   }
   double sum = 0;
   for (std::int64_t i = threadIdx.x; i < extents.cells(); i += blockDim.x)
-    sum += static_cast<double>(loss_of_cell(x, target, n * extents.cells() + i, op, extents, NoCellGradient{}));
+    sum +=
+        static_cast<double>(loss_of_cell(x, target, n * extents.cells() + i, op, extents, NoCellGradient{}));
   sum = block_sum(sum, room);
   if (threadIdx.x == 0) losses[n] = static_cast<float>(sum);
 }

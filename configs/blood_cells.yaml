@@ -1,0 +1,17 @@
+# Detects red cells, white cells and platelets in the BCCD images at a quarter of their size. The files hold images [N, 3, 120, 160] and
+# boxes [N, rows, 5]. docs/detection.md describes the data and the results.
+#   build/release/lockstep train configs/blood_cells.yaml
+model: {name: detector, detector: {channels: [16, 32, 48], blocks: [0, 1, 2]}}
+loss: detection
+data:
+  files: [build/data/bccd/train.h5]
+  flip_axes: [0, 1]
+  crop: padded
+  crop_padding: 8
+  crop_border: mean
+batch: {global: 4}
+train: {steps: 2000, ema: 0.995, ema_warmup: true}
+optimizer: {name: adamw, adamw: {weight_decay: 0.1}}
+rate: {peak: 8e-3, warmup_steps: 50}
+rate_shape: cosine
+eval: {files: [build/data/bccd/validation.h5]}
