@@ -51,6 +51,8 @@ lockstep_library(
           io/offset_file.cpp
           io/other_formats.cpp
           io/zip_archive.cpp
+          schema/box_targets.cpp
+          schema/labelled_share.cpp
           schema/open_samples.cpp
           schema/open_target.cpp
           schema/read_inputs.cpp
@@ -69,7 +71,8 @@ lockstep_library(
           table/plan.cpp
           table/schema.cpp
           text/tokenizer_json.cpp
-  HOT elements.cpp
+  HOT boxes.cpp
+      elements.cpp
       numbers.cpp
       prefetching_loader.cpp
       resample.cpp
@@ -104,14 +107,17 @@ lockstep_library(
       loader/loader.cpp
       loader/loader_settings.cpp
       loader/missing.cpp
+      loader/move_boxes.cpp
       loader/sample_inputs.cpp
       loader/sample_views.cpp
       loader/store_images.cpp
       loader/transform.cpp
+      schema/box_format.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
+      schema/read_boxes.cpp
       schema/stacked_tensor.cpp
       schema/statistics.cpp
       schema/stored_tensor.cpp

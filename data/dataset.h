@@ -29,6 +29,7 @@ struct TensorSpec {
   bool missing = false;                        ///< some elements may be missing (data/elements.h)
   std::string units = {}, standard_name = {};  ///< "K", "air_temperature", as the file states them
   std::shared_ptr<const Grid> grid = {};       ///< coordinates (data/grid.h); null if there are none
+  bool boxes = false;                          ///< validated bounding boxes (data/boxes.h)
   [[nodiscard]] std::size_t bytes() const { return static_cast<std::size_t>(shape.count()) * size_of(dtype); }
 };
 

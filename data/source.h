@@ -16,6 +16,7 @@
 
 #include "core/device/memory.h"
 #include "core/tensor/microbatch.h"
+#include "data/resample.h"
 #include "data/sampler.h"
 
 namespace lockstep::data {
@@ -32,6 +33,9 @@ struct Feature {
   std::vector<double> scale = {};  ///< per channel: what normalisation divided by; empty: not normalised
   std::string units = {};          ///< before normalisation, such as "K"
   std::shared_ptr<const Grid> grid = {};  ///< coordinates, if there are any
+  bool boxes = false;  ///< bounding boxes of `classes` classes: f32 [rows, 5], see data/boxes.h
+  PlaneSize image =
+      {};  ///< with boxes: the size of the input, to which predictions are clipped; may be empty
 };
 
 struct SourceSpec {

@@ -168,7 +168,9 @@ lockstep_library(
       inference/prediction_run.cpp
       metric/accuracy.cpp
       metric/auroc.cpp
+      metric/average_precision.cpp
       metric/confusion.cpp
+      metric/detections.cpp
       metric/head_evaluation.cpp
       metric/iou.cpp
       metric/registry.cpp

@@ -4,6 +4,7 @@
 
 #include "core/error.h"
 #include "core/json_text.h"
+#include "data/boxes.h"
 #include "data/grid.h"
 #include "data/loader/assemble.h"
 
@@ -25,6 +26,7 @@ Json json_of(const TensorSpec& tensor) {
               {"missing", tensor.missing},
               {"units", tensor.units}};
   if (tensor.grid) stored["grid"] = grid_to_text(*tensor.grid);
+  if (tensor.boxes) stored["boxes"] = true;
   return stored;
 }
 
@@ -35,7 +37,8 @@ TensorSpec tensor_of(const Json& stored) {
           .shape = Shape(stored.at("shape").get<std::vector<std::int64_t>>()),
           .missing = stored.at("missing").get<bool>(),
           .units = stored.at("units").get<std::string>(),
-          .grid = grid.empty() ? nullptr : std::make_shared<Grid>(grid_from_text(grid, "the run"))};
+          .grid = grid.empty() ? nullptr : std::make_shared<Grid>(grid_from_text(grid, "the run")),
+          .boxes = stored.value("boxes", false)};
 }
 
 }  // namespace
@@ -90,6 +93,8 @@ void SampleSchema::read(std::span<const std::int64_t> indices, SampleBuffers& in
     const std::size_t bytes = tensors_[i].bytes();
     if (static_cast<int>(i) != input_) {
       std::memset(place, 0, bytes * indices.size());
+      if (tensors_[i].boxes)
+        write_boxes({}, {reinterpret_cast<float*>(place), bytes / sizeof(float) * indices.size()});
       continue;
     }
     for (const std::int64_t index : indices) {

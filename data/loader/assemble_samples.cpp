@@ -1,5 +1,5 @@
-// One row per sample: an input tensor (image or any numbers) with a class label, a mask of classes, or a
-// target of numbers.
+// One row per sample: an input tensor (image or any numbers) with a class label, a mask of classes, boxes,
+// or a target of numbers.
 #include <algorithm>
 #include <cstring>
 #include <optional>
@@ -34,7 +34,7 @@ class SamplesWithTargets final : public Assembler {
         own_future_(forecasts_itself(dataset, settings)),
         ignored_(ignored_label(dataset, settings)) {
     choose(settings);
-    const bool labels = is_integer(target().dtype) && !own_future_;
+    const bool labels = (is_integer(target().dtype) || target().boxes) && !own_future_;
     classes_ = labels ? classes_of(dataset, settings) : 0;
     if (labels && classes_ < 1) {
       throw Error(Fault::config,
@@ -85,7 +85,9 @@ class SamplesWithTargets final : public Assembler {
       const std::byte* stored =
           (input_ == target_ ? scratch.input : scratch.target).data() + i * target().bytes();
       std::byte* const into = target_to + row * target_bytes;
-      if (classes_ > 0) {
+      if (spec_.boxes) {
+        feed_boxes(view, stored, reinterpret_cast<float*>(into));
+      } else if (classes_ > 0) {
         feed_labels(pick.samples[row], view, stored, scratch, reinterpret_cast<std::int32_t*>(into));
       } else {
         feed_numbers(view, stored, scratch, reinterpret_cast<float*>(into));
@@ -162,7 +164,10 @@ class SamplesWithTargets final : public Assembler {
   void describe() {
     spec_.input = planes_;
     spec_.target = own_future_ ? planes_ : target().shape;
-    spec_.target_dtype = classes_ > 0 ? Dtype::i32 : Dtype::f32;
+    spec_.boxes = target().boxes;
+    if (spec_.boxes)
+      spec_.box_window = {0, 0, static_cast<double>(planes_[1]), static_cast<double>(planes_[2])};
+    spec_.target_dtype = classes_ > 0 && !spec_.boxes ? Dtype::i32 : Dtype::f32;
     if (classes_ == 0) spec_.target_units = target().units;
     spec_.target_grid = target().grid;
     spec_.target_offset = target_mean_;
@@ -200,6 +205,13 @@ class SamplesWithTargets final : public Assembler {
       labels[i] = static_cast<std::int32_t>(label);
     }
     if (moves_target()) views_->move_target(view, labels, static_cast<std::int32_t>(ignored_), into);
+  }
+
+  void feed_boxes(const View& view, const std::byte* stored, float* into) const {
+    const std::span from(reinterpret_cast<const float*>(stored),
+                         static_cast<std::size_t>(target().shape.count()));
+    if (views_) views_->move_box_target(view, from, {into, static_cast<std::size_t>(spec_.target.count())});
+    if (!views_) std::ranges::copy(from, into);
   }
 
   void feed_numbers(const View& view, const std::byte* stored, Scratch& scratch, float* into) const {

@@ -81,7 +81,7 @@ std::vector<Feature> features_of(const LoaderSpec& spec) {
   const bool tokens = spec.input_dtype == Dtype::i32;
   return {{kInputTensor, spec.input_dtype, spec.input, tokens ? spec.classes : 0, tokens},
           {kTargetTensor, spec.target_dtype, spec.target, spec.classes, tokens, spec.target_scale,
-           spec.target_units, spec.target_grid}};
+           spec.target_units, spec.target_grid, spec.boxes, spec.image()}};
 }
 
 DatasetLoader::DatasetLoader(LoaderSpec spec, const Sampler& sampler, const LoaderOptions& options,

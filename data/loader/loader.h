@@ -38,6 +38,11 @@ struct LoaderSpec {
   std::shared_ptr<const Grid> target_grid = {};  ///< null if the targets have no coordinates
   bool pads_targets = false;                     ///< augmentation may add padding, which the loss ignores
   std::string augment_note = {};  ///< for the log, if augmentation leaves a vector target unchanged
+  bool boxes = false;             ///< the target is bounding boxes of `classes` classes (data/boxes.h)
+  Box box_window = {};            ///< with boxes: the part of a stored image that evaluation feeds
+
+  /// With boxes: the height and width of the input.
+  [[nodiscard]] PlaneSize image() const { return boxes ? PlaneSize{input[1], input[2]} : PlaneSize{}; }
 };
 
 /// The tensors "input" and "target".

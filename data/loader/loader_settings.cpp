@@ -15,10 +15,48 @@ constexpr std::array kSettings{
     Setting{"classes", SettingType::integer, "0",
             "number of classes; 0: read from the files, or else inferred from the training labels",
             "[0,2147483647]"},
+    Setting{"class_names", SettingType::texts, "[]",
+            "names of the classes, in label order; they replace the names in files with boxes, and otherwise "
+            "apply if the files have none"},
     Setting{"first_label", SettingType::integer, "0", "label of the first class; 1 for one-based labels"},
     Setting{"ignore_label", SettingType::integer, "-100",
             "label that the loss and the metrics ignore (PyTorch's ignore_index), such as 255 in "
             "segmentation masks"},
+    Setting{
+        "boxes", SettingType::text, "auto",
+        "whether the target is bounding boxes; auto: if it is named boxes or bboxes and has samples of shape "
+        "[rows, 5]",
+        "auto|on|off"},
+    Setting{"box_columns", SettingType::texts, "[ymin, xmin, ymax, xmax, class]",
+            "the five columns of a stored box, in order; height, width, ycentre and xcentre are also valid"},
+    Setting{
+        "box_coordinates", SettingType::text, "exclusive",
+        "coordinates of stored boxes; exclusive: pixels, the maximum is outside the box; inclusive: pixels, "
+        "the maximum is inside; relative: fractions of the image size",
+        "exclusive|inclusive|relative"},
+    Setting{"bad_boxes", SettingType::text, "refuse",
+            "handling of malformed boxes; refuse: an error; drop: they are dropped; clip: those that extend "
+            "outside the image are clipped, and the others dropped",
+            "refuse|clip|drop"},
+    Setting{
+        "box_rows", SettingType::integer, "0",
+        "minimum number of box rows per sample, for datasets with one sample per file; 0: as in the files",
+        "[0,1048576]"},
+    Setting{
+        "box_visibility", SettingType::real, "0.25",
+        "a piece of a box that a crop or periodic shift cuts off is kept if it has at least this fraction of "
+        "the box's area",
+        "[0,1]"},
+    Setting{
+        "labelled_flag", SettingType::text, "",
+        "HDF5 dataset that is 0 for samples without box labels; empty: labelled or labeled, if it exists"},
+    Setting{"labelled_fraction", SettingType::real, "1",
+            "only this first fraction of the training samples keeps its box labels", "(0,1]"},
+    Setting{"labelled_count", SettingType::integer, "0",
+            "only this many first training samples keep their box labels; 0: use labelled_fraction",
+            "[0,inf)"},
+    Setting{"unlabelled", SettingType::text, "keep",
+            "training samples without box labels; keep: fed as unlabelled; drop: left out", "keep|drop"},
     Setting{"sample_axes", SettingType::integer, "1",
             "number of leading axes that index samples; 0: each file is one sample, and is opened when it is "
             "read",

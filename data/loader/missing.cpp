@@ -59,7 +59,8 @@ class Treated final : public Assembler {
     const auto rows = static_cast<std::int64_t>(pick.samples.size());
     for (std::int64_t row = 0; row < rows; ++row) {
       const std::int64_t sample = pick.samples[static_cast<std::size_t>(row)];
-      if (spec_.target_dtype == Dtype::f32) treat_target(sample, field(target, spec_.target, row));
+      if (spec_.target_dtype == Dtype::f32 && !spec_.boxes)
+        treat_target(sample, field(target, spec_.target, row));
       if (looks_at_input_) treat_input(sample, field(input, spec_.input, row));
     }
   }

@@ -7,6 +7,7 @@
 
 #include "core/error.h"
 #include "data/grid.h"
+#include "data/loader/move_boxes.h"
 #include "data/schema/layout.h"
 
 namespace lockstep::data {
@@ -132,7 +133,8 @@ std::optional<SampleViews> SampleViews::of(const Options& settings, const Assemb
   augment.flip_axes = listed_axes(settings, "flip_axes", stored);
   augment.periodic = listed_axes(settings, "shift_axes", stored);
   SampleViews views(augment, {stored, output_size(settings, stored)});
-  views.fit_target(input, target, stored);
+  views.box_visibility_ = settings.real("box_visibility");
+  if (!target.boxes) views.fit_target(input, target, stored);
   return views;
 }
 
@@ -160,8 +162,31 @@ View SampleViews::view(const Pick& pick, std::size_t row) const {
                        {pick.samples[row], pick.epoch});
 }
 
+std::int64_t SampleViews::pieces_per_box() const {
+  const AugmentOptions& options = augment_.options();
+  const bool padded = options.crop == Crop::padded;
+  std::int64_t pieces = 1;
+  for (const AxisTransform& axis : std::span(augment_.centred().axes).last(2)) {
+    if (axis.border == Border::wrap)
+      pieces *= 1 + (padded ? (axis.output + axis.stored - 1) / axis.stored : 1);
+    if (axis.border == Border::reflect && padded) pieces *= axis.output > axis.stored ? 3 : 2;
+  }
+  return pieces;
+}
+
+void SampleViews::move_box_target(const View& view, std::span<const float> from,
+                                  std::span<float> into) const {
+  if (!has_box_labels(from)) return mark_unlabelled(into);
+  write_boxes(move_boxes(boxes_in(from), view.transform, box_visibility_), into);
+}
+
 void SampleViews::describe(LoaderSpec& spec) const {
   spec.input = transformed_shape(spec.input, augment_.centred(), axes_);
+  if (spec.boxes) {
+    spec.target = Shape{spec.target[0] * pieces_per_box(), kBoxColumns};
+    spec.box_window = augment_.centred().box();
+    return;
+  }
   if (!moves_target() && spec.target.count() > 1)
     spec.augment_note = fmt::format(
         "the target {} is treated as a vector: augmentation changes only the input", spec.target.text());

@@ -1,5 +1,5 @@
 // The augmentation settings of section "data" for samples of one shape: the view of each picked sample, and
-// how a mask or field target follows it.
+// how a mask, field or box target follows it.
 #pragma once
 
 #include <memory>
@@ -27,16 +27,21 @@ class SampleViews {
   void move_target(const View& view, const std::int32_t* from, std::int32_t ignored,
                    std::int32_t* into) const;
   void move_target(const View& view, const float* from, float* into) const;
+  /// Transforms a target of boxes; `into` has the shape that describe() gives it.
+  void move_box_target(const View& view, std::span<const float> from, std::span<float> into) const;
 
  private:
   SampleViews(const AugmentOptions& options, const SpatialSizes& sizes)
       : augment_(options, sizes), axes_(sizes.stored.extents().size()) {}
   void fit_target(const TensorSpec& input, const TensorSpec& target, const Shape& stored);
+  /// The largest number of pieces into which a view can turn one box.
+  [[nodiscard]] std::int64_t pieces_per_box() const;
 
   Augment augment_;
   std::size_t axes_;
   std::size_t target_channels_ = 0;
   VolumeSize target_factors_{1, 1, 1};  ///< target pixels per input pixel
+  double box_visibility_ = 0;
 };
 
 }  // namespace lockstep::data

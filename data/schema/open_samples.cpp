@@ -9,6 +9,7 @@
 
 #include "core/error.h"
 #include "data/image/image_depth.h"
+#include "data/schema/box_targets.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
@@ -170,7 +171,8 @@ void decide_classes(Hdf5Samples& set, const TargetInfo& answer, int target, cons
                          classes, set.sample()[static_cast<std::size_t>(target)].name));
   }
   set.state("classes", std::to_string(classes));
-  if (!answer.names.empty()) set.state("class_names", fmt::format("{}", fmt::join(answer.names, "\n")));
+  const auto names = answer.names.empty() ? settings.texts("class_names") : answer.names;
+  if (!names.empty()) set.state("class_names", fmt::format("{}", fmt::join(names, "\n")));
   set.state("first_label", std::to_string(answer.first));
   if (how.check_labels && check_labels(set, target, classes, ignored)) set.state(kAllLabelsCount, "true");
 }
@@ -248,6 +250,7 @@ void settle(Hdf5Samples& set, const std::optional<TensorPair>& pair, const Targe
   const int target = tensor_index(set, pair->target);
   const int input = tensor_index(set, pair->input);
   if (how.trained == nullptr) scale_inputs(set, input, how.settings);
+  if (set.sample()[static_cast<std::size_t>(target)].boxes) return;
   if (how.trained == nullptr && !answer.classes) scale_targets(set, input, target, how.settings);
   if (answer.classes) decide_classes(set, answer, target, how);
 }
@@ -280,6 +283,7 @@ struct Conversion {
   std::optional<TensorPair> pair = {};
   std::string field = {};  ///< without a pair
   TargetRequest request = {};
+  std::optional<BoxTargets> boxes = {};
 
   /// A file that is one sample. Unlike with larger files, it must have the split.
   [[nodiscard]] SplitPart open(const std::string& path) const {
@@ -291,8 +295,9 @@ struct Conversion {
   SplitPart operator()(const std::string& path) const {
     SplitPart part = open(path);
     SetAlignment own = alignment;
+    if (boxes) boxes->convert(part, own);
     if (!pair) read_fields(part, field, how.settings, own);
-    StoredTensor* const target = pair ? prepare_pair(part, *pair, how, own) : nullptr;
+    StoredTensor* const target = pair && !boxes ? prepare_pair(part, *pair, how, own) : nullptr;
     if (target != nullptr && request.kind != Targets::any)
       static_cast<void>(read_targets({&target, 1}, request));
     return part;
@@ -300,9 +305,13 @@ struct Conversion {
 
   TargetInfo decide(std::vector<SplitPart>& parts) {
     TargetInfo answer;
-    pair = how.trained != nullptr ? find_pair_like(*how.trained, parts.front(), how.settings)
-                                  : find_pair(parts.front(), how.settings);
-    if (pair) {
+    boxes = BoxTargets::find(parts, how);
+    pair = boxes                    ? boxes->pair()
+           : how.trained != nullptr ? find_pair_like(*how.trained, parts.front(), how.settings)
+                                    : find_pair(parts.front(), how.settings);
+    if (boxes) {
+      boxes->convert_all(parts, alignment);
+    } else if (pair) {
       answer = read_pairs(parts, *pair, how, alignment, request);
     } else {
       field = find_field(parts.front(), how.settings);
@@ -354,6 +363,7 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   if (on_demand) set->read_on_demand(std::move(paths), conversion);
   for (const std::string& note : notes) set->note(note);
   const std::optional<TensorPair>& pair = conversion.pair;
+  if (conversion.boxes) conversion.boxes->describe(*set);
   settle(*set, pair, answer, how);
   if (lead == 0) return set;
   const LeadOptions options{.input = pair ? tensor_index(*set, pair->input) : 0,

@@ -107,12 +107,18 @@ void estimate_statistics(Hdf5Samples& set, int input, const Options& settings) {
 }  // namespace
 
 bool is_regression_target(const TensorSpec& tensor) {
-  return (tensor.dtype == Dtype::f32 || tensor.dtype == Dtype::f64) && is_target_name(tensor.name);
+  return (tensor.dtype == Dtype::f32 || tensor.dtype == Dtype::f64) && is_target_name(tensor.name) &&
+         !tensor.boxes;
 }
 
 void scale_inputs(Hdf5Samples& set, int input, const Options& settings) {
   const bool given = !settings.reals("mean").empty() && !settings.reals("deviation").empty();
-  if (settings.boolean("estimate_statistics") && !given) estimate_statistics(set, input, settings);
+  // Files with boxes, such as ExtremeWeather's, come without statistics.
+  const bool by_default = std::ranges::any_of(set.sample(), &TensorSpec::boxes) &&
+                          settings.boolean("normalise") && !settings.given("estimate_statistics") &&
+                          set.fact("mean").empty();
+  if ((settings.boolean("estimate_statistics") || by_default) && !given)
+    estimate_statistics(set, input, settings);
   for (const char* key : {"mean", "deviation"})
     if (!settings.reals(key).empty() || !set.fact(key).empty()) return;
   const TensorSpec& spec = set.sample()[static_cast<std::size_t>(input)];

@@ -5,6 +5,7 @@
 #include <set>
 
 #include "data/schema/class_labels.h"
+#include "data/schema/labelled_share.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
 #include "data/tensor_names.h"
@@ -97,7 +98,9 @@ std::unique_ptr<data::Dataset> open_split(const Config& config, const std::strin
                                  .note = split.note});
   if (set->size() > 0) {
     if (trained != nullptr) expect_target(config, *set, split.name, *trained);
-    return set;
+    if (data::has_labelled_sample(*set)) return set;
+    throw Error(Fault::data, "split '" + split.name + "' of '" + files.front() + "' has no labelled sample",
+                "set " + section + ".files to files with labels, or check data.labelled_flag");
   }
   throw Error(Fault::data, "split '" + split.name + "' of '" + files.front() + "' has no samples",
               "set " + section + ".split to a non-empty split; `lockstep data info` lists the split sizes");
@@ -105,6 +108,9 @@ std::unique_ptr<data::Dataset> open_split(const Config& config, const std::strin
 
 /// "[1, 28, 28] with targets [] of 10 classes".
 std::string sample_text(const data::LoaderSpec& spec) {
+  if (spec.boxes)
+    return spec.input.text() + " with " + std::to_string(spec.target[0]) + " boxes of " +
+           std::to_string(spec.classes) + " classes";
   if (spec.classes == 0) return spec.input.text() + " with regression targets " + spec.target.text();
   return spec.input.text() + " with targets " + spec.target.text() + " of " + std::to_string(spec.classes) +
          " classes";
@@ -151,6 +157,17 @@ std::unique_ptr<data::Dataset> open_evaluation_split(const Config& config, const
   return open_split(config, "eval", chosen, trained);
 }
 
+/// Training and evaluation feed one model, so both need the rows of the split that has more.
+std::int64_t evaluated_box_rows(const Config& config, const data::Dataset& trained) {
+  try {
+    const auto set = open_evaluation_split(config, &trained);
+    const int boxes = data::box_tensor(*set);
+    return boxes < 0 ? 0 : set->sample()[static_cast<std::size_t>(boxes)].shape[0];
+  } catch (const Error&) {  // reported by whatever needs that split
+    return 0;
+  }
+}
+
 }  // namespace
 
 Options loss_settings(const Config& config) {
@@ -167,7 +184,14 @@ std::int64_t ignore_index(const Config& config) {
 }
 
 std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
-  return open_split(config, "data", training_split(config), nullptr);
+  const data::ChosenSplit split = training_split(config);
+  auto set = open_split(config, "data", split, nullptr);
+  if (const int boxes = data::box_tensor(*set); boxes >= 0) {
+    const std::int64_t rows = evaluated_box_rows(config, *set);
+    if (rows > set->sample()[static_cast<std::size_t>(boxes)].shape[0])
+      set = open_split(with(config, "data.box_rows", rows), "data", split, nullptr);
+  }
+  return data::keep_labelled_share(std::move(set), config.section("data"));
 }
 
 std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config) {
@@ -222,7 +246,7 @@ std::vector<std::string> data_notes(const data::Dataset& trained, const data::Da
 bool may_mask(const Config& config, const data::Dataset& dataset) {
   const Options settings = config.section("data");
   const data::LoaderSpec samples = data::describe_samples(dataset, settings, true);
-  if (samples.pads_targets) return true;
+  if (samples.pads_targets || samples.boxes) return true;
   if (samples.target_dtype == Dtype::f32) return settings.text("missing") == "mask";
   if (!class_weights(config).empty()) return true;
   if (const std::int64_t ignored = ignore_index(config); ignored >= 0 && ignored < samples.classes)

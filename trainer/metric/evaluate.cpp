@@ -117,12 +117,17 @@ class Details {
   /// Logits with additional classes get no confusion matrix.
   Details(const HeadEvaluation& head, std::unique_ptr<ExampleObserver> examples)
       : target_(head.target()),
-        confusion_(target_.classes > 0 && head.head().output[1] == target_.classes ? judged_samples(target_)
-                                                                                   : Judged{}),
+        confusion_(target_.classes > 0 && !target_.boxes && head.head().output[1] == target_.classes
+                       ? judged_samples(target_)
+                       : Judged{}),
+        boxes_(static_cast<std::size_t>(target_.boxes ? target_.classes : 0)),
         examples_(std::move(examples)) {}
 
   void add(const Evaluated& evaluated, const Microbatch& batch) {
     confusion_.add(evaluated);
+    for (std::int64_t row = 0; target_.boxes && row < evaluated.rows; ++row)
+      for (const data::LabelledBox& box : data::boxes_in(evaluated.target_row(row)))
+        boxes_[static_cast<std::size_t>(box.label)] += 1;
     if (examples_) examples_->look(evaluated, batch);
   }
   /// Collective.
@@ -132,6 +137,12 @@ class Details {
       control.sum(counts);
       evaluation.classes = source.class_names(target_);
       evaluation.confusion = std::move(counts);
+    }
+    if (!boxes_.empty()) {
+      control.sum(boxes_);
+      const std::vector<std::string> names = source.class_names(target_);
+      for (std::size_t i = 0; i < boxes_.size(); ++i)
+        evaluation.class_boxes.emplace_back(names.at(i), boxes_[i]);
     }
     try {
       if (examples_) evaluation.examples = examples_->examples();
@@ -143,6 +154,7 @@ class Details {
  private:
   const data::Feature& target_;
   Confusion confusion_;
+  std::vector<double> boxes_;  ///< per class
   std::unique_ptr<ExampleObserver> examples_;
 };
 
@@ -222,6 +234,7 @@ Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& s
 std::string text(const Evaluation& evaluation) {
   std::string line;
   for (const auto& [name, value] : evaluation.values) {
+    if (is_class_result(name)) continue;
     char number[64];
     const std::string_view kind = result_kind(name);
     const bool share = kind == "accuracy" || kind == "top5" || kind == "pixel_accuracy" || kind == "iou" ||

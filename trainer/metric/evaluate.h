@@ -27,6 +27,8 @@ struct Evaluation {
   std::vector<std::string> classes = {};  ///< names, where a confusion matrix was counted
   std::vector<double> confusion = {};     ///< how often [label] was taken for [class]
   std::vector<Example> examples = {};     ///< on rank 0, of its own samples
+  std::vector<std::pair<std::string, double>> class_boxes =
+      {};  ///< with boxes: each class and its number of them
 };
 
 struct EvaluationOptions {

@@ -1,6 +1,7 @@
 // Example predictions for the evaluation report, each with its input and target.
 #pragma once
 
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
@@ -9,6 +10,12 @@
 #include "trainer/metric/metric.h"
 
 namespace lockstep::trainer {
+
+/// A box on the first image of an example, in the pixels of the stored sample.
+struct ExampleBox {
+  data::LabelledBox box;
+  std::optional<float> score = {};  ///< none: a true box
+};
 
 struct Example {
   std::string place;  ///< file and sample index
@@ -19,6 +26,8 @@ struct Example {
   std::vector<std::pair<std::string, ReportImage>> pictures;  ///< with captions
   std::vector<std::pair<std::string, std::string>> fields;    ///< tabular data: column names and values
   std::vector<std::pair<std::string, double>> tokens;         ///< text: each token and its loss
+  data::PlaneSize stored_size = {};                           ///< not empty if the target is boxes
+  std::vector<ExampleBox> boxes = {};
 };
 
 /// Sees the microbatches that rank 0 evaluates, and selects examples from them.

@@ -6,6 +6,7 @@
 
 #include "core/error.h"
 #include "core/vector/vector.h"
+#include "trainer/metric/average_precision.h"
 
 namespace lockstep::trainer {
 
@@ -22,6 +23,17 @@ double common_scale(const data::Feature& target) {
 void check_output_shape(const models::Head& head, const data::Feature& target, std::int64_t microbatch) {
   const Shape& output = head.output;
   const std::int64_t targets = microbatch * target.shape.count();
+  if (target.boxes) {
+    if (output.rank() > 2 && output[0] == microbatch && output[1] == 4 + target.classes &&
+        target.shape.rank() == 2 && target.shape[1] == data::kBoxColumns)
+      return;
+    throw Error(
+        Fault::config,
+        fmt::format("head '{}' has output shape {}, which does not fit boxes {} of {} classes", head.name,
+                    output.text(), target.shape.text(), target.classes),
+        "use a detector, whose output is [N, 4 + classes, candidates]; if the target is not boxes, set "
+        "data.boxes to off");
+  }
   if (output.rank() > 0 && output[0] == microbatch) {
     if (target.classes == 0 && output.count() == targets) return;
     if (target.classes > 0 && output.rank() > 1 && (target.tokens || output.rank() != 3)) {
@@ -52,7 +64,7 @@ HeadEvaluation::HeadEvaluation(const Replica& replica, std::size_t head, const d
 }
 
 void HeadEvaluation::prepare_metric(const EvaluationOptions& options, bool configurable) {
-  if (target_->dtype != (target_->classes > 0 ? Dtype::i32 : Dtype::f32)) {
+  if (target_->dtype != (target_->classes > 0 && !target_->boxes ? Dtype::i32 : Dtype::f32)) {
     throw Error(Fault::config,
                 fmt::format("target '{}' has type {} and {} classes", target_->name, name_of(target_->dtype),
                             target_->classes),
@@ -75,6 +87,11 @@ void HeadEvaluation::prepare_metric(const EvaluationOptions& options, bool confi
   last_.ignore_index = head().ignore_index;
   last_.class_weights = head().class_weights;
   last_.multi_label = head().multi_label;
+  if (target_->boxes) {
+    last_.detection =
+        detection_options(name == "auto" ? Options::of(metrics().row(metric_name_).settings) : settings);
+    last_.detection.image = target_->image;
+  }
 
   const std::int64_t targets = options.microbatch * target_->shape.count();
   check_output_shape(head(), *target_, options.microbatch);
@@ -97,6 +114,17 @@ void HeadEvaluation::add_view(float weight) {
   for (std::size_t i = 0; i < output_.size(); ++i) mean_output_[i] += weight * output_[i];
 }
 
+void HeadEvaluation::check_boxes(const BatchTensor& target, std::int64_t rows) const {
+  const auto values = target.values<float>().first(static_cast<std::size_t>(rows * target_->shape.count()));
+  for (std::size_t i = data::kBoxColumns - 1; i < values.size(); i += data::kBoxColumns) {
+    if (!(values[i] >= static_cast<float>(target_->classes))) continue;
+    throw Error(Fault::data,
+                fmt::format("target '{}' has a box of class {}, but only {} classes", target.name, values[i],
+                            target_->classes),
+                "correct the label or the number of classes");
+  }
+}
+
 /// Metrics index arrays by label.
 void HeadEvaluation::check_target(const BatchTensor& target, std::int64_t rows) const {
   const std::int64_t each = target_->shape.count();
@@ -106,6 +134,7 @@ void HeadEvaluation::check_target(const BatchTensor& target, std::int64_t rows) 
                             name_of(target.dtype), target.shape.text()),
                 "pad the batch to the declared shape, or leave the head's metric empty");
   }
+  if (target_->boxes) check_boxes(target, rows);
   if (!last_.labels) return;
   for (const std::int32_t label :
        target.values<std::int32_t>().first(static_cast<std::size_t>(rows * each))) {
@@ -136,7 +165,7 @@ void HeadEvaluation::add(const Microbatch& batch) {
   last_.prediction = output_;
   last_.losses = losses_;
   last_.target = target.data;
-  last_.target_shape = last_.labels ? target.shape : head().output;
+  last_.target_shape = last_.labels || target_->boxes ? target.shape : head().output;
   last_.rows = batch.rows;
   metric_->add(last_);
 }
@@ -148,8 +177,12 @@ std::vector<std::pair<std::string, double>> HeadEvaluation::results(comm::Contro
     sums.resize(static_cast<std::size_t>(control->maximum(static_cast<double>(sums.size()))));
     control->sum(sums);
   }
-  if (metric_) return metric_->finish(sums);
-  return {{"loss", sums[0] / sums[1]}};
+  if (!metric_) return {{"loss", sums[0] / sums[1]}};
+  const std::optional<std::string> own = metric_->records();
+  if (!own || control == nullptr) return metric_->finish(sums);
+  std::string gathered;  // ranks evaluate consecutive parts of the split
+  for (const std::string& each : control->gather(*own)) gathered += each;
+  return metric_->finish_gathered(sums, gathered);
 }
 
 bool HeadEvaluation::has_labels(comm::Control* control) const {

@@ -39,6 +39,7 @@ class HeadEvaluation {
 
  private:
   void prepare_metric(const EvaluationOptions& options, bool configurable);
+  void check_boxes(const BatchTensor& target, std::int64_t rows) const;
   void check_target(const BatchTensor& target, std::int64_t rows) const;
 
   models::Module& module_;

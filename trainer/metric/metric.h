@@ -5,6 +5,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -15,6 +16,7 @@
 #include "core/config/registry.h"
 #include "core/shape.h"
 #include "data/source.h"
+#include "trainer/metric/detections.h"
 
 namespace lockstep::trainer {
 
@@ -32,6 +34,13 @@ struct Evaluated {
   double unit = 1;                   ///< what a difference of 1 between fields is in the units of the data
   std::span<const float> class_weights = {};  ///< see models::Head
   bool multi_label = false;                   ///< likewise
+  DetectionOptions detection = {};            ///< with boxes: how a prediction becomes detections
+
+  /// One sample of an f32 target.
+  [[nodiscard]] std::span<const float> target_row(std::int64_t row) const {
+    const std::int64_t each = target_shape.count() / target_shape[0];
+    return {static_cast<const float*>(target) + row * each, static_cast<std::size_t>(each)};
+  }
 };
 
 /// The samples that a metric is to judge.
@@ -41,15 +50,22 @@ struct Judged {
   bool tokens = false;                          ///< a class for each token of a window
   std::shared_ptr<const data::Grid> grid = {};  ///< coordinates of the target; null if there are none
   bool multi_label = false;                     ///< the fields are independent labels
+  bool boxes = false;                           ///< bounding boxes of `classes` classes
 };
 
 [[nodiscard]] inline Judged judged_samples(const data::Feature& target, bool multi_label = false) {
-  return {target.classes, target.shape, target.tokens, target.grid, multi_label};
+  return {target.classes, target.shape, target.tokens, target.grid, multi_label, target.boxes};
 }
 
 /// The name of a result without its head: "accuracy" for "digit/accuracy".
 [[nodiscard]] inline std::string_view result_kind(std::string_view name) {
   return name.substr(name.rfind('/') + 1);
+}
+
+/// A result for one class ends with this and its number: "ap50_class_2". The log omits such results.
+inline constexpr std::string_view kClassResultInfix = "_class_";
+[[nodiscard]] inline bool is_class_result(std::string_view name) {
+  return result_kind(name).starts_with("ap") && name.find(kClassResultInfix) != std::string_view::npos;
 }
 
 class Metric {
@@ -66,6 +82,13 @@ class Metric {
   /// Named results from the sums over all ranks; the first one is what "best" looks at.
   [[nodiscard]] virtual std::vector<std::pair<std::string, double>> finish(
       std::span<const double> sums) const = 0;
+  /// For a metric that sums cannot express: the bytes that it keeps of its samples, in order. Then
+  /// finish_gathered() replaces finish(), and gets the records of all ranks in the order of the split.
+  [[nodiscard]] virtual std::optional<std::string> records() const { return std::nullopt; }
+  [[nodiscard]] virtual std::vector<std::pair<std::string, double>> finish_gathered(
+      std::span<const double> sums, std::string_view /*gathered*/) const {
+    return finish(sums);
+  }
   /// Whether the first result is better when larger.
   [[nodiscard]] virtual bool larger_is_better() const noexcept = 0;
   /// False when losses suffice: then predictions are not copied to the host.
@@ -73,7 +96,7 @@ class Metric {
 };
 
 /// "auto" picks by what the data set offers: accuracy for one label per sample, auroc for several,
-/// perplexity for tokens, iou for a label per pixel, rmse for fields.
+/// perplexity for tokens, iou for a label per pixel, rmse for fields, average_precision for boxes.
 [[nodiscard]] const Registry<Metric>& metrics();
 
 /// The name that "auto" stands for.

@@ -30,12 +30,14 @@ void LossSums::add(const Evaluated& batch) {
 const Registry<Metric>& metrics() {
   static const Registry<Metric>::Row kAuto{
       "auto", "select the metric from the dataset's targets", {}, nullptr};
-  static const Registry<Metric>::Row kRows[] = {kAuto, kAccuracy, kPerplexity, kRmse, kMae, kIou, kAuroc};
+  static const Registry<Metric>::Row kRows[] = {kAuto, kAccuracy, kPerplexity, kRmse,
+                                                kMae,  kIou,      kAuroc,      kAveragePrecision};
   static const Registry<Metric> kTable("metric", kRows);
   return kTable;
 }
 
 std::string automatic_metric(const Judged& samples) {
+  if (samples.boxes) return "average_precision";
   if (samples.multi_label) return "auroc";
   if (samples.classes == 0) return "rmse";
   if (samples.tokens) return "perplexity";
@@ -47,14 +49,16 @@ std::unique_ptr<Metric> make_metric(const std::string& name, const Options& sett
   const std::string chosen = automatic ? automatic_metric(samples) : name;
   // Settings given for a metric that was not chosen by name have no effect.
   auto metric = metrics().create(chosen, automatic ? Options::of(metrics().row(chosen).settings) : settings);
-  const std::string needed(metric->lacks(samples));
+  std::string needed(metric->lacks(samples));
+  if (samples.boxes && chosen != automatic_metric(samples)) needed = "other targets";
   if (needed.empty()) {
     metric->prepare(samples);
     return metric;
   }
   throw Error(Fault::config,
               "metric '" + name + "' needs " + needed + ", but the dataset has " +
-                  (samples.multi_label    ? "multi-label targets"
+                  (samples.boxes          ? "bounding boxes"
+                   : samples.multi_label  ? "multi-label targets"
                    : samples.classes == 0 ? "regression targets"
                                           : "targets " + samples.target.text() + " of " +
                                                 std::to_string(samples.classes) + " classes"),

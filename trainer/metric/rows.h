@@ -5,7 +5,7 @@
 
 namespace lockstep::trainer {
 
-extern const Registry<Metric>::Row kAccuracy, kPerplexity, kRmse, kMae, kIou, kAuroc;
+extern const Registry<Metric>::Row kAccuracy, kPerplexity, kRmse, kMae, kIou, kAuroc, kAveragePrecision;
 
 /// Sum of the losses and number (or total weight) of rows that count, which every metric reports as "loss".
 class LossSums {

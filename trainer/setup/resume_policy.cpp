@@ -17,11 +17,12 @@ constexpr ResumePolicy kResumePolicies[] = {
      "model.torch.*"},
     {"must fit", "rejected unless the saved parameters, classes and optimizer state are still compatible",
      "optimizer.name model.name model.*.* data.input data.target data.classes data.first_label data.layout "
-     "data.shape "
+     "data.shape data.boxes "
      "data.spatial_axes data.size data.crop_size data.downsample data.upsample"},
     {"reorders data", "the step count is kept, so the current epoch may repeat or skip samples",
      "run.seed batch.global batch.per_rank data.files data.split data.shuffle data.tail data.sharding "
-     "data.sample_axes data.lead data.series data.context data.windows"},
+     "data.sample_axes data.lead data.series data.context data.windows "
+     "data.labelled_flag data.labelled_fraction data.labelled_count data.unlabelled"},
     {"reschedules", "the learning rate follows the new schedule from the current step",
      "train.steps train.epochs rate.* rate_shape.*"},
     {"resets optimizer", "optimizer state of another kind, or of parameters that were frozen, starts at zero",

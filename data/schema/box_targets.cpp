@@ -1,0 +1,239 @@
+#include "data/schema/box_targets.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include "core/error.h"
+#include "data/elements.h"
+#include "data/schema/cf/cf_grid.h"
+#include "data/schema/read_inputs.h"
+#include "data/schema/unwritten_data.h"
+#include "data/tensor_names.h"
+
+namespace lockstep::data {
+namespace {
+
+bool has_box_shape(const TensorSpec& tensor) {
+  return tensor.shape.rank() == 2 && tensor.shape[1] == kBoxColumns;
+}
+
+void require_box_shape(const StoredTensor& target) {
+  if (has_box_shape(target.spec)) return;
+  throw Error(Fault::data,
+              fmt::format("{} has samples of shape {}, but boxes need [rows, 5]", target.where,
+                          target.spec.shape.text()),
+              "store one row of ymin, xmin, ymax, xmax and class per box, and fill unused rows with -1");
+}
+
+/// A file without labels may come first, and one with the flag has a third tensor.
+std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const Options& settings) {
+  const bool forced = settings.text("boxes") == "on";
+  for (SplitPart& part : parts) {
+    auto pair = find_pair(part, settings);
+    if (!pair) continue;
+    const StoredTensor& target = *find_tensor(part, pair->target);
+    const bool stated = has_box_shape(target.spec) && part.fact(kBoxesFact) == pair->target;
+    return forced || stated || looks_like_boxes(target.spec) ? pair : std::nullopt;
+  }
+  return {};
+}
+
+}  // namespace
+
+bool looks_like_boxes(const TensorSpec& tensor) { return is_box_name(tensor.name) && has_box_shape(tensor); }
+
+std::optional<BoxTargets> BoxTargets::find(std::vector<SplitPart>& parts, const ReadingOptions& how) {
+  const Options& settings = how.settings;
+  if (settings.text("boxes") == "off") return {};
+  if (auto pair = find_box_pair(parts, settings)) return BoxTargets(*std::move(pair), parts, how);
+  if (settings.text("boxes") == "auto") return {};
+  throw Error(Fault::config,
+              fmt::format("{} is on, but '{}' has no input with a target", settings.where("boxes"),
+                          parts.front().file.path()),
+              "set data.input and data.target to the HDF5 datasets of the images and the boxes");
+}
+
+BoxTargets::BoxTargets(TensorPair pair, const std::vector<SplitPart>& parts, const ReadingOptions& how)
+    : settings_(how.settings),
+      pair_(std::move(pair)),
+      rows_(std::max<std::int64_t>(1, settings_.integer("box_rows"))) {
+  if (settings_.boolean("normalise_target"))
+    throw Error(Fault::config, settings_.where("normalise_target") + " does not apply to boxes",
+                "remove it; if the target is a field, set data.boxes to off");
+  for (const SplitPart& part : parts) {
+    for (const StoredTensor& tensor : part.tensors) {
+      if (tensor.spec.name != pair_.target) continue;
+      require_box_shape(tensor);
+      rows_ = std::max(rows_, tensor.spec.shape[0]);
+    }
+  }
+  if (how.trained != nullptr)
+    for (const TensorSpec& tensor : how.trained->sample())
+      if (tensor.boxes) rows_ = std::max(rows_, tensor.shape[0]);
+  choose_classes(parts, how.trained);
+}
+
+void BoxTargets::choose_classes(const std::vector<SplitPart>& parts, const Dataset* trained) {
+  const std::vector<std::string> given = settings_.texts("class_names");
+  class_names_ = fmt::format("{}", fmt::join(given, "\n"));
+  std::string origin = "the training data";
+  if (given.empty() && trained != nullptr) class_names_ = trained->fact("class_names");
+  for (const SplitPart& part : parts) {
+    const std::string names = part.fact("class_names");
+    classes_ = std::max(classes_, stated_classes(part.fact("classes"), names, part.file.path()));
+    if (!given.empty() || names.empty() || names == class_names_) continue;
+    if (!class_names_.empty())
+      throw Error(Fault::data,
+                  fmt::format("the class names of '{}' differ from those of {}", part.file.path(), origin),
+                  "number the classes alike in all files; if only their names differ, set data.class_names");
+    class_names_ = names;
+    origin = "'" + part.file.path() + "'";
+  }
+  if (!given.empty()) classes_ = std::ssize(given);
+  if (trained != nullptr && trained->classes() > 0) classes_ = trained->classes();
+  if (settings_.integer("classes") > 0) classes_ = settings_.integer("classes");
+  if (!given.empty() && std::ssize(given) != classes_)
+    throw Error(
+        Fault::config,
+        fmt::format("{} has {} names for {} classes", settings_.where("class_names"), given.size(), classes_),
+        "give one name per class");
+}
+
+std::vector<bool> BoxTargets::labelled_samples(SplitPart& part, const StoredTensor& input) const {
+  const std::string given = settings_.text("labelled_flag");
+  const auto samples = static_cast<std::size_t>(input.rows);
+  std::vector<bool> labelled(samples, true);
+  const std::vector<std::string> names =
+      given.empty() ? std::vector<std::string>{kLabelledFlag, "labeled"} : std::vector{given};
+  for (const std::string& name : names) {
+    const StoredTensor* flag = find_tensor(part, name);
+    if (flag == nullptr && given.empty() && std::ranges::count(part.beside, name) == 0) continue;
+    if (flag == nullptr || flag->spec.shape.count() != 1)
+      throw Error(Fault::data,
+                  fmt::format("'{}' has no HDF5 dataset '{}' with one number for each of its {} samples",
+                              part.file.path(), name, samples),
+                  "store 1 for each labelled sample and 0 for the others, or change data.labelled_flag");
+    std::vector<std::byte> flags(samples * flag->spec.bytes());
+    flag->reader->read(0, input.rows, flags.data());
+    for (std::size_t i = 0; i < samples; ++i)
+      labelled[i] = element_as<double>(flags.data(), flag->spec.dtype, i) > 0;
+    std::erase_if(part.tensors, [&](const StoredTensor& each) { return each.spec.name == name; });
+    break;
+  }
+  return labelled;
+}
+
+PlaneSize BoxTargets::prepare_input(StoredTensor& input, SetAlignment& alignment) const {
+  read_grid(input, static_cast<int>(settings_.integer("sample_axes")));
+  read_inputs(input, settings_);
+  const RowReader* const stored_order = input.reader.get();
+  alignment.add(input);
+  if (input.reader.get() != stored_order)
+    throw Error(
+        Fault::data,
+        fmt::format("the coordinates of {} are in another order than those of the other files, and its "
+                    "boxes cannot be reordered",
+                    input.where),
+        "store all files with the same order of coordinates");
+  const Shape& shape = input.spec.shape;
+  const std::int64_t axes = settings_.integer("spatial_axes");
+  if (shape.rank() < 2 || shape.rank() > 3 || (axes != 0 && axes != 2) || shape.count() == 0)
+    throw Error(
+        Fault::config,
+        fmt::format("boxes need inputs with two spatial axes, but {} has samples of shape {}", input.where,
+                    shape.text()),
+        "store images as [channels, height, width]; if the target is not boxes, set data.boxes to off");
+  return {shape[shape.rank() - 2], shape[shape.rank() - 1]};
+}
+
+void BoxTargets::Totals::add(const FileBoxes& file) {
+  samples += std::ssize(file.labelled);
+  unlabelled += std::count(file.labelled.begin(), file.labelled.end(), false);
+  boxes += std::ssize(file.boxes);
+  for (const LabelledBox& box : file.boxes) classes = std::max<std::int64_t>(classes, box.label + 1);
+  clipped += file.clipped;
+  dropped += file.dropped;
+  without_area += file.without_area;
+}
+
+void BoxTargets::convert(SplitPart& part, SetAlignment& alignment, Totals& totals) const {
+  if (find_tensor(part, pair_.input) == nullptr)
+    throw Error(Fault::data, fmt::format("'{}' has no input '{}'", part.file.path(), pair_.input),
+                "use the same names in all files of a dataset");
+  const bool has_boxes = find_tensor(part, pair_.target) != nullptr;
+  const auto samples = static_cast<std::size_t>(find_tensor(part, pair_.input)->rows);
+  const std::vector<bool> labelled =
+      has_boxes ? labelled_samples(part, *find_tensor(part, pair_.input)) : std::vector<bool>(samples, false);
+  keep_pair(part, pair_);
+  require_written(part.tensors, settings_);
+  if (part.tensors.front().spec.name != pair_.input) std::swap(part.tensors.front(), part.tensors.back());
+  const BoxLimits limits{prepare_input(part.tensors.front(), alignment), classes_};
+  if (!has_boxes) part.tensors.emplace_back().rows = static_cast<std::int64_t>(samples);
+  StoredTensor& target = part.tensors.back();
+  if (has_boxes) require_box_shape(target);
+  FileBoxes file =
+      has_boxes
+          ? read_boxes(target, labelled, limits, settings_)
+          : FileBoxes{.boxes = {}, .starts = std::vector<std::size_t>(samples + 1), .labelled = labelled};
+  if (has_boxes && target.spec.shape[0] > rows_ && std::ssize(file.boxes) > rows_)
+    throw Error(Fault::data,
+                fmt::format("{} has {} boxes, but the files that were opened first have at most {} rows",
+                            target.where, file.boxes.size(), rows_),
+                "set data.box_rows to the largest number of boxes in a sample");
+  totals.add(file);
+  target.spec = {
+      .name = pair_.target, .dtype = Dtype::f32, .shape = Shape{rows_, kBoxColumns}, .boxes = true};
+  target.reader = make_box_reader(std::move(file), rows_);
+  target.block_bytes = 0;
+}
+
+void BoxTargets::convert(SplitPart& part, SetAlignment& alignment) const {
+  Totals unused;
+  convert(part, alignment, unused);
+}
+
+void BoxTargets::convert_all(std::vector<SplitPart>& parts, SetAlignment& alignment) {
+  for (SplitPart& part : parts) convert(part, alignment, totals_);
+  if (totals_.dropped > totals_.boxes)
+    throw Error(Fault::data,
+                fmt::format("{} of the {} boxes of '{}'{} are malformed", totals_.dropped,
+                            totals_.dropped + totals_.boxes, parts.front().file.path(),
+                            parts.size() > 1 ? " and the other files" : ""),
+                "set data.bad_boxes to refuse to see the first of them, and the format that would fit");
+  inferred_ = classes_ == 0;
+  if (inferred_) classes_ = totals_.classes;
+  if (classes_ == 0)
+    throw Error(
+        Fault::config,
+        fmt::format("'{}' has no box and does not specify the number of classes", parts.front().file.path()),
+        "check the labels, or set data.classes");
+}
+
+void BoxTargets::describe(Hdf5Samples& set) const {
+  set.state("classes", std::to_string(classes_));
+  set.state("class_names", class_names_);
+  set.state("first_label", std::to_string(settings_.integer("first_label")));
+  const std::string files =
+      fmt::format("'{}'{}", set.files().front().path,
+                  set.files().size() > 1 ? fmt::format(" and {} more file(s)", set.files().size() - 1) : "");
+  const std::string probed = totals_.samples < set.size() ? " that were checked" : "";
+  set.note(fmt::format(
+      "{}: {} boxes in {} labelled samples{}{}", files, totals_.boxes, totals_.samples - totals_.unlabelled,
+      probed, totals_.unlabelled > 0 ? fmt::format("; {} samples are unlabelled", totals_.unlabelled) : ""));
+  if (inferred_)
+    set.note(fmt::format("the number of classes is not specified: inferred {} from the largest class in '{}'",
+                         classes_, pair_.target));
+  if (totals_.clipped + totals_.dropped > 0)
+    set.note(fmt::format("{}: clipped {} and dropped {} malformed box(es)", files, totals_.clipped,
+                         totals_.dropped));
+  if (totals_.without_area > 0)
+    set.note(fmt::format("{}: dropped {} box(es) without area{}", files, totals_.without_area,
+                         settings_.given("box_coordinates")
+                             ? ""
+                             : "; if the maxima are inclusive, set data.box_coordinates to inclusive"));
+}
+
+}  // namespace lockstep::data
