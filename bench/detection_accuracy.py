@@ -16,6 +16,8 @@ from trainings import sets
 
 CONFIGS = pathlib.Path(__file__).resolve().parent.parent / "configs"
 FEW_LABELS = ["data.labelled_fraction=0.1"]
+# A batch needs this size to contain a labelled frame most of the time.
+MIXED = [*FEW_LABELS, "batch.global=16", "train.steps=600"]
 
 
 @dataclass
@@ -30,9 +32,10 @@ class Row:
 ROWS = {
     "cyclones": Row("cyclones", "class_2", []),
     "blood_cells": Row("blood_cells", "", []),
-    "supervised": Row("cyclones", "class_2", [*FEW_LABELS, "data.unlabelled=drop"]),
-    "reconstruction": Row("cyclones", "class_2", [*FEW_LABELS, "loss.detection.reconstruction=10"]),
-    "pseudo_labels": Row("cyclones", "class_2", [*FEW_LABELS, "loss.detection.pseudo_weight=1"]),
+    "labelled_only": Row("cyclones", "class_2", [*FEW_LABELS, "data.unlabelled=drop"]),
+    "supervised": Row("cyclones", "class_2", MIXED),
+    "reconstruction": Row("cyclones", "class_2", [*MIXED, "loss.detection.reconstruction=10"]),
+    "pseudo_labels": Row("cyclones", "class_2", [*MIXED, "loss.detection.pseudo_weight=1"]),
 }
 
 

@@ -7,7 +7,7 @@ data:
   files: [build/data/cyclones/train.h5]
   shift_axes: [-1]  # longitude is periodic
 batch: {global: 4}
-train: {steps: 2000, ema: 0.995, ema_warmup: true}
+train: {steps: 1000, ema: 0.995, ema_warmup: true}
 optimizer: {name: adamw, adamw: {weight_decay: 0.1}}
 rate: {peak: 8e-3, warmup_steps: 50}
 rate_shape: cosine

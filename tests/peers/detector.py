@@ -13,7 +13,7 @@ from torchvision.ops import batched_nms, box_iou, generalized_box_iou_loss
 
 FRAMES, CHANNELS, HEIGHT, WIDTH, CLASSES, ROWS = 6, 2, 21, 30, 3, 5
 UNLABELLED, WITHOUT_EVENTS = [1, 4, 5], 2
-OBJECT_BIAS, RADIUS, BOX_WEIGHT, RECONSTRUCTION, PSEUDO_WEIGHT, THRESHOLD = -4, 1.5, 5, 30, 0.5, 0.02
+OBJECT_BIAS, RADIUS, BOX_WEIGHT, RECONSTRUCTION, PSEUDO_WEIGHT, THRESHOLD = -4, 1.5, 5, 30, 0.5, 0.005
 
 
 def unit(conv: nn.Module, channels: int, norm: bool) -> Any:
@@ -164,10 +164,12 @@ class Twin:
         report.at_most(f"{name}: gradients, relative", distance(step, exact), 1e-4)
 
 
+# Pseudo-labels of the first step equal the predictions, where the GIoU loss has no derivative.
 ALL = [(f"twin detector, {name}", twin, False) for name, twin in {
     "racah": Twin(True, FRAMES),
     "racah, microbatches of 1": Twin(True, 1),
     "giou": Twin(False, FRAMES),
-    "giou, pseudo-labels": Twin(False, FRAMES, PSEUDO_WEIGHT),
-    "giou, pseudo-labels, microbatches of 2": Twin(False, 2, PSEUDO_WEIGHT),
+    "racah, pseudo-labels": Twin(True, FRAMES, PSEUDO_WEIGHT),
+    "giou, microbatches of 2": Twin(False, 2),
+    "racah, pseudo-labels, microbatches of 2": Twin(True, 2, PSEUDO_WEIGHT),
 }.items()]
