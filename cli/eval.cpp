@@ -1,14 +1,22 @@
 // lockstep eval RUN, or eval CONFIG.yaml --weights FILE
+#include <algorithm>
 #include <cstdio>
 #include <filesystem>
+
+#include <spdlog/fmt/fmt.h>
 
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/trained_model.h"
 #include "data/hdf5/output_file.h"
+#include "tools/report/escape.h"
+#include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/saved_schema.h"
+#include "trainer/inference/detection_file.h"
 #include "trainer/inference/evaluation_run.h"
+#include "trainer/metric/class_results.h"
 #include "trainer/report/evaluation_file.h"
+#include "trainer/setup/config_change.h"
 
 namespace lockstep::programs {
 
@@ -17,7 +25,8 @@ namespace {
 cxxopts::Options eval_usage() {
   cxxopts::Options options("lockstep eval",
                            "Evaluates a model on the config's evaluation split, sharded across the ranks.\n");
-  options.positional_help("RUN | CONFIG.yaml --weights FILE").show_positional_help();
+  options.positional_help("RUN | CONFIG.yaml --weights FILE | DATA.h5 --detections FILE")
+      .show_positional_help();
   options.add_options()  //
       ("config", "run directory, checkpoint, or config that defines the model and the dataset",
        cxxopts::value<std::string>())  //
@@ -30,6 +39,10 @@ cxxopts::Options eval_usage() {
       ("predictions",
        "also write each sample's prediction (logits for classification), loss and target to this HDF5 file",
        cxxopts::value<std::string>()->default_value(""))  //
+      ("detections",
+       "instead of running a model, compute the average precision of this CSV file, with columns sample, "
+       "ymin, xmin, ymax, xmax, class and score; the first argument may then be an HDF5 file",
+       cxxopts::value<std::string>())  //
       ("h,help", "show this help");
   options.parse_positional({"config"});
   return options;
@@ -44,9 +57,50 @@ void keep_for_reports(const std::string& run, const std::string& weights,
   std::printf("note     cannot write %s/evaluation.json: %s\n", run.c_str(), refusal.c_str());
 }
 
+/// With boxes, a table of the results per class follows.
+void print_evaluation(const trainer::Evaluation& evaluation) {
+  for (const std::string& each : evaluation.notes) std::printf("note     %s\n", each.c_str());
+  std::printf("eval     %s (%.1f s)\n", trainer::text(evaluation).c_str(), evaluation.seconds);
+  scaling::Table table{.title = "Average precision by class", .headers = {"class", "boxes"}, .rows = {}};
+  for (std::size_t label = 0; label < evaluation.class_boxes.size(); ++label) {
+    const auto& [name, boxes] = evaluation.class_boxes[label];
+    if (boxes == 0) continue;
+    table.rows.push_back({name, fmt::format("{:.0f}", boxes)});
+    for (const auto& [key, value] : trainer::class_results_of(evaluation, label)) {
+      if (table.rows.size() == 1) table.headers.push_back(key);
+      table.rows.back().push_back(fmt::format("{:.5f}", value));
+    }
+  }
+  if (!table.rows.empty()) std::printf("%s", scaling::terminal_table(table).c_str());
+}
+
+int run_eval_of_detections(const cxxopts::ParseResult& words) {
+  if (words.count("config") == 0 || words.count("weights") + words.count("predictions") > 0)
+    throw Error(Fault::config,
+                "--detections needs an HDF5 file, a config or a run, and no --weights or --predictions",
+                "use `lockstep eval DATA.h5 --detections FILE.csv`");
+  const std::string place = path_word(words, "config");
+  std::vector<std::string> overrides;
+  if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
+  overrides.insert(overrides.end(), {"metric.name=average_precision", "data.normalise=false"});
+  const bool is_data = std::ranges::any_of(data::kHdf5Extensions,
+                                           [&](std::string_view each) { return place.ends_with(each); });
+  const std::string run = std::filesystem::is_directory(place) ? find_run_config(place) : "";
+  // A config needs a model, although none is built.
+  const Config config = is_data ? Config::parse("model: mlp\neval: {files: [" + trainer::quoted(place) + "]}",
+                                                place, overrides, trainer::config_schema())
+                        : run.empty() ? load_config(config_source(words), overrides)
+                                      : load_config(ConfigSource::stored(run), overrides);
+  const auto known = trainer::read_saved_schema(std::filesystem::path(run).parent_path().string());
+  print_evaluation(
+      trainer::evaluate_detections(config, path_word(words, "detections"), known ? &*known : nullptr));
+  return 0;
+}
+
 int run_eval(Context& context) {
   const auto words = parse_words(eval_usage(), context);
   if (!words) return 0;
+  if (words->count("detections") > 0) return context.works_alone() ? run_eval_of_detections(*words) : 0;
   const auto [config, weights, run, note, learned] =
       find_trained_model(context, *words, trainer::TorchUse::Purpose::evaluate);
   const std::string predictions = path_word(*words, "predictions");
@@ -63,8 +117,7 @@ int run_eval(Context& context) {
       trainer::evaluate_file(config, weights, context.world(), predictions, known ? &*known : nullptr);
   if (context.rank() != 0) return 0;
   if (!note.empty()) std::printf("note     %s\n", note.c_str());
-  for (const std::string& each : evaluation.notes) std::printf("note     %s\n", each.c_str());
-  std::printf("eval     %s (%.1f s)\n", trainer::text(evaluation).c_str(), evaluation.seconds);
+  print_evaluation(evaluation);
   if (!predictions.empty()) std::printf("wrote    %s\n", predictions.c_str());
   if (!run.empty()) keep_for_reports(run, weights, evaluation);
   return 0;

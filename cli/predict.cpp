@@ -29,6 +29,8 @@ cxxopts::Options predict_usage() {
       ("o,output", "output file: .csv, .jsonl or .h5 (default: standard output)",
        cxxopts::value<std::string>()->default_value(""))                                               //
       ("w,weights", "weights to load instead of the run's checkpoint", cxxopts::value<std::string>())  //
+      ("min-score", "for detectors: write the boxes with at least this score (default: 0.25)",
+       cxxopts::value<double>())  //
       ("encoding", "character encoding of tables and text, e.g. windows-1252",
        cxxopts::value<std::string>()->default_value("auto"))  //
       ("delimiter", "column delimiter of tables: comma, semicolon, tab or pipe",
@@ -100,7 +102,11 @@ int run_predict(Context& context) {
   const std::string output = path_word(*words, "output");
   data::protect_inputs(files);
   trainer::check_prediction_path(output);
-  const std::int64_t answers = answer(context, *words, files, {.output = output, .note = tell_note});
+  trainer::PredictionOptions options{.output = output, .note = tell_note};
+  if (words->count("min-score") > 0) options.min_score = (*words)["min-score"].as<double>();
+  if (const double score = options.min_score.value_or(0); !(score >= 0 && score <= 1))
+    throw Error(Fault::config, "--min-score must be between 0 and 1", "use, for example, --min-score 0.5");
+  const std::int64_t answers = answer(context, *words, files, options);
   if (!output.empty())
     std::printf("wrote %lld predictions to %s\n", static_cast<long long>(answers), output.c_str());
   return 0;

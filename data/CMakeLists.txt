@@ -55,7 +55,6 @@ lockstep_library(
           schema/labelled_share.cpp
           schema/open_samples.cpp
           schema/open_target.cpp
-          schema/read_inputs.cpp
           schema/read_targets.cpp
           schema/scales.cpp
           schema/schema_check.cpp
@@ -93,6 +92,7 @@ lockstep_library(
       import/labelled_images.cpp
       import/noise.cpp
       import/weather.cpp
+      import/weather_boxes.cpp
       inference/unlabelled_arrays.cpp
       io/bytes_file.cpp
       io/numpy_array.cpp
@@ -118,6 +118,7 @@ lockstep_library(
       schema/hdf5_dataset.cpp
       schema/layout.cpp
       schema/read_boxes.cpp
+      schema/read_inputs.cpp
       schema/stacked_tensor.cpp
       schema/statistics.cpp
       schema/stored_tensor.cpp

@@ -30,6 +30,7 @@ lockstep_library(
           report/chart.cpp
           report/comparison.cpp
           report/escape.cpp
+          report/evaluation_boxes.cpp
           report/evaluation_page.cpp
           report/evaluation_record.cpp
           report/page.cpp

@@ -5,6 +5,7 @@ lockstep_library(
           builtin/data_sets.cpp
           builtin/data_weights.cpp
           builtin/describe.cpp
+          builtin/example_boxes.cpp
           builtin/example_images.cpp
           builtin/examples.cpp
           builtin/generated_data.cpp
@@ -34,6 +35,7 @@ lockstep_library(
           files/rescue_token.cpp
           files/run_lock.cpp
           files/scratch_files.cpp
+          inference/detection_file.cpp
           inference/evaluation_run.cpp
           inference/exported_model.cpp
           inference/next_token_model.cpp
@@ -41,6 +43,7 @@ lockstep_library(
           inference/torch_inference.cpp
           inference/trained_replica.cpp
           inference/transformers_folder.cpp
+          inference/write_boxes.cpp
           inference/write_hdf5.cpp
           inference/write_lines.cpp
           inference/write_terminal.cpp

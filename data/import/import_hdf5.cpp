@@ -13,6 +13,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "data/import/import_samples.h"
 #include "data/import/tools.h"
+#include "data/schema/box_targets.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/class_labels.h"
@@ -44,7 +45,15 @@ constexpr Setting kHdf5OwnSettings[] = {
      "[0,1)"},
     {"seed", SettingType::integer, "1", "random seed of the validation split", "[0,inf)"},
     {"task", SettingType::text, "auto",
-     "task type if tensors is omitted; classes: classification; numbers: regression", "auto|classes|numbers"},
+     "task type if tensors is omitted; classes: classification; numbers: regression; boxes: detection",
+     "auto|classes|numbers|boxes"},
+    {"box_columns", SettingType::texts, "[ymin, xmin, ymax, xmax, class]",
+     "columns of the stored boxes, as data.box_columns"},
+    {"box_coordinates", SettingType::text, "exclusive",
+     "coordinates of the stored boxes, as data.box_coordinates", "exclusive|inclusive|relative"},
+    {"bad_boxes", SettingType::text, "refuse", "handling of malformed boxes, as data.bad_boxes",
+     "refuse|clip|drop"},
+    {"labelled_flag", SettingType::text, "", "HDF5 dataset that is 0 for samples without box labels"},
     {"classes", SettingType::integer, "0", "number of classes; 0: infer it from the file", "[0,inf)"},
     {"first_label", SettingType::integer, "0", "label of the first class; 1 for 1-based labels"},
     {"ignore_label", SettingType::integer, "-100", "label to ignore, such as 255 in segmentation masks"},
@@ -157,6 +166,21 @@ Source open_mapping(const Hdf5File& file, const std::string& mapping, const Opti
   return source;
 }
 
+/// Mapped boxes are copied as they are stored, and validated when training reads them.
+void check_box_mapping(const Hdf5File& file, const Options& settings) {
+  for (const char* key : {"box_columns", "box_coordinates", "bad_boxes", "labelled_flag", "first_label"})
+    if (settings.given(key))
+      throw Error(Fault::config, settings.where(key) + " does not apply to boxes that --tensors selects",
+                  fmt::format("omit --tensors, or set data.{} for training instead", key));
+  const auto is_flag = [](const std::string& mapping) { return names_in(mapping).first == kLabelledFlag; };
+  for (const char* flag : {"/labelled", "/labeled"})
+    if (file.has_dataset(flag) && std::ranges::none_of(settings.texts("tensors"), is_flag))
+      throw Error(
+          Fault::config,
+          fmt::format("'{}' marks unlabelled samples in '{}', which is not selected", file.path(), flag),
+          fmt::format("add labelled={} to --tensors", flag));
+}
+
 std::vector<Source> open_mappings(const Hdf5File& file, const Options& settings) {
   std::vector<Source> sources;
   std::vector<StoredTensor> datasets;
@@ -167,7 +191,8 @@ std::vector<Source> open_mappings(const Hdf5File& file, const Options& settings)
   for (Source& source : sources) {
     source.tensor = stack_tensors({next, next + std::ssize(source.caches)});
     next += std::ssize(source.caches);
-    if (are_labels(source.tensor.spec.name, settings)) continue;
+    if (looks_like_boxes(source.tensor.spec)) check_box_mapping(file, settings);
+    if (looks_like_boxes(source.tensor.spec) || are_labels(source.tensor.spec.name, settings)) continue;
     order_axes(source.tensor, settings.text("layout"));
     add_channel(source.tensor.spec.shape);
   }
@@ -273,7 +298,8 @@ class Copier {
       for (const auto& note : source.tensor.notes) writer_.note(note);
       if (!source.classes.names.empty())
         writer_.fact("class_names", fmt::format("{}", fmt::join(source.classes.names, "\n")));
-      if (is_regression_target(source.tensor.spec)) writer_.fact(kNormaliseTarget, 1);
+      if (is_regression_target(source.tensor.spec) && !looks_like_boxes(source.tensor.spec))
+        writer_.fact(kNormaliseTarget, 1);
       if (source.gaps == 0) continue;
       writer_.note(
           fmt::format("'{}': {} elements are missing ({:.2g} % of the total); data.missing controls how "

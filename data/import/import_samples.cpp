@@ -5,10 +5,13 @@
 #include <optional>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/loader/assemble.h"
 #include "data/loader/loader.h"
+#include "data/schema/box_targets.h"
+#include "data/schema/labelled_share.h"
 #include "data/schema/scales.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
@@ -36,7 +39,26 @@ Options reading_settings(const Options& settings) {
                      "allow");  // each split keeps its coordinates, and training compares them
   for (const char* key : {"classes", "first_label", "ignore_label"})
     given.emplace_back(key, std::to_string(settings.integer(key)));
+  const std::string task = settings.text("task");
+  given.emplace_back("boxes", task == "auto" ? "auto" : task == "boxes" ? "on" : "off");
+  if (settings.given("box_columns"))
+    given.emplace_back("box_columns", fmt::format("[{}]", fmt::join(settings.texts("box_columns"), ", ")));
+  for (const char* key : {"box_coordinates", "bad_boxes", "labelled_flag"})
+    if (settings.given(key)) given.emplace_back(key, settings.text(key));
   return Options::of(loader_settings(), given);
+}
+
+/// Turns the unlabelled samples among `count` targets into unused rows, and returns the flags that mark them.
+std::vector<std::byte> extract_labelled_flags(std::vector<std::byte>& targets, const TensorSpec& spec,
+                                              std::size_t count) {
+  const auto each = static_cast<std::size_t>(spec.shape.count());
+  std::vector<std::byte> flags;
+  for (std::size_t i = 0; i < count; ++i) {
+    const std::span target(reinterpret_cast<float*>(targets.data()) + i * each, each);
+    flags.push_back(static_cast<std::byte>(has_box_labels(target)));
+    if (!has_box_labels(target)) write_boxes({}, target);
+  }
+  return flags;
 }
 
 class SplitCopier {
@@ -53,7 +75,9 @@ class SplitCopier {
   /// Copies the samples whose `held` is `which`. `starts` is TimeSeries::starts of the set.
   void copy(const std::string& name, const Dataset& set, const std::vector<bool>& starts,
             const std::vector<bool>& held, bool which, bool measure) {
-    writer_.begin_split(name, {set.sample().begin(), set.sample().end()});
+    std::vector<TensorSpec> tensors(set.sample().begin(), set.sample().end());
+    if (box_tensor(set) >= 0) tensors.push_back({kLabelledFlag, Dtype::u8, Shape{}});
+    writer_.begin_split(name, tensors);
     writer_.series_starts(kept_series_starts(starts, held, which));
     std::size_t bytes = 1;
     for (const auto& tensor : set.sample()) bytes += tensor.bytes();
@@ -78,6 +102,8 @@ class SplitCopier {
                       "another tensor with its own statistics",
                       tensors[input_].name, tensors.back().name));
     }
+    if (const int boxes = box_tensor(trained); boxes >= 0)
+      writer_.fact(kBoxesFact, tensors[static_cast<std::size_t>(boxes)].name);
     if (trained.classes() > 0) writer_.fact("classes", trained.classes());
     for (const char* key : kFactsOfSamples)
       if (const auto text = trained.fact(key); !text.empty()) writer_.fact(key, text);
@@ -92,6 +118,12 @@ class SplitCopier {
     for (std::size_t i = 0; i < blocks.size(); ++i) {
       read_tensor(set, static_cast<int>(i), samples, blocks[i]);
       pointers.push_back(blocks[i].data());
+    }
+    std::vector<std::byte> flags;
+    if (box_tensor(set) >= 0) {
+      const auto boxes = static_cast<std::size_t>(box_tensor(set));
+      flags = extract_labelled_flags(blocks[boxes], set.sample()[boxes], samples.size());
+      pointers.push_back(flags.data());
     }
     const auto count = static_cast<std::int64_t>(samples.size());
     if (measure && !statistics_->add(pointers[input_], count)) {

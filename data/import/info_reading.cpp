@@ -7,6 +7,7 @@
 #include "core/error.h"
 #include "data/import/info.h"
 #include "data/loader/loader.h"
+#include "data/schema/labelled_share.h"
 #include "data/schema/split_location.h"
 
 namespace lockstep::data {
@@ -22,6 +23,7 @@ std::string describe_reading(const std::string& path) {
       out << fmt::format("  {}: {} samples of", split, set->size());
       for (const auto& tensor : set->sample())
         out << fmt::format(" {} {} {}", tensor.name, name_of(tensor.dtype), tensor.shape.text());
+      if (box_tensor(*set) >= 0) out << " (bounding boxes)";
       out << (set->classes() > 0 ? fmt::format(", {} classes\n", set->classes()) : "\n");
       notes.insert(set->notes().begin(), set->notes().end());
     } catch (const Error& error) {

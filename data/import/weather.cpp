@@ -6,6 +6,7 @@
 
 #include "core/random.h"
 #include "data/import/tools.h"
+#include "data/import/weather_boxes.h"
 
 namespace lockstep::data {
 namespace {
@@ -185,9 +186,18 @@ constexpr const char* kClassNames = "calm\ncyclone\nfront\nriver";
 constexpr const char* kChannelNames = "temperature\nmoisture\nwind_east\nwind_north";
 
 constexpr Setting kWeatherOwnSettings[] = {
-    {"train", SettingType::integer, "4096", "number of training samples", "[1,inf)"},
-    {"test", SettingType::integer, "1024", "number of test samples", "[1,inf)"},
+    {"task", SettingType::text, "classes",
+     "classes: one label per field; boxes: maps with bounding boxes of cyclones and atmospheric rivers",
+     "classes|boxes"},
+    {"train", SettingType::integer, "4096", "number of training samples; 512 by default for boxes",
+     "[1,inf)"},
+    {"test", SettingType::integer, "1024", "number of test samples; 128 by default for boxes", "[1,inf)"},
     {"side", SettingType::integer, "32", "height and width of the fields, in grid points", "[8,4096]"},
+    {"height", SettingType::integer, "64", "for boxes: height of the maps, in grid points", "[8,4096]"},
+    {"width", SettingType::integer, "96", "for boxes: width of the maps, in grid points", "[8,4096]"},
+    {"channels", SettingType::integer, "4", "for boxes: number of channels", "[1,64]"},
+    {"unlabelled", SettingType::real, "0.25", "for boxes: fraction of the training samples without labels",
+     "[0,1)"},
     {"seed", SettingType::integer, "1", "random seed", "[0,inf)"},
 };
 constexpr auto kWeatherSettings = with_output(kWeatherOwnSettings);
@@ -219,6 +229,11 @@ struct ChannelSums {
 };
 
 Written generate_weather(const Options& settings) {
+  if (settings.text("task") == "boxes") return generate_weather_boxes(settings);
+  for (const char* key : {"height", "width", "channels", "unlabelled"})
+    if (settings.given(key))
+      throw Error(Fault::config, settings.where(key) + " applies only to the task boxes",
+                  "set task to boxes, or remove it");
   SetWriter writer(settings);
   const std::int64_t side = settings.integer("side");
   const auto seed = static_cast<std::uint64_t>(settings.integer("seed"));
@@ -257,7 +272,8 @@ WeatherSample weather_sample(std::uint64_t seed, std::int64_t index, std::int64_
 }
 
 const DataTool kWeatherGenerator{
-    "weather", "synthetic extreme weather: calm, cyclones, fronts and atmospheric rivers in four channels",
+    "weather",
+    "synthetic extreme weather: cyclones, fronts and atmospheric rivers, with class labels or boxes",
     kWeatherSettings, generate_weather};
 
 }  // namespace lockstep::data

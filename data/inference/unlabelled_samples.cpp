@@ -30,6 +30,9 @@ std::shared_ptr<const UnlabelledSamples> open_unlabelled_samples(const std::vect
   const auto open = is_hdf5(paths.front()) || is_numpy_file(paths.front()) ? open_unlabelled_arrays
                     : known.fact("table").empty()                          ? open_unlabelled_images
                                                                            : open_unlabelled_rows;
+  if (open != open_unlabelled_arrays && form.settings.text("input_transform") != "none")
+    throw Error(Fault::config, "data.input_transform is not applied to image files and tables",
+                "store the inputs as arrays in an HDF5 or NumPy file");
   auto samples = open(paths, known, form);
   if (samples->size() > 0) return samples;
   throw Error(Fault::data, "'" + paths.front() + "' contains no samples", "check that it is the right file");

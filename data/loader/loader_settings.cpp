@@ -71,6 +71,10 @@ constexpr std::array kSettings{
             "auto|channels_first|channels_last"},
     Setting{"shape", SettingType::integers, "[]",
             "shape of an input sample stored as a flat row, such as [1, 28, 28]; empty: as stored"},
+    Setting{"input_transform", SettingType::text, "none",
+            "function applied to the stored inputs before normalisation; log1p: log(1 + x), for counts and "
+            "densities",
+            "none|log1p"},
     Setting{"normalise", SettingType::boolean, "true",
             "subtract the mean and divide by the standard deviation per channel; 8-bit images are scaled to "
             "[0,1] first"},

@@ -212,12 +212,12 @@ void BoxTargets::convert_all(std::vector<SplitPart>& parts, SetAlignment& alignm
         "check the labels, or set data.classes");
 }
 
-void BoxTargets::describe(Hdf5Samples& set) const {
+void BoxTargets::describe(Hdf5Samples& set, const std::string& split) const {
   set.state("classes", std::to_string(classes_));
   set.state("class_names", class_names_);
   set.state("first_label", std::to_string(settings_.integer("first_label")));
   const std::string files =
-      fmt::format("'{}'{}", set.files().front().path,
+      fmt::format("split '{}' of '{}'{}", split, set.files().front().path,
                   set.files().size() > 1 ? fmt::format(" and {} more file(s)", set.files().size() - 1) : "");
   const std::string probed = totals_.samples < set.size() ? " that were checked" : "";
   set.note(fmt::format(

@@ -34,7 +34,7 @@ class BoxTargets {
   /// Converts a further file. Thread-safe.
   void convert(SplitPart& part, SetAlignment& alignment) const;
   /// States the classes, and adds notes on what was found.
-  void describe(Hdf5Samples& set) const;
+  void describe(Hdf5Samples& set, const std::string& split) const;
 
  private:
   struct Totals {

@@ -363,7 +363,7 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   if (on_demand) set->read_on_demand(std::move(paths), conversion);
   for (const std::string& note : notes) set->note(note);
   const std::optional<TensorPair>& pair = conversion.pair;
-  if (conversion.boxes) conversion.boxes->describe(*set);
+  if (conversion.boxes) conversion.boxes->describe(*set, split);
   settle(*set, pair, answer, how);
   if (lead == 0) return set;
   const LeadOptions options{.input = pair ? tensor_index(*set, pair->input) : 0,

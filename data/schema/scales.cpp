@@ -113,11 +113,13 @@ bool is_regression_target(const TensorSpec& tensor) {
 
 void scale_inputs(Hdf5Samples& set, int input, const Options& settings) {
   const bool given = !settings.reals("mean").empty() && !settings.reals("deviation").empty();
+  // Stored statistics describe the stored values, so transformed ones are measured again.
+  const bool outdated = settings.text("input_transform") != "none" && !set.fact("mean").empty();
   // Files with boxes, such as ExtremeWeather's, come without statistics.
   const bool by_default = std::ranges::any_of(set.sample(), &TensorSpec::boxes) &&
                           settings.boolean("normalise") && !settings.given("estimate_statistics") &&
                           set.fact("mean").empty();
-  if ((settings.boolean("estimate_statistics") || by_default) && !given)
+  if ((settings.boolean("estimate_statistics") || by_default || outdated) && !given)
     estimate_statistics(set, input, settings);
   for (const char* key : {"mean", "deviation"})
     if (!settings.reals(key).empty() || !set.fact(key).empty()) return;

@@ -58,6 +58,9 @@ std::optional<TensorPair> find_pair(const SplitPart& part, const Options& settin
 
 std::string find_field(const SplitPart& part, const Options& settings) {
   const auto names = names_in_part(part);
+  if (settings.text("input_transform") != "none")
+    throw Error(Fault::config, settings.where("input_transform") + " needs an input with a separate target",
+                "set data.input and data.target, or store the transformed values");
   int found = -1;
   if (settings.integer("downsample") > 1) {
     found = find_named(names, settings.text("target"), field_names());

@@ -7,6 +7,7 @@
 #include <numeric>
 
 #include "tools/report/escape.h"
+#include "tools/report/evaluation_boxes.h"
 
 namespace lockstep::scaling {
 
@@ -124,6 +125,7 @@ std::string sample_text(const ShownSample& sample) {
 }
 
 std::string sample_figure(const ShownSample& sample) {
+  if (sample.height > 0 && sample.width > 0) return boxes_figure(sample);
   std::string words;
   if (!sample.said.empty()) words = "<strong>" + html_text(sample.said) + "</strong><br>";
   if (sample.wrong) words += "✗ true: " + html_text(sample.target) + "<br>";
@@ -152,10 +154,12 @@ std::string samples_of(const EvaluationRecord& record, bool hardest, const std::
     (sample.tokens.empty() ? figures : texts) +=
         sample.tokens.empty() ? sample_figure(sample) : text_figure(sample);
   }
-  const bool wide = std::ranges::any_of(record.samples,
-                                        [](const ShownSample& sample) { return sample.pictures.size() > 1; });
+  const bool wide = std::ranges::any_of(record.samples, [](const ShownSample& sample) {
+    return sample.pictures.size() > 1 || sample.height > 0;
+  });
   if (!figures.empty())
     figures = std::string("<div class=\"samples") + (wide ? " wide" : "") + "\">" + figures + "</div>\n";
+  if (!figures.empty() && !record.box_classes.empty()) figures = boxes_legend(record) + figures;
   if (!texts.empty()) texts += "<p>Darker tokens have a higher loss.</p>\n";
   return figures.empty() && texts.empty() ? "" : "<p class=\"title\">" + title + "</p>" + figures + texts;
 }
@@ -186,10 +190,11 @@ std::string confusion_svg(const EvaluationRecord& record) {
 }
 
 std::string evaluation_part(const EvaluationRecord& record, const std::string& run) {
-  if (record.classes.empty() && record.samples.empty()) return "";
+  if (record.classes.empty() && record.samples.empty() && record.box_classes.empty()) return "";
   std::string text = "<h2>Last evaluation" + (run.empty() ? "" : " of " + html_text(run)) +
                      (record.weights.empty() ? "" : ": " + html_text(record.weights)) + "</h2>\n";
   if (!record.classes.empty()) text += class_table(record);
+  if (const Table table = precision_table(record); !table.rows.empty()) text += html_table(table);
   if (const std::string matrix = confusion_svg(record); !matrix.empty())
     text += "<p class=\"title\">Confusion matrix</p><div class=\"table\"><figure class=\"matrix\">" + matrix +
             "<figcaption>Rows are true classes and columns are predicted classes, in percent of each "

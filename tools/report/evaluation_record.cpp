@@ -56,7 +56,21 @@ ShownSample sample_of(const Stored& json) {
   for (const Stored& each : list_at(json, "tokens"))
     if (each.is_array() && each.size() == 2 && each[0].is_string())
       sample.tokens.emplace_back(each[0], each[1].is_number() ? each[1].get<double>() : 0.0);
+  sample.height = value_at(json, "height", 0.0);
+  sample.width = value_at(json, "width", 0.0);
+  for (const Stored& each : list_at(json, "boxes")) {
+    const auto at = [&](const char* key) { return value_at(each, key, 0.0); };
+    sample.boxes.push_back({at("ymin"), at("xmin"), at("ymax"), at("xmax"), at("class")});
+    if (each.contains("score")) sample.boxes.back().score = at("score");
+  }
   return sample;
+}
+
+BoxClass box_class_of(const Stored& json) {
+  BoxClass result{value_at(json, "name", std::string()), value_at(json, "boxes", 0.0)};
+  for (const auto& [key, value] : json.items())
+    if (key.starts_with("ap") && value.is_number()) result.precisions.emplace_back(key, value.get<double>());
+  return result;
 }
 
 /// Every class has a count for every class.
@@ -80,6 +94,7 @@ EvaluationRecord read_evaluation(const std::string& file) {
     record.confusion = matrix.get<std::vector<std::vector<double>>>();
   }
   for (const Stored& each : list_at(json, "examples")) record.samples.push_back(sample_of(each));
+  for (const Stored& each : list_at(json, "box_classes")) record.box_classes.push_back(box_class_of(each));
   return record;
 }
 

@@ -2,11 +2,23 @@
 // their predictions.
 #pragma once
 
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
 
 namespace lockstep::scaling {
+
+struct ShownBox {
+  double ymin = 0, xmin = 0, ymax = 0, xmax = 0, label = 0;
+  std::optional<double> score = {};  ///< none: a true box
+};
+
+struct BoxClass {
+  std::string name;
+  double boxes = 0;
+  std::vector<std::pair<std::string, double>> precisions = {};  ///< "ap50" and so on; empty without boxes
+};
 
 struct ShownSample {
   std::string place, target, said;
@@ -15,6 +27,8 @@ struct ShownSample {
   std::vector<std::pair<std::string, std::string>> pictures;  ///< names, and PNG files in base64
   std::vector<std::pair<std::string, std::string>> fields;    ///< columns of a table row
   std::vector<std::pair<std::string, double>> tokens;         ///< with their losses
+  double height = 0, width = 0;                               ///< positive if the target is boxes
+  std::vector<ShownBox> boxes = {};
 };
 
 struct EvaluationRecord {
@@ -22,6 +36,7 @@ struct EvaluationRecord {
   std::vector<std::string> classes;            ///< empty: no confusion matrix
   std::vector<std::vector<double>> confusion;  ///< counts, indexed by [label][prediction]
   std::vector<ShownSample> samples;
+  std::vector<BoxClass> box_classes = {};
 };
 
 /// Returns the parts that are present and consistent; empty if the file is missing, as in older runs.

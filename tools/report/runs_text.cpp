@@ -7,6 +7,7 @@
 #include <cmath>
 
 #include "tools/report/escape.h"
+#include "tools/report/evaluation_boxes.h"
 
 namespace lockstep::scaling {
 
@@ -72,6 +73,8 @@ std::string runs_text(const std::vector<RunRecord>& runs) {
     Table table{.title = "Run " + run.name, .headers = {"", ""}};
     for (const auto& [name, value] : run.facts) table.rows.push_back({name, value});
     text += terminal_table(table) + "\n" + curves_of(run) + "\n" + weakest_classes(run.last);
+    if (const Table classes = precision_table(run.last); !classes.rows.empty())
+      text += terminal_table(classes) + "\n";
   }
   return text;
 }

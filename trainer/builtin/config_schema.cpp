@@ -25,6 +25,8 @@ constexpr Setting kData[] = {
     {"generate", SettingType::text, "none",
      "synthetic dataset to generate (as by `lockstep data generate`) if data.files does not exist",
      "none|weather|noise_images|noise_tokens"},
+    {"generate_with", SettingType::texts, "[]",
+     "options of `lockstep data generate` for data.generate, such as {task: boxes, height: 128}", "", true},
     {"split", SettingType::text, "train", "dataset split to train on"},
     {"stage_in", SettingType::text, "",
      "node-local scratch directory, such as $TMPDIR, to which data.files is copied before training; the "

@@ -9,13 +9,11 @@ namespace lockstep::trainer {
 
 namespace {
 
-constexpr std::int64_t kLargest = 160;  ///< pixels of a picture's longer side
-
 /// Pixels that fall together are averaged.
 ReportImage plane_picture(std::span<const float> plane, std::int64_t height, std::int64_t width, float low,
-                          float high) {
+                          float high, std::int64_t largest) {
   const std::int64_t factor =
-      std::min((std::max(height, width) + kLargest - 1) / kLargest, std::min(height, width));
+      std::min((std::max(height, width) + largest - 1) / largest, std::min(height, width));
   ReportImage picture{.height = height / factor, .width = width / factor};
   for (std::int64_t row = 0; row < picture.height; ++row)
     for (std::int64_t column = 0; column < picture.width; ++column) {
@@ -53,7 +51,8 @@ std::pair<float, float> range_of(std::span<const float> values) {
   return {low, high};
 }
 
-ReportImage render_image(std::span<const float> values, const Shape& shape, float low, float high) {
+ReportImage render_image(std::span<const float> values, const Shape& shape, float low, float high,
+                         std::int64_t largest_side) {
   const int rank = shape.rank();
   const std::int64_t height = shape[rank - 2], width = shape[rank - 1], plane = height * width;
   const std::int64_t channels = rank == 3 && shape[0] == 3 ? 3 : 1;
@@ -61,7 +60,7 @@ ReportImage render_image(std::span<const float> values, const Shape& shape, floa
   for (std::int64_t channel = 0; channel < channels; ++channel)
     planes.push_back(plane_picture(
         values.subspan(static_cast<std::size_t>(channel * plane), static_cast<std::size_t>(plane)), height,
-        width, low, high));
+        width, low, high, largest_side));
   return coloured(planes);
 }
 

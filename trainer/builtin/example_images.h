@@ -18,6 +18,6 @@ namespace lockstep::trainer {
 /// Maps `low` to black and `high` to white, and downsamples by an integer factor to fit the page. Three
 /// channels are shown as RGB; otherwise only the first channel is shown.
 [[nodiscard]] ReportImage render_image(std::span<const float> values, const Shape& shape, float low,
-                                       float high);
+                                       float high, std::int64_t largest_side = 160);
 
 }  // namespace lockstep::trainer

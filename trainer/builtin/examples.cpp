@@ -12,6 +12,7 @@
 #include "data/table/schema.h"
 #include "data/text/tokenizer.h"
 #include "models/ops/kernel.h"
+#include "trainer/builtin/example_boxes.h"
 #include "trainer/builtin/example_images.h"
 #include "trainer/metric/top_classes.h"
 
@@ -77,7 +78,7 @@ ExampleCollector::Kept ExampleCollector::row_of(const Evaluated& batch, const Mi
   std::vector<float> prediction = part(batch.prediction, scores);
   if (batch.multi_label) sigmoid(prediction);
   return {.index = fed.indices[at],
-          .input = fed.at(kInputTensor).images != nullptr
+          .input = fed.at(kInputTensor).images != nullptr || spec_.boxes
                        ? std::vector<float>()  // pictures are shown as they are stored
                        : numbers_at(fed.at(kInputTensor).data, spec_.input_dtype, row, spec_.input.count()),
           .prediction = std::move(prediction),
@@ -86,14 +87,20 @@ ExampleCollector::Kept ExampleCollector::row_of(const Evaluated& batch, const Mi
 }
 
 void ExampleCollector::look(const Evaluated& batch, const Microbatch& fed) {
+  detection_ = batch.detection;
+  const auto has_labels = [&](std::int64_t row) {
+    return !spec_.boxes || data::has_box_labels(batch.target_row(row));
+  };
   if (batch.rows > 0 && seen_++ % every_ == 0 && spread_.size() < kEach) {
-    Kept kept = row_of(batch, fed, (seen_ / every_) % batch.rows);
-    if (mean_loss(kept.losses)) spread_.push_back(std::move(kept));
+    const std::int64_t row = (seen_ / every_) % batch.rows;
+    Kept kept = row_of(batch, fed, row);
+    if (mean_loss(kept.losses) && has_labels(row)) spread_.push_back(std::move(kept));
   }
   const std::size_t each = batch.losses.size() / static_cast<std::size_t>(batch.target_shape[0]);
   for (std::int64_t row = 0; row < batch.rows && spec_.input_dtype != Dtype::i32; ++row) {
     const auto loss = mean_loss(batch.losses.subspan(static_cast<std::size_t>(row) * each, each));
-    if (!loss || !std::isfinite(*loss) || (hardest_.size() == kEach && *loss <= hardest_.back().loss))
+    if (!loss || !has_labels(row) || !std::isfinite(*loss) ||
+        (hardest_.size() == kEach && *loss <= hardest_.back().loss))
       continue;
     Kept kept = row_of(batch, fed, row);
     kept.loss = *loss;
@@ -110,6 +117,11 @@ std::vector<Example> ExampleCollector::examples() const {
     all.push_back(shown(kept));
     all.back().hardest = true;
   }
+  if (!spec_.boxes) return all;
+  std::vector<std::int64_t> indices;
+  for (const auto* each : {&spread_, &hardest_})
+    for (const Kept& kept : *each) indices.push_back(kept.index);
+  add_box_backgrounds(all, indices, samples_, input_);
   return all;
 }
 
@@ -119,11 +131,27 @@ Example ExampleCollector::shown(const Kept& kept) const {
     describe_tokens(kept, example);
     return example;
   }
+  if (spec_.boxes) {
+    describe_boxes(kept, example);
+    return example;
+  }
   if (!samples_.fact("table").empty()) describe_cells(kept, example);
   add_example_images(kept, example);
   if (kept.prediction.empty() || is_image_shape(spec_.target)) return example;
   spec_.classes > 0 ? describe_class(kept, example) : describe_values(kept, example);
   return example;
+}
+
+void ExampleCollector::describe_boxes(const Kept& kept, Example& example) const {
+  const Shape& stored = samples_.sample()[static_cast<std::size_t>(input_)].shape;
+  example.stored_size = {stored[stored.rank() - 2], stored[stored.rank() - 1]};
+  DetectionOptions shown = detection_;
+  shown.min_score = std::max(shown.min_score, kShownScore);
+  for (const Detection& each : detections_of(kept.prediction, spec_.classes, shown))
+    example.boxes.push_back({each.box, each.score});
+  for (const data::LabelledBox& box : data::boxes_in(kept.target)) example.boxes.push_back({box});
+  for (ExampleBox& each : example.boxes)
+    each.box = data::box_in_window(each.box, spec_.image(), spec_.box_window);
 }
 
 void ExampleCollector::describe_class(const Kept& kept, Example& example) const {

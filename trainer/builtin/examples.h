@@ -32,6 +32,7 @@ class ExampleCollector final : public ExampleObserver {
   };
   [[nodiscard]] Kept row_of(const Evaluated& batch, const Microbatch& fed, std::int64_t row) const;
   [[nodiscard]] Example shown(const Kept& kept) const;
+  void describe_boxes(const Kept& kept, Example& example) const;
   void describe_class(const Kept& kept, Example& example) const;
   void describe_values(const Kept& kept, Example& example) const;
   void describe_cells(const Kept& kept, Example& example) const;
@@ -42,6 +43,7 @@ class ExampleCollector final : public ExampleObserver {
   const data::LoaderSpec& spec_;
   int input_;  ///< index among a sample's tensors; -1 for text
   std::int64_t every_, seen_ = 0;
+  DetectionOptions detection_;
   std::vector<Kept> spread_, hardest_;
 };
 

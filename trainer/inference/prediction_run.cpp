@@ -11,6 +11,8 @@
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_writer.h"
 #include "trainer/inference/trained_replica.h"
+#include "trainer/inference/write_boxes.h"
+#include "trainer/metric/average_precision.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
@@ -94,6 +96,7 @@ class Answerer {
     said_.resize(static_cast<std::size_t>(shape.count()));
   }
 
+  [[nodiscard]] const data::LoaderSpec& spec() const noexcept { return spec_; }
   [[nodiscard]] Device device() const noexcept { return replica_.device(); }
   [[nodiscard]] const models::Head& head() const { return replica_.spec().heads.front(); }
 
@@ -105,9 +108,11 @@ class Answerer {
     replica_.module().read_output(0, said_.data(), *compute_);
     compute_->synchronize();
   }
-  /// To one of its rows: probabilities, or numbers in the units of the data. Call once for each.
+  /// To one of its rows: probabilities, candidate boxes, or numbers in the units of the data. Call once for
+  /// each.
   [[nodiscard]] std::span<const float> answer(std::size_t row) {
     const std::span<float> values = std::span(said_).subspan(row * each_, each_);
+    if (spec_.boxes) return values;
     if (spec_.classes > 0) softmax(values, static_cast<std::size_t>(spec_.target.count()));
     if (spec_.classes == 0) head().multi_label ? sigmoid(values) : to_data_units(values, spec_);
     return values;
@@ -121,6 +126,38 @@ class Answerer {
   std::vector<float> said_;
 };
 
+/// Detections are in the pixels of the stored samples, also if the model sees a crop of them.
+void predict_boxes(Answerer& model, data::Loader& loader, const Config& config,
+                   const data::SampleSchema& samples, const PredictionOptions& options) {
+  const data::LoaderSpec& spec = model.spec();
+  const PredictionSpec form = form_of(spec, samples, model.head());
+  const Shape& output = model.head().output;
+  if (output.rank() < 3 || output[1] != 4 + spec.classes)
+    throw Error(Fault::config, "the model was trained on boxes, but its output has shape " + output.text(),
+                "return [N, 4 + classes, candidates]");
+  const bool named = config.part_name("metric") == "average_precision";
+  DetectionOptions how = detection_options(named ? config.part("metric")
+                                                 : Options::of(metrics().row("average_precision").settings));
+  how.min_score = options.min_score.value_or(kShownScore);
+  how.image = spec.image();
+  if (samples.numbered_by().empty() && options.note)
+    options.note("boxes refer to the images after they were cropped and resized to the training data's " +
+                 samples.input().shape.text());
+  std::vector<SampleDetections> all;
+  for (std::int64_t done = 0; done < samples.size();) {
+    const Microbatch& fed = loader.next();
+    model.read(fed);
+    for (std::size_t row = 0; row < fed.indices.size(); ++row, ++done) {
+      SampleDetections sample{samples.origin(fed.indices[row]),
+                              detections_of(model.answer(row), spec.classes, how)};
+      for (Detection& each : sample.detections)
+        each.box = data::box_in_window(each.box, spec.image(), spec.box_window);
+      options.output.empty() ? print_detections(sample, form) : all.push_back(std::move(sample));
+    }
+  }
+  if (!options.output.empty()) write_detections(options.output, all, form);
+}
+
 }  // namespace
 
 void predict(const Config& config, const std::string& file, const data::SampleSchema& samples,
@@ -128,6 +165,8 @@ void predict(const Config& config, const std::string& file, const data::SampleSc
   const Options settings = config.section("data");
   const std::int64_t microbatch = std::min(evaluation_microbatch(config), samples.size());
   const data::LoaderSpec spec = data::describe_samples(samples, settings, false);
+  if (options.min_score && !spec.boxes)
+    throw Error(Fault::config, "--min-score applies only to models that detect boxes", "remove it");
   Answerer model(config, file, spec, microbatch, options.note);
   const auto allocate = [device = model.device()](std::size_t bytes) {
     return allocate_staging(device, bytes);
@@ -138,6 +177,7 @@ void predict(const Config& config, const std::string& file, const data::SampleSc
                                          .train = false,
                                          .refuse_nan = true,
                                          .allocate = allocate});
+  if (spec.boxes) return predict_boxes(model, *loader, config, samples, options);
   const auto writer = make_prediction_writer(options.output, form_of(spec, samples, model.head()));
   for (std::int64_t done = 0; done < samples.size();) {
     const Microbatch& fed = loader->next();

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <functional>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -13,6 +14,7 @@ namespace lockstep::trainer {
 struct PredictionOptions {
   std::string output;                                 ///< as make_prediction_writer(); empty: the terminal
   std::function<void(const std::string&)> note = {};  ///< receives notes on loading the weights
+  std::optional<double> min_score = {};               ///< of detections; none: kShownScore
 };
 
 /// Single process. Runs the model with the weights in `file` on the inputs that were passed to samples.ask().

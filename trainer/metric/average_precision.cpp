@@ -124,11 +124,8 @@ PrecisionTally::PrecisionTally(const Options& settings, std::int64_t classes)
                 fmt::format("{} must list 1 to {} different thresholds in (0, 1]", settings.where("iou"),
                             kMostOwnThresholds),
                 "use, for example, [0.5, 0.75]");
-  for (std::size_t i = 0; i < kCocoThresholds; ++i) {
-    const volatile double above =
-        static_cast<double>(i) * ((0.95 - 0.5) / 9);  // rounded, as in numpy.linspace
-    thresholds_.push_back(0.5 + above);
-  }
+  for (std::size_t i = 0; i < kCocoThresholds; ++i)
+    thresholds_.push_back(0.5 + static_cast<double>(i) * ((0.95 - 0.5) / 9));  // rounds like numpy.linspace
 }
 
 void PrecisionTally::add(std::vector<Detection> detections, std::span<const data::LabelledBox> truth) {

@@ -15,6 +15,9 @@ struct Detection {
   float score = 0;
 };
 
+/// Reports and, by default, `lockstep predict` show the detections with at least this score.
+inline constexpr double kShownScore = 0.25;
+
 struct DetectionOptions {
   double min_score = 0.001;  ///< candidates with a lower score are dropped
   double nms_iou = 0.45;     ///< a box suppresses those of its class with a greater IoU; 1: none

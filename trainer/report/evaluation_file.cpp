@@ -1,6 +1,7 @@
 #include "trainer/report/evaluation_file.h"
 
 #include "core/system/output.h"
+#include "trainer/metric/class_results.h"
 #include "trainer/report/log_lines.h"
 
 namespace lockstep::trainer {
@@ -30,6 +31,16 @@ LogLine json_of(const Example& example) {
     json["pictures"].push_back({{"name", name}, {"png", base64(png(picture))}});
   for (const auto& [name, cell] : example.fields) json["fields"].push_back({name, cell});
   for (const auto& [text, loss] : example.tokens) json["tokens"].push_back({text, json_number(loss)});
+  if (example.stored_size.height == 0) return json;
+  json["height"] = example.stored_size.height;
+  json["width"] = example.stored_size.width;
+  json["boxes"] = LogLine::array();
+  for (const auto& [box, score] : example.boxes) {
+    LogLine each{
+        {"ymin", box.ymin}, {"xmin", box.xmin}, {"ymax", box.ymax}, {"xmax", box.xmax}, {"class", box.label}};
+    if (score) each["score"] = *score;
+    json["boxes"].push_back(each);
+  }
   return json;
 }
 
@@ -45,6 +56,12 @@ std::string write_evaluation(const std::string& directory, const std::string& we
     for (std::size_t said = 0; said < classes; ++said)
       row.push_back(static_cast<std::int64_t>(evaluation.confusion[label * classes + said]));
     json["confusion"].push_back(row);
+  }
+  for (std::size_t label = 0; label < evaluation.class_boxes.size(); ++label) {
+    const auto& [name, boxes] = evaluation.class_boxes[label];
+    LogLine each{{"name", name}, {"boxes", static_cast<std::int64_t>(boxes)}};
+    for (const auto& [key, value] : class_results_of(evaluation, label)) each[key] = json_number(value);
+    json["box_classes"].push_back(each);
   }
   for (const Example& example : evaluation.examples) json["examples"].push_back(json_of(example));
   // Names and tokens may be cut within a character.

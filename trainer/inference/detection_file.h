@@ -1,0 +1,18 @@
+// Evaluates detections from a CSV file, without a model.
+#pragma once
+
+#include <string>
+
+#include "core/config/options.h"
+#include "trainer/metric/evaluate.h"
+
+namespace lockstep::trainer {
+
+/// Single process. The average precision of the table `path` on the config's evaluation split, which is read
+/// like `known` if that is not null. The columns are sample, ymin, xmin, ymax, xmax, class and score, and
+/// optionally file. No threshold or suppression is applied. Throws Fault::data, naming the row, for an
+/// invalid detection.
+[[nodiscard]] Evaluation evaluate_detections(const Config& config, const std::string& path,
+                                             const data::Dataset* known);
+
+}  // namespace lockstep::trainer
