@@ -10,7 +10,7 @@ data:
   shift_axes: [-1]  # longitude is periodic
 sync: {name: hybrid, hybrid: {asynchronous: true, groups: 2}}
 batch: {global: 16, microbatch: 4}
-train: {epochs: 12}
+train: {epochs: 8}
 optimizer: {name: adamw, adamw: {weight_decay: 0.05}}
 rate: {peak: 1e-2, warmup_steps: 20}
 rate_shape: cosine
