@@ -1,6 +1,6 @@
 lockstep_test(
   data
-  SOURCES attribute_test.cpp cf_conventions_test.cpp cf_property_test.cpp chunk_boxes_test.cpp damaged_hdf5_test.cpp
+  SOURCES attribute_test.cpp boxes_test.cpp cf_conventions_test.cpp cf_property_test.cpp chunk_boxes_test.cpp damaged_hdf5_test.cpp
           files_of_fields_test.cpp foreign_files_test.cpp grid_test.cpp hdf5_filters_test.cpp hdf5_layout_test.cpp hdf5_set_test.cpp hdf5_test.cpp
           hdf5_type_test.cpp import_samples_test.cpp info_test.cpp many_files_test.cpp masks_test.cpp missing_test.cpp
           open_samples_test.cpp other_formats_test.cpp output_file_test.cpp row_reader_test.cpp split_test.cpp splits_test.cpp

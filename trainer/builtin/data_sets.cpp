@@ -50,6 +50,10 @@ Config with(const Config& config, const std::string& key, std::int64_t value) {
 /// Section "data", with the label that the loss ignores where only the loss names one.
 Options reading_settings(const Config& config) {
   const Options settings = config.section("data");
+  // Choosing a target for a regression loss makes it a field, whatever its name.
+  if (!settings.given("boxes") && !settings.text("target").empty() && !has_class_labels(config) &&
+      config.part_name("loss") != "detection")
+    return reading_settings(config.with({"data.boxes=off"}));
   if (is_multi_label(config)) return config.with({"data.normalise_target=false"}).section("data");
   if (settings.given("ignore_label") || !has_class_labels(config)) return settings;
   const Options loss = config.part("loss");

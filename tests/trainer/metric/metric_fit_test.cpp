@@ -24,6 +24,7 @@ const std::map<std::string, Judged> kKinds = {
     {"one number", {0, Shape{}, false}},
     {"a flat field", {0, Shape{8, 8}, false}},
     {"several labels", {0, Shape{5}, false, nullptr, true}},
+    {"boxes", {3, Shape{15, 5}, false, nullptr, false, true}},
 };
 /// Which metrics judge them.
 const std::map<std::string, std::set<std::string>> kFits = {
@@ -38,6 +39,7 @@ const std::map<std::string, std::set<std::string>> kFits = {
     {"one number", {"rmse", "mae"}},
     {"a flat field", {"rmse", "mae"}},
     {"several labels", {"auroc"}},
+    {"boxes", {"average_precision"}},
 };
 
 Options defaults(const std::string& name) { return Options::of(metrics().row(name).settings); }
