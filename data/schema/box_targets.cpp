@@ -73,6 +73,7 @@ BoxTargets::BoxTargets(TensorPair pair, const std::vector<SplitPart>& parts, con
   if (how.trained != nullptr)
     for (const TensorSpec& tensor : how.trained->sample())
       if (tensor.boxes) rows_ = std::max(rows_, tensor.shape[0]);
+  follows_training_ = how.trained != nullptr;
   choose_classes(parts, how.trained);
 }
 
@@ -220,9 +221,11 @@ void BoxTargets::describe(Hdf5Samples& set, const std::string& split) const {
       fmt::format("split '{}' of '{}'{}", split, set.files().front().path,
                   set.files().size() > 1 ? fmt::format(" and {} more file(s)", set.files().size() - 1) : "");
   const std::string probed = totals_.samples < set.size() ? " that were checked" : "";
-  set.note(fmt::format(
-      "{}: {} boxes in {} labelled samples{}{}", files, totals_.boxes, totals_.samples - totals_.unlabelled,
-      probed, totals_.unlabelled > 0 ? fmt::format("; {} samples are unlabelled", totals_.unlabelled) : ""));
+  if (!follows_training_ || totals_.unlabelled > 0 || totals_.boxes == 0)
+    set.note(fmt::format(
+        "{}: {} boxes in {} labelled samples{}{}", files, totals_.boxes, totals_.samples - totals_.unlabelled,
+        probed,
+        totals_.unlabelled > 0 ? fmt::format("; {} samples are unlabelled", totals_.unlabelled) : ""));
   if (inferred_)
     set.note(fmt::format("the number of classes is not specified: inferred {} from the largest class in '{}'",
                          classes_, pair_.target));

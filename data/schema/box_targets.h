@@ -51,9 +51,10 @@ class BoxTargets {
   Options settings_;
   TensorPair pair_;
   std::int64_t rows_ = 1;
-  std::int64_t classes_ = 0;  ///< 0: not known yet
-  std::string class_names_;   ///< one per line
-  bool inferred_ = false;     ///< classes_ is from the labels
+  std::int64_t classes_ = 0;       ///< 0: not known yet
+  std::string class_names_;        ///< one per line
+  bool inferred_ = false;          ///< classes_ is from the labels
+  bool follows_training_ = false;  ///< an evaluation split, whose notes are warnings
   Totals totals_;
 };
 

@@ -14,6 +14,7 @@ namespace lockstep::data {
 namespace {
 
 constexpr std::int64_t kBoxSamplesAtOnce = 256;
+constexpr std::int64_t kMostLikelyChannels = 32;
 constexpr std::size_t kMostSuggestedFormats = 3;
 
 /// A row of the file that is not padding.
@@ -78,6 +79,10 @@ std::string malformed_box_hint(BoxFlaw flaw, const BoxFormat& format, const std:
   const std::string remedy = flaw == BoxFlaw::outside     ? "set data.bad_boxes to clip or drop"
                              : flaw == BoxFlaw::bad_class ? "set data.classes, or set data.bad_boxes to drop"
                                                           : "set data.bad_boxes to drop";
+  if (fitting.empty() && flaw == BoxFlaw::outside && limits.image.width <= kMostLikelyChannels)
+    return "if the images are stored as [height, width, channels], set data.layout to channels_last; "
+           "otherwise correct the file, or " +
+           remedy;
   if (fitting.empty()) return "correct the file, or " + remedy;
   return fmt::format("every box of this file is valid if you set {}; otherwise correct the file, or {}",
                      fmt::join(fitting, ", or "), remedy);

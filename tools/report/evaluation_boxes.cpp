@@ -89,6 +89,10 @@ std::string boxes_svg(const ShownSample& sample) {
       true_lines, tags);
 }
 
+bool has_own_name(const BoxClass& each, std::size_t label) {
+  return each.name != fmt::format("class {}", label);
+}
+
 /// "AP at IoU 0.5" for "ap50".
 std::string precision_header(const std::string& key) {
   if (key == "ap50_95") return "AP at IoU 0.5:0.95";
@@ -105,8 +109,10 @@ Table precision_table(const EvaluationRecord& record) {
   if (measured == record.box_classes.end()) return table;
   for (const auto& [key, value] : measured->precisions) table.headers.push_back(precision_header(key));
   for (const BoxClass& each : record.box_classes) {
-    std::vector<std::string> row{fmt::format("{}: {}", table.rows.size(), each.name),
-                                 fmt::format("{:.0f}", each.boxes)};
+    const std::size_t label = table.rows.size();
+    std::vector<std::string> row{
+        has_own_name(each, label) ? fmt::format("{}: {}", label, each.name) : each.name,
+        fmt::format("{:.0f}", each.boxes)};
     for (const auto& [key, value] : each.precisions) row.push_back(fmt::format("{:.3f}", value));
     row.resize(table.headers.size(), "-");
     table.rows.push_back(std::move(row));
@@ -120,7 +126,7 @@ std::string boxes_legend(const EvaluationRecord& record) {
     for (const ShownBox& box : sample.boxes) drawn.insert(box.label);
   std::string classes;
   for (std::size_t i = 0; i < record.box_classes.size(); ++i)
-    if (drawn.contains(static_cast<double>(i)))
+    if (drawn.contains(static_cast<double>(i)) && has_own_name(record.box_classes[i], i))
       classes += fmt::format("{}<strong>{}</strong> {}", classes.empty() ? "" : " · ", i,
                              html_text(record.box_classes[i].name));
   const auto key = [](bool predicted, const char* tag, double width) {

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <sstream>
 
 #include "data/schema/tensor_access.h"
@@ -23,48 +24,47 @@ std::vector<float> stored_input(const data::Dataset& samples, int input, std::in
   return values;
 }
 
-std::vector<bool> inside_true_boxes(const Example& example) {
-  const auto [height, width] = example.stored_size;
-  std::vector<bool> inside(static_cast<std::size_t>(height * width));
-  for (const auto& [stored, score] : example.boxes) {
-    const data::LabelledBox box = data::clipped_box(stored, example.stored_size);
-    for (std::int64_t row = std::llround(box.ymin); !score && row < std::llround(box.ymax); ++row)
-      std::fill(inside.begin() + row * width + std::llround(box.xmin),
-                inside.begin() + row * width + std::llround(box.xmax), true);
+/// The difference between the largest and the smallest value inside the box.
+float range_in_box(std::span<const float> plane, data::PlaneSize size, const data::LabelledBox& box) {
+  const data::LabelledBox inside = data::clipped_box(box, size);
+  const auto pixel = [](float at) { return static_cast<std::size_t>(std::lround(at)); };
+  float low = INFINITY, high = -INFINITY;
+  for (std::size_t row = pixel(inside.ymin); row < pixel(inside.ymax); ++row) {
+    const auto [least, most] =
+        range_of(plane.subspan(row * static_cast<std::size_t>(size.width) + pixel(inside.xmin),
+                               pixel(inside.xmax) - pixel(inside.xmin)));
+    low = std::min(low, least);
+    high = std::max(high, most);
   }
-  return inside;
+  return std::max(0.0F, high - low);
 }
 
-/// The difference between the mean inside the boxes and that of the plane, in standard deviations.
-double box_contrast(std::span<const float> plane, const std::vector<bool>& inside) {
-  double count = 0, sum = 0, squares = 0, count_inside = 0, sum_inside = 0;
-  for (std::size_t i = 0; i < plane.size(); ++i) {
-    const auto value = static_cast<double>(plane[i]);
-    if (!std::isfinite(value)) continue;
-    count += 1;
-    sum += value;
-    squares += value * value;
-    count_inside += inside[i] ? 1 : 0;
-    sum_inside += inside[i] ? value : 0;
-  }
-  const double mean = sum / count;
-  const double contrast =
-      std::abs(sum_inside / count_inside - mean) / std::sqrt(squares / count - mean * mean);
-  return std::isfinite(contrast) ? contrast : 0;
-}
-
+/// The channel in which the true boxes of the least visible class span the largest part of the grey scale.
 std::size_t clearest_channel(std::span<const Example> examples, std::span<const std::int64_t> indices,
                              const data::Dataset& samples, int input) {
-  std::vector<double> contrasts;
+  std::map<std::int32_t, float> counts;
+  std::vector<std::map<std::int32_t, float>> contrasts;  // per channel and class
   for (std::size_t i = 0; i < std::min(kComparedExamples, examples.size()); ++i) {
-    const std::vector<bool> inside = inside_true_boxes(examples[i]);
+    const data::PlaneSize size = examples[i].stored_size;
+    const auto pixels = static_cast<std::size_t>(size.height * size.width);
     const std::vector<float> values = stored_input(samples, input, indices[i]);
-    contrasts.resize(values.size() / inside.size());
-    for (std::size_t channel = 0; channel < contrasts.size(); ++channel)
-      contrasts[channel] +=
-          box_contrast(std::span(values).subspan(channel * inside.size(), inside.size()), inside);
+    contrasts.resize(values.size() / pixels);
+    for (std::size_t channel = 0; channel < contrasts.size(); ++channel) {
+      const auto plane = std::span(values).subspan(channel * pixels, pixels);
+      const auto [low, high] = range_of(plane);
+      for (const auto& [box, score] : examples[i].boxes) {
+        if (score) continue;
+        contrasts[channel][box.label] += high > low ? range_in_box(plane, size, box) / (high - low) : 0;
+        counts[box.label] += channel == 0 ? 1 : 0;
+      }
+    }
   }
-  return static_cast<std::size_t>(std::ranges::max_element(contrasts) - contrasts.begin());
+  const auto weakest = [&](const std::map<std::int32_t, float>& sums) {
+    float least = 1;
+    for (const auto& [label, sum] : sums) least = std::min(least, sum / counts.at(label));
+    return least;
+  };
+  return static_cast<std::size_t>(std::ranges::max_element(contrasts, {}, weakest) - contrasts.begin());
 }
 
 std::string channel_caption(const data::Dataset& samples, std::size_t channel) {
