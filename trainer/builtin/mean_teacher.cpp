@@ -7,6 +7,8 @@
 #include "core/error.h"
 #include "core/vector/vector.h"
 #include "data/boxes.h"
+#include "data/schema/labelled_share.h"
+#include "data/schema/tensor_access.h"
 #include "models/zoo/model.h"
 
 namespace lockstep::trainer {
@@ -28,6 +30,16 @@ bool uses_pseudo_labels(const Config& config) {
   throw Error(Fault::config,
               loss.where("pseudo_weight") + " needs the EMA weights as the teacher, but train.ema is 0",
               "set train.ema to 0.99, for example, or the weight to 0");
+}
+
+std::string pseudo_label_warning(const Config& config, const data::Dataset& trained) {
+  if (!uses_pseudo_labels(config) || trained.scan_limit() < trained.size()) return "";
+  std::vector<std::byte> target;
+  for (std::int64_t sample = 0; sample < trained.size(); ++sample) {
+    data::read_tensor(trained, data::box_tensor(trained), {&sample, 1}, target);
+    if (!data::has_box_labels({reinterpret_cast<const float*>(target.data()), 1})) return "";
+  }
+  return "loss.detection.pseudo_weight has no effect: all training samples are labelled";
 }
 
 MeanTeacherModule::MeanTeacherModule(std::string name, models::Graph graph,

@@ -13,6 +13,7 @@
 
 #include "core/config/options.h"
 #include "core/device/memory.h"
+#include "data/dataset.h"
 #include "models/graph/graph_module.h"
 #include "trainer/metric/detections.h"
 
@@ -20,6 +21,10 @@ namespace lockstep::trainer {
 
 /// Whether the config's loss asks for pseudo-labels. Throws Fault::config if it does, but there is no EMA.
 [[nodiscard]] bool uses_pseudo_labels(const Config& config);
+
+/// A warning if the config asks for pseudo-labels, but all training samples have labels; otherwise empty.
+/// Does not read a dataset with one file per sample.
+[[nodiscard]] std::string pseudo_label_warning(const Config& config, const data::Dataset& trained);
 
 class MeanTeacherModule final : public models::GraphModule {
  public:

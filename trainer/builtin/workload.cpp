@@ -96,6 +96,7 @@ class BuiltinWorkload final : public Workload {
     Messages messages = data_notes(*train_set_, *eval_set_);
     messages.insert(messages.begin(), stage_in_->text());
     if (const std::string& note = training_->samples().augment_note; !note.empty()) messages.push_back(note);
+    messages.push_back(pseudo_label_warning(config_, *train_set_));
     return messages;
   }
 

@@ -8,11 +8,8 @@ lockstep_sources(
           backend.cpp
           batch_norm.cpp
           batch_norm_loops.cpp
-<<<<<<< HEAD
           boxes.cpp
-=======
           channels_last.cpp
->>>>>>> main
           dropout.cpp
           embedding.cpp
           kernel_base.cpp
