@@ -1,4 +1,5 @@
-// The mathematics of BoxDecode and BoxLoss for one cell of a detector's grid, shared by all backends.
+// The mathematics of BoxDecode and BoxLoss for one cell of a detector's grid, shared by all backends: nvcc
+// compiles constexpr functions for the GPU too.
 // `read(channel)` returns one of the cell's raw outputs; `write(channel, value)` stores a result.
 #pragma once
 
@@ -6,12 +7,6 @@
 #include <cstdint>
 
 #include "models/ops/spec.h"
-
-#ifdef __CUDACC__
-#define LOCKSTEP_HOST_DEVICE __host__ __device__
-#else
-#define LOCKSTEP_HOST_DEVICE
-#endif
 
 namespace lockstep::models::boxes {
 
@@ -24,8 +19,8 @@ inline constexpr int kCorners = 4, kRowValues = 5;
 struct Extents {
   int height, width, classes;
 
-  [[nodiscard]] LOCKSTEP_HOST_DEVICE std::int64_t cells() const { return std::int64_t{height} * width; }
-  [[nodiscard]] LOCKSTEP_HOST_DEVICE int channels() const { return kFirstClass + classes; }
+  [[nodiscard]] constexpr std::int64_t cells() const { return std::int64_t{height} * width; }
+  [[nodiscard]] constexpr int channels() const { return kFirstClass + classes; }
 };
 template <class Dimensions>
 [[nodiscard]] Extents extents_of(const Dimensions& raw) {
@@ -36,35 +31,35 @@ template <class Dimensions>
 struct Cell {
   int at[2];
 };
-[[nodiscard]] LOCKSTEP_HOST_DEVICE inline Cell cell_of(const Extents& extents, std::int64_t index) {
+[[nodiscard]] constexpr Cell cell_of(const Extents& extents, std::int64_t index) {
   return {{static_cast<int>(index / extents.width), static_cast<int>(index % extents.width)}};
 }
 
 template <class T>
-LOCKSTEP_HOST_DEVICE T lesser(T a, T b) {
+constexpr T lesser(T a, T b) {
   return b < a ? b : a;
 }
 template <class T>
-LOCKSTEP_HOST_DEVICE T greater(T a, T b) {
+constexpr T greater(T a, T b) {
   return a < b ? b : a;
 }
 template <class T>
-LOCKSTEP_HOST_DEVICE T logistic(T x) {
+constexpr T logistic(T x) {
   return 1 / (1 + std::exp(-x));
 }
 
 /// In pixels: the position `offset` cells from the middle of cell `index`.
 template <class T>
-LOCKSTEP_HOST_DEVICE T position(const BoxGrid& grid, int index, T offset) {
+constexpr T position(const BoxGrid& grid, int index, T offset) {
   return (static_cast<T>(index) + T(0.5) + offset) * static_cast<T>(grid.stride);
 }
 /// The exponent is limited so that areas stay finite and positive in f32.
 template <class T>
-LOCKSTEP_HOST_DEVICE T side(const BoxGrid& grid, T exponent) {
+constexpr T side(const BoxGrid& grid, T exponent) {
   return static_cast<T>(grid.anchor) * std::exp2(lesser(greater(exponent, T(-24)), T(24)));
 }
 template <class T, class Read>
-LOCKSTEP_HOST_DEVICE T object_logit(const BoxGrid& grid, const Read& read) {
+constexpr T object_logit(const BoxGrid& grid, const Read& read) {
   return read(kObject) - read(kBackground) + static_cast<T>(grid.object_bias);
 }
 
@@ -74,18 +69,18 @@ struct ClassSoftmax {
   T largest, log_sum = 0;
 
   template <class Read>
-  LOCKSTEP_HOST_DEVICE ClassSoftmax(int classes, const Read& read) : largest(read(kFirstClass)) {
+  constexpr ClassSoftmax(int classes, const Read& read) : largest(read(kFirstClass)) {
     for (int k = 1; k < classes; ++k) largest = greater(largest, read(kFirstClass + k));
     for (int k = 0; k < classes; ++k) log_sum += std::exp(read(kFirstClass + k) - largest);
     log_sum = std::log(log_sum);
   }
-  [[nodiscard]] LOCKSTEP_HOST_DEVICE T log_probability(T logit) const { return (logit - largest) - log_sum; }
+  [[nodiscard]] constexpr T log_probability(T logit) const { return (logit - largest) - log_sum; }
 };
 
 /// Writes the four corners and one score per class.
 template <class T, class Read, class Write>
-LOCKSTEP_HOST_DEVICE void decode_cell(const BoxGrid& grid, int classes, const Cell& cell, const Read& read,
-                                      const Write& write) {
+constexpr void decode_cell(const BoxGrid& grid, int classes, const Cell& cell, const Read& read,
+                           const Write& write) {
   for (int axis = 0; axis < 2; ++axis) {
     const T centre = position<T>(grid, cell.at[axis], read(kCentre + axis));
     const T half = side<T>(grid, read(kSize + axis)) / 2;
@@ -100,7 +95,7 @@ LOCKSTEP_HOST_DEVICE void decode_cell(const BoxGrid& grid, int classes, const Ce
 
 /// Whether a frame's `count` target values are not all NaN.
 template <class T>
-LOCKSTEP_HOST_DEVICE bool is_labelled(const T* target, std::int64_t count) {
+constexpr bool is_labelled(const T* target, std::int64_t count) {
   for (std::int64_t i = 0; i < count; ++i)
     if (!std::isnan(target[i])) return true;
   return false;
@@ -108,24 +103,23 @@ LOCKSTEP_HOST_DEVICE bool is_labelled(const T* target, std::int64_t count) {
 
 /// False for an unused row, and for anything else that is not a box of a known class.
 template <class T>
-LOCKSTEP_HOST_DEVICE bool is_box(const T* row, int classes) {
+constexpr bool is_box(const T* row, int classes) {
   return row[kCorners] >= 0 && row[kCorners] < static_cast<T>(classes) && row[2] > row[0] && row[3] > row[1];
 }
 template <class T>
-LOCKSTEP_HOST_DEVICE T area_of(const T* box) {
+constexpr T area_of(const T* box) {
   return (box[2] - box[0]) * (box[3] - box[1]);
 }
 /// In cells: from the middle of cell `index` to the centre of the box.
 template <class T>
-LOCKSTEP_HOST_DEVICE T offset_of(const BoxGrid& grid, const T* box, int axis, int index) {
+constexpr T offset_of(const BoxGrid& grid, const T* box, int axis, int index) {
   return (box[axis] + box[2 + axis]) / (2 * static_cast<T>(grid.stride)) - (static_cast<T>(index) + T(0.5));
 }
 
 /// Whether the cells with `index` along `axis` can predict the box: they hold its centre, or their middle is
 /// inside the box and nearer than the radius. A centre outside the grid counts for the nearest cell.
 template <class T>
-LOCKSTEP_HOST_DEVICE bool reaches(const BoxLoss& loss, const Extents& extents, const T* box, int axis,
-                                  int index) {
+constexpr bool reaches(const BoxLoss& loss, const Extents& extents, const T* box, int axis, int index) {
   const T offset = offset_of(loss.grid, box, axis, index);
   const int last = (axis == 0 ? extents.height : extents.width) - 1;
   if ((offset >= T(-0.5) || index == 0) && (offset < T(0.5) || index == last)) return true;
@@ -135,7 +129,7 @@ LOCKSTEP_HOST_DEVICE bool reaches(const BoxLoss& loss, const Extents& extents, c
 
 /// Orders two boxes at equal distance: by area, then by their values.
 template <class T>
-LOCKSTEP_HOST_DEVICE bool precedes(const T* a, const T* b) {
+constexpr bool precedes(const T* a, const T* b) {
   if (area_of(a) != area_of(b)) return area_of(a) < area_of(b);
   for (int i = 0; i < kRowValues; ++i)
     if (a[i] != b[i]) return a[i] < b[i];
@@ -144,8 +138,8 @@ LOCKSTEP_HOST_DEVICE bool precedes(const T* a, const T* b) {
 
 /// The row of `target` that the cell must predict, or null. The order of the rows does not matter.
 template <class T>
-LOCKSTEP_HOST_DEVICE const T* assigned_box(const BoxLoss& loss, const Extents& extents, const Cell& cell,
-                                           const T* target, std::int64_t rows) {
+constexpr const T* assigned_box(const BoxLoss& loss, const Extents& extents, const Cell& cell,
+                                const T* target, std::int64_t rows) {
   const T* best = nullptr;
   T least = 0;
   for (const T* box = target; box != target + rows * kRowValues; box += kRowValues) {
@@ -170,8 +164,8 @@ struct Regression {
 
 /// 5 smoothL1(offsets) + 7 smoothL1(log2 of the sides in anchors), as Racah et al. weight them.
 template <class T, class Read>
-LOCKSTEP_HOST_DEVICE Regression<T> smooth_l1_regression(const BoxGrid& grid, const Cell& cell, const T* box,
-                                                        const Read& read) {
+constexpr Regression<T> smooth_l1_regression(const BoxGrid& grid, const Cell& cell, const T* box,
+                                             const Read& read) {
   Regression<T> result;
   for (int channel = 0; channel < kCorners; ++channel) {
     const int axis = channel % 2;
@@ -187,8 +181,8 @@ LOCKSTEP_HOST_DEVICE Regression<T> smooth_l1_regression(const BoxGrid& grid, con
 /// 1 - GIoU = 2 - I / U - U / H for the areas of the intersection, the union and the hull (Rezatofighi et
 /// al., 2019).
 template <class T, class Read>
-LOCKSTEP_HOST_DEVICE Regression<T> giou_regression(const BoxGrid& grid, const Cell& cell, const T* box,
-                                                   const Read& read) {
+constexpr Regression<T> giou_regression(const BoxGrid& grid, const Cell& cell, const T* box,
+                                        const Read& read) {
   T low[2], high[2], length[2], common[2], hull[2];
   for (int axis = 0; axis < 2; ++axis) {
     const T centre = position<T>(grid, cell.at[axis], read(kCentre + axis));
@@ -220,8 +214,8 @@ LOCKSTEP_HOST_DEVICE Regression<T> giou_regression(const BoxGrid& grid, const Ce
 /// Returns the cell's term of its frame's loss, and writes the gradient of every channel. `box` is the
 /// result of assigned_box().
 template <class T, class Read, class Write>
-LOCKSTEP_HOST_DEVICE T cell_loss(const BoxLoss& loss, int classes, const Cell& cell, const T* box,
-                                 const Read& read, const Write& write) {
+constexpr T cell_loss(const BoxLoss& loss, int classes, const Cell& cell, const T* box, const Read& read,
+                      const Write& write) {
   const T diameter = 2 * static_cast<T>(loss.radius);
   const T unit = 1 / greater(diameter * diameter, T(1));  // a box counts about once for any radius
   Regression<T> regression;

@@ -22,7 +22,7 @@ def unit(conv: nn.Module, channels: int, norm: bool) -> Any:
 
 def through(layers: Any, x: Tensor, **arguments: Any) -> Tensor:
     x = layers.conv(x, **arguments)
-    return layers.bn(x) if "bn" in layers else x  # type: ignore[no-any-return]
+    return layers.bn(x) if "bn" in layers else x
 
 
 class Detector(nn.Module):
@@ -156,7 +156,7 @@ class Twin:
         theirs = model.mean_loss(raw, targets) + RECONSTRUCTION * F.mse_loss(back, inputs.double())
         if self.pseudo_weight:  # in the first step, the teacher equals the student
             theirs = theirs + self.pseudo_weight * model.mean_loss(raw, {frame: model.pseudo_labels(raw[frame]) for frame in UNLABELLED})
-        theirs.backward()  # type: ignore[no-untyped-call]
+        theirs.backward()
         report.at_most(f"{name}: training loss, relative", abs(bench.train("run")[0] / theirs.item() - 1), 1e-5)
         after, exact = bench.export("run"), {key: value.grad for key, value in model.named_parameters()}
         rate = GRADIENT_RATE / 2 if self.pseudo_weight else GRADIENT_RATE  # the EMA is exported
