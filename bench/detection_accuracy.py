@@ -35,7 +35,7 @@ ROWS = {
     "labelled_only": Row("cyclones", "class_2", [*FEW_LABELS, "data.unlabelled=drop"]),
     "supervised": Row("cyclones", "class_2", MIXED),
     "reconstruction": Row("cyclones", "class_2", [*MIXED, "loss.detection.reconstruction=10"]),
-    "pseudo_labels": Row("cyclones", "class_2", [*MIXED, "loss.detection.pseudo_weight=1"]),
+    "pseudo_labels": Row("cyclones", "class_2", [*MIXED, "loss.detection.pseudo_weight=0.25"]),
 }
 
 

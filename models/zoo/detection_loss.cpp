@@ -22,9 +22,9 @@ constexpr Setting kDetectionSettings[] = {
      "weight of the loss on unlabelled frames, whose pseudo-labels come from the EMA weights (mean teacher); "
      "needs train.ema; 0: off",
      "[0,inf)"},
-    {"pseudo_threshold", SettingType::real, "0.7", "lowest score of a detection that becomes a pseudo-label",
+    {"pseudo_threshold", SettingType::real, "0.5", "lowest score of a detection that becomes a pseudo-label",
      "(0,1)"},
-    {"pseudo_start", SettingType::integer, "200", "number of steps before pseudo-labels are used", "[0,inf)"},
+    {"pseudo_start", SettingType::integer, "300", "number of steps before pseudo-labels are used", "[0,inf)"},
 };
 
 class DetectionLossChoice final : public LossChoice {
