@@ -51,8 +51,8 @@ lockstep_library(
           io/offset_file.cpp
           io/other_formats.cpp
           io/zip_archive.cpp
-          schema/box_targets.cpp
-          schema/labelled_share.cpp
+          schema/boxes/box_targets.cpp
+          schema/boxes/labelled_share.cpp
           schema/open_samples.cpp
           schema/open_target.cpp
           schema/read_targets.cpp
@@ -112,12 +112,12 @@ lockstep_library(
       loader/sample_views.cpp
       loader/store_images.cpp
       loader/transform.cpp
-      schema/box_format.cpp
+      schema/boxes/box_format.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
-      schema/read_boxes.cpp
+      schema/boxes/read_boxes.cpp
       schema/read_inputs.cpp
       schema/stacked_tensor.cpp
       schema/statistics.cpp

@@ -13,7 +13,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "data/import/import_samples.h"
 #include "data/import/tools.h"
-#include "data/schema/box_targets.h"
+#include "data/schema/boxes/box_targets.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/class_labels.h"

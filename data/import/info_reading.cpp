@@ -7,7 +7,7 @@
 #include "core/error.h"
 #include "data/import/info.h"
 #include "data/loader/loader.h"
-#include "data/schema/labelled_share.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/split_location.h"
 
 namespace lockstep::data {

@@ -10,7 +10,7 @@
 
 #include "core/random.h"
 #include "data/loader/move_boxes.h"
-#include "data/schema/box_targets.h"
+#include "data/schema/boxes/box_targets.h"
 #include "data/schema/statistics.h"
 
 namespace lockstep::data {

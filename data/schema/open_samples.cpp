@@ -9,7 +9,7 @@
 
 #include "core/error.h"
 #include "data/image/image_depth.h"
-#include "data/schema/box_targets.h"
+#include "data/schema/boxes/box_targets.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"

@@ -8,7 +8,7 @@
 
 #include "data/import/tools.h"
 #include "data/loader/move_boxes.h"
-#include "data/schema/labelled_share.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/tensor_access.h"
 #include "tests/data/sample_files.h"
 

@@ -4,8 +4,8 @@
 #include <map>
 #include <set>
 
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/class_labels.h"
-#include "data/schema/labelled_share.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
 #include "data/tensor_names.h"

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <map>
 #include <sstream>
 
 #include "data/schema/tensor_access.h"
@@ -39,32 +38,43 @@ float range_in_box(std::span<const float> plane, data::PlaneSize size, const dat
   return std::max(0.0F, high - low);
 }
 
-/// The channel in which the true boxes of the least visible class span the largest part of the grey scale.
+/// The correlation of neighbouring values: near 1 for a smooth field, and near 0 for noise.
+double smoothness_of(std::span<const float> plane) {
+  double count = 0, sum = 0, squares = 0, steps = 0;
+  for (std::size_t i = 1; i < plane.size(); ++i) {
+    const auto value = static_cast<double>(plane[i]), step = value - static_cast<double>(plane[i - 1]);
+    if (!std::isfinite(step)) continue;
+    count += 1;
+    sum += value;
+    squares += value * value;
+    steps += step * step;
+  }
+  return 1 - steps / (2 * (squares - sum * sum / count));
+}
+
+/// The channel in which the true boxes span the largest part of the grey scale, discounted for noise. The
+/// mean over boxes is geometric, so that a channel loses if it does not show one kind of event.
 std::size_t clearest_channel(std::span<const Example> examples, std::span<const std::int64_t> indices,
                              const data::Dataset& samples, int input) {
-  std::map<std::int32_t, float> counts;
-  std::vector<std::map<std::int32_t, float>> contrasts;  // per channel and class
+  constexpr double kInvisible = 0.01;
+  std::vector<double> scores;
   for (std::size_t i = 0; i < std::min(kComparedExamples, examples.size()); ++i) {
     const data::PlaneSize size = examples[i].stored_size;
     const auto pixels = static_cast<std::size_t>(size.height * size.width);
     const std::vector<float> values = stored_input(samples, input, indices[i]);
-    contrasts.resize(values.size() / pixels);
-    for (std::size_t channel = 0; channel < contrasts.size(); ++channel) {
+    scores.resize(values.size() / pixels);
+    for (std::size_t channel = 0; channel < scores.size(); ++channel) {
       const auto plane = std::span(values).subspan(channel * pixels, pixels);
       const auto [low, high] = range_of(plane);
+      const double weight = smoothness_of(plane) / static_cast<double>(high - low);
       for (const auto& [box, score] : examples[i].boxes) {
         if (score) continue;
-        contrasts[channel][box.label] += high > low ? range_in_box(plane, size, box) / (high - low) : 0;
-        counts[box.label] += channel == 0 ? 1 : 0;
+        const double contrast = weight * static_cast<double>(range_in_box(plane, size, box));
+        scores[channel] += std::log(contrast > kInvisible ? contrast : kInvisible);  // also for NaN
       }
     }
   }
-  const auto weakest = [&](const std::map<std::int32_t, float>& sums) {
-    float least = 1;
-    for (const auto& [label, sum] : sums) least = std::min(least, sum / counts.at(label));
-    return least;
-  };
-  return static_cast<std::size_t>(std::ranges::max_element(contrasts, {}, weakest) - contrasts.begin());
+  return static_cast<std::size_t>(std::ranges::max_element(scores) - scores.begin());
 }
 
 std::string channel_caption(const data::Dataset& samples, std::size_t channel) {

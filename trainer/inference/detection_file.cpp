@@ -12,7 +12,7 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "data/schema/labelled_share.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/tensor_access.h"
 #include "data/table/layout.h"
 #include "trainer/builtin/data_sets.h"

@@ -1,4 +1,4 @@
-#include "data/schema/labelled_share.h"
+#include "data/schema/boxes/labelled_share.h"
 
 #include <algorithm>
 #include <cmath>

@@ -1,4 +1,4 @@
-#include "data/schema/box_targets.h"
+#include "data/schema/boxes/box_targets.h"
 
 #include <algorithm>
 #include <utility>

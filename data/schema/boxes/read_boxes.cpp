@@ -1,4 +1,4 @@
-#include "data/schema/read_boxes.h"
+#include "data/schema/boxes/read_boxes.h"
 
 #include <algorithm>
 #include <cmath>

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "data/schema/read_boxes.h"
+#include "data/schema/boxes/read_boxes.h"
 #include "data/schema/set_alignment.h"
 #include "data/schema/tensor_roles.h"
 

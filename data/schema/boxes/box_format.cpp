@@ -1,4 +1,4 @@
-#include "data/schema/box_format.h"
+#include "data/schema/boxes/box_format.h"
 
 #include <algorithm>
 #include <cmath>

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "data/schema/box_format.h"
+#include "data/schema/boxes/box_format.h"
 #include "data/schema/stored_tensor.h"
 
 namespace lockstep::data {
