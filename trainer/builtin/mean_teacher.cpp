@@ -7,7 +7,7 @@
 #include "core/error.h"
 #include "core/vector/vector.h"
 #include "data/boxes.h"
-#include "data/schema/labelled_share.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/tensor_access.h"
 #include "models/zoo/model.h"
 
