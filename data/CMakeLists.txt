@@ -51,9 +51,10 @@ lockstep_library(
           io/offset_file.cpp
           io/other_formats.cpp
           io/zip_archive.cpp
+          schema/boxes/box_targets.cpp
+          schema/boxes/labelled_share.cpp
           schema/open_samples.cpp
           schema/open_target.cpp
-          schema/read_inputs.cpp
           schema/read_targets.cpp
           schema/scales.cpp
           schema/schema_check.cpp
@@ -69,7 +70,8 @@ lockstep_library(
           table/plan.cpp
           table/schema.cpp
           text/tokenizer_json.cpp
-  HOT elements.cpp
+  HOT boxes.cpp
+      elements.cpp
       numbers.cpp
       prefetching_loader.cpp
       resample.cpp
@@ -90,6 +92,7 @@ lockstep_library(
       import/labelled_images.cpp
       import/noise.cpp
       import/weather.cpp
+      import/weather_boxes.cpp
       inference/unlabelled_arrays.cpp
       io/bytes_file.cpp
       io/numpy_array.cpp
@@ -104,14 +107,18 @@ lockstep_library(
       loader/loader.cpp
       loader/loader_settings.cpp
       loader/missing.cpp
+      loader/move_boxes.cpp
       loader/sample_inputs.cpp
       loader/sample_views.cpp
       loader/store_images.cpp
       loader/transform.cpp
+      schema/boxes/box_format.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
+      schema/boxes/read_boxes.cpp
+      schema/read_inputs.cpp
       schema/stacked_tensor.cpp
       schema/statistics.cpp
       schema/stored_tensor.cpp

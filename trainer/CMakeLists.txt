@@ -5,10 +5,12 @@ lockstep_library(
           builtin/data_sets.cpp
           builtin/data_weights.cpp
           builtin/describe.cpp
+          builtin/example_boxes.cpp
           builtin/example_images.cpp
           builtin/examples.cpp
           builtin/generated_data.cpp
           builtin/graph_replica.cpp
+          builtin/mean_teacher.cpp
           builtin/saved_schema.cpp
           builtin/stage_in.cpp
           builtin/workload.cpp
@@ -34,6 +36,7 @@ lockstep_library(
           files/rescue_token.cpp
           files/run_lock.cpp
           files/scratch_files.cpp
+          inference/detection_file.cpp
           inference/evaluation_run.cpp
           inference/exported_model.cpp
           inference/next_token_model.cpp
@@ -41,6 +44,7 @@ lockstep_library(
           inference/torch_inference.cpp
           inference/trained_replica.cpp
           inference/transformers_folder.cpp
+          inference/write_boxes.cpp
           inference/write_hdf5.cpp
           inference/write_lines.cpp
           inference/write_terminal.cpp
@@ -167,7 +171,9 @@ lockstep_library(
       inference/prediction_run.cpp
       metric/accuracy.cpp
       metric/auroc.cpp
+      metric/average_precision.cpp
       metric/confusion.cpp
+      metric/detections.cpp
       metric/head_evaluation.cpp
       metric/iou.cpp
       metric/registry.cpp

@@ -59,7 +59,8 @@ class Convolution final : public CpuKernel {
                                        .slope = epilogue_.parameter,
                                        .transposed = settings_.transposed,
                                        .input_gradient = wants_input_,
-                                       .threads = site.options.threads};
+                                       .threads = site.options.threads,
+                                       .tied = site.shares(0)};
     if (auto plan = plan_tiled(geometry, wants, site.options.winograd)) return plan;
     return plan_direct(geometry, wants);
   }
