@@ -18,6 +18,7 @@ lockstep_library(
           report.cpp
           scale/scale.cpp
           scale/scale_arguments.cpp
+          scale/scale_calibration.cpp
           scale/scale_forecast.cpp
           scale/scale_launch.cpp
           scale/scale_rounds.cpp

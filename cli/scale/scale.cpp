@@ -14,6 +14,7 @@
 #include "cli/installation.h"
 #include "cli/recipe.h"
 #include "cli/scale/scale_arguments.h"
+#include "cli/scale/scale_calibration.h"
 #include "cli/scale/scale_forecast.h"
 #include "cli/version.h"
 #include "comm/worlds.h"
@@ -227,7 +228,9 @@ int run_scale(Context& context) {
       !made.empty())
     std::printf("%s\n", made.c_str());
   if (!measure(rounds, signals, study)) return stopped_by(signals.name());
-  study.outlook = outlook_of(request, *words, study);
+  const int max_ranks = wanted_of(*words, config).ranks.back();
+  if (!calibrate(rounds, signals, study, max_ranks)) return stopped_by(signals.name());
+  study.outlook = outlook_of(request, study, rounds.folder);
   report(study, rounds.folder);
   return 0;
 }

@@ -141,7 +141,7 @@ void add_forecast_options(cxxopts::Options& options) {
 }
 
 ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words) {
-  ForecastRequest request{.link = words["link"].as<std::string>()};
+  ForecastRequest request{.link = words["link"].as<std::string>(), .words = &words};
   const std::string ranks = words["forecast"].as<std::string>();
   if (ranks.empty()) return request;
   request.ranks = parse_rank_counts("--forecast", ranks, 100'000);
@@ -156,8 +156,8 @@ void check_forecast(const ForecastRequest& request, const Config& config) {
   if (!request.ranks.empty()) static_cast<void>(trainer::load_of(config));
 }
 
-scaling::StudyForecast outlook_of(const ForecastRequest& request, const cxxopts::ParseResult& words,
-                                  const scaling::Study& study) {
+scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling::Study& study,
+                                  const std::string& /*folder*/) {
   scaling::StudyForecast outlook;
   if (request.ranks.empty()) return outlook;
   const std::vector<Row> rows = scaling::rows_of(study);
@@ -170,7 +170,7 @@ scaling::StudyForecast outlook_of(const ForecastRequest& request, const cxxopts:
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const auto first =
         std::ranges::find_if(rows, [&](const Row& row) { return row.reference && row.curve->mode == mode; });
-    if (first != rows.end()) add_curve(request, words, rows, *first, outlook);
+    if (first != rows.end()) add_curve(request, *request.words, rows, *first, outlook);
   }
   return outlook;
 }

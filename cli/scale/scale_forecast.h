@@ -16,16 +16,16 @@ void add_forecast_options(cxxopts::Options& options);
 struct ForecastRequest {
   std::vector<int> ranks;  ///< ascending; empty if no forecast was requested
   std::string link;
-  trainer::Machine machine;  ///< network only; the compute time comes from the study
+  const cxxopts::ParseResult* words = nullptr;  ///< non-owning
+  trainer::Machine machine;                     ///< network only; the compute time comes from the study
 };
 /// Throws Fault::config for invalid arguments.
 [[nodiscard]] ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words);
 
 /// Forecasts each scaling mode from its baseline point, which must have been measured. For a sweep, uses the
 /// first configuration. Throws Fault::config if the forecast does not support the config.
-[[nodiscard]] scaling::StudyForecast outlook_of(const ForecastRequest& request,
-                                                const cxxopts::ParseResult& words,
-                                                const scaling::Study& study);
+[[nodiscard]] scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling::Study& study,
+                                                const std::string& folder);
 /// Runs the same config checks before anything is measured.
 void check_forecast(const ForecastRequest& request, const Config& config);
 

@@ -62,11 +62,18 @@ std::vector<std::string> forecast_findings(const StudyForecast& outlook) {
     const auto last = std::find_if(outlook.points.rbegin(), outlook.points.rend(),
                                    [&](const Predicted& point) { return point.mode == mode; });
     if (last == outlook.points.rend()) continue;
-    words.push_back(fmt::format(
-        "Forecast for {} ranks ({} scaling): efficiency {:.2f} relative to 1 rank. {}.{}", last->ranks,
-        mode_name(mode), last->efficiency(), limit_of(*last), advice_of(outlook, mode)));
+    words.push_back(
+        fmt::format("Forecast for {} ranks ({} scaling): efficiency {:.2f} relative to 1 rank. {}.",
+                    last->ranks, mode_name(mode), last->efficiency(), limit_of(*last)));
   }
   return words;
+}
+
+std::vector<std::string> forecast_advice(const StudyForecast& outlook) {
+  std::vector<std::string> advice;
+  for (const Mode mode : {Mode::strong, Mode::weak})
+    if (const std::string text = advice_of(outlook, mode); !text.empty()) advice.push_back(text.substr(1));
+  return advice;
 }
 
 }  // namespace lockstep::scaling

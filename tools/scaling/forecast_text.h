@@ -11,7 +11,9 @@ namespace lockstep::scaling {
 
 /// The predicted points, and the expected gain of other settings at the last one. Empty without a forecast.
 [[nodiscard]] std::vector<Table> forecast_tables(const StudyForecast& outlook);
-/// Describes the expected bottleneck at the last point of each mode and the gain of the best alternative.
+/// The assumptions, and the efficiency and expected bottleneck at the last point of each mode. No advice.
 [[nodiscard]] std::vector<std::string> forecast_findings(const StudyForecast& outlook);
+/// The setting that is expected to help most in each mode.
+[[nodiscard]] std::vector<std::string> forecast_advice(const StudyForecast& outlook);
 
 }  // namespace lockstep::scaling
