@@ -19,13 +19,18 @@ lockstep_library(
           scale/scale.cpp
           scale/scale_arguments.cpp
           scale/scale_calibration.cpp
+          scale/scale_folder.cpp
           scale/scale_forecast.cpp
+          scale/scale_jobs.cpp
           scale/scale_launch.cpp
+          scale/scale_nodes.cpp
           scale/scale_rounds.cpp
+          scale/scale_target.cpp
           slurm.cpp
           slurm_arguments.cpp
           slurm_checks.cpp
           slurm_request.cpp
+          slurm_submission.cpp
           train.cpp
           trained_model.cpp
           version.cpp

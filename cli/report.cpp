@@ -1,4 +1,4 @@
-// lockstep report RUN_DIR... [--compare] [--output FILE]
+// lockstep report RUN_DIR... [--compare] [--rank-by RESULT] [--output FILE]
 #include <algorithm>
 #include <cstdio>
 #include <filesystem>
@@ -7,14 +7,14 @@
 
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/scale/scale_arguments.h"
 #include "core/system/output.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
 #include "tools/report/page.h"
 #include "tools/report/runs_page.h"
 #include "tools/report/runs_text.h"
-#include "tools/scaling/findings.h"
-#include "tools/scaling/study_page.h"
+#include "tools/scaling/study_report.h"
 
 namespace lockstep::programs {
 
@@ -25,14 +25,22 @@ namespace fs = std::filesystem;
 cxxopts::Options report_usage() {
   cxxopts::Options options(
       "lockstep report",
-      "Writes a self-contained HTML report for one or more training runs, or for a scaling study.\n");
+      "Writes a self-contained HTML report for training runs, ranks the runs of a sweep, or rewrites the\n"
+      "report, tables and figures of a scaling study.\n");
   options.positional_help("RUN_DIR...").show_positional_help();
   options.add_options()  //
-      ("runs", "run directories, or the directory of one scaling study",
+      ("runs", "run directories, a directory of runs to rank, or the directory of one scaling study",
        cxxopts::value<std::vector<std::string>>())  //
       ("compare",
        "test whether the second run is faster or better than the first; each may also be a directory of runs "
        "with different seeds")  //
+      ("rank-by",
+       "rank the runs by this evaluation metric, samples/s or seconds (default: the time to train.until, "
+       "else "
+       "the primary metric)",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("min-efficiency", "for a scaling study: name the largest size that keeps this efficiency",
+       cxxopts::value<double>())  //
       ("o,output", "output file (default: RUN_DIR/report.html, or ./report.html for several runs)",
        cxxopts::value<std::string>()->default_value(""))  //
       ("h,help", "show this help");
@@ -45,36 +53,21 @@ std::string text_in(const std::string& file) {
   return {std::istreambuf_iterator<char>(in), {}};
 }
 
-bool is_run(const fs::path& directory) {
-  return fs::exists(directory / "metrics.jsonl") || fs::exists(directory / "summary.json");
-}
-
 /// The run itself, or the runs in the folder, by name.
 std::vector<std::string> repeats_in(const std::string& folder) {
   std::vector<std::string> found;
   std::error_code none;
-  if (!is_run(folder))
+  if (!scaling::is_run_directory(folder))
     for (const fs::directory_entry& entry : fs::directory_iterator(folder, none))
-      if (is_run(entry.path())) found.push_back(entry.path());
+      if (scaling::is_run_directory(entry.path())) found.push_back(entry.path());
   std::ranges::sort(found);
   return found.empty() ? std::vector<std::string>{folder} : found;
-}
-
-void refuse_folder_of_runs(const std::string& folder) {
-  const std::string inside = repeats_in(folder).front();
-  if (inside != folder)
-    throw Error(
-        Fault::config, "'" + folder + "' contains runs but is not a run directory itself",
-        "pass individual runs, such as '" + inside + "', or use --compare with two directories of runs");
 }
 
 /// Runs whose folders have one name are called by their paths.
 std::vector<scaling::RunRecord> runs_in(const std::vector<std::string>& directories) {
   std::vector<scaling::RunRecord> runs;
-  for (const std::string& directory : directories) {
-    refuse_folder_of_runs(directory);
-    runs.push_back(scaling::read_run(directory));
-  }
+  for (const std::string& directory : directories) runs.push_back(scaling::read_run(directory));
   const auto alike = [&](const std::string& name) {
     return std::ranges::count(runs, name, &scaling::RunRecord::name) > 1;
   };
@@ -107,13 +100,6 @@ std::string page_of_comparison(const std::vector<std::string>& folders) {
   return scaling::runs_page(runs, comparison);
 }
 
-std::string page_of_study(const std::string& folder) {
-  const std::string file = folder + "/scaling.json";
-  const scaling::Study study = scaling::read_study(text_in(file), file);
-  const std::vector<scaling::Row> rows = scaling::rows_of(study);
-  return scaling::study_page(study, rows, scaling::findings_of(study, rows));
-}
-
 /// Replaces the page that stands there, but no file of others.
 void write_page(const std::string& output, const std::string& page) {
   data::check_output(output, Fault::config);
@@ -127,19 +113,31 @@ struct RenderedReport {
   std::string page, summary = {};
 };
 
-RenderedReport report_of(const std::vector<std::string>& directories, bool compares) {
-  if (compares) return {page_of_comparison(directories)};
-  const auto study = std::ranges::find_if(
-      directories, [](const std::string& directory) { return fs::exists(directory + "/scaling.json"); });
-  if (study == directories.end()) {
-    const std::vector<scaling::RunRecord> runs = runs_in(directories);
+/// A few runs are shown side by side. More would need sideways scrolling, so they are ranked.
+RenderedReport report_of_runs(const std::vector<std::string>& directories, const std::string& rank_by) {
+  constexpr std::size_t kMostSideBySide = 4;
+  std::vector<std::string> all;
+  for (const std::string& directory : directories)
+    std::ranges::move(repeats_in(directory), std::back_inserter(all));
+  const std::vector<scaling::RunRecord> runs = runs_in(all);
+  if (all == directories && runs.size() <= kMostSideBySide && rank_by.empty())
     return {scaling::runs_page(runs), scaling::runs_text(runs)};
-  }
-  if (directories.size() == 1) return {page_of_study(*study)};
-  throw Error(Fault::config,
-              "'" + *study +
-                  "' contains a scaling study, which cannot be combined with other directories in one report",
-              "run `lockstep report` on it separately");
+  const scaling::Ranking ranking = scaling::rank_runs(runs, rank_by);
+  return {scaling::ranking_page(ranking), scaling::ranking_text(ranking)};
+}
+
+bool is_study(const std::string& directory) { return fs::exists(directory + "/scaling.json"); }
+
+/// With --output, only the page is written.
+void report_study(const std::string& folder, const std::string& output, const cxxopts::ParseResult& words) {
+  const std::string file = folder + "/scaling.json";
+  scaling::Study study = scaling::read_study(text_in(file), file);
+  study.min_efficiency = min_efficiency_of(words).value_or(study.min_efficiency);
+  const scaling::StudyReport report = scaling::study_report(study);
+  write_page(output, scaling::study_page(study, report));
+  const std::string written =
+      words.count("output") > 0 ? output : scaling::write_report(study, report, folder);
+  std::printf("%swrote %s\n", scaling::terminal_text(report).c_str(), written.c_str());
 }
 
 int run_report(Context& context) {
@@ -155,7 +153,20 @@ int run_report(Context& context) {
     output =
         directories.size() == 1 ? (fs::path(directories.front()) / "report.html").string() : "report.html";
   data::check_extension(output, "a report as HTML", {".html", ".htm"});
-  const RenderedReport report = report_of(directories, words->count("compare") > 0);
+  const bool compares = words->count("compare") > 0;
+  if (const auto study = std::ranges::find_if(directories, is_study);
+      study != directories.end() && !compares) {
+    if (directories.size() > 1)
+      throw Error(
+          Fault::config,
+          "'" + *study +
+              "' contains a scaling study, which cannot be combined with other directories in one report",
+          "run `lockstep report` on it separately");
+    report_study(*study, output, *words);
+    return 0;
+  }
+  const RenderedReport report = compares ? RenderedReport{page_of_comparison(directories)}
+                                         : report_of_runs(directories, (*words)["rank-by"].as<std::string>());
   write_page(output, report.page);
   std::printf("%swrote %s\n", report.summary.c_str(), output.c_str());
   return 0;
@@ -163,6 +174,6 @@ int run_report(Context& context) {
 
 }  // namespace
 
-const Command kReport{"report", "write an HTML report for runs or a scaling study", run_report};
+const Command kReport{"report", "write an HTML report for runs, a sweep or a scaling study", run_report};
 
 }  // namespace lockstep::programs

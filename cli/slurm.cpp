@@ -5,7 +5,6 @@
 #include <cstdio>
 #include <cxxopts.hpp>
 #include <filesystem>
-#include <fstream>
 
 #include "cli/command.h"
 #include "cli/config_file.h"
@@ -13,10 +12,9 @@
 #include "cli/slurm_arguments.h"
 #include "cli/slurm_checks.h"
 #include "cli/slurm_request.h"
-#include "comm/worlds.h"
+#include "cli/slurm_submission.h"
 #include "core/excerpt.h"
 #include "core/system/output.h"
-#include "slurm/bad_nodes.h"
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
@@ -67,58 +65,6 @@ void add_lead_time(Job& job) {
   job.lead_s = lead_time_s(measured_save_s(run), limit_s);
 }
 
-void print_warning(const std::string& text) { std::fprintf(stderr, "warning: %s\n", readable(text).c_str()); }
-
-/// Failures stop a submission. They are warnings for a script, which may run on another machine, and for
-/// files that a job of --dependency may still write.
-void report_findings(const JobFindings& findings, const Job& job, const cxxopts::ParseResult& words) {
-  std::ranges::for_each(findings.warnings, print_warning);
-  const bool strict = words.count("submit") > 0 && words.count("force") == 0;
-  std::optional<Fault> fault;
-  std::string what, hint;
-  for (const Error& failure : findings.failures) {
-    const bool of_file = failure.fault() == Fault::data || failure.fault() == Fault::checkpoint;
-    if (!strict || (of_file && sbatch_value(job.options, "dependency"))) {
-      print_warning(failure.what());
-      continue;
-    }
-    what += (fault ? "; " : "") + std::string(failure.what());
-    if (hint.find(failure.hint()) == std::string::npos) hint += failure.hint() + "; ";
-    if (!fault) fault = failure.fault();
-  }
-  if (fault)
-    throw Error(*fault, "the job would fail: " + what,
-                hint + "if the compute nodes have what is missing here, add --force");
-}
-
-/// Leaves out nodes that proved unfit, and says so.
-void leave_out_bad_nodes(Job& job) {
-  std::vector<std::string> hosts;
-  const std::vector<BadNode> bad = bad_nodes();
-  for (const BadNode& node : bad) hosts.push_back(node.host);
-  job.exclude = nodes_of_cluster(hosts);
-  for (const BadNode& node : bad)
-    if (std::count(job.exclude.begin(), job.exclude.end(), node.host) > 0)
-      std::fprintf(stderr, "excluding node %s, which failed a health check: %s\n", node.host.c_str(),
-                   node.reason.c_str());
-}
-
-JobLauncher launcher_of(const SlurmRequest& request) {
-  const Job& job = request.job;
-  if (!job.pyxis.empty() && (!job.apptainer.empty() || request.launcher == "mpirun"))
-    throw Error(Fault::config, "slurm.pyxis cannot be combined with slurm.apptainer or the launcher mpirun",
-                "remove one of the two settings");
-  MpiSite site = inspect_mpi_site(comm::mpi_library());
-  if (!job.apptainer.empty()) site.library_file.clear();  // this process may be in the image; mpirun is not
-  return choose_launcher(site, job.pyxis.empty() ? request.launcher : "srun", request.mpi);
-}
-
-void write_script(const std::string& file, const std::string& script) {
-  check_replaceable(file, Fault::config);
-  if (!(std::ofstream(file) << script).flush())
-    throw Error(Fault::config, "cannot write the batch script '" + file + "'", "choose another file with -o");
-}
-
 /// As the script chooses it. `lockstep train` numbers its runs too, so the job's number may be taken.
 std::string run_of_job(const Job& job, const std::string& number) {
   if (!job.run_directory.empty()) return job.run_directory;
@@ -157,10 +103,8 @@ int submit_job(const Job& job, const std::string& script) {
 
 int run_slurm(Context& context) {
   if (!context.works_alone()) return 0;
-  SlurmArguments all = split_slurm_arguments(context);
-  std::vector<char*> pointers;
-  for (std::string& word : all.ours) pointers.push_back(word.data());
-  const auto words = parse_words(slurm_usage(), Context(static_cast<int>(pointers.size()), pointers.data()));
+  const SlurmArguments all = split_slurm_arguments({context.argv(), context.argv() + context.argc()});
+  const auto words = parse_arguments(slurm_usage(), all.ours);
   if (!words) return 0;
   const SlurmRequest request = read_request(*words, all.sbatch);
   for (const RequestedRun& run : request.runs)
@@ -169,7 +113,7 @@ int run_slurm(Context& context) {
   Job job = request.job;
   add_lead_time(job);
   const JobFindings findings = check_job(request);
-  report_findings(findings, job, *words);
+  report_findings(findings, job, words->count("submit") > 0 && words->count("force") == 0);
   job.fewer_nodes = findings.fewer_nodes;
   job.launcher = launcher_of(request);
   leave_out_bad_nodes(job);

@@ -1,6 +1,7 @@
 #include "cli/slurm_arguments.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "cli/config_file.h"
 #include "slurm/shell_text.h"
@@ -88,11 +89,11 @@ Known look_up(const std::string& word) {
 
 }  // namespace
 
-SlurmArguments split_slurm_arguments(const Context& context) {
+SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) {
   SlurmArguments words;
   bool value_of_sbatch = false;
-  for (int i = 0; i < context.argc(); ++i) {
-    const std::string word = context.argv()[i];
+  for (std::size_t i = 0; i < arguments.size(); ++i) {
+    const std::string& word = arguments[i];
     if (word.size() < 2 || word[0] != '-') {
       if (value_of_sbatch)
         words.sbatch.back() += ' ' + sbatch_quote(word);
@@ -104,10 +105,16 @@ SlurmArguments split_slurm_arguments(const Context& context) {
     const Known known = look_up(word);
     value_of_sbatch = !known.ours && word.find('=') == std::string::npos;
     (known.ours ? words.ours : words.sbatch).push_back(known.ours ? word : sbatch_quote(word));
-    if (known.value_follows && known.ours && i + 1 < context.argc())
-      words.ours.emplace_back(context.argv()[++i]);
+    if (known.value_follows && known.ours && i + 1 < arguments.size()) words.ours.push_back(arguments[++i]);
   }
   return words;
+}
+
+std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
+                                                    std::vector<std::string> arguments) {
+  std::vector<char*> pointers;
+  for (std::string& argument : arguments) pointers.push_back(argument.data());
+  return parse_words(std::move(options), Context(static_cast<int>(pointers.size()), pointers.data()));
 }
 
 }  // namespace lockstep::programs

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cxxopts.hpp>
+#include <optional>
 #include <span>
 #include <string>
 #include <vector>
@@ -23,6 +24,9 @@ struct SlurmArguments {
   std::vector<std::string> sbatch;  ///< one option and its value per entry, in #SBATCH syntax
 };
 /// Separates Lockstep's arguments from sbatch's. A non-option argument after an sbatch option is its value.
-[[nodiscard]] SlurmArguments split_slurm_arguments(const Context& context);
+[[nodiscard]] SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments);
+/// parse_words() for a command line that was taken apart; the first argument names the command.
+[[nodiscard]] std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
+                                                                  std::vector<std::string> arguments);
 
 }  // namespace lockstep::programs

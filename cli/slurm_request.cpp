@@ -145,6 +145,17 @@ std::vector<SweepTask> sweep_of(const Config& config) {
   return sweep_tasks(config.section("slurm").texts("array"));
 }
 
+/// The tasks of a job array share one set of sbatch options.
+void refuse_swept_allocation(const Options& job) {
+  for (const std::string& swept : job.texts("array"))
+    if (swept.starts_with("slurm.") || swept.starts_with("slurm="))
+      throw Error(
+          Fault::config,
+          "--array " + excerpt(swept) + ": all tasks of a job array get the same nodes and job options",
+          "compare node counts with `lockstep scale CONFIG --nodes 1,2,4 --submit`, or submit one job per "
+          "value");
+}
+
 /// One core each for the training loop, communication and NCCL's proxy thread, plus those that load data.
 int gpu_rank_cores(const Config& config) {
   const std::int64_t workers = trainer::is_torch_model(config) ? config.part("model").integer("workers") : 0;
@@ -169,6 +180,7 @@ class RequestReader {
     add_sbatch_options(source.resolve(typed_).section("slurm"), sbatch);
     const Config config = source.resolve(typed_);
     const Options options = config.section("slurm");
+    refuse_swept_allocation(options);
     SlurmRequest request{job_of(config), options.text("launcher"), options.text("mpi"), {}, {}};
     for (SweepTask& task : request.job.sweep) request.runs.push_back(member_of(source, config, task));
     if (request.runs.empty()) request.runs.push_back({config, run_});

@@ -46,6 +46,8 @@ struct Job {
   std::string apptainer = {}, pyxis = {};  ///< container image; at most one is set
   std::vector<std::string> mounts = {};    ///< for the container: PATH or SOURCE:TARGET
   bool doctor = false;                     ///< check the nodes before training
+  /// Not empty: the job runs `lockstep scale` with these arguments instead of training, in `run_directory`.
+  std::vector<std::string> study = {};
 
   /// Whether the job keeps its allocation when it loses a node.
   [[nodiscard]] bool elastic() const { return spare_nodes > 0 || !fewer_nodes.empty(); }

@@ -33,21 +33,26 @@ lockstep_library(
           report/evaluation_page.cpp
           report/evaluation_record.cpp
           report/page.cpp
+          report/ranking.cpp
           report/run_record.cpp
           report/runs_page.cpp
           report/runs_text.cpp
           report/statistics.cpp
           scaling/analysis.cpp
           scaling/bottleneck.cpp
+          scaling/caveats.cpp
           scaling/findings.cpp
           scaling/forecast_text.cpp
           scaling/machine.cpp
           scaling/plan.cpp
           scaling/run_times.cpp
           scaling/study.cpp
+          scaling/study_csv.cpp
+          scaling/study_figures.cpp
           scaling/study_file.cpp
           scaling/study_forecast.cpp
           scaling/study_page.cpp
+          scaling/study_report.cpp
           scaling/tables.cpp
           scaling/traces.cpp
   LINKS lockstep::trainer

@@ -1,13 +1,12 @@
 // lockstep scale CONFIG --ranks 1,2,4 [--mode strong|weak|both] [--sweep KEY=VALUE,...] [--forecast 64,1024]
+// lockstep scale CONFIG --nodes 1,2,4 [OPTIONS OF LOCKSTEP SLURM] [--submit]
 //
 // Trains for some steps on each number of ranks, several times in turn, and reports how that scales.
 #include <algorithm>
 #include <cstdio>
 #include <filesystem>
-#include <fstream>
 #include <optional>
 #include <sstream>
-#include <thread>
 
 #include "cli/command.h"
 #include "cli/config_file.h"
@@ -15,20 +14,16 @@
 #include "cli/recipe.h"
 #include "cli/scale/scale_arguments.h"
 #include "cli/scale/scale_calibration.h"
+#include "cli/scale/scale_folder.h"
 #include "cli/scale/scale_forecast.h"
+#include "cli/scale/scale_jobs.h"
+#include "cli/scale/scale_nodes.h"
+#include "cli/scale/scale_target.h"
 #include "cli/version.h"
 #include "comm/worlds.h"
-#include "core/system/output.h"
-#include "tools/report/page.h"
-#include "tools/scaling/findings.h"
-#include "tools/scaling/forecast_text.h"
-#include "tools/scaling/machine.h"
-#include "tools/scaling/study_page.h"
-#include "tools/scaling/tables.h"
-#include "trainer/builtin/config_schema.h"
+#include "tools/scaling/analysis.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/workload.h"
-#include "trainer/files/run_lock.h"
 #include "trainer/metric/target.h"
 #include "trainer/setup/compression.h"
 
@@ -95,82 +90,6 @@ void check_points(const Study& study, const cxxopts::ParseResult& words,
   }
 }
 
-/// Makes the folder of a study, or finds an earlier one there.
-void open_folder(const std::string& folder) {
-  std::error_code refusal;
-  fs::create_directories(folder, refusal);
-  if (!refusal && (fs::exists(folder + "/scaling.json") || fs::is_empty(folder, refusal))) return;
-  throw Error(Fault::config,
-              "'" + folder + "' cannot be used for a scaling study: " +
-                  (refusal ? refusal.message() : "the directory is not empty"),
-              "choose another directory with --output");
-}
-
-/// Other launchers and hosts have other times.
-void keep_launcher(const std::string& folder, const Study& before, Study& study) {
-  if (!before.launcher.empty() && before.launcher != study.launcher)
-    throw Error(Fault::config,
-                "'" + folder + "' contains a study launched with '" + before.launcher + "', not '" +
-                    study.launcher + "'",
-                "choose another directory with --output, or delete this one");
-  study.launcher = before.launcher;
-}
-
-/// Takes over the launches of an earlier call, if they were set up alike.
-void take_earlier(const std::string& folder, const Config& config, Study& study) {
-  const std::string file = folder + "/scaling.json";
-  std::ifstream in(file);
-  if (!in) return;
-  const Study before = scaling::read_study({std::istreambuf_iterator<char>(in), {}}, file);
-  // One without launches binds nobody.
-  if (std::ranges::all_of(before.points, [](const Point& point) { return point.launches.empty(); })) return;
-  const Config then = Config::parse(before.config, file, {}, trainer::config_schema());
-  const std::vector<std::string> changes = config.changes_since(then);
-  if (!changes.empty())
-    throw Error(Fault::config,
-                "'" + folder + "' contains a study with different settings: " + changes.front(),
-                "choose another directory with --output, or delete this one");
-  keep_launcher(folder, before, study);
-  scaling::take_launches(before, study);
-  study.machine = before.machine;
-  for (const std::string& note : before.notes) study.add_note(note);
-}
-
-/// All files of the study, and what a terminal shows of it.
-void report(Study& study, const std::string& folder) {
-  const std::vector<scaling::Row> rows = scaling::rows_of(study);
-  const std::vector<std::string> findings = scaling::findings_of(study, rows);
-  save_study(study, folder);
-  const std::pair<const char*, std::string> files[] = {
-      {"scaling.csv", scaling::csv_text(rows)},
-      {"scaling.md", scaling::markdown_text(study, rows, findings)},
-      {"report.html", scaling::study_page(study, rows, findings)}};
-  for (const auto& [name, text] : files)
-    if (const std::error_code refusal = replace_file(folder + "/" + name, text))
-      throw Error(Fault::config, "cannot write '" + folder + "/" + name + "': " + refusal.message(),
-                  "choose another --output");
-  for (const scaling::Table& table : scaling::speed_tables(rows))
-    std::printf("\n%s", scaling::terminal_table(table).c_str());
-  if (const scaling::Table factors = scaling::factor_table(rows); !factors.rows.empty())
-    std::printf("\n%s", scaling::terminal_table(factors).c_str());
-  for (const scaling::Table& table : scaling::forecast_tables(study.outlook))
-    std::printf("\n%s", scaling::terminal_table(table).c_str());
-  std::printf("\n");
-  for (const std::string& finding : findings) std::printf("%s\n", finding.c_str());
-  std::printf("results  %s/report.html, scaling.md, scaling.csv, scaling.json\n", folder.c_str());
-}
-
-/// What each launch is told, but for its point.
-std::vector<std::string> launch_words(const cxxopts::ParseResult& words,
-                                      const std::vector<std::string>& timing) {
-  std::vector<std::string> all{"train", find_recipe(path_word(words, "config")).file};
-  if (words.count("set") > 0)
-    for (const std::string& setting : words["set"].as<std::vector<std::string>>())
-      all.insert(all.end(), {"--set", setting});
-  for (const std::string& setting : timing) all.insert(all.end(), {"--set", setting});
-  return all;
-}
-
 /// The version and its libraries on one line.
 std::string build_fact() {
   std::string fact;
@@ -184,55 +103,98 @@ std::string build_fact() {
   return fact;
 }
 
-void describe(const Config& config, const std::string& name, const Rounds& rounds, Study& study) {
-  study.recipe = name;
+/// The points of the study and its description, without measurements.
+Study described(const ScaleRequest& request, const Config& config, const Config& training) {
+  const cxxopts::ParseResult& words = request.words;
+  Study study = planned(words, config);
+  if (request.ranks_per_node > 0)
+    study.launcher += ", " + scaling::ranks_text(request.ranks_per_node) + " per node";
+  study.recipe = words.count("study-name") > 0 ? words["study-name"].as<std::string>()
+                                               : fs::path(words["config"].as<std::string>()).stem().string();
   study.config = config.resolved();
-  study.add_facts(scaling::host_facts());
-  study.add_facts({build_fact()});
-  const int cores = static_cast<int>(std::thread::hardware_concurrency());
-  const int most = std::ranges::max_element(study.points, {}, &Point::ranks)->ranks;
-  if (rounds.local_only && most > cores)
-    study.add_note("Up to " + std::to_string(most) + " ranks shared " + std::to_string(cores) +
-                   " cores: expect no speed-up with more ranks than cores.");
+  study.training = training.resolved();
+  study.target = trainer::Target(training.section("train.until")).text();
+  study.separate_jobs = words.count("only-nodes") > 0;
+  return study;
 }
 
-int stopped_by(const std::string& signal) {
-  std::printf("stopped by %s: run the same command again to resume\n", signal.c_str());
-  return trainer::kStoppedExitCode;
+Rounds rounds_for(const ScaleRequest& request, const Study& study, const std::vector<std::string>& timing) {
+  const cxxopts::ParseResult& words = request.words;
+  Rounds rounds = rounds_of(words, study.recipe);
+  place_on_nodes(request, rounds);
+  rounds.training_words = {"train", find_recipe(path_word(words, "config")).file};
+  if (words.count("set") > 0)
+    rounds.training_words = with_settings(rounds.training_words, words["set"].as<std::vector<std::string>>());
+  rounds.words = with_settings(rounds.training_words, timing);
+  if (study.target.empty() && words.count("seeds") > 0)
+    throw Error(Fault::config, "--seeds needs a target to train to",
+                "set one, such as --set train.until.accuracy=0.9");
+  if (study.target.empty() || words.count("timing-only") > 0) rounds.seeds = 0;
+  return rounds;
+}
+
+/// Takes the missing measurements. The report is written even after a failure or a stop request.
+int run_study(const Rounds& rounds, const ForecastRequest& forecast, const trainer::SignalWatch& signals,
+              Study& study) {
+  if (const std::string made = trainer::generate_missing_data(*rounds.config, *comm::make_self_world());
+      !made.empty())
+    std::printf("%s\n", made.c_str());
+  std::vector<Error> failures;
+  const auto attempt = [&](const auto& work) {
+    try {
+      work();
+    } catch (const Error& error) {
+      failures.push_back(error);
+    }
+  };
+  bool running = measure(rounds, signals, study, failures);
+  int largest = 0;
+  for (const scaling::Row& row : scaling::rows_of(study))
+    if (rounds.covers(*row.point)) largest = std::max(largest, row.point->ranks);
+  if (running && largest > 0) attempt([&] { running = calibrate(rounds, signals, study, largest); });
+  if (running) running = train_to_target(rounds, signals, study, failures);
+  const bool measured = !scaling::rows_of(study).empty();
+  if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });
+  save_study(study, rounds.folder);
+  if (measured || study.separate_jobs) publish_report(study, rounds.folder);
+  if (!running) {
+    std::printf("stopped by %s: run the same command again to resume\n", signals.name().c_str());
+    return trainer::kStoppedExitCode;
+  }
+  if (!failures.empty()) throw Error(failures.front());
+  if (rounds.only_ranks > 0) mark_job_complete(rounds);
+  return 0;
 }
 
 int run_scale(Context& context) {
   if (!context.works_alone()) return 0;
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
-  const auto words = parse_words(scale_usage(), context);
-  if (!words) return 0;
-  keep_threads_equal(*words);
-  const std::vector<std::string> timing = timing_of(*words);
-  const Config config = load_config(*words, timing);
-  const std::string name = fs::path((*words)["config"].as<std::string>()).stem().string();
-  Study study = planned(*words, config);
-  if ((*words)["minutes"].as<double>() > 0) check_points(study, *words, timing, config);
-  const ForecastRequest request = parse_forecast_request(*words);
-  if (!request.ranks.empty()) load_python_model(context, config);
-  check_forecast(request, load_config(*words, study.curves.front().settings));
-  Rounds rounds = rounds_of(*words, name);
-  rounds.words = launch_words(*words, timing);
+  const std::optional<ScaleRequest> request = read_scale_request(context);
+  if (!request) return 0;
+  const cxxopts::ParseResult& words = request->words;
+  const std::optional<double> min_efficiency = min_efficiency_of(words);
+  const std::vector<std::string> timing = timing_of(words);
+  const Config config = load_config(words, timing), training = load_config(words);
+  Study study = described(*request, config, training);
+  if (words["minutes"].as<double>() > 0) check_points(study, words, timing, config);
+  const ForecastRequest forecast = parse_forecast_request(words);
+  if (!forecast.ranks.empty() || request->as_jobs)
+    load_python_model(context, config, {trainer::TorchUse::Purpose::check});
+  signals.renew();
+  check_forecast(forecast, load_config(words, study.curves.front().settings));
+  Rounds rounds = rounds_for(*request, study, timing);
   rounds.config = &config;
-  open_folder(rounds.folder);
-  trainer::RunLock claim;
-  claim.take(rounds.folder);
-  take_earlier(rounds.folder, config, study);
-  describe(config, name, rounds, study);
+  check_trainings(rounds, training, study);
+  if (request->as_jobs && rounds.minutes > 0) {
+    if (const std::optional<int> code = submit_study(*request, rounds, signals, study)) return *code;
+    rounds.minutes = 0;
+  }
+  const auto claim = claim_study_folder(rounds.folder, rounds.only_ranks > 0);
+  take_earlier(rounds.folder, false, study);
+  study.min_efficiency = min_efficiency.value_or(study.min_efficiency);
+  study.add_facts({build_fact()});
   save_study(study, rounds.folder);
-  if (const std::string made = trainer::generate_missing_data(config, *comm::make_self_world());
-      !made.empty())
-    std::printf("%s\n", made.c_str());
-  if (!measure(rounds, signals, study)) return stopped_by(signals.name());
-  const int max_ranks = wanted_of(*words, config).ranks.back();
-  if (!calibrate(rounds, signals, study, max_ranks)) return stopped_by(signals.name());
-  study.outlook = outlook_of(request, study, rounds.folder);
-  report(study, rounds.folder);
-  return 0;
+  return run_study(rounds, forecast, signals, study);
 }
 
 }  // namespace

@@ -80,9 +80,15 @@ void add_launch_options(cxxopts::Options& options) {
       ("steps", "timed steps per launch, at least 30", cxxopts::value<int>()->default_value("60"))  //
       ("minutes",
        "time budget in minutes. Every configuration runs at least once, even over budget. With 0, only "
-       "existing results are reported",
+       "existing results are reported. With --submit it applies to each job, and the default is the time "
+       "limit",
        cxxopts::value<double>()->default_value("4"))  //
-      ("launcher", "MPI launcher: mpirun or srun",
+      ("seeds", "with train.until: trainings to the target per configuration, each with another seed",
+       cxxopts::value<int>()->default_value("1"))                                               //
+      ("timing-only", "with train.until: measure only throughput; do not train to the target")  //
+      ("min-efficiency", "the report names the largest size that keeps this efficiency (default: 0.8)",
+       cxxopts::value<double>())  //
+      ("launcher", "MPI launcher: mpirun or srun; with --nodes, the default is that of `lockstep slurm`",
        cxxopts::value<std::string>()->default_value("mpirun"))  //
       ("launcher-options", "extra launcher arguments, e.g. \"--hostfile hosts\"",
        cxxopts::value<std::string>()->default_value(""))  //
@@ -91,8 +97,28 @@ void add_launch_options(cxxopts::Options& options) {
       ("h,help", "show this help");
 }
 
+void add_node_options(cxxopts::Options& options) {
+  options.add_options("Slurm")  //
+      ("N,nodes",
+       "node counts instead of --ranks, e.g. 1,2,4,8. Inside an allocation the study runs there; otherwise "
+       "its jobs and their cost are printed. Takes the options of `lockstep slurm` and sbatch, such as "
+       "--ranks-per-node, --gpus-per-node, --time (per job) and --wait",
+       cxxopts::value<std::string>())                                            //
+      ("submit", "submit one job per node count that still lacks measurements")  //
+      ("dry-run", "print the jobs and their cost, even inside an allocation");
+  options.add_options("Batch script (internal)")                                                          //
+      ("only-nodes", "measure only this one of the node counts", cxxopts::value<int>())                   //
+      ("study-name", "name of the config that the snapshot was taken of", cxxopts::value<std::string>())  //
+      ("container", "one launcher option or argument that starts lockstep in the container",
+       cxxopts::value<std::vector<std::string>>());
+}
+
 /// The mode gives each point its batch.
 void refuse_batches(const std::vector<std::string>& settings) {
+  for (const std::string& setting : settings)
+    if (setting.starts_with("slurm.") || setting.starts_with("train.until"))
+      throw Error(Fault::config, "--sweep cannot vary job options or the target: " + excerpt(setting),
+                  "give node counts with --nodes; otherwise run a separate study for each value");
   for (const std::string& setting : settings)
     if (setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank="))
       throw Error(Fault::config, "--sweep cannot vary the batch size: " + excerpt(setting),
@@ -105,7 +131,8 @@ cxxopts::Options scale_usage() {
   cxxopts::Options options(
       "lockstep scale",
       "Runs a scaling study: trains briefly at each rank count, in several interleaved rounds,\n"
-      "and writes a report. Run the same command again to resume an interrupted study.\n");
+      "and writes a report. If the config sets train.until, it also trains each configuration to that\n"
+      "target. Run the same command again to resume an interrupted study.\n");
   options.positional_help("CONFIG.yaml").show_positional_help();
   options.add_options()                                                                     //
       ("config", "config file or name of a bundled recipe", cxxopts::value<std::string>())  //
@@ -120,6 +147,7 @@ cxxopts::Options scale_usage() {
       ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>());
   add_forecast_options(options);
   add_launch_options(options);
+  add_node_options(options);
   options.parse_positional({"config"});
   return options;
 }
@@ -133,6 +161,9 @@ Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name) {
   if (rounds.folder.empty()) rounds.folder = "runs/" + folder_name(name) + "-scaling";
   rounds.local_only =
       rounds.starter.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
+  rounds.seeds = words["seeds"].as<int>();
+  if (rounds.seeds < 1)
+    throw Error(Fault::config, "--seeds must be at least 1", "use --timing-only for no training");
   if (rounds.repeat > 0) return rounds;
   throw Error(Fault::config, "--repeat must be at least 1", "omit it to use the default of 5");
 }
@@ -142,6 +173,14 @@ std::string launcher_text(const cxxopts::ParseResult& words) {
   std::istringstream options(text_of(words, "launcher-options"));
   for (std::string word; options >> word;) text += ' ' + word;
   return text;
+}
+
+std::optional<double> min_efficiency_of(const cxxopts::ParseResult& words) {
+  if (words.count("min-efficiency") == 0) return std::nullopt;
+  const double least = words["min-efficiency"].as<double>();
+  if (least > 0 && least <= 1) return least;
+  throw Error(Fault::config, "--min-efficiency must be above 0 and at most 1",
+              "give a fraction, such as 0.7");
 }
 
 int steps_of(const cxxopts::ParseResult& words) {
@@ -157,7 +196,9 @@ std::vector<int> parse_rank_counts(const std::string& option, const std::string&
   for (const std::int64_t each : given)
     if (each > 0 && each <= most) ranks.insert(static_cast<int>(each));
   if (!given.empty() && ranks.size() == given.size()) return {ranks.begin(), ranks.end()};
-  throw Error(Fault::config, option + " " + excerpt(text) + " is not a valid list of rank counts",
+  throw Error(Fault::config,
+              option + " " + excerpt(text) + " is not a valid list of " +
+                  (option == "--nodes" ? "node" : "rank") + " counts",
               "use distinct positive integers, e.g. " + option + " 1,2,4");
 }
 

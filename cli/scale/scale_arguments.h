@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cxxopts.hpp>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -18,6 +19,7 @@ namespace lockstep::programs {
 [[nodiscard]] Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
 /// "mpirun --hostfile hosts": the launcher with the options that were given.
 [[nodiscard]] std::string launcher_text(const cxxopts::ParseResult& words);
+[[nodiscard]] std::optional<double> min_efficiency_of(const cxxopts::ParseResult& words);
 [[nodiscard]] int steps_of(const cxxopts::ParseResult& words);
 /// Parses "1,2,4" into ascending rank counts of at most `most`; `option` appears in the error message.
 [[nodiscard]] std::vector<int> parse_rank_counts(const std::string& option, const std::string& text,

@@ -5,6 +5,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <chrono>
 #include <csignal>
 #include <cstring>
@@ -44,21 +45,35 @@ pid_t start(const std::vector<std::string>& words, const std::string& log) {
               "install it or load its module; --launcher takes mpirun or srun");
 }
 
-/// The exit code, as a shell counts it.
+/// The exit code, as a shell counts it. Launchers pass SIGUSR1, Slurm's warning of the time limit, to the
+/// ranks, which then have until that limit to save; a launcher may miss it while it starts.
 int await(pid_t child, const trainer::SignalWatch& signals) {
+  constexpr std::chrono::seconds kWarnEvery{10};
   int status = 0;
   Clock::time_point told{};
   while (::waitpid(child, &status, WNOHANG) == 0) {
     std::this_thread::sleep_for(std::chrono::milliseconds(50));
     if (signals.name().empty()) continue;
-    if (told == Clock::time_point{}) {
+    const bool warned = signals.name() == "SIGUSR1";
+    if (told == Clock::time_point{} || (warned && Clock::now() - told > kWarnEvery)) {
       told = Clock::now();
-      ::kill(child, SIGTERM);
+      ::kill(child, warned ? SIGUSR1 : SIGTERM);
     } else if (Clock::now() - told > kPatience) {
       ::kill(child, SIGKILL);
     }
   }
   return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
+}
+
+std::vector<std::string> placement_options(const RankLauncher& starter, int ranks) {
+  if (starter.ranks_per_node <= 0) return {};
+  const int each = std::min(ranks, starter.ranks_per_node);
+  const std::string nodes = "--nodes=" + std::to_string((ranks + each - 1) / each),
+                    count = std::to_string(each);
+  if (!starter.placement) return {nodes};
+  if (starter.placement == JobLauncher::Kind::srun) return {nodes, "--ntasks-per-node=" + count};
+  if (starter.placement == JobLauncher::Kind::hydra) return {"-ppn", count};
+  return {"--map-by", "ppr:" + count + ":node:PE=" + std::to_string(starter.cores_per_rank)};
 }
 
 /// The fault that an exit code stands for; one of the launcher's own is about communication.
@@ -88,11 +103,11 @@ Error error_of(int code, int ranks, const std::string& log) {
 void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::string>& words,
                 const std::string& log, const trainer::SignalWatch& signals) {
   std::vector<std::string> all{starter.program, "-n", std::to_string(ranks)};
-  if (const int each = starter.ranks_per_node; each > 0)
-    all.push_back("--nodes=" + std::to_string((ranks + each - 1) / each));
-  all.insert(all.end(), starter.options.begin(), starter.options.end());
-  all.push_back(program_path().string());
-  all.insert(all.end(), words.begin(), words.end());
+  const std::vector<std::string> command =
+      starter.command.empty() ? std::vector<std::string>{program_path().string()} : starter.command;
+  for (const auto& part :
+       {placement_options(starter, ranks), starter.options, starter.prefix, command, words})
+    all.insert(all.end(), part.begin(), part.end());
   const int code = await(start(all, log), signals);
   if (code != 0 && signals.name().empty()) throw error_of(code, ranks, log);
 }

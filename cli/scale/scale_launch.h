@@ -1,9 +1,11 @@
 // Launches `lockstep` under mpirun or srun and waits for it.
 #pragma once
 
+#include <optional>
 #include <string>
 #include <vector>
 
+#include "slurm/launcher.h"
 #include "trainer/run/signals.h"
 
 namespace lockstep::programs {
@@ -14,6 +16,11 @@ struct RankLauncher {
   std::vector<std::string> options;
   /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
   int ranks_per_node = 0;
+  /// Set for --nodes: the launcher is told to put exactly `ranks_per_node` ranks on each node.
+  std::optional<JobLauncher::Kind> placement = {};
+  int cores_per_rank = 1;                 ///< to which Open MPI binds a rank, with `placement`
+  std::vector<std::string> prefix = {};   ///< a command that executes each rank
+  std::vector<std::string> command = {};  ///< starts `lockstep` in a container; empty: this executable
 };
 
 /// Runs `lockstep` with the given arguments on `ranks` ranks and blocks until it exits; output goes to the

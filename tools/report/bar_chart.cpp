@@ -19,12 +19,14 @@ struct Fill {
   const char* ink;
 };
 constexpr std::array kFills = {Fill{"#0072b2", "#fff"}, Fill{"#56b4e9", "#000"}, Fill{"#00664b", "#fff"},
-                               Fill{"#f0e442", "#000"}, Fill{"#a33f00", "#fff"}, Fill{"#cccccc", "#000"}};
+                               Fill{"#f0e442", "#000"}, Fill{"#a33f00", "#fff"}, Fill{"#e69f00", "#000"},
+                               Fill{"#cccccc", "#000"}};
 
-std::string bar_text(const Bar& bar, double y, double scale) {
-  std::string text = fmt::format("<text x=\"{:g}\" y=\"{:g}\" text-anchor=\"end\">{}</text>\n", kNames - 8,
-                                 y + 15, html_text(bar.name));
-  double x = kNames;
+/// A longer name does not fit to the left of its bar.
+constexpr std::size_t kLongestBarName = 17;
+
+std::string bar_text(const Bar& bar, double x, double y, double scale) {
+  std::string text;
   for (std::size_t part = 0; part < bar.parts.size(); ++part) {
     const Fill& fill = kFills[part % kFills.size()];
     const double width = bar.parts[part] * scale;
@@ -49,8 +51,14 @@ std::string svg(const BarChart& chart) {
   if (longest <= 0) return "";
   double y = kFirstBar;
   std::string bars;
+  const bool above =
+      std::ranges::any_of(chart.bars, [](const Bar& bar) { return bar.name.size() > kLongestBarName; });
+  const double left = above ? 10 : kNames;
   for (const Bar& bar : chart.bars) {
-    bars += bar_text(bar, y, (kPaper - kNames - 10) / longest);
+    bars += fmt::format("<text x=\"{:g}\" y=\"{:g}\" text-anchor=\"{}\">{}</text>\n", above ? left : left - 8,
+                        y + (above ? 10 : 15), above ? "start" : "end", html_text(bar.name));
+    if (above) y += 15;
+    bars += bar_text(bar, left, y, (kPaper - left - 10) / longest);
     y += kBarStep;
   }
   for (std::size_t part = 0; part < chart.parts.size(); ++part) {
@@ -63,12 +71,7 @@ std::string svg(const BarChart& chart) {
   }
   const std::size_t lines = (chart.parts.size() + 1) / 2;
   const double height = y + 10 + 20 * static_cast<double>(lines);
-  const std::string title = chart.title + " (" + chart.unit + ")";
-  return fmt::format(
-             "<svg viewBox=\"0 0 {:g} {:g}\" role=\"img\" aria-label=\"{}\"><text class=\"title\" x=\"8\" "
-             "y=\"18\">{}</text>\n",
-             kPaper, height, html_text(title), html_text(title)) +
-         bars + "</svg>\n";
+  return svg_element(chart.title + " (" + chart.unit + ")", bars, height, chart.note);
 }
 
 }  // namespace lockstep::scaling

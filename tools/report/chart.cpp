@@ -21,13 +21,6 @@ constexpr double kWidth = 430, kHeight = 270, kLeft = 58, kRight = 22, kTop = 34
 /// Intervals of few launches can be endless: no more than so many times their value is drawn.
 constexpr double kMostAbove = 1.5;
 
-std::string opening(const std::string& title, double height) {
-  return fmt::format(
-      "<svg viewBox=\"0 0 {:g} {:g}\" role=\"img\" aria-label=\"{}\"><text class=\"title\" x=\"8\" "
-      "y=\"18\">{}</text>\n",
-      kWidth, height, html_text(title), html_text(title));
-}
-
 /// 1, 2 or 5 times a power of ten, so that `span` has about five steps.
 double round_step(double span) {
   const double rough = span / 5, power = std::pow(10, std::floor(std::log10(rough)));
@@ -64,6 +57,25 @@ Axis logarithmic_axis(std::vector<double> ticks, double from, double to) {
   return {ticks.front() / room, ticks.back() * room, from, to, std::move(ticks), true};
 }
 
+/// Ticks at the powers of 2, 4 or 10: the smallest base that needs at most eight.
+Axis power_axis(double low, double high, double from, double to) {
+  Axis axis = logarithmic_axis({low, high}, from, to);
+  axis.ticks.clear();
+  const double base = high / low <= 128 ? 2 : high / low <= 1024 ? 4 : 10;
+  for (auto power = static_cast<int>(std::floor(std::log(low) / std::log(base)));
+       std::pow(base, power) <= axis.high; ++power)
+    if (std::pow(base, power) >= axis.low) axis.ticks.push_back(std::pow(base, power));
+  return axis;
+}
+
+Axis fraction_axis(double largest, double from, double to) {
+  Axis axis = linear_axis(0, std::max(1.0, largest), from, to);
+  if (largest < 1.4) axis.ticks = {0, 0.2, 0.4, 0.6, 0.8, 1, 1.2, 1.4};
+  axis.high = 1.08 * std::max(1.0, largest);
+  std::erase_if(axis.ticks, [&](double tick) { return tick > axis.high; });
+  return axis;
+}
+
 struct Range {
   double low = std::numeric_limits<double>::infinity(), high = -low;
   void take(double value) {
@@ -80,9 +92,14 @@ std::string axes(const LineChart& chart, const Axis& x, const Axis& y) {
         "<line class=\"grid\" x1=\"{:.1f}\" x2=\"{:.1f}\" y1=\"{:.1f}\" y2=\"{:.1f}\"/><text x=\"{:.1f}\" "
         "y=\"{:.1f}\" text-anchor=\"end\">{:g}</text>\n",
         x.from, x.to, y.at(tick), y.at(tick), x.from - 6, y.at(tick) + 4, std::abs(tick) < 1e-12 ? 0 : tick);
-  for (const double tick : x.ticks)
+  double taken = 0;  // the right edge of the last label
+  for (const double tick : x.ticks) {
+    const double half = 3.8 * static_cast<double>(fmt::format("{:g}", tick).size());
+    if (x.logarithmic && x.at(tick) - half < taken + 2) continue;
+    taken = x.at(tick) + half;
     text += fmt::format("<text x=\"{:.1f}\" y=\"{:.1f}\" text-anchor=\"middle\">{:g}</text>\n", x.at(tick),
                         y.from + 16, tick);
+  }
   text += fmt::format("<text x=\"{:.1f}\" y=\"{:.1f}\" text-anchor=\"middle\">{}</text>\n",
                       (x.from + x.to) / 2, y.from + 36, html_text(chart.x_label));
   return text + fmt::format(
@@ -103,66 +120,125 @@ std::string mark(std::size_t kind, double x, double y, const char* colour) {
   }
 }
 
-std::string drawn(const Line& line, std::size_t kind, const Axis& x, const Axis& y) {
-  const char* colour = line.ideal ? "#777777" : kColours[kind % kColours.size()];
-  std::string path, marks;
+/// How a line is drawn.
+struct Pen {
+  std::size_t kind = 0;
+  const char* colour = "#777777";
+  const char* dashes = "none";
+  bool marks = false;
+};
+
+std::vector<Pen> pens_of(const LineChart& chart) {
+  std::vector<Pen> pens;
+  std::size_t kind = 0;
+  for (const Line& line : chart.lines) {
+    if (line.ideal) {
+      pens.emplace_back();
+    } else if (line.forecast && !pens.empty()) {
+      pens.push_back({.colour = pens.back().colour, .dashes = "6 4"});
+    } else {
+      pens.push_back({kind, kColours[kind % kColours.size()],
+                      chart.solid ? "none" : kDashes[kind % kDashes.size()], line.dots});
+      ++kind;
+    }
+  }
+  return pens;
+}
+
+std::string drawn(const Line& line, const Pen& pen, const Axis& x, const Axis& y) {
+  std::string path, marks, upper, lower;
   for (const Mark& each : line.marks) {
     if (!std::isfinite(each.y.value)) continue;
     const double px = x.at(each.x), py = y.at(each.y.value);
+    const bool interval = std::isfinite(each.y.low) && each.y.high > each.y.low;
+    const double low = interval ? y.at(std::max(each.y.low, y.low)) : py;
+    const double high = interval ? y.at(std::min(each.y.high, y.high)) : py;
     path += fmt::format("{}{:.1f} {:.1f}", path.empty() ? "M" : "L", px, py);
-    if (std::isfinite(each.y.low) && each.y.high > each.y.low)
-      marks += fmt::format("<path d=\"M{:.1f} {:.1f}V{:.1f}\" stroke=\"{}\" stroke-width=\"1.5\"/>", px,
-                           y.at(std::max(each.y.low, y.low)), y.at(std::min(each.y.high, y.high)), colour);
-    if (!line.ideal && line.dots) marks += mark(kind, px, py, colour);
+    upper += fmt::format("{}{:.1f} {:.1f}", upper.empty() ? "M" : "L", px, high);
+    lower.insert(0, fmt::format("L{:.1f} {:.1f}", px, low));
+    if (interval && !line.forecast)
+      marks += fmt::format("<path d=\"M{:.1f} {:.1f}V{:.1f}\" stroke=\"{}\" stroke-width=\"1.5\"/>", px, low,
+                           high, pen.colour);
+    if (pen.marks) marks += mark(pen.kind, px, py, pen.colour);
   }
+  const std::string band = fmt::format("<path class=\"band\" d=\"{}{}z\" fill=\"{}\" fill-opacity=\"0.2\"/>",
+                                       upper, lower, pen.colour);
   return fmt::format(
-      "<path d=\"{}\" fill=\"none\" stroke=\"{}\" stroke-width=\"{}\" stroke-dasharray=\"{}\"/>{}\n", path,
-      colour, line.ideal ? 1 : 2, line.ideal ? "none" : kDashes[kind % kDashes.size()], marks);
+      "{}<path d=\"{}\" fill=\"none\" stroke=\"{}\" stroke-width=\"{}\" stroke-dasharray=\"{}\"/>{}\n",
+      line.forecast ? band : "", path, pen.colour, line.ideal ? 1 : 2, pen.dashes, marks);
 }
 
-/// Below the figure, a line each: names can be long.
-std::string legend(const std::vector<Line>& lines) {
-  std::string text;
-  std::size_t kind = 0;
-  double y = kHeight + 12;
-  for (const Line& line : lines) {
-    const std::size_t own = line.ideal ? 0 : kind++;
-    const char* colour = line.ideal ? "#777777" : kColours[own % kColours.size()];
-    text += fmt::format(
-        "<path d=\"M{:.1f} {:.1f}h34\" stroke=\"{}\" stroke-width=\"2\" stroke-dasharray=\"{}\"/>{}<text "
-        "x=\"{:.1f}\" "
-        "y=\"{:.1f}\">{}</text>\n",
-        kLeft, y, colour, line.ideal ? "none" : kDashes[own % kDashes.size()],
-        line.ideal || !line.dots ? "" : mark(own, kLeft + 17, y, colour), kLeft + 42, y + 4,
-        html_text(line.name));
+/// Below the figure, because names can be long. Advances `y`.
+std::string legend_entry(const Line& line, const Pen& pen, double& y) {
+  constexpr std::size_t kLegendColumns = 48;
+  std::string text = fmt::format(
+      "<path d=\"M{:.1f} {:.1f}h34\" stroke=\"{}\" stroke-width=\"{}\" stroke-dasharray=\"{}\"/>{}", kLeft, y,
+      pen.colour, line.ideal ? 1 : 2, pen.dashes, pen.marks ? mark(pen.kind, kLeft + 17, y, pen.colour) : "");
+  for (const std::string& part : wrapped_lines(line.name, kLegendColumns)) {
+    text += fmt::format("<text x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", kLeft + 42, y + 4, html_text(part));
     y += 17;
   }
   return text;
 }
 
+Axis y_axis(const LineChart& chart) {
+  Range values, bounds;
+  if (chart.from_zero && chart.y_scale == YScale::linear) bounds.take(0);
+  for (const Line& line : chart.lines)
+    for (const Mark& each : line.marks) {
+      values.take(each.y.value);
+      bounds.take(each.y.value);
+      if (!std::isfinite(each.y.low)) continue;
+      bounds.take(std::max(each.y.low, chart.y_scale == YScale::linear ? 0 : each.y.value / kMostAbove));
+      bounds.take(std::min(each.y.high, kMostAbove * each.y.value));
+    }
+  if (chart.y_scale == YScale::fraction) return fraction_axis(values.high, kHeight - kBottom, kTop);
+  return (chart.y_scale == YScale::linear ? linear_axis : power_axis)(bounds.low, bounds.high,
+                                                                      kHeight - kBottom, kTop);
+}
+
 }  // namespace
 
 std::string svg(const LineChart& chart) {
-  Range xs, ys;
-  if (chart.from_zero) ys.take(0);
+  Range xs;
   for (const Line& line : chart.lines)
-    for (const Mark& each : line.marks) {
-      if (!std::isfinite(each.y.value)) continue;
-      xs.take(each.x);
-      ys.take(each.y.value);
-      if (!std::isfinite(each.y.low)) continue;
-      ys.take(std::max(each.y.low, 0.0));
-      ys.take(std::min(each.y.high, kMostAbove * each.y.value));
-    }
+    for (const Mark& each : line.marks)
+      if (std::isfinite(each.y.value)) xs.take(each.x);
   if (!(xs.low <= xs.high)) return "";
   const Axis x = chart.x_ticks.empty() ? linear_axis(xs.low, xs.high, kLeft, kWidth - kRight)
                                        : logarithmic_axis(chart.x_ticks, kLeft, kWidth - kRight);
-  const Axis y = linear_axis(ys.low, ys.high, kHeight - kBottom, kTop);
-  std::string text =
-      opening(chart.title, kHeight + 8 + 17 * static_cast<double>(chart.lines.size())) + axes(chart, x, y);
-  std::size_t kind = 0;
-  for (const Line& line : chart.lines) text += drawn(line, line.ideal ? 0 : kind++, x, y);
-  return text + legend(chart.lines) + "</svg>\n";
+  const Axis y = y_axis(chart);
+  const std::vector<Pen> pens = pens_of(chart);
+  std::string text = axes(chart, x, y);
+  double bottom = kHeight + 12;
+  for (std::size_t line = 0; line < pens.size(); ++line)
+    text += drawn(chart.lines[line], pens[line], x, y) + legend_entry(chart.lines[line], pens[line], bottom);
+  return svg_element(chart.title, text, bottom - 4, chart.note);
+}
+
+std::string svg_element(const std::string& title, const std::string& drawing, double height,
+                        const std::string& note) {
+  constexpr std::size_t kNoteColumns = 72;
+  std::string notes;
+  for (const std::string& line : wrapped_lines(note, kNoteColumns)) {
+    height += 13;
+    notes +=
+        fmt::format("<text x=\"8\" y=\"{:g}\" font-size=\"10\">{}</text>\n", height - 3, html_text(line));
+  }
+  return fmt::format(
+      "<svg viewBox=\"0 0 {0:g} {1:g}\" role=\"img\" aria-label=\"{2}\"><text class=\"title\" x=\"8\" "
+      "y=\"18\">{2}</text>\n{3}{4}</svg>\n",
+      kWidth, height, html_text(title), drawing, notes);
+}
+
+std::string svg_file(const std::string& element) {
+  const std::size_t attributes = element.find(' '), body = element.find('>') + 1;
+  return "<svg xmlns=\"http://www.w3.org/2000/svg\" font-family=\"sans-serif\" font-size=\"12\" "
+         "fill=\"#111\"" +
+         element.substr(attributes, body - attributes) +
+         "<style>.title{font-size:14px;font-weight:bold}.grid{stroke:#ddd}</style>"
+         "<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n" +
+         element.substr(body);
 }
 
 }  // namespace lockstep::scaling

@@ -2,6 +2,7 @@
 // (Okabe-Ito palette), dash pattern and marker; adjacent bar segments differ in brightness.
 #pragma once
 
+#include <cstdint>
 #include <string>
 #include <vector>
 
@@ -19,6 +20,14 @@ struct Line {
   std::vector<Mark> marks;
   bool ideal = false;  ///< a thin grey reference line
   bool dots = true;    ///< draw a marker at each value
+  /// Continues the previous line in its colour: dashed, with its intervals as a band.
+  bool forecast = false;
+};
+
+enum class YScale : std::uint8_t {
+  linear,
+  logarithmic,
+  fraction  ///< from 0 to just above 1, or above the largest value
 };
 
 struct LineChart {
@@ -26,6 +35,9 @@ struct LineChart {
   std::vector<Line> lines;
   bool from_zero = true;             ///< start the y axis at 0
   std::vector<double> x_ticks = {};  ///< explicit ticks on a logarithmic axis; empty: automatic
+  YScale y_scale = YScale::linear;
+  bool solid = false;     ///< only forecasts are dashed
+  std::string note = {};  ///< printed below the legend
 };
 /// Empty if no line has a finite point.
 [[nodiscard]] std::string svg(const LineChart& chart);
@@ -39,7 +51,14 @@ struct BarChart {
   std::string title, unit;
   std::vector<std::string> parts;
   std::vector<Bar> bars;
+  std::string note = {};  ///< printed below the legend
 };
 [[nodiscard]] std::string svg(const BarChart& chart);
+
+/// The <svg> element of a chart whose `drawing` is `height` units high, with its title and note.
+[[nodiscard]] std::string svg_element(const std::string& title, const std::string& drawing, double height,
+                                      const std::string& note);
+/// Turns an inline chart, which takes its style from the page, into a standalone file.
+[[nodiscard]] std::string svg_file(const std::string& element);
 
 }  // namespace lockstep::scaling

@@ -163,13 +163,18 @@ std::map<std::string, std::string> settings_in(const std::string& resolved) {
   return settings;
 }
 
+bool is_run_directory(const std::string& directory) {
+  std::error_code unknown;
+  for (const char* file : {"/metrics.jsonl", "/summary.json", "/outcome.json", "/.starts"})
+    if (std::filesystem::exists(directory + file, unknown)) return true;
+  return false;
+}
+
 RunRecord read_run(const std::string& directory) {
   namespace fs = std::filesystem;
-  std::error_code unknown;
-  const bool logged = fs::exists(directory + "/metrics.jsonl", unknown);
   const OrderedJson summary = json_in(directory + "/summary.json"),
                     outcome = json_in(directory + "/outcome.json");
-  if (!logged && summary.empty())
+  if (!is_run_directory(directory))
     throw Error(Fault::config,
                 "'" + directory + "' is not a run directory: it has no metrics.jsonl and no summary.json",
                 "pass the run directory printed by `lockstep train`, or the directory of a scaling study");
@@ -180,8 +185,11 @@ RunRecord read_run(const std::string& directory) {
   const OrderedJson status = json_member(outcome, "status");
   run.status = text(status.is_null() ? json_member(summary, "status") : status);
   add_fact("status", run.status, run);
-  if (const std::string reason = text(json_member(outcome, "reason")); !reason.empty())
-    add_fact("reason", reason, run);
+  run.reason = text(json_member(outcome, "reason"));
+  if (!run.reason.empty()) add_fact("reason", run.reason, run);
+  run.last_step = run.status == "done" ? real(summary, "steps") : real(outcome, "step");
+  run.seconds = real(summary, "seconds");
+  run.training_loss = real(summary, "final_train_loss");
   if (!summary.empty()) add_results(summary, run);
   std::ifstream config(directory + "/config.yaml");
   run.settings = settings_in({std::istreambuf_iterator<char>(config), {}});

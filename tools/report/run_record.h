@@ -42,10 +42,12 @@ struct LoggedNoise {
 struct RunRecord {
   std::string name;                                        ///< display name
   std::string status;                                      ///< "done", "stopped", ...; empty: unknown
+  std::string reason;                                      ///< why it stopped or failed
   std::map<std::string, std::string> settings;             ///< resolved: "train.steps", "15"
   std::vector<std::pair<std::string, std::string>> facts;  ///< rows of the results table: "ranks", "2"
   /// Values to compare: kSpeed, the last evaluation, and steps and seconds to the target if it was reached.
   std::map<std::string, double> results;
+  double last_step = kUnknown, seconds = kUnknown, training_loss = kUnknown;  ///< at its end
   std::string target;              ///< from train.until, reached or not; empty: none
   double median_speed = kUnknown;  ///< set if `results` has the mean; older runs record only the median
   std::vector<LoggedStep> steps;
@@ -57,6 +59,9 @@ struct RunRecord {
 
 /// The keys and values of a resolved config (Config::resolved()), which may come from another version.
 [[nodiscard]] std::map<std::string, std::string> settings_in(const std::string& resolved);
+
+/// Whether training, or a Slurm job for it, has started in `directory`.
+[[nodiscard]] bool is_run_directory(const std::string& directory);
 
 /// Throws Fault::config if `directory` is not a run directory.
 [[nodiscard]] RunRecord read_run(const std::string& directory);

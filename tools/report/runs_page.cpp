@@ -172,6 +172,19 @@ Table differences_table(const std::vector<RunRecord>& runs) {
   return table;
 }
 
+std::string ranking_page(const Ranking& ranking) {
+  constexpr std::size_t kMostCurves = 7;  // as many as there are colours
+  std::string body = html_list(ranking.summary) + html_table(ranking.table);
+  if (!ranking.unfinished.rows.empty()) body += html_table(ranking.unfinished);
+  std::vector<RunRecord> best;
+  for (const RunRecord& run : ranking.runs)
+    if (best.size() < kMostCurves && run.status != "failed" && !run.steps.empty()) best.push_back(run);
+  if (best.empty()) return html_page("Ranking of training runs", body);
+  body += "<h2>The best runs</h2>\n<div class=\"figures\">\n" + figures_of(best) + "</div>\n";
+  body += html_details("all settings of " + best.front().name, settings_text_of(best.front()));
+  return html_page("Ranking of training runs", body);
+}
+
 std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comparison) {
   std::string body;
   if (!comparison.words.empty()) body += html_list(comparison.words) + html_table(comparison.table);

@@ -6,6 +6,7 @@
 
 #include "tools/report/comparison.h"
 #include "tools/report/escape.h"
+#include "tools/report/ranking.h"
 #include "tools/report/run_record.h"
 
 namespace lockstep::scaling {
@@ -14,6 +15,9 @@ namespace lockstep::scaling {
 [[nodiscard]] Table results_table(const std::vector<RunRecord>& runs);
 /// The settings that differ between the runs.
 [[nodiscard]] Table differences_table(const std::vector<RunRecord>& runs);
+
+/// The ranking, and the curves of the best runs.
+[[nodiscard]] std::string ranking_page(const Ranking& ranking);
 
 /// `comparison` compares two groups of these runs and is shown first.
 [[nodiscard]] std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comparison = {});

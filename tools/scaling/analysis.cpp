@@ -97,13 +97,42 @@ Row row_of(const Curve& curve, const Point& reference, const Point& point, const
   row.efficiency = row.speedup.times(1 / row.ratio);
   row.serial_fraction = serial_fractions(row.speedup, row.ratio);
   row.exposed_ms = exposed(point);
+  if (point.flops_per_sample > 0) row.flops_per_s = point.flops_per_sample * row.samples_per_s;
   row.other_cores = mean(point, [](const Launch& launch) { return launch.other_cores; });
   row.idle_cores = mean(point, [](const Launch& launch) { return launch.idle_cores; });
   explain(reference, row);
   return row;
 }
 
+/// A mean over only the trainings that reached the target would flatter the point.
+Estimate needed_for_target(const Point& point, double TargetRun::*amount) {
+  if (point.target_runs.empty() || !std::ranges::all_of(point.target_runs, &TargetRun::reached)) return {};
+  std::vector<double> values;
+  for (const TargetRun& run : point.target_runs) values.push_back(run.*amount);
+  return geometric_mean(values);
+}
+
+ToTarget to_target(const Row& baseline, const Row& row) {
+  ToTarget target{.steps = needed_for_target(*row.point, &TargetRun::steps),
+                  .samples = needed_for_target(*row.point, &TargetRun::samples),
+                  .seconds = needed_for_target(*row.point, &TargetRun::seconds),
+                  .throughput = row.samples_per_s / baseline.samples_per_s};
+  target.statistical_efficiency =
+      needed_for_target(*baseline.point, &TargetRun::samples).value / target.samples.value;
+  target.speedup = needed_for_target(*baseline.point, &TargetRun::seconds).value / target.seconds.value;
+  return target;
+}
+
 }  // namespace
+
+TrainingTime training_time(const Study& study, const Point& measured, std::int64_t batch, double step_ms) {
+  double steps = number_setting(study.training, measured.settings, "train.steps");
+  if (steps == 0)
+    steps = std::round(number_setting(study.training, measured.settings, "train.epochs") *
+                       static_cast<double>(measured.steps_per_epoch * measured.batch) /
+                       static_cast<double>(batch));
+  return steps > 0 ? TrainingTime{steps, steps * step_ms / 1e3} : TrainingTime{};
+}
 
 std::vector<RankWork> ranks_of(const Point& point) {
   std::vector<RankWork> all;
@@ -128,12 +157,16 @@ std::vector<Row> rows_of(const Study& study) {
   const auto rule = settings.find("sync.name");
   const std::string recipe = rule == settings.end() ? "bulk" : rule->second;
   for (const Curve& curve : study.curves) {
-    if (curve.points.empty()) continue;
-    const Point& reference = study.points[curve.points.front()];
-    if (reference.launches.empty()) continue;
-    for (const std::size_t at : curve.points)
-      if (!study.points[at].launches.empty())
-        rows.push_back(row_of(curve, reference, study.points[at], recipe));
+    const Point* reference = nullptr;
+    for (const std::size_t at : curve.points) {
+      const Point& point = study.points[at];
+      if (point.launches.empty()) continue;
+      if (reference == nullptr) reference = &point;
+      Row& row = rows.emplace_back(row_of(curve, *reference, point, recipe));
+      row.training = training_time(study, point, point.batch, row.step_ms.value);
+      row.target = to_target(
+          *std::ranges::find(rows, curve.mode, [](const Row& each) { return each.curve->mode; }), row);
+    }
   }
   return rows;
 }

@@ -26,6 +26,22 @@ struct Factors {
   [[nodiscard]] double global() const { return parallel() * computation; }
 };
 
+/// The config's whole training at a given step time, without start-up, evaluation and checkpoints.
+struct TrainingTime {
+  double steps = kUnknown, seconds = kUnknown;
+  /// Node-hours, core-hours or GPU-hours; NaN if `units` is 0.
+  [[nodiscard]] double hours_on(int units) const { return units > 0 ? seconds * units / 3600 : kUnknown; }
+};
+
+/// What a point needed to reach `train.until`, over seeds. Unknown unless all its trainings reached it.
+struct ToTarget {
+  Estimate steps, samples, seconds;
+  /// The next three compare with the *baseline*, the first row of the same mode.
+  double throughput = kUnknown;
+  double statistical_efficiency = kUnknown;  ///< samples of the baseline / samples
+  double speedup = kUnknown;                 ///< seconds of the baseline / seconds
+};
+
 struct Row {
   const Curve* curve = nullptr;
   const Point* point = nullptr;
@@ -41,6 +57,9 @@ struct Row {
   Estimate efficiency;       ///< speedup / ratio
   Estimate serial_fraction;  ///< Karp-Flatt metric
   Estimate exposed_ms;       ///< exposed communication time per step; see Launch
+  double flops_per_s = kUnknown;
+  TrainingTime training;
+  ToTarget target;
   Factors factors;
   Waits waits;  ///< this and the following fields are means over launches
   Phases phases;
@@ -51,9 +70,13 @@ struct Row {
       0;  ///< extra compute time of the average rank over the same samples at the reference
 };
 
-/// One row per point with launches, curve by curve. The rows point into `study`. A curve whose reference was
-/// not measured has no rows.
+/// One row per point with launches, curve by curve. The rows point into `study`. The first measured point of
+/// a curve is its reference.
 [[nodiscard]] std::vector<Row> rows_of(const Study& study);
+
+/// For the settings of `measured` at another global batch size and step time.
+[[nodiscard]] TrainingTime training_time(const Study& study, const Point& measured, std::int64_t batch,
+                                         double step_ms);
 
 /// Means over the launches; empty: nothing was traced.
 [[nodiscard]] std::vector<RankWork> ranks_of(const Point& point);

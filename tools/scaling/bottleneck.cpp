@@ -97,10 +97,11 @@ std::string small_batch(const Row& row, double cost) {
 std::string slow_sums(const Row& row) {
   std::string text = "slow communication. The all-reduce wait is " + part_text(row, row.waits.communication);
   if (std::isfinite(row.exposed_ms.value))
-    text += "; without gradient communication, a step is " + estimate_text(row.exposed_ms) + " ms shorter";
+    text += ". Steps that send no gradients are " + estimate_text(row.exposed_ms) +
+            " ms shorter; that differs from the wait because they still synchronise, and because overlapped "
+            "communication slows computation";
   const double wire = row.point->launches.front().wire_bytes;
-  if (wire > 0 && row.phases.communication > 0)
-    text += fmt::format(". Rank 0 sends {:.3g} MB in {:.3g} ms", wire / 1e6, row.phases.communication);
+  if (wire > 0) text += fmt::format(". Rank 0 sends {:.3g} MB per step", wire / 1e6);
   return text +
          ". Measure the network with `lockstep doctor`. Try larger batches, other all-reduce algorithms "
          "(--sweep allreduce.name=ring,halving_doubling), gradient compression (compress.name=int8) or less "

@@ -5,10 +5,12 @@
 #include <algorithm>
 #include <cmath>
 #include <iterator>
-#include <map>
+#include <set>
 
 #include "tools/scaling/bottleneck.h"
+#include "tools/scaling/caveats.h"
 #include "tools/scaling/forecast_text.h"
+#include "tools/scaling/plan.h"
 #include "tools/scaling/tables.h"
 
 namespace lockstep::scaling {
@@ -68,79 +70,118 @@ std::vector<const Row*> largest(const std::vector<Row>& rows, Mode mode) {
   return last;
 }
 
-/// Whether launches that are compared with each other are of several calls: of other days, or other hosts.
-bool spans_calls(const Study& study) {
-  std::map<int, int> calls;  // by round
-  for (const Curve& curve : study.curves)
-    for (const std::size_t at : curve.points)
-      for (const Launch& launch : study.points[at].launches)
-        if (calls.emplace(launch.round, launch.call).first->second != launch.call) return true;
-  return false;
+/// The last row of the curve of `first` up to which the efficiency stays at or above `least`.
+std::string efficient_size(const std::vector<Row>& rows, const Row& first, double least) {
+  const Row* kept = &first;
+  const Row* const end = rows.data() + rows.size();
+  while (kept + 1 != end && kept[1].curve == first.curve && kept[1].efficiency.value >= least) ++kept;
+  const bool all = kept + 1 == end || kept[1].curve != first.curve;
+  if (kept == &first)
+    return fmt::format(" No size above {} keeps an efficiency of {:g}.", size_text(*first.point), least);
+  return fmt::format(" The efficiency is at least {:g} up to {}{}.", least, size_text(*kept->point),
+                     all ? ", the largest size measured" : "");
 }
 
-void add_drift(const Study& study, const std::vector<std::vector<double>>& series,
-               std::vector<std::string>& findings) {
-  const bool apart = spans_calls(study);
-  const Drift change = drift(series);
-  if (change.chance < 0.05 && std::abs(change.change) > 0.05)
-    findings.push_back(
-        fmt::format("The machine became {:.0f} % {} during the study.{}", 100 * std::abs(change.change),
-                    change.change > 0 ? "slower" : "faster",
-                    apart ? "" : " Speed-ups compare neighbouring launches, so they remain valid."));
-  if (apart)
-    findings.emplace_back(
-        "Some speed-ups compare launches from different invocations of `lockstep scale`, and the machine may "
-        "have changed in between. Use a new directory (--output) to measure all of them together.");
-}
-
-void add_measurement(const Study& study, std::vector<std::string>& findings) {
-  std::vector<std::vector<double>> series;
-  std::vector<double> others;
-  for (const Point& point : study.points) {
-    series.emplace_back();
-    for (const Launch& launch : point.launches) {
-      series.back().push_back(launch.step_ms);
-      others.push_back(launch.other_cores);
-    }
-    for (const std::size_t odd : outliers(series.back()))
-      findings.push_back(fmt::format(
-          "Launch {} on {} is an outlier: {:.3g} ms per step, compared with a median of {:.3g}.",
-          point.launches[odd].round + 1, ranks_text(point.ranks), series.back()[odd], median(series.back())));
+std::string cost_finding(const Row& row) {
+  std::string text;
+  if (std::isfinite(row.flops_per_s)) text = "sustains " + flops_text(row.flops_per_s);
+  if (std::isfinite(row.training.seconds)) {
+    text += fmt::format("{}would take {} for its {:.0f} steps", text.empty() ? "" : " and ",
+                        time_text(row.training.seconds), row.training.steps);
+    if (row.point->nodes > 0)
+      text += ", or " + amount_text(row.training.hours_on(row.point->nodes)) + " node-hours";
   }
-  if (const double cores = arithmetic_mean(others).value; cores > kFewCores)
-    findings.push_back(
-        fmt::format("Other programs kept {:.1f} cores of the machine busy between launches, which slowed the "
-                    "measured runs.",
-                    cores));
-  add_drift(study, series, findings);
-  findings.insert(findings.end(), study.notes.begin(), study.notes.end());
+  if (text.empty()) return text;
+  const std::string settings = settings_text(row.curve->settings);
+  return fmt::format("With {} ({} scaling{}), the training {}.", size_text(*row.point),
+                     mode_name(row.curve->mode), settings.empty() ? "" : ", " + settings, text);
+}
+
+void add_target_findings(const Study& study, const std::vector<Row>& rows,
+                         std::vector<std::string>& findings) {
+  const Row* fastest = nullptr;
+  std::set<const Point*> trained, missed;
+  for (const Row& row : rows) {
+    if (row.point->target_runs.empty()) continue;
+    trained.insert(row.point);
+    if (!std::isfinite(row.target.seconds.value))
+      missed.insert(row.point);
+    else if (fastest == nullptr || row.target.seconds.value < fastest->target.seconds.value)
+      fastest = &row;
+  }
+  if (fastest != nullptr) {
+    const std::string settings = settings_text(fastest->point->settings);
+    findings.push_back(fmt::format(
+        "The target ({}) was reached soonest with {} and batch size {}{}: in {} and {:.0f} steps.",
+        study.target, size_text(*fastest->point), fastest->point->batch,
+        settings.empty() ? "" : " (" + settings + ")", time_text(fastest->target.seconds.value),
+        fastest->target.steps.value));
+  }
+  if (!missed.empty())
+    findings.push_back(fmt::format("{} of {} configurations did not reach the target ({}) in every training.",
+                                   missed.size(), trained.size(), study.target));
+}
+
+void add_outliers(const Study& study, std::vector<std::string>& advice) {
+  for (const Point& point : study.points) {
+    std::vector<double> times;
+    for (const Launch& launch : point.launches) times.push_back(launch.step_ms);
+    for (const std::size_t odd : outliers(times))
+      advice.push_back(
+          fmt::format("Launch {} on {} is an outlier: {:.3g} ms per step, compared with a median of {:.3g}.",
+                      point.launches[odd].round + 1, ranks_text(point.ranks), times[odd], median(times)));
+  }
+}
+
+void add_failures(const Study& study, std::vector<std::string>& advice) {
+  for (const std::size_t at : wanted_points(study))
+    if (const Point& point = study.points[at]; !point.failure.empty())
+      advice.push_back(fmt::format("Failed{}: {}",
+                                   point.settings.empty() ? "" : " with " + settings_text(point.settings),
+                                   point.failure));
+}
+
+const Row& reference_of(const std::vector<Row>& rows, const Row& row) {
+  return *std::ranges::find(rows, row.curve, &Row::curve);
+}
+
+const Row& fastest_of(const std::vector<const Row*>& rows) {
+  return **std::ranges::min_element(rows, {}, [](const Row* row) { return row->step_ms.value; });
 }
 
 }  // namespace
 
 std::vector<std::string> findings_of(const Study& study, const std::vector<Row>& rows) {
-  std::vector<std::string> findings, causes;
-  const auto first = [&](const Row& row) -> const Row& {
-    return *std::ranges::find(rows, row.curve, &Row::curve);
-  };
+  std::vector<std::string> findings;
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const std::vector<const Row*> last = largest(rows, mode);
-    for (const Row* row : last)
-      if (!row->reference) findings.push_back(verdict(first(*row), *row));
-    if (last.size() > 1) findings.push_back(best_setting(last));
     if (last.empty()) continue;
-    const Row& best = **std::ranges::min_element(last, {}, [](const Row* row) { return row->step_ms.value; });
-    if (!best.apart) causes.push_back(describe_bottleneck(first(best), best));
+    for (const Row* row : last)
+      if (const Row& first = reference_of(rows, *row); !row->reference)
+        findings.push_back(verdict(first, *row) + efficient_size(rows, first, study.min_efficiency));
+    if (last.size() > 1) findings.push_back(best_setting(last));
+    if (const std::string cost = cost_finding(fastest_of(last)); !cost.empty()) findings.push_back(cost);
   }
+  add_target_findings(study, rows, findings);
+  return findings;
+}
+
+std::vector<std::string> diagnosis_of(const Study& study, const std::vector<Row>& rows) {
+  std::vector<std::string> advice;
+  add_failures(study, advice);
+  add_outliers(study, advice);
+  if (!study.separate_jobs && spans_invocations(study))
+    advice.emplace_back("Use a new directory (--output) to measure all points in one invocation.");
+  for (const Mode mode : {Mode::strong, Mode::weak})
+    if (const std::vector<const Row*> last = largest(rows, mode); !last.empty() && !fastest_of(last).apart)
+      advice.push_back(describe_bottleneck(reference_of(rows, fastest_of(last)), fastest_of(last)));
   if (std::ranges::any_of(rows, &Row::apart))
-    causes.emplace_back(
+    advice.emplace_back(
         "Efficiency factors and the likely bottleneck are reported only for sync.name=bulk: with other "
         "synchronisation rules, ranks do not finish each step together, so traces cannot attribute waiting "
         "time.");
-  add_measurement(study, findings);
-  std::ranges::move(causes, std::back_inserter(findings));
-  std::ranges::move(forecast_findings(study.outlook), std::back_inserter(findings));
-  return findings;
+  std::ranges::move(forecast_advice(study.outlook), std::back_inserter(advice));
+  return advice;
 }
 
 }  // namespace lockstep::scaling

@@ -8,8 +8,11 @@
 
 namespace lockstep::scaling {
 
-/// In order: how well each setting scales, the best setting, measurement caveats (drift, outliers, notes),
-/// the likely bottleneck of each mode, and the forecast for more ranks.
+/// Statements for a proposal: how well each setting scales and how far, the best setting, the cost of the
+/// whole training, and the time to the target.
 [[nodiscard]] std::vector<std::string> findings_of(const Study& study, const std::vector<Row>& rows);
+
+/// For the user only: failures, outliers, the likely bottleneck of each mode, and what to try.
+[[nodiscard]] std::vector<std::string> diagnosis_of(const Study& study, const std::vector<Row>& rows);
 
 }  // namespace lockstep::scaling

@@ -1,26 +1,72 @@
 #include "tools/scaling/machine.h"
 
 #include <spdlog/fmt/fmt.h>
-#include <sys/utsname.h>
-#include <unistd.h>
+#include <spdlog/fmt/ranges.h>
 
+#include <algorithm>
 #include <chrono>
+#include <cstdlib>
+#include <filesystem>
 #include <fstream>
+#include <map>
+#include <set>
+#include <sstream>
 #include <thread>
-
-#include "core/system/host_name.h"
+#include <utility>
 
 namespace lockstep::scaling {
 
 namespace {
 
-/// "AMD EPYC 9654 96-Core Processor", as Linux calls it.
-std::string processor() {
-  std::ifstream file("/proc/cpuinfo");
-  for (std::string line; std::getline(file, line);)
-    if (line.starts_with("model name") && line.find(": ") != std::string::npos)
-      return line.substr(line.find(": ") + 2);
-  return "processors of unknown kind";
+/// Writes lines of "FILE:TEXT", one per file.
+constexpr const char* kRecordPlacement =
+    "{ grep -Hs . /proc/sys/kernel/hostname /proc/sys/kernel/osrelease /proc/sys/kernel/random/boot_id "
+    "/sys/devices/system/cpu/online; "
+    "grep -HsEm1 '^(Cpus_allowed_list|MemTotal|model name|Model)\\s*:' /proc/self/status /proc/meminfo "
+    "/proc/cpuinfo /proc/driver/nvidia/gpus/*/information; } >\"$(mktemp \"$0/XXXXXXXX\")\"; exec \"$@\"";
+
+/// By file name: "hostname", "cpuinfo". Labels such as "MemTotal:" are dropped.
+using RankRecord = std::map<std::string, std::string>;
+
+RankRecord read_rank_record(const std::filesystem::path& file) {
+  RankRecord record;
+  std::ifstream in(file);
+  for (std::string line; std::getline(in, line);) {
+    const bool gpu = line.starts_with("/proc/driver/");  // its path contains colons
+    const std::size_t value = line.find_first_not_of(" \t", line.rfind(':') + 1);
+    if (value == std::string::npos) continue;
+    record[gpu ? "gpu" : std::filesystem::path(line.substr(0, line.find(':'))).filename().string()] =
+        line.substr(value);
+  }
+  return record;
+}
+
+/// From "0-3,8".
+std::set<int> listed_cores(const std::string& list) {
+  constexpr long kMostCores = 1 << 16;
+  std::set<int> cores;
+  std::istringstream ranges(list);
+  for (std::string range; std::getline(ranges, range, ',');) {
+    const long last = std::min(kMostCores, std::strtol(range.c_str() + (range.find('-') + 1), nullptr, 10));
+    for (long core = std::max(0L, std::strtol(range.c_str(), nullptr, 10)); core <= last; ++core)
+      cores.insert(static_cast<int>(core));
+  }
+  return cores;
+}
+
+std::string node_description(RankRecord& record, bool uses_gpu) {
+  std::vector<std::string> parts{
+      count_text(std::ssize(listed_cores(record["online"])), "logical core"), record["cpuinfo"],
+      uses_gpu ? record["gpu"] : "",
+      fmt::format("{:.0f} GiB of memory", std::strtod(record["meminfo"].c_str(), nullptr) / (1 << 20)),
+      "Linux " + record["osrelease"]};
+  std::erase(parts, "");
+  return fmt::format("node: {}", fmt::join(parts, ", "));
+}
+
+/// Whether `next` is the number after `number`, with the same zero padding.
+bool is_next_number(const std::string& number, const std::string& next) {
+  return next == fmt::format("{:0{}}", std::strtoull(number.c_str(), nullptr, 10) + 1, number.size());
 }
 
 /// Of all cores since the machine started, in ticks.
@@ -44,14 +90,63 @@ CoreTime core_time() {
 
 }  // namespace
 
-std::vector<std::string> host_facts() {
-  utsname system{};
-  ::uname(&system);
-  const double bytes =
-      static_cast<double>(::sysconf(_SC_PHYS_PAGES)) * static_cast<double>(::sysconf(_SC_PAGESIZE));
-  return {fmt::format("host {}: {} cores, {}, {:.0f} GiB of memory, {} {}", this_host(),
-                      std::thread::hardware_concurrency(), processor(), bytes / (1 << 30), system.sysname,
-                      system.release)};
+std::vector<std::string> placement_recorder(const std::string& directory) {
+  return {"sh", "-c", kRecordPlacement, directory};
+}
+
+std::vector<std::string> read_placement(const std::string& directory, int threads, Point& point) {
+  struct MachineUse {
+    std::set<int> cores;
+    int threads = 0;
+  };
+  std::map<std::string, MachineUse> machines;
+  std::set<std::string> hosts, kinds;
+  int ranks = 0;
+  std::error_code none;
+  for (const auto& file : std::filesystem::directory_iterator(directory, none)) {
+    RankRecord record = read_rank_record(file.path());
+    if (record["hostname"].empty() || record["status"].empty()) continue;
+    ++ranks;
+    hosts.insert(record["hostname"]);
+    kinds.insert(node_description(record, threads == 0));
+    MachineUse& machine = machines[record[record["boot_id"].empty() ? "hostname" : "boot_id"]];
+    machine.cores.merge(listed_cores(record["status"]));
+    machine.threads += std::max(1, threads);
+  }
+  if (ranks != point.ranks) return {};
+  point.nodes = static_cast<int>(hosts.size());
+  hosts.insert(point.placement.hosts.begin(), point.placement.hosts.end());
+  point.placement = {.hosts = {hosts.begin(), hosts.end()},
+                     .machines = static_cast<int>(machines.size()),
+                     .gpus = threads == 0 ? ranks : 0};
+  for (const auto& [id, machine] : machines) {
+    point.placement.threads += machine.threads;
+    point.placement.cores += std::min(machine.threads, static_cast<int>(machine.cores.size()));
+  }
+  return {kinds.begin(), kinds.end()};
+}
+
+std::string host_list(const std::vector<std::string>& hosts) {
+  std::map<std::string, std::vector<std::string>> numbers;  // by prefix
+  std::vector<std::string> parts;
+  for (const std::string& host : hosts) {
+    const std::size_t digits = host.find_last_not_of("0123456789") + 1;
+    if (digits == host.size())
+      parts.push_back(host);
+    else
+      numbers[host.substr(0, digits)].push_back(host.substr(digits));
+  }
+  for (auto& [prefix, all] : numbers) {
+    std::ranges::sort(all, {}, [](const std::string& number) { return std::pair(number.size(), number); });
+    std::vector<std::string> ranges;
+    for (std::size_t first = 0, last = 0; first < all.size(); first = ++last) {
+      while (last + 1 < all.size() && is_next_number(all[last], all[last + 1])) ++last;
+      ranges.push_back(first == last ? all[first] : all[first] + "-" + all[last]);
+    }
+    parts.push_back(all.size() == 1 ? prefix + all[0]
+                                    : fmt::format("{}[{}]", prefix, fmt::join(ranges, ",")));
+  }
+  return fmt::format("{}", fmt::join(parts, ","));
 }
 
 CoreUse core_use() {

@@ -3,6 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <set>
 
 #include "core/error.h"
 
@@ -20,7 +21,7 @@ bool matters_alone(const std::string& setting) {
 
 /// Where the study holds this point; it is added when it does not.
 std::size_t position_of(Point point, Study& study) {
-  if (point.ranks == 1) std::erase_if(point.settings, [](const auto& each) { return !matters_alone(each); });
+  if (point.ranks == 1) point.settings = local_settings(point);
   const auto found =
       std::ranges::find_if(study.points, [&](const Point& each) { return each.same_as(point); });
   const auto position = static_cast<std::size_t>(found - study.points.begin());
@@ -29,6 +30,18 @@ std::size_t position_of(Point point, Study& study) {
 }
 
 }  // namespace
+
+std::vector<std::string> local_settings(const Point& point) {
+  std::vector<std::string> settings = point.settings;
+  std::erase_if(settings, [](const auto& each) { return !matters_alone(each); });
+  return settings;
+}
+
+std::vector<std::size_t> wanted_points(const Study& study) {
+  std::set<std::size_t> points;
+  for (const Curve& curve : study.curves) points.insert(curve.points.begin(), curve.points.end());
+  return {points.begin(), points.end()};
+}
 
 Study plan_study(const Wanted& wanted) {
   Study study;
@@ -56,7 +69,7 @@ void take_launches(const Study& before, Study& study) {
     if (same == study.points.end())
       study.points.push_back(old);
     else
-      same->launches = old.launches;
+      *same = old;
   }
 }
 
@@ -99,10 +112,15 @@ void check_period(const Config& config, std::int64_t period, int steps) {
       fmt::format("use --steps {} to cover two synchronisations, or reduce sync.period", 2 * period));
 }
 
-std::vector<std::string> point_settings(const Config& config, const Point& point) {
+std::vector<std::string> training_settings(const Point& point) {
   std::vector<std::string> settings = point.settings;
   settings.emplace_back("batch.per_rank=0");
   settings.push_back(fmt::format("batch.global={}", point.batch));
+  return settings;
+}
+
+std::vector<std::string> point_settings(const Config& config, const Point& point) {
+  std::vector<std::string> settings = training_settings(point);
   if (point.ranks == 1 || sync_rule(point, config.part_name("sync")) != "bulk") return settings;
   const std::int64_t steps = config.section("train").integer("steps");
   settings.push_back(fmt::format("train.steps={}", steps + kComparedSteps));

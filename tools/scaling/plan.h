@@ -28,7 +28,12 @@ struct Wanted {
 /// scaling share the reference, and a single rank does not depend on communication settings.
 [[nodiscard]] Study plan_study(const Wanted& wanted);
 
-/// Copies the launches of matching points from `before` into `study`, and appends the other points of
+/// The indices of the points that a curve uses; a resumed study may hold others.
+[[nodiscard]] std::vector<std::size_t> wanted_points(const Study& study);
+/// The sweep settings of a point, except those that affect only communication.
+[[nodiscard]] std::vector<std::string> local_settings(const Point& point);
+
+/// Copies the results of matching points from `before` into `study`, and appends the other points of
 /// `before`.
 void take_launches(const Study& before, Study& study);
 
@@ -36,7 +41,9 @@ void take_launches(const Study& before, Study& study);
 /// checkpoints, skip the warm-up of synchronisation rules and compressors, and use the learning rate of the
 /// config's first steps.
 [[nodiscard]] std::vector<std::string> timing_settings(const Config& recipe, int steps);
-/// Further overrides for one point: its sweep settings and batch size. Adds comparison steps without
+/// The sweep settings and batch size of a point, as overrides.
+[[nodiscard]] std::vector<std::string> training_settings(const Point& point);
+/// The same for a timed launch. Adds comparison steps without
 /// communication if `config`, which includes the overrides above, all-reduces gradients in every step.
 [[nodiscard]] std::vector<std::string> point_settings(const Config& config, const Point& point);
 

@@ -114,6 +114,27 @@ double exposed_of(const std::vector<StepTimes>& steps) {
   return median(sent) - median(unsent);
 }
 
+std::optional<TargetRun> read_target_run(const std::string& directory) {
+  const auto object_in = [&](const char* name) {
+    std::ifstream in(directory + name);
+    const Json json = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
+    return json.is_object() ? json : Json::object();
+  };
+  const Json outcome = object_in("/outcome.json"), summary = object_in("/summary.json");
+  try {
+    if (outcome.value("exit_code", Json()) == static_cast<int>(Fault::diverged))
+      return TargetRun{.diverged = true};
+    if (summary.value("status", "") != "done") return std::nullopt;
+    const Json& target = summary.at("target");
+    return TargetRun{.reached = target.at("reached"),
+                     .steps = summary.at("steps"),
+                     .samples = summary.at("samples"),
+                     .seconds = target.value("run_s", summary.at("seconds").get<double>())};
+  } catch (const Json::exception&) {
+    return std::nullopt;
+  }
+}
+
 Launch read_launch_times(const std::string& directory, int ranks, int timed) {
   std::vector<StepTimes> steps = logged_steps(directory);
   const double exposed_ms = exposed_of(steps);

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -43,5 +44,8 @@ void add_traces(const std::vector<std::vector<Span>>& ranks, Launch& launch);
 /// Reads the run in `directory`, whose first `timed` steps precede the traced and comparison steps. Throws
 /// Fault::internal if it logged no steps.
 [[nodiscard]] Launch read_launch_times(const std::string& directory, int ranks, int timed);
+
+/// Reads a training with `train.until`; empty unless it is done or has diverged.
+[[nodiscard]] std::optional<TargetRun> read_target_run(const std::string& directory);
 
 }  // namespace lockstep::scaling

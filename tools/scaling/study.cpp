@@ -1,6 +1,9 @@
 #include "tools/scaling/study.h"
 
 #include <algorithm>
+#include <cstdlib>
+
+#include "tools/report/run_record.h"
 
 namespace lockstep::scaling {
 
@@ -22,7 +25,23 @@ std::string sync_rule(const Point& point, const std::string& recipe) {
   return rule;
 }
 
-std::string ranks_text(int ranks) { return std::to_string(ranks) + (ranks == 1 ? " rank" : " ranks"); }
+double number_setting(const std::string& config, const std::vector<std::string>& settings,
+                      const std::string& key) {
+  std::string value = settings_in(config)[key];
+  for (const std::string& each : settings)
+    if (each.starts_with(key + "=")) value = each.substr(key.size() + 1);
+  return value == "true" ? 1 : std::strtod(value.c_str(), nullptr);
+}
+
+std::string count_text(std::int64_t count, const std::string& noun) {
+  return std::to_string(count) + " " + noun + (count == 1 ? "" : "s");
+}
+
+std::string ranks_text(int ranks) { return count_text(ranks, "rank"); }
+
+std::string size_text(const Point& point) {
+  return ranks_text(point.ranks) + (point.nodes > 0 ? " on " + count_text(point.nodes, "node") : "");
+}
 
 std::string settings_text(const std::vector<std::string>& settings) {
   std::string text;

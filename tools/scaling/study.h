@@ -62,12 +62,36 @@ struct Launch {
   Phases phases;
 };
 
+/// Where the ranks of a point ran, as they recorded it themselves. Counts are 0 if unknown.
+struct Placement {
+  std::vector<std::string> hosts = {};  ///< of all launches, sorted
+  int machines = 0;                     ///< running kernels; fewer than the nodes if hosts are emulated
+  int threads = 0;                      ///< compute threads of all ranks
+  int cores = 0;                        ///< that those threads could use, at most one each
+  int gpus = 0;
+};
+
+/// One training of a point until `train.until` is reached or the config's training ends.
+struct TargetRun {
+  std::int64_t seed = 0;
+  bool reached = false;
+  bool diverged = false;
+  double steps = 0, samples = 0;
+  double seconds = 0;  ///< with evaluations and checkpoints, without start-up
+};
+
 struct Point {
   int ranks = 1;
   std::int64_t batch = 0;             ///< global
   std::vector<std::string> settings;  ///< sweep settings: "allreduce.name=ring"
   std::vector<Launch> launches;
   int nodes = 0;  ///< on which its ranks ran; 0: unknown
+  Placement placement = {};
+  std::string algorithm = {};        ///< of the all-reduce
+  double flops_per_sample = 0;       ///< forward and backward; 0: unknown
+  std::int64_t steps_per_epoch = 0;  ///< 0: unknown
+  std::vector<TargetRun> target_runs = {};
+  std::string failure = {};  ///< why its last launch or training failed
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
   }
@@ -88,7 +112,11 @@ struct Study {
   std::vector<std::string> notes;    ///< caveats about the measurement
   std::vector<Curve> curves;
   std::vector<Point> points;
-  StudyForecast outlook;  ///< empty if no forecast was requested
+  StudyForecast outlook;      ///< empty if no forecast was requested
+  std::string training = {};  ///< the resolved config without the overrides of timed launches; empty: unknown
+  std::string target = {};    ///< of `train.until`: "accuracy 0.94"
+  double min_efficiency = 0.8;  ///< the report names the largest size that keeps it
+  bool separate_jobs = false;   ///< each node count was measured in its own Slurm job
   /// Appends new lines to `machine`; launches on other hosts report different details.
   void add_facts(const std::vector<std::string>& facts);
   void add_note(const std::string& note);  ///< ignores duplicates and empty strings
@@ -96,6 +124,13 @@ struct Study {
 
 /// The synchronisation rule of a point. `recipe` is the rule in the config, which a sweep may override.
 [[nodiscard]] std::string sync_rule(const Point& point, const std::string& recipe);
+/// The numeric value of `key` in the resolved config `config` with the sweep `settings`; 0 if it has none.
+[[nodiscard]] double number_setting(const std::string& config, const std::vector<std::string>& settings,
+                                    const std::string& key);
+/// "1 node", "2 nodes".
+[[nodiscard]] std::string count_text(std::int64_t count, const std::string& noun);
+/// "4 ranks on 2 nodes"; "4 ranks" if the nodes are unknown.
+[[nodiscard]] std::string size_text(const Point& point);
 /// "1 rank", "2 ranks".
 [[nodiscard]] std::string ranks_text(int ranks);
 /// "allreduce.name=ring, compress.name=int8"; empty for the unmodified config.

@@ -7,6 +7,7 @@
 #include "core/error.h"
 #include "core/json_text.h"
 #include "tools/scaling/analysis.h"
+#include "tools/scaling/caveats.h"
 
 namespace lockstep::scaling {
 
@@ -106,19 +107,58 @@ Launch launch_of(const OrderedJson& json) {
           .phases = phases_of(json.at("phases_ms"))};
 }
 
+OrderedJson target_run_json(const TargetRun& run) {
+  return {{"seed", run.seed},   {"reached", run.reached}, {"diverged", run.diverged},
+          {"steps", run.steps}, {"samples", run.samples}, {"seconds", run.seconds}};
+}
+
+TargetRun target_run_of(const OrderedJson& json) {
+  return {.seed = json.at("seed"),
+          .reached = json.at("reached"),
+          .diverged = json.at("diverged"),
+          .steps = json.at("steps"),
+          .samples = json.at("samples"),
+          .seconds = json.at("seconds")};
+}
+
 OrderedJson point_json(const Point& point) {
-  OrderedJson launches = OrderedJson::array();
+  OrderedJson launches = OrderedJson::array(), target_runs = OrderedJson::array();
+  for (const TargetRun& run : point.target_runs) target_runs.push_back(target_run_json(run));
   for (const Launch& launch : point.launches) launches.push_back(launch_json(launch));
   return {{"ranks", point.ranks},
           {"global_batch", point.batch},
           {"settings", point.settings},
+          {"nodes", point.nodes},
+          {"hosts", point.placement.hosts},
+          {"machines", point.placement.machines},
+          {"threads", point.placement.threads},
+          {"cores", point.placement.cores},
+          {"gpus", point.placement.gpus},
+          {"algorithm", point.algorithm},
+          {"flops_per_sample", point.flops_per_sample},
+          {"steps_per_epoch", point.steps_per_epoch},
+          {"failure", point.failure},
+          {"target_runs", target_runs},
           {"launches", launches}};
 }
 
 Point point_of(const OrderedJson& json) {
   Point point{.ranks = json.at("ranks"),
               .batch = json.at("global_batch"),
-              .settings = json.at("settings").get<std::vector<std::string>>()};
+              .settings = json.at("settings").get<std::vector<std::string>>(),
+              .nodes = json.value("nodes", 0),
+              .placement = {.hosts = json.value("hosts", std::vector<std::string>()),
+                            .machines = json.value("machines", 0),
+                            .threads = json.value("threads", 0),
+                            .cores = json.value("cores", 0),
+                            .gpus = json.value("gpus", 0)},
+              .algorithm = json.value("algorithm", ""),
+              .flops_per_sample = json.value("flops_per_sample", 0.0),
+              .steps_per_epoch = json.value("steps_per_epoch", std::int64_t{0}),
+              .failure = json.value("failure", "")};
+  if (point.ranks < 1 || point.batch < 1) throw OrderedJson::other_error::create(501, "no size", &json);
+  for (const OrderedJson& run : json.value("target_runs", OrderedJson::array()))
+    point.target_runs.push_back(target_run_of(run));
   for (const OrderedJson& launch : json.at("launches")) {
     point.launches.push_back(launch_of(launch));
     if (!(point.launches.back().step_ms > 0)) throw OrderedJson::other_error::create(501, "no time", &json);
@@ -158,7 +198,13 @@ OrderedJson results_json(const Study& study) {
                        {"load_balance", number(row.factors.load_balance)},
                        {"communication_efficiency", number(row.factors.communication)},
                        {"data_supply", number(row.factors.data_supply)},
-                       {"computation_efficiency", number(row.factors.computation)}});
+                       {"computation_efficiency", number(row.factors.computation)},
+                       {"flops_per_s", number(row.flops_per_s)},
+                       {"training_steps", number(row.training.steps)},
+                       {"training_s", number(row.training.seconds)},
+                       {"node_hours", number(row.training.hours_on(row.point->nodes))},
+                       {"seconds_to_target", interval(row.target.seconds)},
+                       {"statistical_efficiency", number(row.target.statistical_efficiency)}});
   return results;
 }
 
@@ -170,6 +216,10 @@ Study study_of(const OrderedJson& json) {
               .launcher = json.value("launcher", ""),
               .machine = json.at("machine").get<std::vector<std::string>>(),
               .notes = json.at("notes").get<std::vector<std::string>>()};
+  study.training = json.value("training_config", "");
+  study.target = json.value("target", "");
+  study.min_efficiency = json.value("min_efficiency", study.min_efficiency);
+  study.separate_jobs = json.value("separate_jobs", false);
   if (json.contains("forecast")) study.outlook = read_forecast(json.at("forecast"));
   for (const OrderedJson& point : json.at("points")) study.points.push_back(point_of(point));
   for (const OrderedJson& curve : json.at("curves"))
@@ -190,6 +240,11 @@ std::string study_text(const Study& study) {
                    {"notes", study.notes},   {"machine", study.machine},
                    {"curves", curves},       {"points", points},
                    {"config", study.config}};
+  json["training_config"] = study.training;
+  json["target"] = study.target;
+  json["min_efficiency"] = study.min_efficiency;
+  json["separate_jobs"] = study.separate_jobs;
+  json["disclosures"] = disclosures_of(study);
   if (!study.launcher.empty()) json["launcher"] = study.launcher;
   if (!study.outlook.machine.empty()) json["forecast"] = forecast_json(study.outlook);
   return json.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";

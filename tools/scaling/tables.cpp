@@ -4,21 +4,45 @@
 
 #include <algorithm>
 #include <cmath>
+#include <set>
+#include <utility>
 
-#include "core/csv.h"
-#include "tools/scaling/forecast_text.h"
+#include "tools/scaling/machine.h"
 
 namespace lockstep::scaling {
 
 namespace {
 
-bool has_settings(const std::vector<Row>& rows) {
-  return std::ranges::any_of(rows, [](const Row& row) { return !row.curve->settings.empty(); });
+/// Headers with their cells.
+using NamedCells = std::vector<std::pair<std::string, std::string>>;
+
+Table table_of_cells(const std::string& title, const std::vector<NamedCells>& rows) {
+  Table table{.title = title, .rows = std::vector<std::vector<std::string>>(rows.size())};
+  for (std::size_t column = 0; !rows.empty() && column < rows.front().size(); ++column) {
+    if (std::ranges::all_of(rows, [&](const NamedCells& row) { return row[column].second == "-"; })) continue;
+    table.headers.push_back(rows.front()[column].first);
+    for (std::size_t row = 0; row < rows.size(); ++row) table.rows[row].push_back(rows[row][column].second);
+  }
+  return table;
 }
 
-std::string named(const Row& row) {
-  const std::string settings = settings_text(row.curve->settings);
-  return settings.empty() ? "baseline" : settings;
+std::string or_dash(const std::string& text) { return text.empty() ? "-" : text; }
+std::string known_count(int count) { return count > 0 ? std::to_string(count) : "-"; }
+std::string integer_text(double value) { return std::isfinite(value) ? fmt::format("{:.0f}", value) : "-"; }
+
+/// The cells that identify a row. The mode is shown if the rows have both.
+NamedCells row_name(const std::vector<Row>& rows, const Row& row, int nodes, int ranks) {
+  const bool both = rows.front().curve->mode != rows.back().curve->mode;
+  return {{"scaling", both ? mode_name(row.curve->mode) : "-"},
+          {"settings", or_dash(settings_text(row.curve->settings))},
+          {"nodes", known_count(nodes)},
+          {"ranks", known_count(ranks)}};
+}
+
+NamedCells named_row(const std::vector<Row>& rows, const Row& row, const NamedCells& cells) {
+  NamedCells all = row_name(rows, row, row.point->nodes, row.point->ranks);
+  all.insert(all.end(), cells.begin(), cells.end());
+  return all;
 }
 
 std::string factor_text(double factor) {
@@ -34,35 +58,41 @@ std::string title_of(Mode mode, const std::vector<Row>& rows) {
   return "";
 }
 
-std::string csv_number(double value) { return std::isfinite(value) ? fmt::format("{:.6g}", value) : ""; }
-
-std::string csv_row(const Row& row) {
-  std::vector<std::string> cells{std::string(mode_name(row.curve->mode)),
-                                 settings_text(row.curve->settings),
-                                 std::to_string(row.point->ranks),
-                                 std::to_string(row.point->batch),
-                                 row.reference ? "1" : "0",
-                                 std::to_string(row.point->launches.size())};
-  for (const Estimate& each : {row.step_ms, row.speedup, row.efficiency, row.serial_fraction, row.exposed_ms})
-    for (const double value : {each.value, each.low, each.high}) cells.push_back(csv_number(value));
-  const Factors& factors = row.factors;
-  const Phases& phases = row.phases;
-  for (const double value :
-       {row.p95_ms, row.samples_per_s, factors.global(), factors.parallel(), factors.load_balance,
-        factors.communication, factors.data_supply, factors.computation, phases.data, phases.forward,
-        phases.backward, phases.update, phases.exposed, phases.other, phases.encoding, phases.communication})
-    cells.push_back(csv_number(value));
-  return csv_line(cells);
+/// `measured` has the same settings and resources per rank as `size`.
+NamedCells cost_row(const std::vector<Row>& rows, const Study& study, const Row& measured,
+                    const Predicted& size) {
+  const Point& point = *measured.point;
+  const TrainingTime training = training_time(study, point, size.batch, size.step_ms);
+  const double flops = point.flops_per_sample * 1e3 * static_cast<double>(size.batch) / size.step_ms;
+  const double ratio = static_cast<double>(size.ranks) / point.ranks;
+  const int cores = point.placement.gpus > 0 ? 0 : point.placement.threads;
+  NamedCells cells = row_name(rows, measured, size.nodes, size.ranks);
+  cells.insert(cells.end(), {{"sustained", flops_text(flops > 0 ? flops : kUnknown)},
+                             {"steps", integer_text(training.steps)},
+                             {"time to solution", time_text(training.seconds)},
+                             {"node-hours", amount_text(training.hours_on(size.nodes))},
+                             {"core-hours", amount_text(ratio * training.hours_on(cores))},
+                             {"GPU-hours", amount_text(ratio * training.hours_on(point.placement.gpus))},
+                             {"step time", study.outlook.points.empty() ? "-" : "measured"}});
+  return cells;
 }
 
-constexpr const char* kCsvNames =
-    "mode,settings,ranks,global_batch,reference,launches,step_ms,step_ms_low,step_ms_high,speedup,speedup_"
-    "low,"
-    "speedup_high,efficiency,efficiency_low,efficiency_high,serial_fraction,serial_fraction_low,"
-    "serial_fraction_high,exposed_communication_ms,exposed_communication_ms_low,"
-    "exposed_communication_ms_high,p95_ms,samples_per_s,global_efficiency,parallel_efficiency,load_balance,"
-    "communication_efficiency,data_supply,computation_efficiency,data_ms,forward_ms,backward_ms,update_ms,"
-    "wait_for_sums_ms,other_ms,encoding_ms,communication_ms\n";
+/// The steps to the target, or why there is no such number.
+std::string steps_to_target(const Row& row) {
+  const std::vector<TargetRun>& runs = row.point->target_runs;
+  if (runs.empty()) return row.point->failure.empty() ? "not trained" : "failed";
+  const auto reached = std::ranges::count(runs, true, &TargetRun::reached);
+  if (reached == std::ssize(runs)) return integer_text(row.target.steps.value);
+  if (reached > 0) return fmt::format("reached in {} of {}", reached, runs.size());
+  if (std::ranges::any_of(runs, &TargetRun::diverged)) return "not reached (diverged)";
+  return fmt::format("not reached in {:.0f}", runs.front().steps);
+}
+
+std::string time_estimate_text(const Estimate& seconds) {
+  return time_text(seconds.value) +
+         (std::isfinite(seconds.low) ? " (" + time_text(seconds.low) + " to " + time_text(seconds.high) + ")"
+                                     : "");
+}
 
 }  // namespace
 
@@ -75,62 +105,127 @@ std::string estimate_text(const Estimate& estimate) {
                      estimate.high, digits);
 }
 
+std::string amount_text(double amount) {
+  if (!(amount > 0) || !std::isfinite(amount)) return amount == 0 ? "0" : "-";
+  const int digits = 2 - static_cast<int>(std::floor(std::log10(amount)));
+  const double unit = std::pow(10, -digits);
+  return fmt::format("{:.{}f}", std::round(amount / unit) * unit, std::max(0, digits));
+}
+
+std::string time_text(double seconds) {
+  if (!std::isfinite(seconds)) return "-";
+  if (seconds < 120) return amount_text(seconds) + " s";
+  return seconds < 7200 ? amount_text(seconds / 60) + " min" : amount_text(seconds / 3600) + " h";
+}
+
+std::string flops_text(double flops_per_s) {
+  if (!std::isfinite(flops_per_s)) return "-";
+  const char* prefix = "MGTPE";
+  for (flops_per_s /= 1e6; flops_per_s >= 1000 && prefix[1] != 0; ++prefix) flops_per_s /= 1000;
+  return fmt::format("{} {}FLOP/s", amount_text(flops_per_s), *prefix);
+}
+
+const Row* forecast_reference(const std::vector<Row>& rows, Mode mode) {
+  const auto first = std::ranges::find(rows, mode, [](const Row& row) { return row.curve->mode; });
+  return first == rows.end() ? nullptr : &*first;
+}
+
 std::vector<Table> speed_tables(const std::vector<Row>& rows) {
   std::vector<Table> tables;
-  const bool settings = has_settings(rows);
   for (const Mode mode : {Mode::strong, Mode::weak}) {
-    Table table{.title = title_of(mode, rows),
-                .headers = {"ranks", "batch", "step ms", "samples/s", "speed-up", "efficiency",
-                            "serial fraction", "exposed comm ms", "launches"}};
-    if (settings) table.headers.insert(table.headers.begin(), "settings");
+    std::vector<NamedCells> cells;
     for (const Row& row : rows) {
       if (row.curve->mode != mode) continue;
-      table.rows.push_back({fmt::format("{}", row.point->ranks), fmt::format("{}", row.point->batch),
-                            estimate_text(row.step_ms), fmt::format("{:.0f}", row.samples_per_s),
-                            row.reference ? "reference" : estimate_text(row.speedup),
-                            row.reference ? "reference" : estimate_text(row.efficiency),
-                            estimate_text({.value = row.serial_fraction.value}),
-                            estimate_text(row.exposed_ms), fmt::format("{}", row.point->launches.size())});
-      if (settings) table.rows.back().insert(table.rows.back().begin(), named(row));
+      const Point& point = *row.point;
+      const bool communicates = point.ranks > 1 && row.traced_ms > 0;
+      cells.push_back(
+          named_row(rows, row,
+                    {{"cores", known_count(point.placement.gpus > 0 ? 0 : point.placement.cores)},
+                     {"GPUs", known_count(point.placement.gpus)},
+                     {"batch", std::to_string(point.batch)},
+                     {"step ms", estimate_text(row.step_ms)},
+                     {"samples/s", row.samples_per_s < 100 ? amount_text(row.samples_per_s)
+                                                           : integer_text(row.samples_per_s)},
+                     {"speed-up", row.reference ? "reference" : estimate_text(row.speedup)},
+                     {"efficiency", row.reference ? "reference" : estimate_text(row.efficiency)},
+                     {"comm ms", communicates ? estimate_text({row.waits.communication}) : "-"}}));
+      cells.back().front().second = "-";  // the title has the mode
     }
-    if (!table.rows.empty()) tables.push_back(table);
+    if (!cells.empty()) tables.push_back(table_of_cells(title_of(mode, rows), cells));
   }
   return tables;
 }
 
-Table factor_table(const std::vector<Row>& rows) {
-  Table table{.title = "Efficiency factors (1 is ideal, ! marks values below 0.8)",
-              .headers = {"scaling", "ranks", "global", "parallel", "computation", "load balance",
-                          "communication", "data supply"}};
-  const bool settings = has_settings(rows);
+Table cost_table(const Study& study, const std::vector<Row>& rows) {
+  std::vector<NamedCells> cells;
   for (const Row& row : rows) {
-    const Factors& factors = row.factors;
-    if (!std::isfinite(factors.load_balance)) continue;
-    table.rows.push_back({mode_name(row.curve->mode) + (settings ? ", " + named(row) : ""),
-                          fmt::format("{}", row.point->ranks), factor_text(factors.global()),
-                          factor_text(factors.parallel()), factor_text(factors.computation),
-                          factor_text(factors.load_balance), factor_text(factors.communication),
-                          factor_text(factors.data_supply)});
+    if (!std::isfinite(row.flops_per_s) && !std::isfinite(row.training.seconds)) continue;
+    const Point& point = *row.point;
+    cells.push_back(cost_row(
+        rows, study, row,
+        {.ranks = point.ranks, .batch = point.batch, .step_ms = row.step_ms.value, .nodes = point.nodes}));
   }
+  for (const Predicted& size : study.outlook.points) {
+    const Row* const reference = forecast_reference(rows, size.mode);
+    if (reference == nullptr || cells.empty()) continue;
+    cells.push_back(cost_row(rows, study, *reference, size));
+    cells.back().back().second = "forecast";
+  }
+  return table_of_cells("Sustained performance, and cost of the whole training projected from the step time",
+                        cells);
+}
+
+Table target_table(const Study& study, const std::vector<Row>& rows) {
+  if (std::ranges::all_of(rows, [](const Row& row) { return row.point->target_runs.empty(); })) return {};
+  std::vector<NamedCells> cells;
+  for (const Row& row : rows) {
+    const ToTarget& target = row.target;
+    const TrainingTime time{.seconds = target.seconds.value};
+    cells.push_back(named_row(rows, row,
+                              {{"batch", std::to_string(row.point->batch)},
+                               {"throughput", estimate_text({target.throughput})},
+                               {"steps", steps_to_target(row)},
+                               {"samples", integer_text(target.samples.value)},
+                               {"stat. efficiency", estimate_text({target.statistical_efficiency})},
+                               {"time", time_estimate_text(target.seconds)},
+                               {"speed-up", estimate_text({target.speedup})},
+                               {"node-hours", amount_text(time.hours_on(row.point->nodes))}}));
+  }
+  return table_of_cells("Training to " + study.target + "; ratios are relative to the first row", cells);
+}
+
+Table placement_table(const std::vector<Row>& rows) {
+  std::vector<NamedCells> cells;
+  std::set<const Point*> shown;
+  for (const Row& row : rows) {
+    const Point& point = *row.point;
+    if (!shown.insert(&point).second) continue;
+    cells.push_back(named_row(rows, row,
+                              {{"launches", std::to_string(point.launches.size())},
+                               {"trainings", known_count(static_cast<int>(point.target_runs.size()))},
+                               {"all-reduce", point.ranks > 1 ? or_dash(point.algorithm) : "-"},
+                               {"hosts", or_dash(host_list(point.placement.hosts))}}));
+  }
+  Table table = table_of_cells("Launches and hosts", cells);
+  table.ends_with_text = !table.headers.empty() && table.headers.back() == "hosts";
   return table;
 }
 
-std::string csv_text(const std::vector<Row>& rows) {
-  std::string text = kCsvNames;
-  for (const Row& row : rows) text += csv_row(row);
-  return text;
-}
-
-std::string markdown_text(const Study& study, const std::vector<Row>& rows,
-                          const std::vector<std::string>& findings) {
-  std::string text = "# Scaling of " + markdown_cell(study.recipe) + "\n\n";
-  for (const std::string& finding : findings) text += "- " + markdown_cell(finding) + "\n";
-  for (const Table& table : speed_tables(rows)) text += "\n" + markdown_table(table);
-  if (const Table factors = factor_table(rows); !factors.rows.empty()) text += "\n" + markdown_table(factors);
-  for (const Table& table : forecast_tables(study.outlook)) text += "\n" + markdown_table(table);
-  text += "\nParentheses show 95 % confidence intervals over launches. Measured on:\n\n";
-  for (const std::string& line : study.machine) text += "- " + markdown_cell(line) + "\n";
-  return text;
+Table factor_table(const std::vector<Row>& rows) {
+  std::vector<NamedCells> cells;
+  for (const Row& row : rows) {
+    const Factors& factors = row.factors;
+    if (!std::isfinite(factors.load_balance)) continue;
+    cells.push_back(named_row(rows, row,
+                              {{"global", factor_text(factors.global())},
+                               {"parallel", factor_text(factors.parallel())},
+                               {"computation", factor_text(factors.computation)},
+                               {"load balance", factor_text(factors.load_balance)},
+                               {"communication", factor_text(factors.communication)},
+                               {"data supply", factor_text(factors.data_supply)},
+                               {"serial fraction", estimate_text({row.serial_fraction.value})}}));
+  }
+  return table_of_cells("Efficiency factors (1 is ideal, ! marks values below 0.8)", cells);
 }
 
 }  // namespace lockstep::scaling

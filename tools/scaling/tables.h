@@ -1,4 +1,4 @@
-// A study as tables: for the terminal, for Markdown, and in full for spreadsheets.
+// The tables of a study. Columns in which no row has a value are left out.
 #pragma once
 
 #include <string>
@@ -9,18 +9,27 @@
 
 namespace lockstep::scaling {
 
-/// "1.93 (1.90 to 1.96)"; omits an unknown interval, and returns "-" for no value.
+/// "1.93 (1.90 to 1.96)"; omits an unknown interval, and returns "-" for no value, like the next three.
 [[nodiscard]] std::string estimate_text(const Estimate& estimate);
+/// Three significant digits, without an exponent: "0.00123", "12300".
+[[nodiscard]] std::string amount_text(double amount);
+/// "12.3 s", "4.5 min", "31.2 h".
+[[nodiscard]] std::string time_text(double seconds);
+/// "1.23 TFLOP/s".
+[[nodiscard]] std::string flops_text(double flops_per_s);
 
-/// One table per mode with times, speed-ups and efficiencies; the reference is marked.
+/// One table per mode with resources, times, speed-ups and efficiencies; the reference is marked.
 [[nodiscard]] std::vector<Table> speed_tables(const std::vector<Row>& rows);
+/// Sustained FLOP/s and the cost of the whole training, also at the forecast sizes. No rows if unknown.
+[[nodiscard]] Table cost_table(const Study& study, const std::vector<Row>& rows);
+/// Throughput and statistical efficiency side by side. No rows unless points were trained to a target.
+[[nodiscard]] Table target_table(const Study& study, const std::vector<Row>& rows);
+/// The hosts, all-reduce algorithm and number of launches of each point.
+[[nodiscard]] Table placement_table(const std::vector<Row>& rows);
 /// The efficiency factors; those below 0.8 are marked. No rows without traces.
 [[nodiscard]] Table factor_table(const std::vector<Row>& rows);
 
-/// A header line, then one line per row with all values.
-[[nodiscard]] std::string csv_text(const std::vector<Row>& rows);
-/// A Markdown report: findings, tables and machine description.
-[[nodiscard]] std::string markdown_text(const Study& study, const std::vector<Row>& rows,
-                                        const std::vector<std::string>& findings);
+/// The reference row of the curve that the forecast of `mode` continues; null if there is none.
+[[nodiscard]] const Row* forecast_reference(const std::vector<Row>& rows, Mode mode);
 
 }  // namespace lockstep::scaling

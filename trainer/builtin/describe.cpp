@@ -51,7 +51,9 @@ struct ModelPlan {
 
 std::string compute_line(double forward, double backward, std::int64_t microbatch) {
   return format("compute      %.3f GFLOP forward, %.3f GFLOP backward per microbatch of %lld\n",
-                forward * 1e-9, backward * 1e-9, static_cast<long long>(microbatch));
+                forward * 1e-9, backward * 1e-9, static_cast<long long>(microbatch)) +
+         format("per sample   %.5g FLOP forward and backward\n",
+                (forward + backward) / static_cast<double>(microbatch));
 }
 
 std::string operations_table(const models::Executor& executor) {

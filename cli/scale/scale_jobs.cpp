@@ -1,0 +1,260 @@
+#include "cli/scale/scale_jobs.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <chrono>
+#include <cstdio>
+#include <filesystem>
+#include <fstream>
+#include <map>
+#include <regex>
+#include <thread>
+
+#include "cli/scale/scale_folder.h"
+#include "cli/scale/scale_target.h"
+#include "cli/slurm_submission.h"
+#include "core/system/output.h"
+#include "core/system/slurm_queue.h"
+#include "slurm/allocation.h"
+#include "slurm/sbatch_options.h"
+#include "slurm/shell_text.h"
+#include "slurm/site.h"
+#include "tools/scaling/plan.h"
+#include "tools/scaling/study_report.h"
+#include "tools/scaling/tables.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+/// Without a limit the cost could not be stated. Debug partitions commonly allow this much.
+constexpr const char* kDefaultStudyTime = "30:00";
+
+struct StudyJob {
+  int nodes = 0, ranks = 0;
+  int launches = 0, trainings = 0;  ///< that are missing
+  std::string id;                   ///< of its queued or running job
+  bool needed = false;
+  Job job = {};  ///< set if it is needed
+};
+
+fs::path job_record(const std::string& folder, int ranks) {
+  return fs::path(folder) / "jobs" / ("ranks-" + std::to_string(ranks));
+}
+
+/// Empty if the controller does not respond. A completing job does no more work.
+std::optional<bool> is_queued(const std::string& id) {
+  constexpr double kControllerPatience_s = 20;
+  const std::optional<SlurmRecord> record = query_slurm_job(id, kControllerPatience_s);
+  if (!record) return std::nullopt;
+  return record->state == "PENDING" || (!record->over() && record->state != "COMPLETING");
+}
+
+/// By record file; includes the jobs of node counts that this command does not name.
+std::map<fs::path, std::string> queued_jobs(const std::string& folder) {
+  std::map<fs::path, std::string> queued;
+  std::error_code none;
+  for (const auto& entry : fs::directory_iterator(fs::path(folder) / "jobs", none)) {
+    std::string id;
+    if (!entry.path().filename().string().starts_with("ranks-") || !(std::ifstream(entry.path()) >> id))
+      continue;
+    const std::optional<bool> active = is_queued(id);
+    if (!active)
+      throw Error(Fault::busy, "cannot ask Slurm whether job " + id + " of this study has ended",
+                  "try again when `scontrol show job` responds, or remove '" + entry.path().string() + "'");
+    if (*active) queued[entry.path()] = id;
+  }
+  return queued;
+}
+
+/// Checks the job like `lockstep slurm`, once for each of its points.
+Job study_job(const ScaleRequest& request, const Rounds& rounds, const scaling::Study& study, int nodes,
+              JobFindings& findings) {
+  SlurmRequest slurm = slurm_request_for(request.slurm, nodes);
+  const Config recipe = slurm.runs.front().config;
+  slurm.runs.clear();
+  for (const std::size_t at : scaling::wanted_points(study))
+    if (study.points[at].ranks == nodes * request.ranks_per_node)
+      slurm.runs.push_back({recipe.with(scaling::timing_settings(recipe, rounds.steps))
+                                .with(scaling::training_settings(study.points[at])),
+                            ""});
+  const JobFindings found = check_job(slurm);
+  for (const std::string& warning : found.warnings)
+    if (std::ranges::count(findings.warnings, warning) == 0) findings.warnings.push_back(warning);
+  if (findings.failures.empty()) findings.failures = found.failures;
+  Job job = slurm.job;
+  job.name += "-scaling";
+  job.run_directory = rounds.folder;
+  if (effective_value(job, "time").empty()) job.time = kDefaultStudyTime;
+  if (job.lead_s == 0) job.lead_s = lead_time_s(0, time_limit_s(effective_value(job, "time")));
+  const std::string after = sbatch_value(job.options, "dependency").value_or("singleton");
+  const std::string logs = std::regex_replace(rounds.folder, std::regex("%"), "%%") + "/jobs/%j.out";
+  job.options.insert(job.options.begin(), "--output=" + sbatch_quote(logs));
+  job.options.push_back("--dependency=" + sbatch_quote(after == "singleton" ? after : after + ",singleton"));
+  job.study = request.for_job;
+  job.study.insert(job.study.end(), {"--output=" + rounds.folder, "--study-name=" + study.recipe,
+                                     "--launcher=" + request.words["launcher"].as<std::string>(),
+                                     fmt::format("--ranks-per-node={}", request.ranks_per_node),
+                                     fmt::format("--only-nodes={}", nodes)});
+  return job;
+}
+
+std::vector<StudyJob> plan_jobs(const ScaleRequest& request, Rounds rounds, const scaling::Study& study,
+                                const std::map<fs::path, std::string>& queued) {
+  std::vector<StudyJob> jobs;
+  JobFindings findings;
+  for (const int nodes : request.nodes) {
+    rounds.only_ranks = nodes * request.ranks_per_node;
+    const fs::path record = job_record(rounds.folder, rounds.only_ranks);
+    StudyJob& each = jobs.emplace_back(StudyJob{nodes, rounds.only_ranks, missing_launches(rounds, study),
+                                                missing_trainings(rounds, study),
+                                                queued.contains(record) ? queued.at(record) : ""});
+    each.needed = each.id.empty() && (each.launches + each.trainings > 0 || fs::exists(record));
+    if (each.needed) each.job = study_job(request, rounds, study, nodes, findings);
+  }
+  const auto first = std::ranges::find(jobs, true, &StudyJob::needed);
+  if (first == jobs.end()) return jobs;
+  // Only the user's own dependency may excuse a missing file.
+  report_findings(findings, slurm_request_for(request.slurm, first->nodes).job,
+                  request.words.count("submit") > 0 && !request.force);
+  leave_out_bad_nodes(first->job);
+  for (StudyJob& each : jobs) each.job.exclude = first->job.exclude;
+  return jobs;
+}
+
+std::string cost_text(const std::vector<StudyJob>& jobs, const scaling::Study& study) {
+  scaling::Table table{"Slurm jobs of the study, one after another",
+                       {"nodes", "ranks", "launches", "trainings", "time limit", "node-hours at most", "job"},
+                       {},
+                       true};
+  double node_hours = 0, core_hours = 0, gpu_hours = 0;
+  int trainings = 0;
+  for (const StudyJob& each : jobs) {
+    const std::string time = each.needed ? effective_value(each.job, "time") : "-";
+    const std::optional<long> limit_s = each.needed ? time_limit_s(time) : 0;
+    const double hours = limit_s ? each.nodes * static_cast<double>(*limit_s) / 3600 : scaling::kUnknown;
+    table.rows.push_back({std::to_string(each.nodes), std::to_string(each.ranks),
+                          std::to_string(each.launches), std::to_string(each.trainings), time,
+                          scaling::amount_text(hours),
+                          each.needed       ? "new"
+                          : each.id.empty() ? "complete"
+                                            : each.id + ", already submitted"});
+    if (!each.needed) continue;
+    const Allocation allocation = allocation_of(each.job);
+    node_hours += hours;
+    core_hours += hours * allocation.ranks_per_node * allocation.cpus_per_rank;
+    gpu_hours += hours * allocation.gpus_per_node;
+    trainings += each.trainings;
+  }
+  std::string text = scaling::terminal_table(table);
+  if (trainings > 0) text += "Each training runs until " + study.target + "; --timing-only skips them.\n";
+  if (!(node_hours >= 0))
+    return text + "The cost has no bound, because the jobs have no time limit (--time).\n";
+  if (node_hours == 0) return text;
+  return text +
+         fmt::format("Cost: at most {} node-hours ({} {}-hours). A job ends as soon as its work is done.\n",
+                     scaling::amount_text(node_hours),
+                     scaling::amount_text(gpu_hours > 0 ? gpu_hours : core_hours),
+                     gpu_hours > 0 ? "GPU" : "core");
+}
+
+/// Returns the exit code of sbatch --test-only, else 0.
+int submit_one(StudyJob& each, const std::string& folder, bool parsable) {
+  Job& job = each.job;
+  if (sbatch_value(job.options, "test-only"))
+    return submit_passthrough(batch_script(job), sbatch_arguments(job));
+  std::erase_if(job.options, wants_sbatch_output);
+  each.id = submit(batch_script(job), sbatch_arguments(job));
+  if (const std::error_code refusal = replace_file(job_record(folder, each.ranks), each.id + "\n"))
+    print_warning("cannot record job " + each.id + " in '" + folder + "': " + refusal.message());
+  if (parsable)
+    std::printf("%s\n", each.id.c_str());
+  else
+    std::printf("submitted job %s on %s, log %s\n", each.id.c_str(),
+                scaling::count_text(each.nodes, "node").c_str(), log_file(job, each.id).c_str());
+  std::fflush(stdout);
+  return 0;
+}
+
+int wait_for_jobs(const std::vector<StudyJob>& jobs, const std::string& folder,
+                  const trainer::SignalWatch& signals, std::FILE* out) {
+  constexpr int kLongestPause_s = 10;  // like sbatch --wait, to spare the controller
+  std::string unfinished;
+  for (const StudyJob& each : jobs) {
+    for (int polls = 0; !each.id.empty() && is_queued(each.id).value_or(true); ++polls) {
+      if (!signals.name().empty()) return trainer::kStoppedExitCode;  // the jobs continue
+      std::this_thread::sleep_for(std::chrono::seconds(std::min(kLongestPause_s, 1 + polls / 10)));
+    }
+    if (std::ifstream(job_record(folder, each.ranks))) unfinished += " " + each.id;
+  }
+  if (const auto study = stored_study(folder))
+    std::fprintf(out, "%sresults  %s/report.html\n",
+                 scaling::terminal_text(scaling::study_report(*study)).c_str(), folder.c_str());
+  if (unfinished.empty()) return 0;
+  std::fprintf(out,
+               "unfinished jobs:%s; see their logs in %s/jobs, and run the same command again to resume\n",
+               unfinished.c_str(), folder.c_str());
+  return trainer::kStoppedExitCode;
+}
+
+void write_job_scripts(const std::vector<StudyJob>& jobs, const std::string& directory) {
+  std::error_code reported_below;
+  fs::create_directories(directory, reported_below);
+  for (const StudyJob& each : jobs)
+    if (each.needed)
+      write_script(fmt::format("{}/nodes-{}.sbatch", directory, each.nodes), batch_script(each.job));
+}
+
+}  // namespace
+
+std::optional<int> submit_study(const ScaleRequest& request, const Rounds& rounds,
+                                const trainer::SignalWatch& signals, const scaling::Study& planned) {
+  const std::string& folder = rounds.folder;
+  const auto asks = [&](const char* option) {
+    return sbatch_value(request.slurm.sbatch, option).has_value();
+  };
+  const bool submits = request.words.count("submit") > 0 && request.words.count("dry-run") == 0;
+  std::FILE* const out = asks("parsable") ? stderr : stdout;
+  auto submission = std::make_unique<trainer::RunLock>();  // against a second submission at the same time
+  if (submits || !request.script_directory.empty()) {      // Slurm does not create the directory of a log
+    open_study_folder(folder);
+    fs::create_directories(fs::path(folder) / "jobs");
+    submission->take(folder + "/jobs");
+  }
+  const auto queued = queued_jobs(folder);
+  // Later submissions are compared with this study even before a job has measured anything.
+  auto claim = submits && queued.empty() ? claim_study_folder(folder, true) : nullptr;
+  scaling::Study study = planned;
+  take_earlier(folder, !queued.empty(), study);
+  std::vector<StudyJob> jobs = plan_jobs(request, rounds, study, queued);
+  const bool complete = queued.empty() && std::ranges::none_of(jobs, &StudyJob::needed);
+  if (claim && !complete) save_study(study, folder);
+  claim.reset();
+  std::fprintf(out, "%s", cost_text(jobs, study).c_str());
+  if (!request.script_directory.empty()) write_job_scripts(jobs, request.script_directory);
+  if (complete && submits) return std::nullopt;
+  if (!submits) {
+    std::fprintf(out, "Nothing was submitted%s.\n", complete ? ": the study is complete" : "; add --submit");
+    return 0;
+  }
+  std::fflush(out);
+  for (StudyJob& each : jobs)
+    if (const int code = each.needed ? submit_one(each, folder, asks("parsable")) : 0; code != 0) return code;
+  submission.reset();
+  if (asks("test-only")) return 0;
+  if (asks("wait")) return wait_for_jobs(jobs, folder, signals, out);
+  std::fprintf(out,
+               "Each job rewrites %s/report.html. Run the same command again to submit what is missing.\n",
+               folder.c_str());
+  return 0;
+}
+
+void mark_job_complete(const Rounds& rounds) {
+  std::error_code absent;
+  fs::remove(job_record(rounds.folder, rounds.only_ranks), absent);
+}
+
+}  // namespace lockstep::programs

@@ -1,0 +1,23 @@
+// A study as Slurm jobs: one per node count, so that no node idles while a smaller point runs.
+//
+// The jobs share a name and depend on `singleton`, so Slurm runs them one at a time, whatever became of the
+// previous one. Each adds its points to scaling.json under the directory's lock and rewrites the report.
+// STUDY/jobs/ranks-N holds the ID of the job for N ranks until that job has completed its work.
+#pragma once
+
+#include <optional>
+
+#include "cli/scale/scale_nodes.h"
+
+namespace lockstep::programs {
+
+/// Prints the jobs that `planned` still needs and their cost, and submits them if --submit was given. Returns
+/// the exit code, or nothing if the study is complete and only its report is to be rewritten.
+[[nodiscard]] std::optional<int> submit_study(const ScaleRequest& request, const Rounds& rounds,
+                                              const trainer::SignalWatch& signals,
+                                              const scaling::Study& planned);
+
+/// Called by a job that has measured everything for `rounds.only_ranks`.
+void mark_job_complete(const Rounds& rounds);
+
+}  // namespace lockstep::programs

@@ -1,0 +1,210 @@
+#include "cli/scale/scale_nodes.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cstdlib>
+#include <map>
+
+#include "cli/config_file.h"
+#include "cli/scale/scale_arguments.h"
+#include "cli/slurm_submission.h"
+#include "slurm/allocation.h"
+#include "slurm/sbatch_options.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+using ArgumentList = std::vector<std::string>;
+
+// The long name of an option: a string in cxxopts 3.0, a list since 3.1.
+[[maybe_unused]] std::string long_name(const std::string& name) { return name; }
+[[maybe_unused]] std::string long_name(const ArgumentList& names) { return names.front(); }
+
+/// An option of scale_usage() on the command line.
+struct OwnOption {
+  std::string name;
+  ArgumentList arguments;  ///< as typed, with its value
+};
+
+struct SplitCommand {
+  std::vector<OwnOption> own;
+  ArgumentList slurm;  ///< everything else, and the options that both commands read
+  [[nodiscard]] bool has(const std::string& name) const {
+    return std::ranges::count(own, name, &OwnOption::name) > 0;
+  }
+};
+
+SplitCommand split_scale_command(const Context& context) {
+  std::map<std::string, cxxopts::HelpOptionDetails> known;
+  const cxxopts::Options usage = scale_usage();
+  for (const std::string& group : usage.groups())
+    for (const auto& option : usage.group_help(group).options)
+      known["--" + long_name(option.l)] = known["-" + option.s] = option;
+  known.erase("-");
+  SplitCommand split;
+  for (int i = 0; i < context.argc(); ++i) {
+    const std::string word = context.argv()[i];
+    const std::string flag = word.substr(0, word.starts_with("--") ? word.find('=') : 2);
+    const auto found = known.find(flag);
+    if (found == known.end()) {
+      split.slurm.push_back(word);
+      continue;
+    }
+    OwnOption option{long_name(found->second.l), {word}};
+    if (flag == word && !found->second.is_boolean && i + 1 < context.argc())
+      option.arguments.emplace_back(context.argv()[++i]);
+    if (option.name == "set" || option.name == "launcher" || option.name == "ranks-per-node")
+      split.slurm.insert(split.slurm.end(), option.arguments.begin(), option.arguments.end());
+    split.own.push_back(option);
+  }
+  return split;
+}
+
+int slurm_count(const char* variable) {
+  const char* const value = environment_variable(variable);
+  return value == nullptr ? 0 : static_cast<int>(std::strtol(value, nullptr, 10));
+}
+
+void refuse_unsupported(const cxxopts::ParseResult& job_words) {
+  for (const auto& [option, hint] : {std::pair{"array", "compare settings with --sweep"},
+                                     {"run-dir", "choose the directory of the study with --output"},
+                                     {"reload-recipe", "a changed config needs a new --output directory"},
+                                     {"spare-nodes", "after a node failure, submit the study again"},
+                                     {"doctor", "run `lockstep doctor` separately"}})
+    if (job_words.count(option) > 0)
+      throw Error(Fault::config, std::string("--") + option + " does not apply to a scaling study", hint);
+}
+
+/// Inside an allocation, options that describe a job would be ignored.
+void refuse_job_options(const cxxopts::ParseResult& job_words, const ArgumentList& sbatch) {
+  std::string option = sbatch.empty() ? "" : sbatch.front();
+  for (const auto& given : job_words.arguments())
+    if (const std::string& name = given.key();
+        name != "config" && name != "set" && name != "launcher" && name != "ranks-per-node" && name != "mpi")
+      option = "--" + name;
+  if (!option.empty())
+    throw Error(Fault::config,
+                "'" + option + "' is not an option of a study that runs in the current allocation",
+                "remove it, or add --submit or --dry-run for separate jobs");
+}
+
+int allocated_ranks_per_node(int otherwise) {
+  if (const int ranks = slurm_count("SLURM_NTASKS_PER_NODE"); ranks > 0) return ranks;
+  const int ranks = slurm_count("SLURM_NTASKS") / std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
+  return ranks > 0 ? ranks : otherwise;
+}
+
+void require_allocated(int nodes) {
+  const int allocated = slurm_count("SLURM_JOB_NUM_NODES");
+  if (nodes > allocated)
+    throw Error(Fault::config,
+                fmt::format("--nodes asks for {} nodes, but this allocation has {}", nodes, allocated),
+                "choose fewer nodes, or add --submit to run the study as separate jobs");
+}
+
+std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
+  ArgumentList own{split.slurm.front()};
+  for (const OwnOption& option : split.own)
+    own.insert(own.end(), option.arguments.begin(), option.arguments.end());
+  const auto typed = parse_arguments(scale_usage(), own);
+  if (!typed) return std::nullopt;
+  if (split.has("ranks"))
+    throw Error(Fault::config, "--nodes and --ranks cannot be combined", "use --nodes with --ranks-per-node");
+  ScaleRequest request{.nodes = parse_rank_counts("--nodes", (*typed)["nodes"].as<std::string>(), 65536),
+                       .slurm = split_slurm_arguments(split.slurm)};
+  if (split.has("config")) request.slurm.ours.push_back((*typed)["config"].as<std::string>());
+  const cxxopts::ParseResult job_words = *parse_arguments(slurm_usage(), request.slurm.ours);
+  refuse_unsupported(job_words);
+  const SlurmRequest largest = slurm_request_for(request.slurm, request.nodes.back());
+  const Allocation allocation = allocation_of(largest.job);
+  request.ranks_per_node = allocation.ranks_per_node;
+  request.launcher = launcher_of(largest);
+  request.as_jobs = split.has("submit") || split.has("dry-run") || !read_slurm_job();
+  request.force = job_words.count("force") > 0;
+  if (job_words.count("script") > 0) request.script_directory = path_word(job_words, "script");
+  if (request.as_jobs) {  // the config must be the one that the jobs will see
+    ::unsetenv("SLURM_CPUS_PER_TASK");
+    if (!largest.job.threads_key.empty())
+      own.insert(own.end(),
+                 {"--set", fmt::format("{}={}", largest.job.threads_key, allocation.cpus_per_rank)});
+  } else {
+    refuse_job_options(job_words, request.slurm.sbatch);
+    require_allocated(split.has("only-nodes") ? (*typed)["only-nodes"].as<int>() : request.nodes.back());
+    if (!split.has("ranks-per-node"))
+      request.ranks_per_node = allocated_ranks_per_node(request.ranks_per_node);
+  }
+  std::vector<std::int64_t> ranks;
+  for (const std::int64_t nodes : request.nodes) ranks.push_back(nodes * request.ranks_per_node);
+  const bool srun = request.launcher.kind == JobLauncher::Kind::srun;
+  own.insert(own.end(), {fmt::format("--ranks={}", fmt::join(ranks, ",")),
+                         srun ? "--launcher=srun" : "--launcher=mpirun",
+                         "--config=" + job_words["config"].as<std::string>()});
+  request.words = *parse_arguments(scale_usage(), own);
+  for (const OwnOption& option : split.own)
+    if (option.name != "set" && option.name != "submit" && option.name != "dry-run" &&
+        option.name != "config")
+      request.for_job.insert(request.for_job.end(), option.arguments.begin(), option.arguments.end());
+  return request;
+}
+
+}  // namespace
+
+std::optional<ScaleRequest> read_scale_request(const Context& context) {
+  const SplitCommand split = split_scale_command(context);
+  if (split.has("nodes")) return read_node_request(split);
+  for (const std::string option : {"submit", "dry-run", "only-nodes"})
+    if (split.has(option) && !split.has("help"))
+      throw Error(Fault::config, "--" + option + " needs node counts", "add them, e.g. --nodes 1,2,4");
+  const auto words = parse_words(scale_usage(), context);
+  if (!words) return std::nullopt;
+  keep_threads_equal(*words);
+  return ScaleRequest{*words};
+}
+
+SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes) {
+  ArgumentList ours =
+      with_settings(arguments.ours, {"slurm.array=[]", "slurm.spare_nodes=0", "slurm.run_dir=''"});
+  ours.push_back("--nodes=" + std::to_string(nodes));
+  SlurmRequest request = read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch);
+  for (const std::string name : {"ntasks", "gpus", "nodelist"})
+    if (name == "gpus" ? !effective_value(request.job, name).empty()
+                       : sbatch_value(request.job.options, name).has_value())
+      throw Error(Fault::config, "the sbatch option --" + name + " does not fit jobs of different sizes",
+                  "use --ranks-per-node, --gpus-per-node, --constraint or --exclude");
+  return request;
+}
+
+void place_on_nodes(const ScaleRequest& request, Rounds& rounds) {
+  if (request.nodes.empty()) return;
+  const cxxopts::ParseResult& words = request.words;
+  RankLauncher& starter = rounds.starter;
+  starter.placement = request.launcher.kind;
+  starter.ranks_per_node = request.ranks_per_node;
+  starter.cores_per_rank = std::max(1, slurm_count("SLURM_CPUS_PER_TASK"));
+  rounds.local_only = false;
+  if (request.launcher.kind != JobLauncher::Kind::srun) {
+    starter.program = request.launcher.mpirun;
+  } else if (request.launcher.mpi_is_set) {
+    starter.options.push_back("--mpi=" + request.launcher.mpi);
+  }
+  if (request.launcher.kind == JobLauncher::Kind::open_mpi) {
+    starter.options.erase(starter.options.begin(), starter.options.begin() + 2);  // --bind-to none
+    // mpirun puts its own prefix first in these paths, which could select another Python.
+    starter.prefix = {"env"};
+    for (const char* variable : {"PATH", "LD_LIBRARY_PATH"})
+      if (const char* const value = environment_variable(variable))
+        starter.prefix.push_back(fmt::format("{}={}", variable, value));
+  }
+  if (words.count("container") > 0)
+    for (const std::string& word : words["container"].as<ArgumentList>())
+      (starter.command.empty() && word.starts_with('-') ? starter.options : starter.command).push_back(word);
+  if (words.count("only-nodes") == 0) return;
+  constexpr double kNoBudgetMinutes = 1e6;  // the time limit ends the job
+  rounds.only_ranks = words["only-nodes"].as<int>() * request.ranks_per_node;
+  if (words.count("minutes") == 0) rounds.minutes = kNoBudgetMinutes;
+}
+
+}  // namespace lockstep::programs

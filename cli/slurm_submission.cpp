@@ -1,0 +1,65 @@
+#include "cli/slurm_submission.h"
+
+#include <algorithm>
+#include <cstdio>
+#include <fstream>
+#include <optional>
+
+#include "comm/worlds.h"
+#include "core/excerpt.h"
+#include "core/system/output.h"
+#include "slurm/bad_nodes.h"
+#include "slurm/sbatch_options.h"
+#include "slurm/site.h"
+
+namespace lockstep::programs {
+
+void print_warning(const std::string& text) { std::fprintf(stderr, "warning: %s\n", readable(text).c_str()); }
+
+void report_findings(const JobFindings& findings, const Job& job, bool strict) {
+  std::ranges::for_each(findings.warnings, print_warning);
+  std::optional<Fault> fault;
+  std::string what, hint;
+  for (const Error& failure : findings.failures) {
+    const bool of_file = failure.fault() == Fault::data || failure.fault() == Fault::checkpoint;
+    if (!strict || (of_file && sbatch_value(job.options, "dependency"))) {
+      print_warning(failure.what());
+      continue;
+    }
+    what += (fault ? "; " : "") + std::string(failure.what());
+    if (hint.find(failure.hint()) == std::string::npos) hint += failure.hint() + "; ";
+    if (!fault) fault = failure.fault();
+  }
+  if (fault)
+    throw Error(*fault, "the job would fail: " + what,
+                hint + "if the compute nodes have what is missing here, add --force");
+}
+
+void leave_out_bad_nodes(Job& job) {
+  std::vector<std::string> hosts;
+  const std::vector<BadNode> bad = bad_nodes();
+  for (const BadNode& node : bad) hosts.push_back(node.host);
+  job.exclude = nodes_of_cluster(hosts);
+  for (const BadNode& node : bad)
+    if (std::count(job.exclude.begin(), job.exclude.end(), node.host) > 0)
+      std::fprintf(stderr, "excluding node %s, which failed a health check: %s\n", node.host.c_str(),
+                   node.reason.c_str());
+}
+
+JobLauncher launcher_of(const SlurmRequest& request) {
+  const Job& job = request.job;
+  if (!job.pyxis.empty() && (!job.apptainer.empty() || request.launcher == "mpirun"))
+    throw Error(Fault::config, "slurm.pyxis cannot be combined with slurm.apptainer or the launcher mpirun",
+                "remove one of the two settings");
+  MpiSite site = inspect_mpi_site(comm::mpi_library());
+  if (!job.apptainer.empty()) site.library_file.clear();  // this process may be in the image; mpirun is not
+  return choose_launcher(site, job.pyxis.empty() ? request.launcher : "srun", request.mpi);
+}
+
+void write_script(const std::string& file, const std::string& script) {
+  check_replaceable(file, Fault::config);
+  if (!(std::ofstream(file) << script).flush())
+    throw Error(Fault::config, "cannot write the batch script '" + file + "'", "choose another file with -o");
+}
+
+}  // namespace lockstep::programs

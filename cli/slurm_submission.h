@@ -1,0 +1,26 @@
+// The steps between a checked request and sbatch that `lockstep slurm` and `lockstep scale` share.
+#pragma once
+
+#include <string>
+
+#include "cli/slurm_checks.h"
+#include "cli/slurm_request.h"
+
+namespace lockstep::programs {
+
+void print_warning(const std::string& text);
+
+/// Prints the warnings. If `strict`, throws for failures, except for files that a job of --dependency may
+/// still write. Otherwise they are warnings too: a script may run on another machine.
+void report_findings(const JobFindings& findings, const Job& job, bool strict);
+
+/// Excludes the nodes that failed a health check, and prints them.
+void leave_out_bad_nodes(Job& job);
+
+/// Throws Fault::config for a launcher that cannot start the container.
+[[nodiscard]] JobLauncher launcher_of(const SlurmRequest& request);
+
+/// Throws Fault::config if the file cannot be written.
+void write_script(const std::string& file, const std::string& script);
+
+}  // namespace lockstep::programs

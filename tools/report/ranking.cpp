@@ -1,0 +1,159 @@
+#include "tools/report/ranking.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <set>
+#include <utility>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "trainer/metric/metric.h"
+#include "trainer/report/progress.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+constexpr const char* kTrainingLoss = "training loss";
+
+/// A run that was interrupted has no summary, but may have been evaluated.
+double ranked_value(const RunRecord& run, const std::string& name) {
+  if (run.status == "failed") return kUnknown;
+  if (name == "seconds") return run.seconds;
+  if (name == kTrainingLoss) return run.training_loss;
+  if (const auto found = run.results.find(name); found != run.results.end()) return found->second;
+  return !run.evaluations.empty() && run.evaluations.back().metric == name ? run.evaluations.back().value
+                                                                           : kUnknown;
+}
+
+bool lower_is_better(const std::string& name) {
+  const std::string_view kind = trainer::result_kind(name);
+  return name.starts_with("seconds") || name.starts_with("steps") || kind.ends_with("loss") ||
+         kind == "perplexity" || kind == "rmse" || kind == "mae";
+}
+
+/// The primary metric of most runs.
+std::string common_metric(const std::vector<RunRecord>& runs) {
+  std::map<std::string, int> counts;
+  for (const RunRecord& run : runs)
+    if (!run.evaluations.empty() && !run.evaluations.back().metric.empty())
+      ++counts[run.evaluations.back().metric];
+  if (counts.empty()) return kTrainingLoss;
+  return std::ranges::max_element(counts, {}, [](const auto& count) { return count.second; })->first;
+}
+
+/// The results that decide the order, the most important first.
+std::vector<std::string> ranking_criteria(const std::vector<RunRecord>& runs, const std::string& by) {
+  std::set<std::string> targets, known{"seconds", kTrainingLoss};
+  for (const RunRecord& run : runs) {
+    if (run.status == "done") targets.insert(run.target);
+    for (const auto& result : run.results) known.insert(result.first);
+  }
+  const std::string metric = common_metric(runs);
+  if (by.empty() && targets.size() == 1 && !targets.begin()->empty())
+    return {"seconds to " + *targets.begin(), metric};
+  if (by.empty() || by == metric) return {metric};
+  if (known.contains(by)) return {by, metric};
+  throw Error(Fault::config, "--rank-by: no run has the result '" + excerpt(by) + "'",
+              fmt::format("choose one of: {}", fmt::join(known, ", ")));
+}
+
+/// Smaller is better.
+std::vector<double> ranking_key(const RunRecord& run, const std::vector<std::string>& criteria) {
+  std::vector<double> key{run.status == "done" ? 0.0 : run.status == "failed" ? 2.0 : 1.0};
+  for (const std::string& name : criteria) {
+    const double value = ranked_value(run, name);
+    key.push_back(!std::isfinite(value)   ? std::numeric_limits<double>::infinity()
+                  : lower_is_better(name) ? value
+                                          : -value);
+  }
+  return key;
+}
+
+/// Keys with more than one value. The settings of a component that only some runs select do not count.
+std::set<std::string> differing_keys(const std::vector<RunRecord>& runs) {
+  std::map<std::string, std::string> first;
+  std::set<std::string> keys;
+  for (const RunRecord& run : runs)
+    for (const auto& [key, value] : run.settings)
+      if (!key.starts_with("slurm.") && first.emplace(key, value).first->second != value) keys.insert(key);
+  return keys;
+}
+
+/// "a: rate.peak=0.1, run.seed=2", without the name if it only repeats the settings, as in a Slurm sweep.
+std::string run_label(const RunRecord& run, const std::set<std::string>& keys) {
+  std::vector<std::string> settings;
+  std::size_t covered = 0;
+  for (const auto& [key, value] : run.settings) {
+    if (!keys.contains(key)) continue;
+    settings.push_back(key + "=" + value);
+    if (("," + run.name + ",").find("," + settings.back() + ",") != std::string::npos)
+      covered += settings.back().size() + 1;
+  }
+  if (settings.empty()) return run.name;
+  return fmt::format("{}{}", covered > run.name.size() ? "" : run.name + ": ", fmt::join(settings, ", "));
+}
+
+std::string ranked_text(double value) {
+  return !std::isfinite(value)
+             ? "-"
+             : fmt::format(fmt::runtime(std::abs(value) < 1e4 ? "{:.4g}" : "{:.0f}"), value);
+}
+
+std::string state_of(const RunRecord& run) { return run.status.empty() ? "unknown" : run.status; }
+
+std::string unfinished_reason(const RunRecord& run) {
+  if (!run.reason.empty()) return readable(run.reason);
+  return run.status == "running" ? "still running, or killed"
+                                 : "it recorded no outcome; see the log of its job";
+}
+
+}  // namespace
+
+Ranking rank_runs(std::vector<RunRecord> runs, const std::string& by) {
+  const std::vector<std::string> criteria = ranking_criteria(runs, by);
+  const std::set<std::string> keys = differing_keys(runs);
+  std::ranges::stable_sort(runs, {}, [&](const RunRecord& run) { return ranking_key(run, criteria); });
+  Ranking ranking;
+  Table& table = ranking.table;
+  table = {fmt::format("Runs by {}, best first", fmt::join(criteria, ", then ")), {"#", "status"}, {}, true};
+  table.headers.insert(table.headers.end(), criteria.begin(), criteria.end());
+  table.headers.insert(table.headers.end(), {"steps", "time", "run and settings that differ"});
+  ranking.unfinished = {"Runs that did not finish", {"#", "status", "reason"}, {}, true};
+  std::map<std::string, int> states;
+  for (const RunRecord& run : runs) {
+    std::vector<std::string> row{std::to_string(table.rows.size() + 1), state_of(run)};
+    for (const std::string& name : criteria) {
+      const double value = ranked_value(run, name);
+      const bool missed = run.status == "done" && name.starts_with("seconds to ") && !std::isfinite(value);
+      row.push_back(missed ? "not reached" : ranked_text(value));
+    }
+    row.insert(row.end(), {ranked_text(run.last_step),
+                           std::isfinite(run.seconds) ? trainer::duration_text(run.seconds) : "-",
+                           run_label(run, keys)});
+    table.rows.push_back(row);
+    if (run.status != "done") ranking.unfinished.rows.push_back({row[0], row[1], unfinished_reason(run)});
+    ++states[state_of(run)];
+  }
+  std::vector<std::string> counts;
+  for (const auto& [state, count] : states) counts.push_back(fmt::format("{} {}", count, state));
+  ranking.summary.push_back(fmt::format("{} run(s): {}.", runs.size(), fmt::join(counts, ", ")));
+  if (states.contains("done") && std::isfinite(ranked_value(runs.front(), criteria.front())))
+    ranking.summary.push_back(
+        fmt::format("Best: {} ({} {}).", runs.front().name, criteria.front(), table.rows.front()[2]));
+  ranking.runs = std::move(runs);
+  return ranking;
+}
+
+std::string ranking_text(const Ranking& ranking) {
+  std::string text = terminal_table(ranking.table) + "\n";
+  if (!ranking.unfinished.rows.empty()) text += terminal_table(ranking.unfinished) + "\n";
+  for (const std::string& sentence : ranking.summary) text += terminal_table({sentence, {}, {}});
+  return text;
+}
+
+}  // namespace lockstep::scaling

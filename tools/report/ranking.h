@@ -1,0 +1,27 @@
+// Ranks the runs of a sweep: one row per run, the best first.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "tools/report/escape.h"
+#include "tools/report/run_record.h"
+
+namespace lockstep::scaling {
+
+struct Ranking {
+  std::vector<RunRecord> runs;       ///< finished runs by their result, then unfinished ones, then failures
+  Table table;                       ///< in the same order, with the settings that differ
+  Table unfinished;                  ///< the reason of each run that is not done
+  std::vector<std::string> summary;  ///< the best run, and the number of runs in each state
+};
+
+/// `by` is an evaluation metric, "samples/s" or "seconds". Empty: the time to the target if all runs have the
+/// same one, then the primary metric of the last evaluation, or else the training loss. Throws Fault::config
+/// if no run has the result `by`.
+[[nodiscard]] Ranking rank_runs(std::vector<RunRecord> runs, const std::string& by = "");
+
+/// For a terminal of 100 columns.
+[[nodiscard]] std::string ranking_text(const Ranking& ranking);
+
+}  // namespace lockstep::scaling

@@ -1,0 +1,130 @@
+#include "tools/scaling/caveats.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <set>
+
+#include "tools/report/run_record.h"
+#include "tools/scaling/bottleneck.h"
+#include "tools/scaling/plan.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+/// Earlier versions stored this disclosure as a note.
+bool notes_shared_cores(const std::string& note) { return note.find(" ranks shared ") != std::string::npos; }
+
+void add_simulations(const Study& study, std::vector<std::string>& disclosures) {
+  std::set<double> sleeps;
+  bool straggler = false, shared_gpus = false;
+  const bool knows_stragglers = settings_in(study.config).contains("debug.straggler_rank");
+  for (const Curve& curve : study.curves) {
+    const auto value = [&](const char* key) { return number_setting(study.config, curve.settings, key); };
+    if (value("debug.step_ms") > 0) sleeps.insert(value("debug.step_ms"));
+    straggler = straggler || (knows_stragglers && value("debug.straggler_rank") != -1);
+    shared_gpus = shared_gpus || value("device.cuda.share") > 0;
+  }
+  if (!sleeps.empty())
+    disclosures.push_back(
+        fmt::format("Compute time is emulated: ranks sleep {:g} ms per step (debug.step_ms).",
+                    fmt::join(sleeps, " or ")));
+  if (straggler) disclosures.emplace_back("A straggler is simulated (debug.straggler_rank).");
+  if (shared_gpus) disclosures.emplace_back("Ranks may have shared GPUs (device.cuda.share).");
+}
+
+void add_sharing(const Study& study, std::vector<std::string>& disclosures) {
+  const Point *emulated = nullptr, *smallest_crowded = nullptr;
+  for (const std::size_t at : wanted_points(study)) {
+    const Point& point = study.points[at];
+    if (point.placement.machines < point.nodes && (emulated == nullptr || point.nodes > emulated->nodes))
+      emulated = &point;
+    if (point.placement.cores < point.placement.threads &&
+        (smallest_crowded == nullptr || point.ranks < smallest_crowded->ranks))
+      smallest_crowded = &point;
+  }
+  if (emulated != nullptr)
+    disclosures.push_back(
+        fmt::format("Nodes are emulated: {} hosts ran on {} and shared its cores and memory.",
+                    emulated->nodes, count_text(emulated->placement.machines, "machine")));
+  if (smallest_crowded != nullptr)
+    disclosures.push_back(fmt::format(
+        "Cores are shared from {} on: {} compute threads had {}.", ranks_text(smallest_crowded->ranks),
+        smallest_crowded->placement.threads, count_text(smallest_crowded->placement.cores, "core")));
+}
+
+void add_missing_points(const Study& study, std::vector<std::string>& caveats) {
+  std::vector<std::string> missing;
+  for (const std::size_t at : wanted_points(study)) {
+    const Point& point = study.points[at];
+    if (!point.launches.empty()) continue;
+    const std::string text = ranks_text(point.ranks) +
+                             (point.settings.empty() ? "" : " with " + settings_text(point.settings)) +
+                             (point.failure.empty() ? "" : " (failed)");
+    if (std::ranges::count(missing, text) == 0) missing.push_back(text);
+  }
+  if (!missing.empty()) caveats.push_back(fmt::format("Not measured: {}.", fmt::join(missing, "; ")));
+}
+
+void add_disturbances(const Study& study, std::vector<std::string>& caveats) {
+  std::vector<std::vector<double>> series;
+  std::vector<double> others;
+  for (const Point& point : study.points) {
+    series.emplace_back();
+    for (const Launch& launch : point.launches) {
+      series.back().push_back(launch.step_ms);
+      others.push_back(launch.other_cores);
+    }
+  }
+  if (const double cores = arithmetic_mean(others).value; cores > kFewCores)
+    caveats.push_back(
+        fmt::format("Other programs kept {:.1f} cores of the machine busy between launches, which slowed the "
+                    "measured runs.",
+                    cores));
+  const bool apart = spans_invocations(study);
+  if (const Drift change = drift(series); change.chance < 0.05 && std::abs(change.change) > 0.05)
+    caveats.push_back(
+        fmt::format("The machine became {:.0f} % {} during the study.{}", 100 * std::abs(change.change),
+                    change.change > 0 ? "slower" : "faster",
+                    apart ? "" : " Speed-ups compare neighbouring launches, so they remain valid."));
+  if (!apart) return;
+  caveats.emplace_back(study.separate_jobs
+                           ? "Each node count was measured in its own Slurm job. The confidence intervals do "
+                             "not cover variation between allocations."
+                           : "Some speed-ups compare launches from different invocations of the study, and "
+                             "the machine may have changed in between.");
+}
+
+}  // namespace
+
+bool spans_invocations(const Study& study) {
+  std::map<int, int> calls;  // by round
+  for (const std::size_t at : wanted_points(study))
+    for (const Launch& launch : study.points[at].launches)
+      if (calls.emplace(launch.round, launch.call).first->second != launch.call) return true;
+  return false;
+}
+
+std::vector<std::string> disclosures_of(const Study& study) {
+  std::vector<std::string> disclosures;
+  add_simulations(study, disclosures);
+  add_sharing(study, disclosures);
+  for (const std::string& note : study.notes)
+    if (notes_shared_cores(note)) disclosures.push_back(note);
+  return disclosures;
+}
+
+std::vector<std::string> caveats_of(const Study& study) {
+  std::vector<std::string> caveats;
+  add_missing_points(study, caveats);
+  add_disturbances(study, caveats);
+  for (const std::string& note : study.notes)
+    if (!notes_shared_cores(note)) caveats.push_back(note);
+  return caveats;
+}
+
+}  // namespace lockstep::scaling

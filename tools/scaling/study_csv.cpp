@@ -1,0 +1,78 @@
+#include "tools/scaling/study_csv.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <cmath>
+
+#include "core/csv.h"
+#include "tools/scaling/machine.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+constexpr const char* kCsvNames =
+    "mode,settings,ranks,global_batch,reference,launches,step_ms,step_ms_low,step_ms_high,"
+    "speedup,speedup_low,speedup_high,efficiency,efficiency_low,efficiency_high,"
+    "serial_fraction,serial_fraction_low,serial_fraction_high,"
+    "exposed_communication_ms,exposed_communication_ms_low,exposed_communication_ms_high,"
+    "p95_ms,samples_per_s,global_efficiency,parallel_efficiency,load_balance,"
+    "communication_efficiency,data_supply,computation_efficiency,data_ms,forward_ms,backward_ms,update_ms,"
+    "wait_for_sums_ms,other_ms,encoding_ms,communication_ms,"
+    "comm_wait_ms,flops_per_s,training_steps,training_s,node_hours,"
+    "steps_to_target,samples_to_target,seconds_to_target,statistical_efficiency,"
+    "nodes,cores,gpus,trainings,trainings_reached,hosts,disclosures\n";
+
+std::string csv_number(double value) { return std::isfinite(value) ? fmt::format("{:.6g}", value) : ""; }
+
+std::string csv_row(const Row& row, const std::string& disclosures) {
+  const Point& point = *row.point;
+  std::vector<std::string> cells{mode_name(row.curve->mode),  settings_text(row.curve->settings),
+                                 std::to_string(point.ranks), std::to_string(point.batch),
+                                 row.reference ? "1" : "0",   std::to_string(point.launches.size())};
+  for (const Estimate& each : {row.step_ms, row.speedup, row.efficiency, row.serial_fraction, row.exposed_ms})
+    for (const double value : {each.value, each.low, each.high}) cells.push_back(csv_number(value));
+  const Factors& factors = row.factors;
+  const Phases& phases = row.phases;
+  for (const double value :
+       {row.p95_ms, row.samples_per_s, factors.global(), factors.parallel(), factors.load_balance,
+        factors.communication, factors.data_supply, factors.computation, phases.data, phases.forward,
+        phases.backward, phases.update, phases.exposed, phases.other, phases.encoding, phases.communication})
+    cells.push_back(csv_number(value));
+  for (const double value :
+       {row.traced_ms > 0 ? row.waits.communication : kUnknown, row.flops_per_s, row.training.steps,
+        row.training.seconds, row.training.hours_on(point.nodes), row.target.steps.value,
+        row.target.samples.value, row.target.seconds.value, row.target.statistical_efficiency})
+    cells.push_back(csv_number(value));
+  for (const int count : {point.nodes, point.placement.cores, point.placement.gpus})
+    cells.push_back(point.nodes > 0 ? std::to_string(count) : "");
+  cells.insert(cells.end(), {std::to_string(point.target_runs.size()),
+                             std::to_string(std::ranges::count(point.target_runs, true, &TargetRun::reached)),
+                             host_list(point.placement.hosts), disclosures});
+  return csv_line(cells);
+}
+
+}  // namespace
+
+std::string csv_text(const std::vector<Row>& rows, const std::string& disclosures) {
+  std::string text = kCsvNames;
+  for (const Row& row : rows) text += csv_row(row, disclosures);
+  return text;
+}
+
+std::string forecast_csv_text(const StudyForecast& outlook, const std::string& disclosures) {
+  if (outlook.points.empty()) return "";
+  std::string text =
+      "mode,nodes,ranks,global_batch,step_ms,speedup,speedup_low,speedup_high,assumptions,disclosures\n";
+  for (const Predicted& point : outlook.points) {
+    const bool ranged = point.speedup_low > 0;
+    text += csv_line({mode_name(point.mode), std::to_string(point.nodes), std::to_string(point.ranks),
+                      std::to_string(point.batch), csv_number(point.step_ms), csv_number(point.speedup),
+                      csv_number(ranged ? point.speedup_low : kUnknown),
+                      csv_number(ranged ? point.speedup_high : kUnknown), outlook.machine, disclosures});
+  }
+  return text;
+}
+
+}  // namespace lockstep::scaling

@@ -1,0 +1,163 @@
+#include "tools/scaling/study_figures.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <cmath>
+#include <set>
+
+#include "tools/report/chart.h"
+#include "tools/scaling/tables.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+/// Whether all sizes have the same number of ranks per node, and which; 0 otherwise.
+int uniform_ranks_per_node(const Study& study, const std::vector<Row>& rows) {
+  std::set<double> ratios;
+  for (const Row& row : rows) ratios.insert(static_cast<double>(row.point->ranks) / row.point->nodes);
+  for (const Predicted& size : study.outlook.points)
+    ratios.insert(static_cast<double>(size.ranks) / size.nodes);
+  const double ratio = ratios.size() == 1 ? *ratios.begin() : 0;
+  return std::isfinite(ratio) && ratio == std::floor(ratio) ? static_cast<int>(ratio) : 0;
+}
+
+/// Speed-ups over the same reference as the measured curve. The line starts at the last measured point that
+/// is smaller than all forecasts.
+Line forecast_line(const Study& study, const Line& measured, const Row& reference) {
+  Line line{.name = "forecast, with its range", .forecast = true};
+  for (const Predicted& size : study.outlook.points) {
+    if (size.mode != reference.curve->mode) continue;
+    const double speedup = 1e3 * static_cast<double>(size.batch) / size.step_ms / reference.samples_per_s;
+    const Estimate range{size.speedup, size.speedup_low, size.speedup_high};
+    if (!(size.speedup_low > 0)) line.name = "forecast";
+    line.marks.push_back({static_cast<double>(size.ranks),
+                          size.speedup_low > 0 ? range.times(speedup / size.speedup) : Estimate{speedup}});
+  }
+  if (line.marks.empty()) return line;
+  const auto before = std::find_if(measured.marks.rbegin(), measured.marks.rend(),
+                                   [&](const Mark& mark) { return mark.x < line.marks.front().x; });
+  if (before != measured.marks.rend()) line.marks.insert(line.marks.begin(), {before->x, {before->y.value}});
+  return line;
+}
+
+/// One line per curve over its ranks, with the reference row of each line.
+struct CurveLines {
+  std::vector<Line> lines;
+  std::vector<const Row*> references;
+};
+
+CurveLines curve_lines(const std::vector<Row>& rows, Estimate (*value)(const Row&)) {
+  CurveLines all;
+  for (const Row& row : rows) {
+    if (row.reference) {
+      const std::string settings = settings_text(row.curve->settings);
+      all.lines.push_back(
+          {.name = mode_name(row.curve->mode) + (" scaling" + (settings.empty() ? "" : ", " + settings))});
+      all.references.push_back(&row);
+    }
+    all.lines.back().marks.push_back({static_cast<double>(row.point->ranks), value(row)});
+  }
+  return all;
+}
+
+CurveLines speedup_lines(const Study& study, const std::vector<Row>& rows) {
+  CurveLines all = curve_lines(rows, [](const Row& row) { return row.speedup; });
+  for (std::size_t i = all.lines.size(); i-- > 0;) {
+    const Row* const reference = all.references[i];
+    if (reference != forecast_reference(rows, reference->curve->mode)) continue;
+    const Line forecast = forecast_line(study, all.lines[i], *reference);
+    if (forecast.marks.empty()) continue;
+    const auto after = static_cast<std::ptrdiff_t>(i) + 1;
+    all.lines.insert(all.lines.begin() + after, forecast);
+    all.references.insert(all.references.begin() + after, reference);
+  }
+  return all;
+}
+
+/// Adds the x axis and the ideal line, which is `ideal` at the smallest size and grows with this power of the
+/// size. The x values of `chart` are ranks; they become nodes if `ranks_per_node` is known.
+std::string size_chart(LineChart chart, int ranks_per_node, double ideal, double power) {
+  std::set<double> sizes;
+  for (Line& line : chart.lines)
+    for (Mark& mark : line.marks) {
+      mark.x /= std::max(1, ranks_per_node);
+      sizes.insert(mark.x);
+    }
+  if (sizes.empty()) return "";
+  chart.x_ticks.assign(sizes.begin(), sizes.end());
+  chart.x_label = ranks_per_node == 0 ? "ranks" : "nodes (" + ranks_text(ranks_per_node) + " per node)";
+  chart.solid = true;
+  Line line{.name = "ideal", .ideal = true};
+  for (const double size : sizes)
+    line.marks.push_back({size, {ideal * std::pow(size / *sizes.begin(), power)}});
+  if (std::isfinite(ideal)) chart.lines.push_back(line);
+  return svg(chart);
+}
+
+std::string breakdown_chart(const std::vector<Row>& rows, const std::string& note) {
+  BarChart chart{.title = "Step time breakdown",
+                 .unit = "ms, mean over ranks",
+                 .parts = {"forward", "backward", "update", "other work", "communication",
+                           "waiting for other ranks", "data wait"},
+                 .note = note};
+  std::set<const Point*> shown;
+  for (const Row& row : rows) {
+    if (std::isnan(row.factors.load_balance) || !shown.insert(row.point).second) continue;
+    const Phases& phases = row.phases;
+    const std::string settings = settings_text(row.point->settings);
+    // One rank does not communicate: it waits for its own threads.
+    const double sums = row.waits.communication, own = row.point->ranks == 1 ? sums : 0;
+    chart.bars.push_back(
+        {fmt::format("{} x {}{}", ranks_text(row.point->ranks), row.point->batch / row.point->ranks,
+                     settings.empty() ? "" : ", " + settings),
+         {phases.forward, phases.backward, phases.update, phases.other + own, sums - own,
+          std::max(0.0, phases.exposed - sums), phases.data}});
+  }
+  return svg(chart);
+}
+
+std::string target_chart(const Study& study, const std::vector<Row>& rows, int ranks_per_node,
+                         const std::string& note) {
+  if (std::ranges::none_of(rows, [](const Row& row) { return std::isfinite(row.target.seconds.value); }))
+    return "";
+  return size_chart({.title = "Time to " + study.target,
+                     .y_label = "seconds",
+                     .lines = curve_lines(rows, [](const Row& row) { return row.target.seconds; }).lines,
+                     .y_scale = YScale::logarithmic,
+                     .note = note},
+                    ranks_per_node, rows.front().target.seconds.value, -1);
+}
+
+}  // namespace
+
+std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row>& rows,
+                                       const std::string& note) {
+  const int ranks_per_node = uniform_ranks_per_node(study, rows);
+  const CurveLines speedups = speedup_lines(study, rows);
+  const LineChart speedup{.title = "Speed-up",
+                          .y_label = "throughput / reference",
+                          .lines = speedups.lines,
+                          .y_scale = YScale::logarithmic,
+                          .note = note};
+  LineChart efficiency{.title = "Efficiency",
+                       .y_label = "speed-up / ideal",
+                       .lines = speedups.lines,
+                       .y_scale = YScale::fraction,
+                       .note = note};
+  for (std::size_t i = 0; i < efficiency.lines.size(); ++i)
+    for (Mark& mark : efficiency.lines[i].marks)
+      mark.y = mark.y.times(speedups.references[i]->point->ranks / mark.x);
+  return {{"speedup.svg", size_chart(speedup, ranks_per_node, 1, 1),
+           "Throughput relative to the reference, on logarithmic axes. Error bars are 95 % confidence "
+           "intervals."},
+          {"efficiency.svg", size_chart(efficiency, ranks_per_node, 1, 0),
+           "Speed-up divided by the ideal speed-up."},
+          {"breakdown.svg", breakdown_chart(rows, note),
+           "Bars are labelled ranks x samples per rank. The times come from traces of the last steps."},
+          {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
+           "Training time without start-up. Points that did not reach the target are not drawn."}};
+}
+
+}  // namespace lockstep::scaling

@@ -1,0 +1,180 @@
+#include "tools/scaling/study_report.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <iterator>
+
+#include "core/error.h"
+#include "core/system/output.h"
+#include "tools/report/chart.h"
+#include "tools/scaling/caveats.h"
+#include "tools/scaling/findings.h"
+#include "tools/scaling/forecast_text.h"
+#include "tools/scaling/study_csv.h"
+#include "tools/scaling/tables.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+void add_filled(const Table& table, std::vector<Table>& tables) {
+  if (!table.rows.empty()) tables.push_back(table);
+}
+
+/// The tables that depend on the alternative settings are advice.
+void add_forecast_tables(const StudyForecast& outlook, StudyReport& report) {
+  StudyForecast plain = outlook;
+  plain.alternatives.clear();
+  for (const Table& table : forecast_tables(plain)) add_filled(table, report.tables);
+  for (const Table& table : forecast_tables(outlook))
+    if (std::ranges::count(report.tables, table.title, &Table::title) == 0)
+      add_filled(table, report.advice_tables);
+}
+
+std::vector<std::string> method_of(const Study& study, const std::vector<Row>& rows) {
+  const auto any = [&](auto has) { return std::ranges::any_of(rows, has); };
+  std::vector<std::string> method{
+      "The step time of a launch is its median after warm-up. Parentheses show 95 % confidence intervals, "
+      "which need three launches. Speed-up is throughput relative to the reference; efficiency is speed-up "
+      "divided by the ratio of ranks."};
+  if (any([](const Row& row) { return row.point->ranks > 1 && row.traced_ms > 0; }))
+    method.emplace_back(
+        "Comm is the time per step that even the last rank waits for the all-reduce, from traces of all "
+        "ranks. "
+        "It excludes communication that overlaps computation, and waiting for slower ranks.");
+  if (any([](const Row& row) { return std::isfinite(row.flops_per_s); }))
+    method.emplace_back(
+        "Sustained FLOP/s is the model's FLOP count for the forward and backward pass of a sample, "
+        "multiplied "
+        "by the throughput. A multiply-add counts as two; recomputation and the optimizer do not count.");
+  if (any([](const Row& row) { return std::isfinite(row.training.seconds); }))
+    method.emplace_back(
+        "Time to solution is the configured number of steps multiplied by the step time. It excludes "
+        "start-up, "
+        "evaluation and checkpoints, and does not show whether a larger batch reaches the same accuracy.");
+  if (any([](const Row& row) { return !row.point->target_runs.empty(); })) {
+    const double every = number_setting(study.training, {}, "eval.every_steps");
+    method.push_back(
+        fmt::format("The target was checked {}. Its time includes evaluation and checkpoints, but not "
+                    "start-up. Statistical "
+                    "efficiency is the samples that the first row of a scaling mode needed, divided by those "
+                    "of this row.",
+                    every > 0 ? fmt::format("every {:.0f} steps", every) : "only at the end of training"));
+  }
+  return method;
+}
+
+/// Earlier versions stored the "data" and "ranks" lines of every launch's log.
+std::vector<std::string> system_of(const Study& study) {
+  std::vector<std::string> system;
+  for (std::string line : study.machine) {
+    if (line.starts_with("data: ") && line.ends_with(" an epoch")) line = line.substr(0, line.rfind(','));
+    if (!line.starts_with("ranks: ") && std::ranges::count(system, line) == 0) system.push_back(line);
+  }
+  if (!study.launcher.empty()) system.push_back("launcher: " + study.launcher);
+  return system;
+}
+
+std::string markdown_list(const std::vector<std::string>& sentences) {
+  std::string text;
+  for (const std::string& sentence : sentences) text += "- " + markdown_cell(sentence) + "\n";
+  return text;
+}
+
+std::string markdown_report(const StudyReport& report) {
+  std::string text = "# " + markdown_cell(report.title) + "\n\n";
+  if (!report.disclosures.empty()) text += "> " + markdown_cell(report.disclosures) + "\n\n";
+  text += markdown_list(report.findings);
+  for (const Table& table : report.tables) text += "\n" + markdown_table(table);
+  for (const StudyFigure& figure : report.figures)
+    if (!figure.svg.empty()) text += "\n![" + markdown_cell(figure.caption) + "](" + figure.file + ")\n";
+  text += "\n## Method\n\n" + markdown_list(report.method) + "\n## System\n\n" + markdown_list(report.system);
+  return report.placement.rows.empty() ? text : text + "\n" + markdown_table(report.placement);
+}
+
+std::string latex_report(const StudyReport& report) {
+  std::string text = "% Tables for \\input. The preamble needs \\usepackage{graphicx}.\n";
+  std::vector<Table> tables = report.tables;
+  add_filled(report.placement, tables);
+  for (const Table& table : tables) {
+    const bool intervals = std::ranges::any_of(table.rows, [](const auto& row) {
+      return std::ranges::any_of(
+          row, [](const std::string& cell) { return cell.find(" to ") != std::string::npos; });
+    });
+    std::vector<std::string> notes{report.disclosures};
+    if (intervals && !table.title.starts_with("Forecast"))
+      notes.insert(notes.begin(), "Parentheses show 95 % confidence intervals.");
+    std::erase(notes, "");
+    text += "\n" + latex_table(table, fmt::format("{}", fmt::join(notes, " ")));
+  }
+  return text;
+}
+
+}  // namespace
+
+StudyReport study_report(const Study& study) {
+  const std::vector<Row> rows = rows_of(study);
+  StudyReport report{.title = "Scaling of " + study.recipe,
+                     .disclosures = fmt::format("{}", fmt::join(disclosures_of(study), " ")),
+                     .findings = findings_of(study, rows),
+                     .tables = speed_tables(rows),
+                     .method = method_of(study, rows),
+                     .system = system_of(study),
+                     .placement = placement_table(rows),
+                     .advice = diagnosis_of(study, rows)};
+  std::ranges::move(forecast_findings(study.outlook), std::back_inserter(report.findings));
+  std::ranges::move(caveats_of(study), std::back_inserter(report.findings));
+  report.figures = study_figures(study, rows, report.disclosures);
+  add_filled(target_table(study, rows), report.tables);
+  add_filled(factor_table(rows), report.advice_tables);
+  add_forecast_tables(study.outlook, report);
+  add_filled(cost_table(study, rows), report.tables);
+  return report;
+}
+
+std::string terminal_text(const StudyReport& report) {
+  const auto line = [](const std::string& sentence) { return terminal_table({sentence, {}, {}}); };
+  std::string text;
+  for (const Table& table : report.tables) text += "\n" + terminal_table(table);
+  text += "\n" + (report.disclosures.empty() ? "" : line(report.disclosures));
+  for (const std::string& finding : report.findings) text += line(finding);
+  for (const Table& table : report.advice_tables) text += "\n" + terminal_table(table);
+  if (!report.advice.empty()) text += "\n";
+  for (const std::string& sentence : report.advice) text += line(sentence);
+  return text;
+}
+
+std::vector<ReportFile> report_files(const Study& study, const StudyReport& report) {
+  std::vector<ReportFile> files{{"report.html", study_page(study, report)},
+                                {"scaling.md", markdown_report(report)},
+                                {"scaling.tex", latex_report(report)},
+                                {"scaling.csv", csv_text(rows_of(study), report.disclosures)},
+                                {"forecast.csv", forecast_csv_text(study.outlook, report.disclosures)}};
+  for (const StudyFigure& figure : report.figures)
+    files.push_back({figure.file, figure.svg.empty() ? "" : svg_file(figure.svg)});
+  return files;
+}
+
+std::string write_report(const Study& study, const StudyReport& report, const std::string& folder) {
+  std::vector<std::string> names;
+  for (const auto& [name, text] : report_files(study, report)) {
+    const std::filesystem::path file = std::filesystem::path(folder) / name;
+    std::error_code refusal;
+    if (text.empty()) {
+      std::filesystem::remove(file, refusal);  // of an earlier report
+      continue;
+    }
+    refusal = replace_file(file, text);
+    if (refusal)
+      throw Error(Fault::config, "cannot write '" + file.string() + "': " + refusal.message(),
+                  "choose another --output");
+    names.push_back(names.empty() ? file.string() : name);
+  }
+  return fmt::format("{}", fmt::join(names, ", "));
+}
+
+}  // namespace lockstep::scaling

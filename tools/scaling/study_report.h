@@ -1,0 +1,43 @@
+// The report of a study. Its content is assembled once and then written for the terminal and as HTML,
+// Markdown, LaTeX, CSV and SVG. Advice appears only in the terminal and in its own section of the HTML page.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "tools/report/escape.h"
+#include "tools/scaling/study.h"
+#include "tools/scaling/study_figures.h"
+
+namespace lockstep::scaling {
+
+struct StudyReport {
+  std::string title;
+  std::string disclosures;            ///< see caveats.h; empty: none
+  std::vector<std::string> findings;  ///< with the forecast and the caveats
+  std::vector<Table> tables;
+  std::vector<StudyFigure> figures;
+  std::vector<std::string> method;  ///< what the columns mean
+  std::vector<std::string> system;  ///< hardware, software, model and data
+  Table placement;
+  std::vector<std::string> advice;
+  std::vector<Table> advice_tables;
+};
+[[nodiscard]] StudyReport study_report(const Study& study);
+
+/// The tables and findings, then the advice.
+[[nodiscard]] std::string terminal_text(const StudyReport& report);
+/// report.html, which also lists every launch and setting of `study`.
+[[nodiscard]] std::string study_page(const Study& study, const StudyReport& report);
+
+struct ReportFile {
+  std::string name;
+  std::string text;  ///< empty: this study has no such file
+};
+[[nodiscard]] std::vector<ReportFile> report_files(const Study& study, const StudyReport& report);
+
+/// Replaces the files in `folder`, each atomically, and returns their names as a list for the user. Throws
+/// Fault::config if one cannot be written.
+std::string write_report(const Study& study, const StudyReport& report, const std::string& folder);
+
+}  // namespace lockstep::scaling
