@@ -7,6 +7,7 @@
 #include <fstream>
 #include <iterator>
 #include <thread>
+#include <utility>
 
 #include "cli/scale/scale_target.h"
 #include "core/system/host_clock.h"
@@ -50,12 +51,14 @@ void open_study_folder(const std::string& folder) {
 std::unique_ptr<trainer::RunLock> claim_study_folder(const std::string& folder, bool patient) {
   constexpr double kEndsWithin_s = 180;  // a cancelled job may still be writing its report
   open_study_folder(folder);
+  bool told = false;
   for (const double began = now_s();; std::this_thread::sleep_for(std::chrono::seconds(2))) try {
       auto claim = std::make_unique<trainer::RunLock>();
       claim->take(folder);
       return claim;
     } catch (const Error& error) {
       if (error.fault() != Fault::busy) throw;
+      if (patient && !std::exchange(told, true)) std::fprintf(stderr, "waiting: %s\n", error.what());
       if (!patient || now_s() - began > kEndsWithin_s)
         throw Error(Fault::busy, error.what(),
                     "run the same command again when it has ended, or choose another --output");

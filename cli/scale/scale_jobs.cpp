@@ -137,7 +137,8 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const scaling::Study& s
     const std::optional<long> limit_s = each.needed ? time_limit_s(time) : 0;
     const double hours = limit_s ? each.nodes * static_cast<double>(*limit_s) / 3600 : scaling::kUnknown;
     table.rows.push_back({std::to_string(each.nodes), std::to_string(each.ranks),
-                          std::to_string(each.launches), std::to_string(each.trainings), time,
+                          std::to_string(each.launches), std::to_string(each.trainings),
+                          each.needed && limit_s ? scaling::time_text(static_cast<double>(*limit_s)) : time,
                           scaling::amount_text(hours),
                           each.needed       ? "new"
                           : each.id.empty() ? "complete"

@@ -70,6 +70,22 @@ TEST_F(ReportCommand, compares_folders_of_repeated_runs) {
   expect_refused(shell("$L report --compare " + file("slow")), 2, {"--compare needs two"});
 }
 
+TEST_F(ReportCommand, ranks_a_folder_with_its_failures) {
+  train("sweep/a");
+  train("sweep/b", "--set rate.peak=0.0001");
+  EXPECT_EQ(shell("$L train " + file("q.yaml") + " --set rate.peak=1e30 --run-dir " + file("sweep/0")).code,
+            7);
+  const std::string output = run("$L report " + file("sweep") + " --rank-by loss");
+  const auto loss = [&](const std::string& name) {
+    return json_of(file("sweep/" + name + "/summary.json"))["eval"]["loss"];
+  };
+  EXPECT_PRED2(holds, output, loss("a") < loss("b") ? "Best: a" : "Best: b");
+  for (const std::string& text : {output, text_of(file("sweep/report.html"))})
+    for (const char* part : {"b: rate.peak=0.0001", "2 done, 1 failed", "diverge"})
+      EXPECT_PRED2(holds, text, part);
+  expect_refused(shell("$L report " + file("sweep") + " --rank-by los"), 2, {"'los'", "accuracy"});
+}
+
 TEST_F(ReportCommand, replaces_its_own_page_and_nothing_else) {
   train("run");
   run("$L report " + file("run"));

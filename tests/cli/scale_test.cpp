@@ -1,5 +1,6 @@
 // `lockstep scale` and `lockstep report`: real launches of a tiny model, their files, and going on.
 #include <csignal>
+#include <filesystem>
 
 #include "tests/cli/program_test.h"
 
@@ -152,8 +153,31 @@ TEST_F(ScaleCommand, times_what_comes_behind_the_warm_up) {
 TEST_F(ScaleCommand, measures_recipes_that_end_by_their_evaluations) {
   run(scale(
       "--ranks 1 --repeat 1 --set eval.every_steps=5 --set train.patience=2 --set train.until.accuracy=0.5 "
-      "--set train.until.loss=3 --set run.noise_scale=true"));
+      "--set train.until.loss=3 --set run.noise_scale=true --timing-only"));
   EXPECT_EQ(launches(), 1U);
+  EXPECT_FALSE(std::filesystem::exists(file("study/trainings")));
+}
+
+/// The same training by hand is the reference. The other learning rate overflows.
+TEST_F(ScaleCommand, trains_each_point_to_the_target_and_records_where_it_ran) {
+  const std::string target = " --set eval.every_steps=2 --set train.until.loss=100";
+  const std::string study = scale("--ranks 2 --repeat 1 --sweep rate.peak=0.05,1e30" + target);
+  static_cast<void>(shell(study));
+  run("$L train " + file("q.yaml") + " --run-dir " + file("plain") + target);
+  const Json plain = json_of(file("plain/summary.json")),
+             points = json_of(file("study/scaling.json")).at("points");
+  EXPECT_EQ(points[0]["target_runs"][0]["steps"], plain["target"]["step"]);
+  EXPECT_EQ(points[0]["target_runs"][0]["samples"], plain["samples"]);
+  EXPECT_EQ(points[0]["nodes"], 1);
+  // A linear layer takes 2 FLOPs per weight forward, and up to 4 backward.
+  EXPECT_NEAR(points[0]["flops_per_sample"].get<double>() / plain["parameters"].get<double>(), 5, 1.2);
+  EXPECT_PRED2(holds, points[1]["failure"].get<std::string>(), "exit code 7");
+  EXPECT_PRED2(holds, text_of(file("study/scaling.md")),
+               "Not measured: 2 ranks with rate.peak=1e30 (failed)");
+  expect_refused(shell(study + " --set train.until.loss=50"), 2, {"train.until.loss"});
+  std::filesystem::remove(file("study/scaling.tex"));
+  run("$L report " + file("study"));
+  EXPECT_PRED2(holds, text_of(file("study/scaling.tex")), "Training to loss 100");
 }
 
 TEST_F(ScaleCommand, stops_when_asked_and_keeps_what_it_has) {

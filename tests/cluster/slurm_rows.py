@@ -307,10 +307,10 @@ def cores(launcher: str) -> str:
 
 
 def studied(launcher: str) -> str:
-    study = f"./lockstep scale q.yaml --ranks 1,2 --repeat 1 --steps 30 --launcher {launcher} --output {launcher}"
+    study = f"./lockstep scale q.yaml --nodes 1,2 --repeat 1 --steps 30 --launcher {launcher} --output {launcher}"
     said = user(f"salloc --quiet -N 2 -n 2 {study}")
     assert "Strong scaling: 2 ranks reach" in said, said
-    assert (HOME / launcher / "report.html").exists()
+    assert "2 ranks on 2 nodes" in (HOME / launcher / "report.html").read_text()
     return next(line for line in said.splitlines() if line.startswith("Strong scaling: 2 ranks"))
 
 

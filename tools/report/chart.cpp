@@ -57,7 +57,8 @@ Axis logarithmic_axis(std::vector<double> ticks, double from, double to) {
   return {ticks.front() / room, ticks.back() * room, from, to, std::move(ticks), true};
 }
 
-/// Ticks at the powers of 2, 4 or 10: the smallest base that needs at most eight.
+/// Ticks at the powers of 2, 4 or 10: the smallest base that needs at most eight. A short axis gets round
+/// values.
 Axis power_axis(double low, double high, double from, double to) {
   Axis axis = logarithmic_axis({low, high}, from, to);
   axis.ticks.clear();
@@ -65,6 +66,9 @@ Axis power_axis(double low, double high, double from, double to) {
   for (auto power = static_cast<int>(std::floor(std::log(low) / std::log(base)));
        std::pow(base, power) <= axis.high; ++power)
     if (std::pow(base, power) >= axis.low) axis.ticks.push_back(std::pow(base, power));
+  if (axis.ticks.size() > 2) return axis;
+  axis.ticks = linear_axis(axis.low, axis.high, from, to).ticks;
+  std::erase_if(axis.ticks, [&](double tick) { return tick < axis.low || tick > axis.high; });
   return axis;
 }
 

@@ -84,18 +84,15 @@ std::set<std::string> differing_keys(const std::vector<RunRecord>& runs) {
   return keys;
 }
 
-/// "a: rate.peak=0.1, run.seed=2", without the name if it only repeats the settings, as in a Slurm sweep.
+/// "a: rate.peak=0.1, run.seed=2". Settings that the name contains, as in a Slurm sweep, are not repeated.
 std::string run_label(const RunRecord& run, const std::set<std::string>& keys) {
   std::vector<std::string> settings;
-  std::size_t covered = 0;
-  for (const auto& [key, value] : run.settings) {
-    if (!keys.contains(key)) continue;
-    settings.push_back(key + "=" + value);
-    if (("," + run.name + ",").find("," + settings.back() + ",") != std::string::npos)
-      covered += settings.back().size() + 1;
-  }
-  if (settings.empty()) return run.name;
-  return fmt::format("{}{}", covered > run.name.size() ? "" : run.name + ": ", fmt::join(settings, ", "));
+  for (const auto& [key, value] : run.settings)
+    if (keys.contains(key) && ("," + run.name + ",").find("," + key + "=" + value + ",") == std::string::npos)
+      settings.push_back(key + "=" + value);
+  std::string name;
+  for (const char c : run.name) name += c == ',' ? ", " : std::string(1, c);
+  return settings.empty() ? name : fmt::format("{}: {}", name, fmt::join(settings, ", "));
 }
 
 std::string ranked_text(double value) {
@@ -116,6 +113,9 @@ std::string unfinished_reason(const RunRecord& run) {
 
 Ranking rank_runs(std::vector<RunRecord> runs, const std::string& by) {
   const std::vector<std::string> criteria = ranking_criteria(runs, by);
+  for (RunRecord& run : runs)
+    for (const auto& [name, value] : run.facts)
+      if (name == "ranks") run.settings[name] = value;
   const std::set<std::string> keys = differing_keys(runs);
   std::ranges::stable_sort(runs, {}, [&](const RunRecord& run) { return ranking_key(run, criteria); });
   Ranking ranking;
@@ -144,7 +144,7 @@ Ranking rank_runs(std::vector<RunRecord> runs, const std::string& by) {
   ranking.summary.push_back(fmt::format("{} run(s): {}.", runs.size(), fmt::join(counts, ", ")));
   if (states.contains("done") && std::isfinite(ranked_value(runs.front(), criteria.front())))
     ranking.summary.push_back(
-        fmt::format("Best: {} ({} {}).", runs.front().name, criteria.front(), table.rows.front()[2]));
+        fmt::format("Best: {} ({}: {}).", runs.front().name, criteria.front(), table.rows.front()[2]));
   ranking.runs = std::move(runs);
   return ranking;
 }

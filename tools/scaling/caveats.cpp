@@ -20,19 +20,23 @@ namespace {
 bool notes_shared_cores(const std::string& note) { return note.find(" ranks shared ") != std::string::npos; }
 
 void add_simulations(const Study& study, std::vector<std::string>& disclosures) {
-  std::set<double> sleeps;
   bool straggler = false, shared_gpus = false;
   const bool knows_stragglers = settings_in(study.config).contains("debug.straggler_rank");
   for (const Curve& curve : study.curves) {
     const auto value = [&](const char* key) { return number_setting(study.config, curve.settings, key); };
-    if (value("debug.step_ms") > 0) sleeps.insert(value("debug.step_ms"));
     straggler = straggler || (knows_stragglers && value("debug.straggler_rank") != -1);
     shared_gpus = shared_gpus || value("device.cuda.share") > 0;
   }
-  if (!sleeps.empty())
-    disclosures.push_back(
-        fmt::format("Compute time is emulated: ranks sleep {:g} ms per step (debug.step_ms).",
-                    fmt::join(sleeps, " or ")));
+  for (const std::string unit : {"step", "sample"}) {
+    std::set<double> sleeps;
+    for (const Curve& curve : study.curves)
+      sleeps.insert(number_setting(study.config, curve.settings, "debug." + unit + "_ms"));
+    sleeps.erase(0);
+    if (!sleeps.empty())
+      disclosures.push_back(
+          fmt::format("Compute time is emulated: ranks sleep {0:g} ms per {1} (debug.{1}_ms).",
+                      fmt::join(sleeps, " or "), unit));
+  }
   if (straggler) disclosures.emplace_back("A straggler is simulated (debug.straggler_rank).");
   if (shared_gpus) disclosures.emplace_back("Ranks may have shared GPUs (device.cuda.share).");
 }

@@ -77,9 +77,23 @@ std::string efficient_size(const std::vector<Row>& rows, const Row& first, doubl
   while (kept + 1 != end && kept[1].curve == first.curve && kept[1].efficiency.value >= least) ++kept;
   const bool all = kept + 1 == end || kept[1].curve != first.curve;
   if (kept == &first)
-    return fmt::format(" No size above {} keeps an efficiency of {:g}.", size_text(*first.point), least);
+    return fmt::format(" The efficiency is below {:g} already with {}.", least, size_text(*kept[1].point));
   return fmt::format(" The efficiency is at least {:g} up to {}{}.", least, size_text(*kept->point),
                      all ? ", the largest size measured" : "");
+}
+
+/// The same for the forecast sizes, relative to the measured reference `first`.
+std::string efficient_forecast(const Study& study, const Row& first) {
+  const Predicted* kept = nullptr;
+  for (const Predicted& size : study.outlook.points) {
+    if (size.mode != first.curve->mode) continue;
+    const double per_rank = 1e3 * static_cast<double>(size.batch) / size.step_ms / size.ranks;
+    if (per_rank * first.point->ranks / first.samples_per_s < study.min_efficiency) break;
+    kept = &size;
+  }
+  if (kept == nullptr) return "";
+  return fmt::format(" The largest forecast size that keeps {:g} is {}.", study.min_efficiency,
+                     ranks_text(kept->ranks));
 }
 
 std::string cost_finding(const Row& row) {
@@ -158,7 +172,9 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
     if (last.empty()) continue;
     for (const Row* row : last)
       if (const Row& first = reference_of(rows, *row); !row->reference)
-        findings.push_back(verdict(first, *row) + efficient_size(rows, first, study.min_efficiency));
+        findings.push_back(
+            verdict(first, *row) + efficient_size(rows, first, study.min_efficiency) +
+            (&first == forecast_reference(rows, mode) ? efficient_forecast(study, first) : ""));
     if (last.size() > 1) findings.push_back(best_setting(last));
     if (const std::string cost = cost_finding(fastest_of(last)); !cost.empty()) findings.push_back(cost);
   }

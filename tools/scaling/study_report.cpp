@@ -43,7 +43,8 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
       "divided by the ratio of ranks."};
   if (any([](const Row& row) { return row.point->ranks > 1 && row.traced_ms > 0; }))
     method.emplace_back(
-        "Comm is the time per step that even the last rank waits for the all-reduce, from traces of all "
+        "Comm is the time per step that even the last rank waits for the all-reduce, from traces of later "
+        "steps on all "
         "ranks. "
         "It excludes communication that overlaps computation, and waiting for slower ranks.");
   if (any([](const Row& row) { return std::isfinite(row.flops_per_s); }))

@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "tests/tools/scaling/made_study.h"
+#include "tools/scaling/caveats.h"
 #include "tools/scaling/tables.h"
 
 namespace lockstep::scaling::findings_test {
@@ -41,7 +42,7 @@ TEST_P(Findings, end_with_the_planted_cause_alone) {
   Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
   measure_made(study, 3,
                [](const Point& point, int) { return point.ranks == 1 ? even(80) : GetParam().machine; });
-  const std::string last = findings_of(study, rows_of(study)).back();
+  const std::string last = diagnosis_of(study, rows_of(study)).back();
   for (const Cause& cause : kCauses) {
     const bool both_uneven =
         std::string(cause.name) == "uneven_samples" && std::string(GetParam().name) == "samples_of_one_rank";
@@ -65,7 +66,7 @@ TEST(SlowLoader, is_the_cause_where_the_reference_already_waits_for_samples) {
                        },
                        30};
   });
-  const std::string last = findings_of(study, rows_of(study)).back();
+  const std::string last = diagnosis_of(study, rows_of(study)).back();
   EXPECT_NE(last.find("slow data loading. Ranks wait for data for 100 ms"), std::string::npos) << last;
 }
 
@@ -75,7 +76,7 @@ TEST(OtherPrograms, are_the_cause_where_they_leave_too_few_cores) {
     measure_made(study, 3, [](const Point& point, int) { return even(point.ranks == 1 ? 80 : 120); });
     for (Point& point : study.points)
       for (Launch& launch : point.launches) launch.other_cores = 2, launch.idle_cores = idle_cores;
-    return findings_of(study, rows_of(study)).back();
+    return diagnosis_of(study, rows_of(study)).back();
   };
   EXPECT_NE(last_words(2).find("other programs. They kept 2.0 cores"), std::string::npos) << last_words(2);
   EXPECT_NE(last_words(60).find("contention for cores"), std::string::npos);
@@ -86,7 +87,7 @@ std::string last_words_of_strong_scaling(double work) {
   Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::strong}, .batch = 8});
   measure_made(study, 3,
                [&](const Point& point, int) { return point.ranks == 1 ? even(work) : even(work / 4, 1); });
-  return findings_of(study, rows_of(study)).back();
+  return diagnosis_of(study, rows_of(study)).back();
 }
 
 TEST(SmallBatch, is_the_cause_where_a_rank_computes_for_a_moment) {
@@ -107,8 +108,8 @@ TEST(RelaxedRules, have_neither_factors_nor_a_cause) {
   Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
   const std::vector<Row> rows = rows_with(study, "local_sgd");
   EXPECT_EQ(factor_table(rows).rows.size(), 1U) << "one rank alone has no rule";
-  EXPECT_PRED2(holds, findings_of(study, rows).back(), "reported only for sync.name=bulk");
-  for (const std::string& finding : findings_of(study, rows)) EXPECT_FALSE(holds(finding, "communication"));
+  EXPECT_PRED2(holds, diagnosis_of(study, rows).back(), "reported only for sync.name=bulk");
+  for (const std::string& finding : diagnosis_of(study, rows)) EXPECT_FALSE(holds(finding, "communication"));
   Study sweep = plan_study({.ranks = {1, 4},
                             .modes = {Mode::weak},
                             .batch = 64,
@@ -121,9 +122,8 @@ TEST(Calls, are_told_where_speed_ups_span_them) {
   Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
   measure_made(study, 3, [](const Point&, int) { return even(80); });
   const auto told = [&] {
-    return std::ranges::any_of(findings_of(study, rows_of(study)), [](const auto& finding) {
-      return holds(finding, "from different invocations");
-    });
+    return std::ranges::any_of(
+        caveats_of(study), [](const auto& finding) { return holds(finding, "from different invocations"); });
   };
   EXPECT_FALSE(told()) << "nobody told the calls";
   for (Point& point : study.points)

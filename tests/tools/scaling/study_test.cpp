@@ -6,8 +6,8 @@
 #include "tests/support/refusal.h"
 #include "tests/tools/scaling/made_study.h"
 #include "tools/report/page.h"
-#include "tools/scaling/study_page.h"
-#include "tools/scaling/tables.h"
+#include "tools/scaling/study_csv.h"
+#include "tools/scaling/study_report.h"
 
 namespace lockstep::scaling::study_test {
 namespace {
@@ -104,8 +104,9 @@ TEST(StudyFile, anything_else_is_refused_by_name) {
 }
 
 TEST(StudyPage, needs_no_other_file_and_runs_no_text) {
-  const Study study = made_study();
-  const std::string page = study_page(study, rows_of(study), {"<script>alert(1)</script>"});
+  Study study = made_study();
+  study.notes = {"<script>alert(1)</script>"};
+  const std::string page = study_page(study, study_report(study));
   for (const char* foreign : {"<script", "<b>made", "src=", "href=", "@import", "url("})
     EXPECT_EQ(page.find(foreign), std::string::npos) << foreign;
   for (const char* part : {"<svg", "Speed-up", "Efficiency", "Step time breakdown", "Strong scaling"})

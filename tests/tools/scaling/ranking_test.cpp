@@ -1,0 +1,62 @@
+// The order and the rows of a sweep's ranking.
+#include "tools/report/ranking.h"
+
+#include <gtest/gtest.h>
+
+#include <sstream>
+
+#include "tests/tools/scaling/made_study.h"
+
+namespace lockstep::scaling::ranking_test {
+namespace {
+
+RunRecord finished(const std::string& name, const std::string& metric, double value) {
+  RunRecord run;
+  run.name = name;
+  run.status = "done";
+  run.settings = {{"rate.peak", name}, {"run.seed", "1"}};
+  run.results[metric] = value;
+  run.evaluations.push_back({{}, metric, value});
+  return run;
+}
+
+std::string order_of(const std::vector<RunRecord>& runs) {
+  std::string names;
+  for (const RunRecord& run : rank_runs(runs).runs) names += run.name;
+  return names;
+}
+
+TEST(Ranking, follows_the_direction_of_the_metric_and_puts_unfinished_runs_last) {
+  for (const auto& [metric, order] : {std::pair{"accuracy", "cbnsf"}, {"digit/loss", "bcnsf"}}) {
+    std::vector runs{finished("f", metric, 0.9), finished("s", metric, 0.9), finished("n", metric, kUnknown),
+                     finished("b", metric, 0.2), finished("c", metric, 0.7)};
+    runs[0].status = "failed";
+    runs[1].status = "stopped";
+    EXPECT_EQ(order_of(runs), order);
+  }
+}
+
+TEST(Ranking, with_a_common_target_the_fastest_run_wins) {
+  std::vector runs{finished("a", "accuracy", 0.8), finished("b", "accuracy", 0.95),
+                   finished("c", "accuracy", 0.91)};
+  for (RunRecord& run : runs) run.target = "accuracy 0.9";
+  runs[1].results["seconds to accuracy 0.9"] = 20;
+  runs[2].results["seconds to accuracy 0.9"] = 10;
+  EXPECT_EQ(order_of(runs), "cba");
+  EXPECT_EQ(rank_runs(runs).table.rows[2][2], "not reached");
+}
+
+TEST(Ranking, shows_what_differs_and_every_reason_within_100_columns) {
+  std::vector runs{finished("a", "accuracy", 0.5), finished("b", "accuracy", 0.6)};
+  runs[0].status = "failed";
+  for (int word = 0; word < 31; ++word) runs[0].reason += "reason ";
+  runs[0].reason += "end";
+  const std::string text = ranking_text(rank_runs(runs));
+  EXPECT_PRED2(holds, text, "b: rate.peak=b\n");
+  EXPECT_PRED2(holds, text, " end\n");
+  std::istringstream lines(text);
+  for (std::string line; std::getline(lines, line);) EXPECT_LE(line.size(), 100U) << line;
+}
+
+}  // namespace
+}  // namespace lockstep::scaling::ranking_test

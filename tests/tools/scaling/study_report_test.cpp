@@ -1,0 +1,151 @@
+// The report of a made-up study whose costs can be computed by hand.
+#include "tools/scaling/study_report.h"
+
+#include <gtest/gtest.h>
+
+#include <filesystem>
+#include <fstream>
+#include <regex>
+
+#include "tests/support/scratch_directory.h"
+#include "tests/tools/scaling/made_study.h"
+#include "tools/scaling/machine.h"
+
+namespace lockstep::scaling::study_report_test {
+namespace {
+
+/// Weak scaling on nodes of 2 ranks. Steps take 100, 110 and 200 ms; an epoch has 64,000 samples.
+Study weak_study() {
+  Study study = plan_study({.ranks = {2, 6, 16}, .modes = {Mode::weak}, .batch = 64});
+  study.training = "train:\n  steps: 0\n  epochs: 36\n";
+  measure_made(study, 3, [](const Point& point, int) {
+    return even(100, point.ranks == 2 ? 0 : point.ranks == 6 ? 10 : 100);
+  });
+  for (Point& point : study.points) {
+    point.nodes = point.ranks / 2;
+    point.placement = {
+        .hosts = {"n1"}, .machines = point.nodes, .threads = point.ranks, .cores = point.ranks};
+    point.flops_per_sample = 1e9;
+    point.steps_per_epoch = 64'000 / point.batch;
+  }
+  return study;
+}
+
+std::string file_of(const Study& study, const std::string& name) {
+  const std::vector<ReportFile> files = report_files(study, study_report(study));
+  return std::ranges::find(files, name, &ReportFile::name)->text;
+}
+
+TEST(StudyReport, states_flops_cost_and_the_largest_efficient_size) {
+  Study study = weak_study();
+  // 512 samples in 0.2 s; 36 x 125 steps take 900 s on 8 nodes and 16 cores.
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"),
+               "| 8 | 16 | 2.56 TFLOP/s | 4500 | 15.0 min | 2.00 | 4.00 |");
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "at least 0.8 up to 6 ranks on 3 nodes.");
+  study.min_efficiency = 0.45;
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "up to 16 ranks on 8 nodes, the largest size measured");
+  study.min_efficiency = 0.95;
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "below 0.95 already with 6 ranks");
+}
+
+TEST(StudyReport, keeps_advice_out_of_the_text_to_paste_and_gives_one_communication_time) {
+  const Study study = weak_study();
+  EXPECT_PRED2(holds, file_of(study, "report.html"), "The all-reduce wait is 100 ms");
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "0.50 (0.50 to 0.50) | 100 |");
+  EXPECT_PRED2(holds, file_of(study, "report.html"), "Try larger batches");
+  for (const char* name : {"scaling.md", "scaling.tex"})
+    EXPECT_FALSE(holds(file_of(study, name), "Try ")) << name;
+}
+
+TEST(StudyReport, every_file_discloses_emulation) {
+  Study study = weak_study();
+  study.outlook.points = {{.mode = Mode::weak, .ranks = 64, .batch = 2048, .step_ms = 250}};
+  study.points[0].target_runs = {{.reached = true, .steps = 1, .samples = 1, .seconds = 1}};
+  for (const bool emulated : {false, true}) {
+    if (emulated) {
+      study.config = "debug:\n  step_ms: 100  # --set\n";
+      study.points[2].placement.machines = 1;
+      study.points[2].placement.cores = 2;
+    }
+    for (const ReportFile& file : report_files(study, study_report(study)))
+      for (const char* part : {"sleep 100 ms", "emulated: 8 hosts", "Cores are shared"}) {
+        const std::string text = std::regex_replace(file.text, std::regex("</text>\n<text[^>]*>"), " ");
+        EXPECT_EQ(holds(text, part), emulated) << file.name << ": " << part;
+      }
+  }
+}
+
+TEST(StudyReport, the_ideal_line_is_straight_and_the_forecast_dashed_with_a_band) {
+  Study study = weak_study();
+  EXPECT_FALSE(holds(file_of(study, "speedup.svg"), "stroke-dasharray=\"6 4\""));
+  study.outlook.points = {{.mode = Mode::weak,
+                           .ranks = 1024,
+                           .batch = 32768,
+                           .step_ms = 250,
+                           .speedup = 400,
+                           .nodes = 512,
+                           .speedup_low = 300,
+                           .speedup_high = 500}};
+  const std::string svg = file_of(study, "speedup.svg");
+  for (const char* part :
+       {"xmlns=", "stroke-dasharray=\"6 4\"", "class=\"band\"", "nodes (2 ranks per node)"})
+    EXPECT_PRED2(holds, svg, part);
+  std::smatch path;
+  ASSERT_TRUE(std::regex_search(
+      svg, path,
+      std::regex(R"re("M(\S+) (\S+)L(\S+) (\S+)L\S+ \S+L(\S+) (\S+)" fill="none" stroke="#777777")re")));
+  const auto slope = [&](std::size_t to) {
+    return (std::stod(path[to + 1]) - std::stod(path[2])) / (std::stod(path[to]) - std::stod(path[1]));
+  };
+  EXPECT_NEAR(slope(3), slope(5), 0.01);
+}
+
+TEST(StudyReport, statistical_efficiency_needs_every_seed_to_reach_the_target) {
+  Study study = weak_study();
+  study.points[0].target_runs = {{.reached = true, .steps = 300, .samples = 19200, .seconds = 30}};
+  study.points[1].target_runs = {{.reached = true, .steps = 200, .samples = 38400, .seconds = 20}};
+  study.points[2].target_runs = {{.reached = true, .steps = 50, .samples = 25600, .seconds = 10},
+                                 {.seed = 2, .steps = 4500}};
+  const std::string text = file_of(read_study(study_text(study), "scaling.json"), "scaling.md");
+  EXPECT_PRED2(holds, text, "| 2.73 | 200 | 38400 | 0.50 | 20.0 s | 1.50 |");
+  EXPECT_PRED2(holds, text, "| 4.00 | reached in 1 of 2 | - | - | - | - |");
+  study.points[2].target_runs = {{.diverged = true}};
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "not reached (diverged)");
+}
+
+TEST(StudyReport, without_its_smallest_point_the_next_is_the_reference) {
+  Study study = weak_study();
+  study.points[0].launches.clear();
+  for (const char* part : {"1.47 (1.47 to 1.47) times the throughput of 6 ranks", "Not measured: 2 ranks"})
+    EXPECT_PRED2(holds, file_of(study, "scaling.md"), part);
+}
+
+TEST(Latex, special_characters_stay_text) {
+  EXPECT_EQ(latex_text("a_b 5% & #$ {x} \\ ~^ <|> [1]* --x é 日"),
+            R"(a\_b 5\% \& \#\$ \{x\} \textbackslash{} \~{}\^{} $<$$|$$>$ {[}1]{*} -{}-x é ?)");
+}
+
+TEST(Placement, counts_hosts_machines_and_the_cores_that_threads_could_use) {
+  const ScratchDirectory records;
+  int ranks = 0;
+  const auto record = [&](const char* host, const char* machine, const char* cores) {
+    std::ofstream(records.path() + "/" + std::to_string(ranks++))
+        << "/proc/sys/kernel/hostname:" << host << "\n/proc/sys/kernel/random/boot_id:" << machine
+        << "\n/proc/self/status:Cpus_allowed_list:\t" << cores << "\n";
+  };
+  record("n1", "a", "0-1");
+  record("n2", "a", "1,4");
+  record("n3", "b", "0-63");
+  Point point{.ranks = 3}, unrecorded{.ranks = 4};
+  read_placement(records.path(), 2, point);
+  EXPECT_EQ(
+      std::vector({point.nodes, point.placement.machines, point.placement.threads, point.placement.cores}),
+      std::vector({3, 2, 6, 5}));
+  read_placement(records.path(), 2, unrecorded);
+  EXPECT_EQ(unrecorded.nodes, 0);
+  EXPECT_EQ(host_list({"g08", "g09", "g10", "g12", "login", "n10", "n9", "x1"}),
+            "login,g[08-10,12],n[9-10],x1");
+}
+
+}  // namespace
+}  // namespace lockstep::scaling::study_report_test
