@@ -1,110 +1,118 @@
 #!/usr/bin/env python3
-"""How right `lockstep forecast` is: trains a perceptron of 1.6 million parameters on emulated hosts and prints measured and
-forecast step times as a table in Markdown. The forecast knows sums between four hosts and what ranks compute without
-exchange; trainings, and sums between eight hosts, are left to it.
+"""Accuracy of `lockstep forecast` on emulated hosts: runs a study on 1, 2 and 4 hosts, and compares its forecast for 8 and 16
+hosts with training runs that the forecast does not see. Prints a Markdown table.
 
-  lockstep data import idx --input FASHION_MNIST --output fashion.h5
-  bench/forecast_accuracy.py --program build/release/lockstep --data fashion.h5
+  bench/forecast_accuracy.py --program build/release/lockstep --output runs/forecast-accuracy
 
-Needs what tests/cluster/slow_link.sh needs. Emulated hosts share this machine's processors, which real ones don't: so computing is
-measured on as many ranks at once, and links are slow enough for TCP to need little of a processor.
+Measurements are kept in --output and are not repeated, so a changed forecast model is evaluated in seconds. Needs what
+tests/cluster/slow_link.sh needs. The hosts share this machine's cores. Therefore ranks sleep instead of computing
+(debug.step_ms, debug.sample_ms), the model is tiny and the links are slow.
 """
 import argparse
-import concurrent.futures
+import itertools
 import json
 import os
 import pathlib
+import shutil
 import statistics
 import subprocess
 import sys
-import tempfile
+import time
 from collections.abc import Iterator
 
-from trainings import lines_of, sets
+from trainings import lines_of, sets, share_cores
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-RECIPE = str(ROOT / "configs/fashion_mlp.yaml")
-LOAD = ["model.mlp.hidden=[2048]", "batch.per_rank=4", "batch.global=0", "batch.microbatch=4"]
-HOSTS = (2, 4, 8)
-EXCHANGES = {"`ring`": ["allreduce.name=ring"], "`halving_doubling`": ["allreduce.name=halving_doubling"],
-             "`ring`, `int8`": ["allreduce.name=ring", "compress.name=int8"]}
-WARM_UP, STEPS = 2, 7
-ALONE_STEPS = 100
-
-
-class Lab:
-    """Runs the program, alone or on emulated hosts."""
-
-    def __init__(self, program: str, data: str, folder: str) -> None:
-        self.program, self.data, self.folder = program, data, pathlib.Path(folder)
-
-    def run(self, words: list[str], hosts: int = 1, mbit: int = 0) -> str:
-        """What `lockstep WORDS` prints on so many hosts."""
-        command = [self.program, *words]
-        if hosts > 1:
-            link = [str(ROOT / "tests/cluster/slow_link.sh"), "--hosts", str(hosts), "--mbit", str(mbit), "--"]
-            command = [*link, "mpirun", "-n", str(hosts), *command]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode != 0:
-            sys.exit(f"{' '.join(command)}\n{done.stdout}{done.stderr}")
-        return done.stdout
-
-    def train(self, settings: list[str], steps: int, hosts: int = 1, mbit: int = 0) -> float:
-        """The median step of a short training, in milliseconds."""
-        run = pathlib.Path(tempfile.mkdtemp(dir=self.folder))
-        length = [f"train.steps={WARM_UP + steps}", "train.epochs=0", "run.log_every=1", "eval.every_steps=0",
-                  "eval.microbatches=1", "checkpoint.best=false", "compress.exact_steps=0", f"data.files={self.data}"]
-        self.run(["train", RECIPE, "--run-dir", str(run), *sets([*LOAD, *length, *settings])], hosts, mbit)
-        return float(statistics.median([line["step_ms"] for line in lines_of(run, "step")][WARM_UP:]))
-
-    def compute_ms(self, settings: list[str], ranks: int) -> float:
-        """A step without exchange, compression included, while so many ranks compute."""
-        with concurrent.futures.ThreadPoolExecutor(ranks) as pool:
-            return statistics.median(pool.map(lambda _: self.train(settings, ALONE_STEPS), range(ranks)))
-
-    def link(self, mbit: int) -> str:
-        """The file of a measurement between four hosts: short messages, and some that the link does not let pass in a burst."""
-        file = str(self.folder / f"link-{mbit}.json")
-        self.run(["bench", "allreduce", "--min", "2K", "--max", "4M", "--factor", "2048", "--iterations", "3", "--warmup", "1",
-                  "--schedule", "ring,halving_doubling,two_shot", "--json", file], 4, mbit)
-        return file
-
-    def forecast(self, settings: list[str], hosts: int, compute_ms: float, link: str) -> float:
-        """Milliseconds a step."""
-        file = self.folder / "forecast.json"
-        schedule = settings[0].removeprefix("allreduce.name=")
-        self.run(["forecast", RECIPE, *sets([*LOAD, *settings]), "--ranks", str(hosts), "--schedule", schedule,
-                  "--compute-ms", str(compute_ms), "--measured", link, "--json", str(file)])
-        return float(json.loads(file.read_text())["rows"][0]["step_ms"])
+SLOW_LINK = pathlib.Path(__file__).resolve().parent.parent / "tests/cluster/slow_link.sh"
+BATCH, PERIOD, WARM_UP, STEPS = 64, 4, 8, 24
+CONFIG = f"""model: {{name: mlp, mlp: {{hidden: [48, 48, 48]}}}}
+data: {{files: [noise.h5]}}
+batch: {{global: {BATCH}}}
+train: {{steps: {WARM_UP + STEPS}}}
+rate: {{peak: 0.001}}
+run: {{log_every: 1}}
+eval: {{microbatches: 1}}
+compress: {{exact_steps: 0}}
+debug: {{step_ms: 12, sample_ms: 2}}
+"""
+LINKS = [(10, 1), (40, 4)]  # Mbit/s, ms
+RULES = {"bulk": [], "int8": ["compress.name=int8"], "diloco": ["sync.name=diloco", f"sync.period={PERIOD}"],
+         "hybrid": ["sync.name=hybrid", "sync.hybrid.groups=2"]}
+MODES, HOSTS = ("weak", "strong"), (8, 16)
 
 
-def compare(lab: Lab, speeds: list[int]) -> Iterator[tuple[str, int, int, float, float]]:
-    """Exchange, Mbit/s, hosts, measured and forecast milliseconds."""
-    links = {mbit: lab.link(mbit) for mbit in speeds}
-    for name, settings in EXCHANGES.items():
-        for hosts in HOSTS:
-            compute_ms = lab.compute_ms(settings, hosts)
-            for mbit in speeds:
-                measured = lab.train(settings, STEPS, hosts, mbit)
-                yield name, mbit, hosts, measured, lab.forecast(settings, hosts, compute_ms, links[mbit])
+class Case:
+    """One synchronisation rule or compressor on one link."""
+
+    def __init__(self, program: str, link: tuple[int, int], rule: str) -> None:
+        self.program, self.link, self.rule = program, link, rule
+        self.folder = pathlib.Path(f"{rule}-{link[0]}mbit-{link[1]}ms")
+
+    def run(self, hosts: int, command: list[str]) -> None:
+        """Runs a command on the login host of an emulated cluster."""
+        cluster = ["--hosts", str(hosts), "--mbit", str(self.link[0]), "--latency-ms", str(self.link[1])]
+        subprocess.run([SLOW_LINK, *cluster, "--", *command, *sets(RULES[self.rule])], check=True, stdout=sys.stderr)
+
+    def measure(self) -> Iterator[None]:
+        """Takes the missing measurements, and yields before each."""
+        if not (self.folder / "study/report.html").exists():
+            yield
+            self.run(4, [self.program, "scale", "mlp.yaml", "--ranks", "1,2,4", "--mode", "both", "--repeat", "1",
+                         "--steps", "30", "--output", str(self.folder / "study")])
+        for mode, hosts in itertools.product(MODES, HOSTS):
+            run = self.folder / f"{mode}-{hosts}"
+            if not (run / "summary.json").exists():
+                yield
+                shutil.rmtree(run, ignore_errors=True)
+                batch = BATCH * hosts if mode == "weak" else BATCH
+                self.run(hosts, ["mpirun", "-n", str(hosts), self.program, "train", "mlp.yaml", "--run-dir", str(run),
+                                 "--set", f"batch.global={batch}"])
+
+    def compare(self, mode: str, hosts: int) -> tuple[float, float, float, float]:
+        """The measured step time, and the forecast with its lower and upper bound, in ms."""
+        steps = [line["step_ms"] for line in lines_of(self.folder / f"{mode}-{hosts}", "step")][WARM_UP:]
+        period = PERIOD if self.rule == "diloco" else 1
+        measured = statistics.median(statistics.mean(steps[at:at + period]) for at in range(0, STEPS, period))
+        subprocess.run([self.program, "forecast", self.folder / "study", "--mode", mode, "--ranks", str(hosts),
+                        "--json", "forecast.json"], check=True, stdout=subprocess.DEVNULL)
+        row = json.loads(pathlib.Path("forecast.json").read_text())["rows"][0]
+        work = row["step_ms"] * row["speedup"]
+        return measured, row["step_ms"], work / row["speedup_high"], work / row["speedup_low"]
+
+
+def report(cases: list[Case]) -> None:
+    """Prints the table and its totals."""
+    print("| link | rule | scaling | hosts | measured (ms) | forecast (ms) | range (ms) | error |\n" + "|---" * 8 + "|")
+    errors, inside = [], 0
+    for case, mode, hosts in itertools.product(cases, MODES, HOSTS):
+        measured, forecast, low, high = case.compare(mode, hosts)
+        errors.append(forecast / measured - 1)
+        inside += low <= measured <= high
+        print(f"| {case.link[0]} Mbit/s, {case.link[1]} ms | `{case.rule}` | {mode} | {hosts} | {measured:.1f} | {forecast:.1f} "
+              f"| {low:.1f} to {high:.1f} | {100 * errors[-1]:+.1f} % |")
+    print(f"\nWithin 10 %: {sum(abs(error) <= 0.1 for error in errors)} of {len(errors)}; within the range: {inside}; "
+          f"median error {100 * statistics.median(map(abs, errors)):.1f} %")
 
 
 def main() -> None:
-    """Prints the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--program", required=True)
-    parser.add_argument("--data", required=True)
-    parser.add_argument("--mbit", type=int, nargs="+", default=[25, 50, 100], help="link bandwidths in Mbit/s; 0: unlimited")
-    words = parser.parse_args()
-    os.environ.update(OMPI_ALLOW_RUN_AS_ROOT="1", OMPI_ALLOW_RUN_AS_ROOT_CONFIRM="1", OMP_NUM_THREADS="1")
-    errors = []
-    print("| exchange | Mbit/s | hosts | measured (ms) | forecast (ms) | error |\n|---|---|---|---|---|---|")
-    with tempfile.TemporaryDirectory() as folder:
-        for name, mbit, hosts, measured, expected in compare(Lab(os.path.abspath(words.program), os.path.abspath(words.data), folder), words.mbit):
-            errors.append(expected / measured - 1)
-            print(f"| {name} | {mbit} | {hosts} | {measured:.1f} | {expected:.1f} | {100 * errors[-1]:+.0f} % |", flush=True)
-    near = sum(abs(error) <= 0.1 for error in errors)
-    print(f"\nWithin 10 %: {near} of {len(errors)}; median error {100 * statistics.median(map(abs, errors)):.0f} %")
+    parser.add_argument("--program", required=True, type=os.path.abspath)
+    parser.add_argument("--output", required=True, type=pathlib.Path)
+    parser.add_argument("--seconds", type=float, default=float("inf"), help="start no measurement after this time")
+    arguments = parser.parse_args()
+    deadline = time.monotonic() + arguments.seconds
+    share_cores()
+    arguments.output.mkdir(parents=True, exist_ok=True)
+    os.chdir(arguments.output)
+    pathlib.Path("mlp.yaml").write_text(CONFIG)
+    if not os.path.exists("noise.h5"):
+        subprocess.run([arguments.program, "data", "generate", "noise_images", "--train", "4096", "--test", "64", "--side", "5",
+                        "--output", "noise.h5"], check=True, stdout=sys.stderr)
+    cases = [Case(arguments.program, link, rule) for link in LINKS for rule in RULES]
+    for case in cases:
+        for _ in case.measure():
+            if time.monotonic() > deadline:
+                sys.exit("out of time: run the same command again to resume")
+    report(cases)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ lockstep_library(
           eval.cpp
           export.cpp
           forecast.cpp
+          forecast_source.cpp
           generate.cpp
           installation.cpp
           predict.cpp

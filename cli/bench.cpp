@@ -1,10 +1,11 @@
-// lockstep bench allreduce|compress|step ...
+// lockstep bench allreduce|compress|network|step ...
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
 #include <cstdio>
 #include <filesystem>
 #include <fstream>
+#include <nlohmann/json.hpp>
 #include <optional>
 
 #include "cli/bench_compress.h"
@@ -20,6 +21,7 @@
 #include "models/zoo/model.h"
 #include "tools/bench/bench_averaging.h"
 #include "tools/bench/bench_step.h"
+#include "tools/forecast/calibration.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/graph_replica.h"
@@ -224,6 +226,35 @@ int bench_step(Context& context) {
   return 0;
 }
 
+int bench_links(Context& context) {
+  cxxopts::Options options(
+      "lockstep bench network",
+      "Measures latency and bandwidth within and between nodes, on the device and transport of a config.\n"
+      "Run it under mpirun. `lockstep scale` uses it to calibrate its forecast.\n");
+  options.positional_help("CONFIG.yaml").show_positional_help();
+  options.add_options()                                                                               //
+      ("config", "config that defines the device and transport", cxxopts::value<std::string>())       //
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
+      ("json", "also write the results to this JSON file",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("h,help", "show this help");
+  options.parse_positional({"config"});
+  const auto words = parse_bench(options, context);
+  if (!words) return 0;
+  const Config config = load_config(*words);
+  const trainer::NetworkTimes times = trainer::bench_network(config, context.world());
+  if (context.rank() != 0) return 0;
+  std::printf("%d rank(s) on %d node(s); all-reduce of 16 bytes: %.1f us\n", times.ranks, times.nodes,
+              1e6 * times.all_reduce_s);
+  for (const auto& [name, link] : {std::pair{"within a node", times.inside}, {"between nodes", times.across}})
+    if (!link.swaps.empty())
+      std::printf("%s: %s\n", name, trainer::describe_link(trainer::fit_link(link).line).c_str());
+  for (const auto& [name, s_per_byte] : times.encode_s_per_byte)
+    std::printf("encoding and decoding with %s: %.3g GB/s\n", name.c_str(), 1e-9 / s_per_byte);
+  write_json(path_word(*words, "json"), trainer::network_json(times).dump(2));
+  return 0;
+}
+
 struct Bench {
   std::string_view name;
   std::string_view summary;
@@ -232,6 +263,7 @@ struct Bench {
 const Bench kBenches[] = {
     {"allreduce", "benchmark and verify all-reduce algorithms", bench_allreduce},
     {"compress", "benchmark gradient compression", bench_compress},
+    {"network", "measure latency and bandwidth within and between nodes", bench_links},
     {"step", "profile a training step per operation", bench_step},
 };
 

@@ -1,7 +1,8 @@
-// lockstep forecast RECIPE --compute-ms 45 [--ranks 2,8,64,512] [--link 100Gbit,2us] ...
+// lockstep forecast STUDY|RUN|CONFIG [--compute-ms 45] [--ranks 2,8,64,512] [--link 100Gbit,2us] ...
 #include "tools/forecast/forecast.h"
 
 #include <algorithm>
+#include <cmath>
 #include <cstdio>
 #include <fstream>
 #include <iterator>
@@ -9,11 +10,13 @@
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/forecast_source.h"
 #include "cli/installation.h"
 #include "comm/forecast/link_text.h"
 #include "comm/forecast/measured_link.h"
 #include "comm/named.h"
 #include "core/config/setting_value.h"
+#include "core/excerpt.h"
 #include "core/system/path_text.h"
 #include "tools/forecast/report.h"
 #include "trainer/setup/config_change.h"
@@ -24,9 +27,9 @@ namespace {
 
 /// The options that have a value, checked like settings.
 constexpr Setting kOptions[] = {
-    {"compute-ms", SettingType::real, nullptr,
-     "compute time per step on one rank, in ms; measure it with `lockstep bench step` or a single-rank run",
-     "(0,inf)"},
+    {"compute-ms", SettingType::real, "0",
+     "compute time per step on one rank, in ms. A config needs this or --node-flops", "[0,inf)"},
+    {"node-flops", SettingType::text, "", "FLOP/s that one node sustains on this model, e.g. 2T or 2e12"},
     {"ranks", SettingType::integers, "[2, 8, 64, 512]", "rank counts to forecast, e.g. 2,8,64", "[1,100000]"},
     {"link", SettingType::text, "100Gbit,2us", "inter-node bandwidth and latency, per node"},
     {"measured", SettingType::text, "",
@@ -40,8 +43,7 @@ constexpr Setting kOptions[] = {
      "all-reduce algorithms to show: all, or a list such as ring,double_tree:segment=65536 (default: only "
      "the fastest)"},
     {"mode", SettingType::text, "weak",
-     "scaling mode: weak (every rank computes for --compute-ms) or strong (that work is divided among the "
-     "ranks)",
+     "scaling mode: weak (every rank gets the batch) or strong (the batch is divided among the ranks)",
      "weak|strong"},
     {"jitter", SettingType::real, "0",
      "standard deviation of the compute time across ranks, as a fraction of the mean", "[0,1]"},
@@ -54,15 +56,16 @@ constexpr Setting kOptions[] = {
 cxxopts::Options forecast_usage() {
   cxxopts::Options options(
       "lockstep forecast",
-      "Predicts the step time and scaling efficiency of a config at any number of ranks.\n"
-      "Runs in a single process and needs no dataset or GPU.\n");
-  options.positional_help("CONFIG.yaml").show_positional_help();
+      "Predicts the step time and scaling efficiency at any number of ranks, from a scaling study,\n"
+      "a run or a config. Runs in a single process and needs no GPU. Measured values, and the mode\n"
+      "of a study, replace the defaults below.\n");
+  options.positional_help("STUDY|RUN|CONFIG.yaml").show_positional_help();
   auto add = options.add_options();
-  add("config", "config that defines the model", cxxopts::value<std::string>());
+  add("config", "directory of a study or run, or a config", cxxopts::value<std::string>());
   add("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>());
   for (const Setting& setting : kOptions) {
     std::string meaning(setting.meaning);
-    if (setting.fallback != nullptr && *setting.fallback != 0)
+    if (*setting.fallback != 0 && setting.key != "compute-ms")
       meaning += " (default: " + std::string(setting.fallback) + ")";
     add(std::string(setting.key), meaning, cxxopts::value<std::string>());
   }
@@ -114,16 +117,58 @@ comm::MeasuredLink link_of(const Options& options) {
   return link;
 }
 
-trainer::Machine machine_of(const Options& options) {
-  const comm::MeasuredLink link = link_of(options);
-  return {.across = link.line,
-          .inside = comm::parse_link(options.text("inside")),
-          .ranks_per_node = static_cast<int>(options.integer("ranks-per-node")),
-          .fabric = options.text("fabric"),
-          .crowding = link.crowding,
-          .compute_s = options.real("compute-ms") * 1e-3,
-          .jitter = options.real("jitter"),
-          .scaling = options.text("mode") == "weak" ? trainer::Scaling::weak : trainer::Scaling::strong};
+/// "2T", "2TFLOP/s" or "2e12".
+double flops_called(std::string text) {
+  const std::string given = text;
+  for (const std::string_view unit : {"FLOP/s", "FLOPS"})
+    if (text.ends_with(unit)) text.resize(text.size() - unit.size());
+  const std::size_t prefix =
+      text.empty() ? std::string_view::npos : std::string_view("MGTP").find(text.back());
+  if (prefix != std::string_view::npos) text.pop_back();
+  const double flops =
+      read_real(text).value_or(0) * (prefix == std::string_view::npos ? 1 : std::pow(1e3, prefix + 2));
+  if (flops >= 1 && std::isfinite(flops)) return flops;
+  throw Error(Fault::config, "--node-flops '" + excerpt(given) + "' is not a number of FLOP/s",
+              "use a positive number, optionally with the suffix M, G, T or P, such as 2T");
+}
+
+trainer::MachineOverrides machine_overrides(const Options& options, bool measured) {
+  trainer::MachineOverrides overrides{.fabric = options.text("fabric")};
+  if (options.given("link") || !options.text("measured").empty()) {
+    const comm::MeasuredLink link = link_of(options);
+    overrides.across = link.line;
+    overrides.crowding = link.crowding;
+  }
+  if (options.given("inside")) overrides.inside = comm::parse_link(options.text("inside"));
+  if (options.given("ranks-per-node"))
+    overrides.ranks_per_node =
+        static_cast<int>(std::min<std::int64_t>(options.integer("ranks-per-node"), 100'000));
+  if (options.given("jitter")) overrides.jitter = options.real("jitter");
+  if (options.real("compute-ms") > 0) overrides.compute_s = options.real("compute-ms") * 1e-3;
+  if (options.given("node-flops")) overrides.node_flops = flops_called(options.text("node-flops"));
+  if (overrides.compute_s && overrides.node_flops)
+    throw Error(Fault::config, "--compute-ms and --node-flops cannot be combined", "pass only one of them");
+  if (options.given("compute-ms") && !overrides.compute_s)
+    throw Error(Fault::config, "--compute-ms must be positive", "pass the step time of one rank");
+  if (measured || overrides.compute_s || overrides.node_flops) return overrides;
+  throw Error(
+      Fault::config, "a forecast from a config needs --compute-ms or --node-flops",
+      "pass one of them, or the directory of a run or of a `lockstep scale` study instead of the config");
+}
+
+/// On what was changed after the measurement.
+std::vector<std::string> source_notes(const ForecastSource& source) {
+  std::vector<std::string> notes, changes = trainer::compute_settings(source.changes);
+  if (!source.sweep.empty())
+    notes.push_back("The forecast starts from the measurements with " + scaling::settings_text(source.sweep) +
+                    ".");
+  std::erase_if(changes, [](const std::string& change) {
+    return sets_key({change}, "batch.global") || sets_key({change}, "batch.per_rank");
+  });
+  if (!changes.empty())
+    notes.push_back("WARNING: the compute time was measured without " + scaling::settings_text(changes) +
+                    ".");
+  return notes;
 }
 
 int run_forecast(Context& context) {
@@ -131,21 +176,41 @@ int run_forecast(Context& context) {
   const auto words = parse_bench(forecast_usage(), context);
   if (!words) return 0;
   const Options options = checked(*words);
-  const Config config = load_config(*words);
-  load_python_model(context, config);
-  const trainer::Machine machine = machine_of(options);
+  std::optional<trainer::Scaling> mode;
+  if (options.given("mode"))
+    mode = options.text("mode") == "weak" ? trainer::Scaling::weak : trainer::Scaling::strong;
+  const ForecastSource source = forecast_source(*words, mode);
+  load_python_model(context, source.config);
+  const bool measured = !source.measured.points.empty();
+  const trainer::MachineOverrides overrides = machine_overrides(options, measured);
   const std::string named = options.text("schedule");
-  trainer::ScheduleChoice choice{.all = !named.empty()};
+  trainer::ScheduleChoice choice{.all = !named.empty(), .configured = measured && named.empty()};
   if (choice.all && named != "all") choice.names = comm::split_parts(named);
-  const trainer::StepLoad load = trainer::load_of(
-      config, {.input = shape_called(options.text("sample")), .classes = options.integer("classes")});
-  trainer::Forecast all;
-  for (const std::int64_t ranks : options.integers("ranks")) {
-    std::ranges::move(trainer::forecast(load, machine, static_cast<int>(ranks), choice),
-                      std::back_inserter(all.rows));
+  const trainer::GivenSamples samples{shape_called(options.text("sample")), options.integer("classes")};
+  trainer::StepLoad load = trainer::load_of(source.config, samples);
+  const trainer::Forecaster forecaster(
+      source.changes.empty() ? load : trainer::load_of(source.measured_config, samples), source.measured,
+      overrides);
+  if (measured) load.batch = forecast_batch(source);
+  const trainer::Machine machine = forecaster.machine(load, source.scaling);
+  trainer::Forecast all{.checks = forecaster.checks(), .notes = source_notes(source)};
+  std::optional<Error> impossible;
+  for (const std::int64_t count : options.integers("ranks")) {
+    const int ranks = static_cast<int>(count);
+    if (const std::optional<Error> error = trainer::obstacle(load, source.scaling, ranks)) {
+      impossible = error;
+      all.notes.push_back("No forecast for " + scaling::ranks_text(ranks) + ": " + error->what() + ".");
+      continue;
+    }
+    const auto rows =
+        forecaster.forecast(load, source.scaling, ranks, choice, source.changes.empty() && named.empty());
+    all.rows.insert(all.rows.end(), rows.begin(), rows.end());
     if (words->count("links") > 0)
-      all.links.push_back(trainer::sensitivity(load, machine, static_cast<int>(ranks), choice));
+      all.links.push_back(trainer::sensitivity(load, machine, rows.front(), choice));
   }
+  if (all.rows.empty() && impossible) throw Error(*impossible);
+  std::ranges::move(trainer::batch_notes(load, all.rows), std::back_inserter(all.notes));
+  std::ranges::move(forecaster.notes(all.rows), std::back_inserter(all.notes));
   std::printf("%s", trainer::forecast_table(load, machine, all).c_str());
   write_json(path_word(*words, "json"), trainer::forecast_json(load, machine, all));
   return 0;

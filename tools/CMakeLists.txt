@@ -5,6 +5,7 @@ lockstep_library(
           bench/bench_codecs.cpp
           bench/bench_compress.cpp
           bench/bench_families.cpp
+          bench/bench_network.cpp
           bench/bench_rig.cpp
           bench/bench_step.cpp
           bench/bench_step_report.cpp
@@ -21,11 +22,17 @@ lockstep_library(
           doctor/speed.cpp
           doctor/step.cpp
           doctor/time_left.cpp
+          forecast/calibration.cpp
           forecast/exchange_times.cpp
+          forecast/fit.cpp
+          forecast/fit_text.cpp
           forecast/forecast.cpp
           forecast/load.cpp
+          forecast/measurements.cpp
           forecast/report.cpp
+          forecast/routes.cpp
           forecast/samples.cpp
+          forecast/step_model.cpp
           report/bar_chart.cpp
           report/chart.cpp
           report/comparison.cpp

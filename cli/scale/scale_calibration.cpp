@@ -1,10 +1,147 @@
 #include "cli/scale/scale_calibration.h"
 
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <cstdio>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+
+#include "core/json_text.h"
+#include "core/system/host_clock.h"
+#include "tools/forecast/forecast.h"
+#include "tools/scaling/run_times.h"
+#include "trainer/builtin/config_schema.h"
+#include "trainer/builtin/workload.h"
+#include "trainer/report/progress.h"
+
 namespace lockstep::programs {
 
-bool calibrate(const Rounds& /*rounds*/, const trainer::SignalWatch& signals, const scaling::Study& /*study*/,
-               int /*max_ranks*/) {
-  return signals.name().empty();
+namespace {
+
+class CalibrationLaunches {
+ public:
+  CalibrationLaunches(const Rounds& rounds, const trainer::SignalWatch& signals, const scaling::Study& study)
+      : rounds_(rounds),
+        signals_(signals),
+        study_(study),
+        scratch_(rounds.folder + "/calibration"),
+        calibration_(trainer::read_calibration(rounds.folder)) {}
+
+  void measure_network(int ranks) {
+    if (ranks < 2 || (!calibration_.networks.empty() && calibration_.networks.back().ranks >= ranks)) return;
+    const std::string file = scratch_ + "/network.json";
+    std::vector<std::string> words = rounds_.words;
+    words.front() = "network";
+    words.insert(words.begin(), "bench");
+    words.insert(words.end(), {"--json", file});
+    if (!launch(ranks, words, study_.curves.front().settings, "the network on " + scaling::ranks_text(ranks)))
+      return;
+    std::ifstream in(file);
+    try {
+      calibration_.networks.push_back(trainer::network_from_json(
+          parse_json<nlohmann::ordered_json>(std::string(std::istreambuf_iterator<char>(in), {}))));
+    } catch (const nlohmann::ordered_json::exception&) {
+      std::printf("note: cannot read '%s', so the forecast assumes a network\n", file.c_str());
+    }
+    save();
+  }
+
+  /// At the batch size of a rank in the curve's first point, and below.
+  void measure_compute(const scaling::Curve& curve) {
+    const auto measured = std::ranges::find_if(
+        curve.points, [&](std::size_t at) { return !study_.points[at].launches.empty(); });
+    if (measured == curve.points.end()) return;
+    const scaling::Point& point = study_.points[*measured];
+    const Config config = config_with(curve.settings);
+    const int workers = trainer::workers_of(config, point.ranks);
+    const std::int64_t microbatch = config.section("batch").integer("microbatch");
+    const std::vector<std::string> settings = trainer::compute_settings(curve.settings);
+    double step_s = 1e-3 * point.launches.front().step_ms;
+    for (const std::int64_t batch :
+         trainer::calibration_batches((point.batch - 1) / workers + 1, microbatch)) {
+      const auto same = [&](const auto& each) { return each.batch == batch && each.settings == settings; };
+      if (std::ranges::any_of(calibration_.compute, same)) continue;
+      const trainer::ComputeTime time = time_steps(settings, batch, std::min(batch, microbatch), step_s);
+      if (interrupted()) return;
+      if (time.step_s > 0) step_s = time.step_s;
+      calibration_.compute.push_back(time);
+      save();
+    }
+  }
+
+  [[nodiscard]] bool interrupted() const { return !signals_.name().empty(); }
+
+ private:
+  [[nodiscard]] Config config_with(const std::vector<std::string>& settings) const {
+    return Config::parse(study_.config, "scaling.json", settings, trainer::config_schema());
+  }
+
+  /// A failure is reported, but does not end the study: batch norm, for example, may reject a single sample.
+  bool launch(int ranks, std::vector<std::string> words, const std::vector<std::string>& settings,
+              const std::string& what) {
+    if (interrupted()) return false;
+    for (const std::string& setting : settings) words.insert(words.end(), {"--set", setting});
+    std::filesystem::remove_all(scratch_);
+    std::filesystem::create_directories(scratch_);
+    const double started = now_s();
+    try {
+      run_launch(rounds_.starter, ranks, words, scratch_ + "/launch.log", signals_);
+    } catch (const Error& error) {
+      std::printf("note: cannot calibrate %s: %s\n", what.c_str(), error.what());
+      return false;
+    }
+    if (interrupted()) return false;
+    std::printf("calibrated %s (took %s)\n", what.c_str(), trainer::duration_text(now_s() - started).c_str());
+    std::fflush(stdout);
+    return true;
+  }
+
+  /// Trains for about a second if a step takes `guess_s`. The first steps are discarded as warm-up.
+  trainer::ComputeTime time_steps(const std::vector<std::string>& sweep, std::int64_t batch,
+                                  std::int64_t microbatch, double guess_s) {
+    const int steps = static_cast<int>(std::clamp(1 / guess_s, 8.0, 60.0));
+    std::vector<std::string> settings = sweep;
+    settings.insert(settings.end(),
+                    {"batch.per_rank=0", fmt::format("batch.global={}", batch),
+                     fmt::format("batch.microbatch={}", microbatch), fmt::format("train.steps={}", steps),
+                     "run.trace_steps=0", "run.trace_from=0", "rate.warmup_steps=0", "rate.peak=1e-8",
+                     "sync.name=bulk", "debug.straggler_rank=-1"});
+    std::vector<std::string> plain = settings;
+    plain.insert(plain.end(), {"compress.name=none", "compress.rules=[]"});
+    if (trainer::plan_run(config_with(plain), {.ranks = 1}).conflicts.empty()) settings = plain;
+    std::vector<std::string> words = rounds_.words;
+    words.insert(words.end(), {"--run-dir", scratch_ + "/run"});
+    trainer::ComputeTime time{.settings = sweep, .batch = batch};
+    if (!launch(1, words, settings, fmt::format("the compute time at batch size {}", batch))) return time;
+    const scaling::Launch times = scaling::read_launch_times(scratch_ + "/run", 1, steps);
+    time.step_s = 1e-3 * times.step_ms;
+    time.jitter = trainer::jitter_from_quantiles(times.step_ms, times.p95_ms);
+    return time;
+  }
+
+  void save() const {
+    trainer::save_calibration(calibration_, rounds_.folder);
+    std::filesystem::remove_all(scratch_);
+  }
+
+  const Rounds& rounds_;
+  const trainer::SignalWatch& signals_;
+  const scaling::Study& study_;
+  std::string scratch_;
+  trainer::Calibration calibration_;
+};
+
+}  // namespace
+
+bool calibrate(const Rounds& rounds, const trainer::SignalWatch& signals, const scaling::Study& study,
+               int max_ranks) {
+  if (rounds.minutes <= 0 || study.curves.empty()) return true;
+  CalibrationLaunches launches(rounds, signals, study);
+  launches.measure_network(max_ranks);
+  launches.measure_compute(study.curves.front());
+  return !launches.interrupted();
 }
 
 }  // namespace lockstep::programs

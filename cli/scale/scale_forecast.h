@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "core/config/options.h"
-#include "tools/forecast/forecast.h"
+#include "tools/forecast/fit.h"
 #include "tools/scaling/study.h"
 
 namespace lockstep::programs {
@@ -17,13 +17,13 @@ struct ForecastRequest {
   std::vector<int> ranks;  ///< ascending; empty if no forecast was requested
   std::string link;
   const cxxopts::ParseResult* words = nullptr;  ///< non-owning
-  trainer::Machine machine;                     ///< network only; the compute time comes from the study
+  trainer::MachineOverrides overrides = {};
 };
 /// Throws Fault::config for invalid arguments.
 [[nodiscard]] ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words);
 
-/// Forecasts each scaling mode from its baseline point, which must have been measured. For a sweep, uses the
-/// first configuration. Throws Fault::config if the forecast does not support the config.
+/// Forecasts each scaling mode from its measured points and the calibration in `folder`, if any. For a sweep,
+/// uses the first configuration. Throws Fault::config if the forecast does not support the config.
 [[nodiscard]] scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling::Study& study,
                                                 const std::string& folder);
 /// Runs the same config checks before anything is measured.

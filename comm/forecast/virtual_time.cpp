@@ -1,6 +1,7 @@
 #include "comm/forecast/virtual_time.h"
 
 #include <algorithm>
+#include <cmath>
 
 #include "comm/forecast/planned_allreduce.h"
 
@@ -61,9 +62,7 @@ class SharedLinks {
     for (const int link : way(from, to)) busiest = std::max(busiest, links_[rank_index(link)]);
     return busiest;
   }
-  [[nodiscard]] const Line& line_of(int sender, int receiver) const {
-    return node_of(sender) == node_of(receiver) ? network_.inside : network_.across;
-  }
+  [[nodiscard]] bool crosses(int sender, int receiver) const { return node_of(sender) != node_of(receiver); }
 
  private:
   void add(int sender, int receiver, double bytes) {
@@ -116,7 +115,7 @@ class OwnLinks {
   [[nodiscard]] double busiest_s(int sender, int receiver) const {
     return std::max(out_.seconds[rank_index(sender)], in_.seconds[rank_index(receiver)]);
   }
-  [[nodiscard]] const Line& line_of(int /*sender*/, int /*receiver*/) const { return network_.across; }
+  [[nodiscard]] static bool crosses(int /*sender*/, int /*receiver*/) { return true; }
 
  private:
   /// Adds `amount` for every message at its sender and at its receiver.
@@ -133,64 +132,67 @@ class OwnLinks {
   NodeLoads out_, in_;
 };
 
+/// The times of a message of one size on one kind of link.
+struct MessageTime {
+  MessageTime(const Line& line, const MessageCosts& costs, double bytes)
+      : travel_s(line.latency_s),
+        latency_s(std::max(0.0, line.latency_s + costs.extra_s(bytes))),
+        gap_s(std::min(costs.gap_s.value_or(latency_s), latency_s)),
+        busy_s(gap_s + bytes * line.s_per_byte) {}
+
+  /// From the start of a round in which its sender has been busy for `sent_s`, including this message.
+  [[nodiscard]] double arrival_s(double sent_s, double busiest_s) const {
+    return latency_s + std::max(sent_s - gap_s, busiest_s);
+  }
+
+  double travel_s, latency_s, gap_s, busy_s;
+};
+
 /// The time at each rank, moved on round by round.
 template <class Links>
 class Clocks {
  public:
-  Clocks(const VirtualNetwork& network, std::span<const double> start)
-      : network_(network), links_(network), now_(rank_index(network.topology.ranks())) {
+  Clocks(const VirtualNetwork& network, std::span<const double> start, bool senders_wait = true)
+      : network_(network),
+        links_(network),
+        senders_wait_(senders_wait),
+        now_(rank_index(network.topology.ranks())) {
     std::ranges::copy(start, now_.begin());
     sent_s_.resize(now_.size());
-    arrived_.resize(now_.size());
   }
 
   void pass(const WholeRound& round) {
     links_.load(round);
     next_ = now_;
     std::ranges::fill(sent_s_, 0);
-    for (const SendGroup& each : round.sends) each.one_sender ? spread(each) : shift(each);
+    for (const SendGroup& each : round.sends) send(each);
     const double add_s = network_.bytes_of(1) * network_.add_s_per_byte;
-    for (std::size_t rank = 0; rank < now_.size(); ++rank)
-      now_[rank] = next_[rank] + static_cast<double>(round.added[rank]) * add_s;
+    now_.swap(next_);
+    for (std::size_t rank = 0; rank < round.added.size(); ++rank)
+      now_[rank] += static_cast<double>(round.added[rank]) * add_s;
   }
   [[nodiscard]] std::vector<double> take() { return std::move(now_); }
 
  private:
-  /// The messages of one sender leave one after another.
-  void spread(const SendGroup& each) {
-    const double bytes = network_.bytes_of(each.elements), now = now_[rank_index(each.from)];
-    double sent_s = sent_s_[rank_index(each.from)], last = now;
-    for (int i = 0; i < each.messages; ++i) {
-      const Line& line = links_.line_of(each.from, each.to + i);
-      sent_s += line.at(bytes);
-      const double busiest_s = links_.busiest_s(each.from, each.to + i);
-      const double arrived = now + std::max(sent_s, line.latency_s + busiest_s);
-      last = std::max(last, arrived);
-      next_[rank_index(each.to + i)] = std::max(next_[rank_index(each.to + i)], arrived);
-    }
-    sent_s_[rank_index(each.from)] = sent_s;
-    next_[rank_index(each.from)] = std::max(next_[rank_index(each.from)], last);
-  }
-
-  /// Every message has its own sender and receiver.
-  void shift(const SendGroup& each) {
+  void send(const SendGroup& each) {
     const double bytes = network_.bytes_of(each.elements);
-    const double* const now = &now_[rank_index(each.from)];
-    double* const sent_s = &sent_s_[rank_index(each.from)];
+    const MessageTime inside(network_.inside, network_.inside_costs, bytes);
+    const MessageTime across(network_.across, network_.across_costs, bytes);
     for (int i = 0; i < each.messages; ++i) {
-      const Line& line = links_.line_of(each.from + i, each.to + i);
-      sent_s[i] += line.at(bytes);
-      const double busiest_s = links_.busiest_s(each.from + i, each.to + i);
-      arrived_[rank_index(i)] = now[i] + std::max(sent_s[i], line.latency_s + busiest_s);
-    }
-    for (double* const next : {&next_[rank_index(each.from)], &next_[rank_index(each.to)]}) {
-      for (int i = 0; i < each.messages; ++i) next[i] = std::max(next[i], arrived_[rank_index(i)]);
+      const int from = sender(each, i), to = each.to + i;
+      const MessageTime& time = links_.crosses(from, to) ? across : inside;
+      const double sent_s = sent_s_[rank_index(from)] += time.busy_s;
+      const double arrived = now_[rank_index(from)] + time.arrival_s(sent_s, links_.busiest_s(from, to));
+      double &sender_s = next_[rank_index(from)], &receiver_s = next_[rank_index(to)];
+      sender_s = std::max(sender_s, senders_wait_ ? arrived : arrived - time.travel_s + time.gap_s);
+      receiver_s = std::max(receiver_s, arrived);
     }
   }
 
   const VirtualNetwork& network_;
   Links links_;
-  std::vector<double> now_, next_, sent_s_, arrived_;
+  bool senders_wait_;
+  std::vector<double> now_, next_, sent_s_;
 };
 
 template <class Links>
@@ -202,6 +204,21 @@ std::vector<double> ends_s(PlannedAllreduce& plan, const VirtualNetwork& network
 }
 
 }  // namespace
+
+double MessageCosts::extra_s(double bytes) const {
+  if (extra.empty()) return 0;
+  const auto above = std::ranges::lower_bound(extra, bytes, {}, &std::pair<double, double>::first);
+  if (above == extra.begin()) return above->second;
+  if (above == extra.end()) return extra.back().second;
+  const auto below = above - 1;
+  return std::lerp(below->second, above->second, (bytes - below->first) / (above->first - below->first));
+}
+
+double rounds_s(std::span<const WholeRound> rounds, const VirtualNetwork& network) {
+  Clocks<SharedLinks> clocks(network, {}, false);
+  for (const WholeRound& round : rounds) clocks.pass(round);
+  return std::ranges::max(clocks.take());
+}
 
 std::vector<double> allreduce_finish_times_s(const Schedule& schedule, const VirtualNetwork& network,
                                              std::int64_t count, std::span<const double> start) {

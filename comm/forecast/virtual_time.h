@@ -8,14 +8,28 @@
 #pragma once
 
 #include <memory>
+#include <optional>
 #include <span>
+#include <utility>
 #include <vector>
 
 #include "comm/allreduce/schedule.h"
+#include "comm/allreduce/whole_round.h"
 #include "comm/autotune/model.h"
 #include "comm/forecast/fabric.h"
 
 namespace lockstep::comm {
+
+/// How the messages of a measured link deviate from its line.
+struct MessageCosts {
+  /// Delay of a message behind the same sender's previous one; none: the whole latency.
+  std::optional<double> gap_s = {};
+  /// (bytes, seconds above the line) by ascending size, such as the handshake of MPI's rendezvous protocol.
+  std::vector<std::pair<double, double>> extra = {};
+
+  /// Interpolated; constant outside the measured sizes.
+  [[nodiscard]] double extra_s(double bytes) const;
+};
 
 /// The simulated ranks and their network.
 struct VirtualNetwork {
@@ -28,6 +42,7 @@ struct VirtualNetwork {
   /// Relative slowdown of a node's link per additional concurrent message: TCP streams do not finish
   /// together.
   double crowding = 0;
+  MessageCosts inside_costs = {}, across_costs = {};
 
   [[nodiscard]] double bytes_of(std::int64_t elements) const noexcept {
     return static_cast<double>(elements * element_bytes);
@@ -42,5 +57,9 @@ struct VirtualNetwork {
 
 /// The latest finish time.
 [[nodiscard]] double sum_s(const Schedule& schedule, const VirtualNetwork& network, std::int64_t count);
+
+/// The latest finish time of point-to-point rounds. A sender does not wait for the latency of its messages.
+/// WholeRound::added may be empty.
+[[nodiscard]] double rounds_s(std::span<const WholeRound> rounds, const VirtualNetwork& network);
 
 }  // namespace lockstep::comm

@@ -60,6 +60,53 @@ TEST_F(ForecastCommand, takes_the_link_from_a_measurement) {
   expect_refused(shell(words("--measured " + file("none.json"))), 2, {"none.json"});
 }
 
+TEST_F(ForecastCommand, omits_rank_counts_that_the_batch_cannot_occupy) {
+  EXPECT_PRED2(holds, run(words("--mode strong --ranks 64,65")), "No forecast for 65 ranks");
+  expect_refused(shell(words("--mode strong --ranks 65")), 2, {"64 samples cannot occupy 65 ranks"});
+}
+
+TEST_F(ForecastCommand, a_node_speed_gives_the_sustained_flops) {
+  const std::string command =
+      "$L forecast " + file("r.yaml") + " --json " + file("f.json") + " --ranks 2,8 --node-flops ";
+  run(command + "2G --ranks-per-node 2");
+  const Json all = json_of(file("f.json")).at("rows");
+  EXPECT_NEAR(all[1].at("flops_per_s"), 4 * 2e9 * all[1].at("efficiency").get<double>(), 1);
+  expect_refused(shell(command + "fast"), 2, {"'fast'", "2T"});
+  expect_refused(shell(command + "2T --compute-ms 1"), 2, {"cannot be combined"});
+}
+
+TEST_F(ForecastCommand, starts_from_a_run) {
+  write_images("q.yaml", "mlp");
+  run("$L train " + file("q.yaml") + " --run-dir " + file("run"));
+  EXPECT_PRED2(holds, run("$L forecast " + file("run") + " --ranks 1,8 --json " + file("f.json")),
+               "Assumed, not measured");
+  const Json alone = json_of(file("f.json")).at("rows").at(0);
+  EXPECT_NEAR(alone.at("step_ms"), json_of(file("run/summary.json")).at("step_ms").at("median"), 1e-6);
+  expect_refused(shell("rm " + file("run/summary.json") + "; $L forecast " + file("run")), 2,
+                 {"summary.json"});
+}
+
+TEST_F(ForecastCommand, starts_from_a_study_that_is_calibrated_once) {
+  write_images("q.yaml", "mlp");
+  const std::string scale =
+      "$L scale " + file("q.yaml") + " --steps 30 --repeat 1 --mode weak --output " + file("study");
+  EXPECT_PRED2(holds, run(scale + " --ranks 1"), "calibrated the compute time at batch size 1 ");
+  const std::string more = run(scale + " --ranks 1,2 --forecast 64");
+  EXPECT_FALSE(holds(more, "calibrated the compute time"));
+  for (const char* part :
+       {"calibrated the network on 2 ranks", "2 ranks per node", "because the measurement used one node"})
+    EXPECT_PRED2(holds, more, part);
+  const Json study = json_of(file("study/scaling.json"));
+  const std::string forecast = "$L forecast " + file("study") + " --ranks 2,64 --json " + file("f.json");
+  EXPECT_PRED2(holds, run(forecast), "within a node");
+  const Json all = json_of(file("f.json")).at("rows");
+  EXPECT_NEAR(all[0].at("step_ms"), study.at("results").at(1).at("step_ms").at("value"), 1e-6);
+  EXPECT_NEAR(all[1].at("speedup_low"), study.at("forecast").at("points").at(0).at("speedup_low"), 1e-9);
+  EXPECT_EQ(all[1].at("nodes"), 32);
+  EXPECT_PRED2(holds, run("rm " + file("study/calibration.json") + "; " + forecast),
+               "a link of 800 Gbit/s and 2 us within a node");
+}
+
 TEST_F(ForecastCommand, impossible_words_are_refused) {
   expect_refused(shell("$L forecast " + file("r.yaml")), 2, {"compute-ms"});
   expect_refused(shell(words("--link fast")), 2, {"'fast' is not a link", "100Gbit,2us"});

@@ -48,8 +48,8 @@ TEST_F(ScaleCommand, what_training_would_refuse_is_refused_before_the_first_laun
   expect_refused(shell(scale("--mode string")), 2, {"string", "strong"});
   expect_refused(shell(scale("--forecast 64,none")), 2, {"--forecast", "64,none"});
   expect_refused(shell(scale("--forecast 64 --link fast")), 2, {"'fast' is not a link"});
-  expect_refused(shell(scale("--forecast 64 --set sync.name=gossip")), 2, {"gossip"});
-  expect_refused(shell(scale("--forecast 64 --sweep sync.name=gossip,bulk")), 2, {"gossip"});
+  expect_refused(shell(scale("--forecast 64 --set compress.name=auto")), 2, {"auto"});
+  expect_refused(shell(scale("--forecast 64 --sweep compress.name=auto,int8")), 2, {"auto"});
   expect_refused(shell(scale("--launcher mpriun")), 2, {"mpriun", "mpirun"});
   write_text(file("notes.txt"), "mine");
   expect_refused(shell(scale("", ".")), 2, {"not empty"});

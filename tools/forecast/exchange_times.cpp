@@ -38,7 +38,8 @@ double ExchangeTimes::seconds(const std::string& name, const comm::Schedule& sch
 // Ranks of trees and of folds send unequally much: a few places tell most of it.
 double ExchangeTimes::least_s(const comm::Schedule& schedule, const comm::WireShares& wire) const {
   const int ranks = network_.topology.ranks();
-  const comm::Line fastest{std::min(network_.inside.latency_s, network_.across.latency_s),
+  const bool pipelined = network_.inside_costs.gap_s || network_.across_costs.gap_s;
+  const comm::Line fastest{pipelined ? 0 : std::min(network_.inside.latency_s, network_.across.latency_s),
                            std::min(network_.inside.s_per_byte, network_.across.s_per_byte)};
   double most = 0;
   for (const int rank : {0, 1, ranks / 2, ranks - 1}) {

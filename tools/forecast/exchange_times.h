@@ -15,6 +15,7 @@ class ExchangeTimes {
  public:
   explicit ExchangeTimes(comm::VirtualNetwork network);
 
+  [[nodiscard]] const comm::VirtualNetwork& network() const noexcept { return network_; }
   /// Duration of an exchange that uses `schedule` for its all-reduce. `name` is the algorithm's cache key.
   [[nodiscard]] double seconds(const std::string& name, const comm::Schedule& schedule,
                                const comm::WireShares& wire);

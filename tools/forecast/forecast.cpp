@@ -1,78 +1,32 @@
 #include "tools/forecast/forecast.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
 #include <cmath>
-#include <limits>
 #include <memory>
 #include <numbers>
+#include <utility>
 
-#include "comm/bench/bench_allreduce.h"
 #include "comm/named.h"
-#include "tools/forecast/exchange_times.h"
+#include "tools/forecast/step_model.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-comm::VirtualNetwork network_of(const Machine& machine, int ranks) {
-  std::vector<int> nodes;
-  for (int rank = 0; rank < ranks; ++rank) nodes.push_back(rank / machine.ranks_per_node);
-  const comm::Topology topology(nodes);
-  const auto [name, settings] = comm::part_called(comm::fabrics(), machine.fabric);
-  return {.topology = topology,
-          .inside = machine.inside,
-          .across = machine.across,
-          .add_s_per_byte = machine.add_s_per_byte,
-          .fabric = comm::fabrics().create(name, settings, topology.nodes()),
-          .crowding = machine.crowding};
-}
-
-/// Those of the table that send messages between nodes: others sum in memory, or as a library sees fit.
-std::vector<comm::BenchSchedule> candidates(const std::vector<std::string>& names) {
-  std::vector<comm::BenchSchedule> all = comm::bench_schedules(names);
-  if (names.empty())
+/// Unless named, only those that send messages: the others reduce in shared memory or in a library.
+std::vector<comm::BenchSchedule> candidates(const StepLoad& load, const Machine& machine, int ranks,
+                                            const ScheduleChoice& choice) {
+  if (choice.configured && load.config->part_name("allreduce") != "auto")
+    return {configured_schedule(load, machine, ranks)};
+  std::vector<comm::BenchSchedule> all = comm::bench_schedules(choice.names);
+  if (choice.names.empty())
     std::erase_if(all, [](const auto& each) { return each.schedule->library() || each.schedule->shared(); });
   return all;
-}
-
-/// A rank's step without the others.
-struct Compute {
-  double all_s = 0;
-  double last_backward_s = 0;  ///< while which gradients complete
-};
-
-/// Ranks wait for the slowest whenever they exchange: over a longer period their times even out.
-Compute compute_of(const StepLoad& load, const Machine& machine, int ranks) {
-  const bool strong = machine.scaling == Scaling::strong;
-  const double alone = strong ? machine.compute_s / ranks : machine.compute_s;
-  const std::int64_t microbatches =
-      strong ? std::max<std::int64_t>(1, load.microbatches / ranks) : load.microbatches;
-  const double varies = machine.jitter / std::sqrt(static_cast<double>(load.rhythm.period));
-  const double slowest = alone * (1 + varies * expected_maximum(ranks));
-  return {slowest, slowest / static_cast<double>(microbatches) * (1 - load.forward)};
-}
-
-/// A step, when `seconds` tells how long each exchange takes. Exchanges run one after another, each once its
-/// gradients are complete: start(k) = max(ready(k), end(k - 1)).
-template <class Seconds>
-double step_s(const StepLoad& load, const Compute& compute, const Seconds& seconds) {
-  const SyncPattern& rhythm = load.rhythm;
-  double end = 0, together = 0;
-  for (const StepLoad::Sum& sum : load.sums) {
-    const double takes = seconds(sum.wire);
-    together += takes;
-    end = std::max(end, compute.all_s - compute.last_backward_s * (1 - sum.ready)) + takes;
-  }
-  if (rhythm.with_backward) return std::max(compute.all_s, end);
-  const double exposed = std::max(0.0, rhythm.arrays * together - rhythm.hidden_steps * compute.all_s);
-  return compute.all_s + exposed / static_cast<double>(rhythm.period);
-}
-
-ForecastRow row_of(const Machine& machine, const Compute& compute, int ranks, const std::string& schedule,
-                   double step) {
-  const double samples = machine.scaling == Scaling::weak ? ranks : 1;
-  const double speedup = samples * machine.compute_s / step;
-  return {ranks, schedule, step, compute.all_s, step - compute.all_s, speedup, speedup / ranks};
 }
 
 struct Candidate {
@@ -81,16 +35,17 @@ struct Candidate {
   double least_s = 0;  ///< no step can be shorter
 };
 
-/// In the order of their bounds, without those whose plans no memory holds.
-std::vector<Candidate> in_order_of_bounds(const StepLoad& load, const Compute& compute,
-                                          const ExchangeTimes& times, const std::vector<std::string>& names) {
+/// In the order of their bounds, without those whose plans do not fit in memory.
+std::vector<Candidate> in_order_of_bounds(StepModel& model,
+                                          const std::vector<comm::BenchSchedule>& schedules) {
   std::vector<Candidate> all;
-  for (comm::BenchSchedule& each : candidates(names)) {
-    const comm::Schedule& schedule = *each.schedule;
-    if (!std::ranges::all_of(load.sums, [&](const auto& sum) { return times.holds(schedule, sum.wire); }))
-      continue;
-    const auto least = [&](const comm::WireShares& wire) { return times.least_s(schedule, wire); };
-    all.push_back({each.name, each.schedule, step_s(load, compute, least)});
+  for (const comm::BenchSchedule& each : schedules) {
+    bool fits = true;
+    const ForecastRow bound = model.row([&](ExchangeTimes& times, const comm::WireShares& wire) {
+      fits = fits && times.holds(*each.schedule, wire);
+      return fits ? times.least_s(*each.schedule, wire) : 0;
+    });
+    if (fits) all.push_back({each.name, each.schedule, bound.step_s});
   }
   std::ranges::stable_sort(all, {}, &Candidate::least_s);
   if (!all.empty()) return all;
@@ -101,21 +56,70 @@ std::vector<Candidate> in_order_of_bounds(const StepLoad& load, const Compute& c
 
 }  // namespace
 
+comm::VirtualNetwork Machine::network(int ranks) const {
+  std::vector<int> nodes;
+  for (int rank = 0; rank < ranks; ++rank) nodes.push_back(rank / ranks_per_node);
+  const comm::Topology topology(nodes);
+  const auto [name, settings] = comm::part_called(comm::fabrics(), fabric);
+  return {.topology = topology,
+          .inside = inside,
+          .across = across,
+          .add_s_per_byte = add_s_per_byte,
+          .fabric = ranks > 1 ? comm::fabrics().create(name, settings, topology.nodes()) : nullptr,
+          .crowding = crowding,
+          .inside_costs = inside_costs,
+          .across_costs = across_costs};
+}
+
+int workers_of(const Config& config, int ranks) {
+  return ranks - sync_options(config, ranks).traits.server_ranks;
+}
+
+comm::BenchSchedule configured_schedule(const StepLoad& load, const Machine& machine, int ranks) {
+  const Config& config = *load.config;
+  const Device device{wants_gpu(config) ? DeviceKind::cuda : DeviceKind::cpu};
+  const bool one_node = ranks <= machine.ranks_per_node;
+  return {schedule_name(config, device, one_node, ranks), make_schedule(config, device, one_node, ranks)};
+}
+
+std::vector<std::string> batch_notes(const StepLoad& load, const std::vector<ForecastRow>& rows) {
+  std::vector<std::string> notes;
+  int last = 0;
+  for (const ForecastRow& row : rows) {
+    const bool trains =
+        load.microbatch > 0 ? row.batch / load.microbatch >= row.workers : row.batch % row.workers == 0;
+    if (!trains && row.ranks != std::exchange(last, row.ranks))
+      notes.push_back(
+          fmt::format("Sharing a global batch of {} among {} ranks requires another batch.microbatch; the "
+                      "forecast assumes up to {} samples per rank.",
+                      row.batch, row.workers, row.own_batch));
+  }
+  return notes;
+}
+
+std::optional<Error> obstacle(const StepLoad& load, Scaling scaling, int ranks) {
+  const SyncTraits rule = sync_options(*load.config, ranks).traits;
+  if (rule.misfit || scaling == Scaling::weak || ranks - rule.server_ranks <= load.batch) return rule.misfit;
+  return Error(Fault::config,
+               fmt::format("a global batch of {} samples cannot occupy {} ranks", load.batch,
+                           ranks - rule.server_ranks),
+               "use fewer ranks, a larger batch.global or weak scaling");
+}
+
 std::vector<ForecastRow> forecast(const StepLoad& load, const Machine& machine, int ranks,
                                   const ScheduleChoice& choice) {
-  const Compute compute = compute_of(load, machine, ranks);
-  if (ranks == 1) return {row_of(machine, compute, 1, "", compute.all_s)};
-  ExchangeTimes times(network_of(machine, ranks));
+  if (const std::optional<Error> error = obstacle(load, machine.scaling, ranks)) throw Error(*error);
+  StepModel model(load, machine, ranks);
+  if (ranks == 1) return {model.row({})};
   std::vector<ForecastRow> rows;
-  double best_s = std::numeric_limits<double>::infinity();
-  for (const Candidate& each : in_order_of_bounds(load, compute, times, choice.names)) {
+  double best_s = HUGE_VAL;
+  for (const Candidate& each : in_order_of_bounds(model, candidates(load, machine, ranks, choice))) {
     if (!choice.all && each.least_s >= best_s) break;  // nor can those after it be faster
-    const auto seconds = [&](const comm::WireShares& wire) {
+    rows.push_back(model.row([&](ExchangeTimes& times, const comm::WireShares& wire) {
       return times.seconds(each.name, *each.schedule, wire);
-    };
-    const double step = step_s(load, compute, seconds);
-    best_s = std::min(best_s, step);
-    rows.push_back(row_of(machine, compute, ranks, each.name, step));
+    }));
+    rows.back().schedule = each.name;
+    best_s = std::min(best_s, rows.back().step_s);
   }
   std::ranges::stable_sort(rows, {}, &ForecastRow::step_s);
   if (!choice.all) rows.resize(1);
@@ -124,6 +128,7 @@ std::vector<ForecastRow> forecast(const StepLoad& load, const Machine& machine, 
 
 // The integral of x over the density of the maximum, by parts: of 1 - F(x)^p above 0, less F(x)^p below it.
 double expected_maximum(int ranks) {
+  if (ranks == 1) return 0;
   constexpr double kFar = 9, kStep = 1e-3;
   double sum = 0;
   for (int i = 0; i < static_cast<int>(2 * kFar / kStep); ++i) {

@@ -14,7 +14,6 @@
 #include "trainer/setup/parts.h"
 #include "trainer/setup/synchronisation.h"
 #include "trainer/step/step_reduction.h"
-#include "trainer/sync/delta_mean.h"
 
 namespace lockstep::trainer {
 
@@ -54,11 +53,11 @@ double forward_share(const GraphReplica& replica) {
   return all > 0 ? forward / all : 0;
 }
 
-/// Of a rank. A global batch is that of one rank alone, whose time forecasts begin with.
-std::int64_t microbatches_of(const Options& batch) {
-  const std::int64_t per_rank = batch.integer("per_rank"), microbatch = batch.integer("microbatch");
-  const std::int64_t own = per_rank > 0 ? per_rank : batch.integer("global");
-  return own > 0 && microbatch > 0 ? std::max<std::int64_t>(1, own / microbatch) : 1;
+double flops_per_sample(const GraphReplica& replica) {
+  double flops = 0;
+  for (const models::NodeReport& kernel : replica.executor().report())
+    flops += kernel.work.forward_flops + kernel.work.backward_flops;
+  return flops / kPlannedSamples;
 }
 
 /// Statistics of normalisation layers and the step's own numbers, which go out before all gradients.
@@ -70,14 +69,15 @@ StepLoad::Sum agreement_of(const models::ModuleSpec& spec) {
 struct ModelTimeline {
   models::ModuleSpec spec;
   std::map<std::string, double> complete;
-  double forward = 0;
+  double forward = 0, flops_per_sample = 0;
   std::string note;
 };
 
 ModelTimeline graph_timeline(const Config& config, const GivenSamples& given) {
   const PlannedSamples samples = planned_samples(config, given);
   const GraphReplica replica = plan_model(config, samples.spec, kPlannedSamples);
-  return {replica.spec(), completion_of(replica), forward_share(replica), samples.note};
+  return {replica.spec(), completion_of(replica), forward_share(replica), flops_per_sample(replica),
+          samples.note};
 }
 
 /// Runs the model once, on its data or on zeros of the given shape.
@@ -94,17 +94,13 @@ ModelTimeline torch_timeline(const Config& config, const GivenSamples& given) {
   const TorchProfile profile = torch_profile();
   return {model->spec(), profile.ready,
           profile.forward_flops / std::max(1.0, profile.forward_flops + profile.backward_flops),
-          samples.note};
+          (profile.forward_flops + profile.backward_flops) / kPlannedSamples, samples.note};
 }
 
 }  // namespace
 
 StepLoad load_of(const Config& config, const GivenSamples& given) {
   const RunPlan plan = plan_run(config, {});
-  if (!plan.sync.traits.rhythm) {
-    throw Error(Fault::config, "cannot forecast the traffic of synchronisation rule '" + plan.sync.name + "'",
-                "choose bulk, delayed, local_sgd, slowmo, easgd or diloco: --set sync.name=bulk");
-  }
   const ModelTimeline model = (is_torch_model(config) ? torch_timeline : graph_timeline)(config, given);
   const SlotLayout& all = model.spec.parameters;
   const SlotLayout layout = all.trainable();
@@ -112,24 +108,31 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
   const double narrower =
       static_cast<double>(size_of(dtype_named(config.section("train").text("gradients")))) / sizeof(float);
   const bool overlap = config.section("exchange").boolean("overlap");
+  const Options batch = config.section("batch");
   StepLoad load{.sums = {agreement_of(model.spec)},
                 .parameters = model.spec.parameter_count(),
                 .forward = model.forward,
-                .microbatches = microbatches_of(config.section("batch")),
-                .rhythm = *plan.sync.traits.rhythm,
-                .note = model.note};
+                .flops_per_sample = model.flops_per_sample,
+                .batch = std::max<std::int64_t>(
+                    1, batch.integer(batch.integer("per_rank") > 0 ? "per_rank" : "global")),
+                .microbatch = batch.integer("microbatch"),
+                .note = model.note,
+                .config = std::make_shared<const Config>(config),
+                .layout = layout,
+                .buffer_bytes = static_cast<double>(model.spec.buffers.stored_count()) * sizeof(float),
+                .compressor = exchange.compression.any() ? exchange.compression.name : ""};
   for (const Error& conflict :
        plan.conflicts.empty() ? model_conflicts(config, plan, all, kSeveralRanks) : plan.conflicts)
     load.conflicts.emplace_back(conflict.what());
-  if (const auto buffers = static_cast<std::int64_t>(load.rhythm.arrays) - 1;
-      buffers > 0 && load.conflicts.empty())
-    load.rhythm.arrays = relative_traffic(comm::plan_message(layout, exchange.compression), buffers);
+  if (plan.sync.traits.local() && momentum_conflicts(config, plan.sync).empty())
+    load.message = comm::plan_message(layout, exchange.compression);
   for (const comm::Bucket& bucket :
        comm::split_into_buckets(layout, exchange.bucket_bytes, exchange.first_bucket_bytes)) {
     double ready = overlap ? 0 : 1;
     for (int slot = bucket.first_slot; slot < bucket.last_slot; ++slot)
       ready = std::max(ready, model.complete.at(layout.slots()[static_cast<std::size_t>(slot)].name));
-    load.sums.push_back({ready, comm::wire_shares(layout, bucket, exchange.compression)});
+    load.sums.push_back({ready, comm::wire_shares(layout, bucket, exchange.compression),
+                         static_cast<double>(bucket.range.count) * sizeof(float)});
     load.sums.back().wire.summed *= narrower;
   }
   return load;

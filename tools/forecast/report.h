@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "tools/forecast/forecast.h"
+#include "tools/forecast/fit.h"
 
 namespace lockstep::trainer {
 
@@ -18,13 +18,16 @@ struct Sensitivity {
 /// Bandwidth multipliers.
 inline constexpr double kLinkFactors[] = {0.25, 0.5, 1, 2, 4};
 
-/// Uses the fastest all-reduce algorithm for each link.
-[[nodiscard]] Sensitivity sensitivity(const StepLoad& load, const Machine& machine, int ranks,
+/// Uses the fastest of the chosen all-reduce algorithms for each link. `row` is the forecast on `machine`,
+/// whose measured overhead is kept.
+[[nodiscard]] Sensitivity sensitivity(const StepLoad& load, const Machine& machine, const ForecastRow& row,
                                       const ScheduleChoice& choice);
 
 struct Forecast {
   std::vector<ForecastRow> rows;
   std::vector<Sensitivity> links;  ///< empty if not requested
+  std::vector<PointCheck> checks;
+  std::vector<std::string> notes;
 };
 
 [[nodiscard]] std::string forecast_table(const StepLoad& load, const Machine& machine,

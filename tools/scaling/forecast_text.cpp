@@ -16,24 +16,29 @@ constexpr double kWorthTrying = 1.05;
 constexpr double kFelt = 0.05;
 
 std::string limit_of(const Predicted& point) {
-  const double sums = point.step_ms - point.compute_ms, slowest = point.compute_ms - point.even_ms;
-  const double most = std::max(sums, slowest);
-  if (most < kFelt * point.step_ms) return "No bottleneck is expected";
-  return fmt::format("{} would be the bottleneck: {} ms of a {} ms step ({:.0f} %)",
-                     sums >= slowest ? "Communication" : "Waiting for stragglers", estimate_text({most}),
-                     estimate_text({point.step_ms}), 100 * most / point.step_ms);
+  const std::pair<double, const char*> losses[] = {
+      {point.step_ms - point.compute_ms - point.unexplained_ms, "Communication"},
+      {point.compute_ms - point.even_ms, "Waiting for stragglers"},
+      {point.even_ms - point.step_ms * point.efficiency(), "Slower computation per sample"},
+      {point.unexplained_ms, "Measured overhead that the model does not explain"}};
+  const auto& [most, cause] =
+      *std::ranges::max_element(losses, {}, [](const auto& loss) { return loss.first; });
+  if (most < kFelt * point.step_ms && point.efficiency() > 1 - 2 * kFelt) return "No bottleneck is expected";
+  return fmt::format("{} would be the bottleneck: {} ms of a {} ms step ({:.0f} %)", cause,
+                     estimate_text({most}), estimate_text({point.step_ms}), 100 * most / point.step_ms);
 }
 
-std::string advice_of(const StudyForecast& outlook, Mode mode) {
-  const auto best = std::ranges::find(outlook.alternatives, mode, &Alternative::mode);
-  if (best == outlook.alternatives.end()) return "";
-  if (best->gain < kWorthTrying)
-    return fmt::format(" No setting is expected to gain 5 % or more; the best of {} is {}.",
-                       std::ranges::count(outlook.alternatives, mode, &Alternative::mode), best->settings);
-  return fmt::format(
-      " The setting expected to help most is {}: {:.2f} times the throughput. Check its effect on "
-      "convergence.",
-      best->settings, best->gain);
+/// The speed-up over `divisor` with `digits` decimals, and its range if known.
+std::string speedup_range_text(const Predicted& point, double divisor, int digits) {
+  const std::string value = fmt::format("{:.{}f}", point.speedup / divisor, digits);
+  if (!(point.speedup_low > 0)) return value;
+  return fmt::format("{} ({:.{}f} to {:.{}f})", value, point.speedup_low / divisor, digits,
+                     point.speedup_high / divisor, digits);
+}
+
+const Predicted* last_predicted(const StudyForecast& outlook, Mode mode) {
+  const auto last = std::ranges::find(outlook.points.rbegin(), outlook.points.rend(), mode, &Predicted::mode);
+  return last == outlook.points.rend() ? nullptr : &*last;
 }
 
 }  // namespace
@@ -41,38 +46,54 @@ std::string advice_of(const StudyForecast& outlook, Mode mode) {
 std::vector<Table> forecast_tables(const StudyForecast& outlook) {
   if (outlook.points.empty()) return {};
   Table table{.title = "Forecast, not measured: " + outlook.machine,
-              .headers = {"scaling", "ranks", "batch", "step ms", "samples/s", "speed-up vs 1 rank",
+              .headers = {"scaling", "nodes", "ranks", "batch", "step ms", "samples/s", "speed-up vs 1 rank",
                           "efficiency vs 1 rank", "all-reduce wait ms", "algorithm"}};
   for (const Predicted& point : outlook.points)
-    table.rows.push_back({mode_name(point.mode), fmt::format("{}", point.ranks),
-                          fmt::format("{}", point.batch), estimate_text({point.step_ms}),
+    table.rows.push_back({mode_name(point.mode), point.nodes > 0 ? std::to_string(point.nodes) : "-",
+                          fmt::format("{}", point.ranks), fmt::format("{}", point.batch),
+                          estimate_text({point.step_ms}),
                           fmt::format("{:.0f}", 1e3 * static_cast<double>(point.batch) / point.step_ms),
-                          fmt::format("{:.1f}", point.speedup), fmt::format("{:.2f}", point.efficiency()),
+                          speedup_range_text(point, 1, 1), speedup_range_text(point, point.ranks, 2),
                           estimate_text({point.step_ms - point.compute_ms}), point.schedule});
+  Table checks{.title = "Error of the forecast model on the measured points, before it is corrected by them",
+               .headers = {"scaling", "ranks", "measured step ms", "model step ms", "error %"}};
+  for (const CheckedPoint& each : outlook.checks)
+    checks.rows.push_back({mode_name(each.mode), std::to_string(each.ranks),
+                           estimate_text({each.measured_ms}), estimate_text({each.model_ms}),
+                           fmt::format("{:+.1f}", 100 * (each.model_ms / each.measured_ms - 1))});
   Table others{.title = "Expected effect of other settings at the largest number of ranks",
                .headers = {"setting", "scaling", "relative throughput"}};
   for (const Alternative& each : outlook.alternatives)
     others.rows.push_back({each.settings, mode_name(each.mode), fmt::format("{:.2f}", each.gain)});
-  return {table, others};
+  if (checks.rows.empty()) return {table, others};
+  return {table, checks, others};
 }
 
 std::vector<std::string> forecast_findings(const StudyForecast& outlook) {
   std::vector<std::string> words = outlook.notes;
-  for (const Mode mode : {Mode::strong, Mode::weak}) {
-    const auto last = std::find_if(outlook.points.rbegin(), outlook.points.rend(),
-                                   [&](const Predicted& point) { return point.mode == mode; });
-    if (last == outlook.points.rend()) continue;
-    words.push_back(
-        fmt::format("Forecast for {} ranks ({} scaling): efficiency {:.2f} relative to 1 rank. {}.",
-                    last->ranks, mode_name(mode), last->efficiency(), limit_of(*last)));
-  }
+  for (const Mode mode : {Mode::strong, Mode::weak})
+    if (const Predicted* last = last_predicted(outlook, mode))
+      words.push_back(fmt::format("Forecast for {} ranks ({} scaling): efficiency {} relative to 1 rank. {}.",
+                                  last->ranks, mode_name(mode), speedup_range_text(*last, last->ranks, 2),
+                                  limit_of(*last)));
   return words;
 }
 
 std::vector<std::string> forecast_advice(const StudyForecast& outlook) {
   std::vector<std::string> advice;
-  for (const Mode mode : {Mode::strong, Mode::weak})
-    if (const std::string text = advice_of(outlook, mode); !text.empty()) advice.push_back(text.substr(1));
+  for (const Mode mode : {Mode::strong, Mode::weak}) {
+    const Predicted* last = last_predicted(outlook, mode);
+    const auto best = std::ranges::find(outlook.alternatives, mode, &Alternative::mode);
+    if (last == nullptr || best == outlook.alternatives.end()) continue;
+    const std::string where = fmt::format("on {} ranks ({} scaling)", last->ranks, mode_name(mode));
+    advice.push_back(
+        best->gain < kWorthTrying
+            ? fmt::format("No setting is expected to gain 5 % or more {}; the best of {} is {}.", where,
+                          std::ranges::count(outlook.alternatives, mode, &Alternative::mode), best->settings)
+            : fmt::format("The setting expected to help most {} is {}: {:.2f} times the throughput. Check "
+                          "its effect on convergence.",
+                          where, best->settings, best->gain));
+  }
   return advice;
 }
 

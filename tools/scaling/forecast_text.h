@@ -9,7 +9,8 @@
 
 namespace lockstep::scaling {
 
-/// The predicted points, and the expected gain of other settings at the last one. Empty without a forecast.
+/// The predicted points; the model's error on the measured points, if any; and last, the expected gain of
+/// other settings. Empty without a forecast.
 [[nodiscard]] std::vector<Table> forecast_tables(const StudyForecast& outlook);
 /// The assumptions, and the efficiency and expected bottleneck at the last point of each mode. No advice.
 [[nodiscard]] std::vector<std::string> forecast_findings(const StudyForecast& outlook);

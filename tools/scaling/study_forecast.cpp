@@ -24,14 +24,25 @@ nlohmann::ordered_json forecast_json(const StudyForecast& outlook) {
                       {"compute_ms", point.compute_ms},
                       {"even_compute_ms", point.even_ms},
                       {"speedup", point.speedup},
-                      {"efficiency", point.efficiency()}});
+                      {"efficiency", point.efficiency()},
+                      {"nodes", point.nodes},
+                      {"speedup_low", point.speedup_low},
+                      {"speedup_high", point.speedup_high},
+                      {"unexplained_ms", point.unexplained_ms}});
+  nlohmann::ordered_json checks = nlohmann::ordered_json::array();
+  for (const CheckedPoint& each : outlook.checks)
+    checks.push_back({{"mode", mode_name(each.mode)},
+                      {"ranks", each.ranks},
+                      {"measured_ms", each.measured_ms},
+                      {"model_ms", each.model_ms}});
   for (const Alternative& each : outlook.alternatives)
     alternatives.push_back(
         {{"mode", mode_name(each.mode)}, {"settings", each.settings}, {"gain", each.gain}});
   return {{"machine", outlook.machine},
           {"points", points},
           {"alternatives", alternatives},
-          {"notes", outlook.notes}};
+          {"notes", outlook.notes},
+          {"checks", checks}};
 }
 
 StudyForecast read_forecast(const nlohmann::ordered_json& json) {
@@ -45,7 +56,14 @@ StudyForecast read_forecast(const nlohmann::ordered_json& json) {
                               .step_ms = point.at("step_ms"),
                               .compute_ms = point.at("compute_ms"),
                               .even_ms = point.at("even_compute_ms"),
-                              .speedup = point.at("speedup")});
+                              .speedup = point.at("speedup"),
+                              .nodes = point.value("nodes", 0),
+                              .speedup_low = point.value("speedup_low", 0.0),
+                              .speedup_high = point.value("speedup_high", 0.0),
+                              .unexplained_ms = point.value("unexplained_ms", 0.0)});
+  for (const nlohmann::ordered_json& each : json.value("checks", nlohmann::ordered_json::array()))
+    outlook.checks.push_back(
+        {forecast_mode(each), each.at("ranks"), each.at("measured_ms"), each.at("model_ms")});
   for (const nlohmann::ordered_json& each : json.at("alternatives"))
     outlook.alternatives.push_back({forecast_mode(each), each.at("settings"), each.at("gain")});
   return outlook;

@@ -16,14 +16,22 @@ struct Predicted {
   Mode mode = Mode::strong;
   int ranks = 1;
   std::int64_t batch = 0;  ///< global
-  std::string schedule;    ///< the fastest all-reduce algorithm
+  std::string schedule;    ///< the all-reduce algorithm
   double step_ms = 0;
-  double compute_ms = 0;  ///< of the slowest rank
-  double even_ms = 0;     ///< of the average rank
-  double speedup = 1;     ///< relative to one rank
-  int nodes = 1;
+  double compute_ms = 0;                     ///< of the slowest rank
+  double even_ms = 0;                        ///< of the average rank
+  double speedup = 1;                        ///< relative to one rank
+  int nodes = 1;                             ///< 0: unknown
   double speedup_low = 0, speedup_high = 0;  ///< the range of `speedup`; 0: unknown
+  double unexplained_ms = 0;                 ///< part of the step that was measured but is not simulated
   [[nodiscard]] double efficiency() const { return speedup / ranks; }
+};
+
+/// A measured point and the step time that the forecast model gives for it.
+struct CheckedPoint {
+  Mode mode = Mode::strong;
+  int ranks = 1;
+  double measured_ms = 0, model_ms = 0;
 };
 
 /// The last point of a mode with different settings.
@@ -38,6 +46,7 @@ struct StudyForecast {
   std::vector<Predicted> points;
   std::vector<Alternative> alternatives;  ///< the best first
   std::vector<std::string> notes;         ///< scope and limitations of the forecast
+  std::vector<CheckedPoint> checks = {};
 };
 
 [[nodiscard]] nlohmann::ordered_json forecast_json(const StudyForecast& outlook);

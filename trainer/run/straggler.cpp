@@ -20,13 +20,13 @@ double factor_of(const Options& debug, int rank) {
 
 }  // namespace
 
-Straggler::Straggler(const Options& debug, int rank, int ranks)
+Straggler::Straggler(const Options& debug, int rank, int ranks, double samples)
     : rank_(rank),
       ranks_(ranks),
       slow_rank_(debug.integer("straggler_rank")),
       factor_(factor_of(debug, rank)),
       jitter_(debug.real("straggler_jitter")),
-      device_s_(debug.real("step_ms") / 1e3),
+      device_s_((debug.real("step_ms") + samples * debug.real("sample_ms")) / 1e3),
       pause_s_(debug.real("pause_s")),
       pause_step_(debug.integer("pause_step")) {}
 

@@ -14,8 +14,8 @@ namespace lockstep::trainer {
 
 class Straggler {
  public:
-  /// `debug`: the section of the config.
-  Straggler(const Options& debug, int rank, int ranks);
+  /// `debug`: the section of the config. `samples`: the batch size of a rank at load 1.
+  Straggler(const Options& debug, int rank, int ranks, double samples = 0);
 
   /// Enqueues the sleep before step number `step`, and returns its seconds. Numbers may repeat or skip.
   double delay(std::int64_t step, Stream& compute, double load = 1);

@@ -36,7 +36,9 @@ TrainingLoop::TrainingLoop(const Parts& run, const Progress& from)
       balancer_({run.balancing, run.plan.shard, run.engine.traits(), run.engine.agrees_every(), from.next,
                  from.split},
                 run.loader),
-      straggler_(run.config.section("debug"), run.control.rank(), run.control.size()),
+      straggler_(
+          run.config.section("debug"), run.control.rank(), run.control.size(),
+          static_cast<double>(run.plan.global) / (run.control.size() - run.engine.traits().server_ranks)),
       unsent_(run.config.section("debug")),
       ending_(run.config, from, run.options.began),
       energy_(run.replica.device(), run.control),

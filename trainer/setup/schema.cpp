@@ -160,6 +160,9 @@ constexpr Setting kDebug[] = {
      "microbatches if their numbers differ; lets many ranks on a few cores reproduce the timing of separate "
      "machines",
      "[0,inf)"},
+    {"sample_ms", SettingType::real, "0",
+     "simulated compute time in milliseconds per sample of a rank's batch, in addition to debug.step_ms",
+     "[0,inf)"},
     {"straggler_factor", SettingType::real, "2", "slowdown factor of the simulated straggler's steps",
      "[1,inf)"},
     {"straggler_jitter", SettingType::real, "0",

@@ -25,12 +25,33 @@ struct SyncRequest {
   bool resumed = false;       ///< settings that do not fit the number of ranks are adapted, not rejected
 };
 
-/// For forecasts: how often a rule all-reduces, and how much of that overlaps computation.
-struct SyncPattern {
-  bool with_backward = true;  ///< in every step, during backward; then the other fields are neutral
-  std::int64_t period = 1;    ///< steps between exchanges
-  double hidden_steps = 0;    ///< steps that compute while an exchange is in flight
-  double arrays = 1;          ///< of the model's size in an exchange
+/// For forecasts: one kind of communication of a rule. A group is the ranks of one replica.
+struct SyncTransfer {
+  enum class Route : std::uint8_t {
+    all_reduce,        ///< over all ranks
+    group_all_reduce,  ///< within each group, uncompressed
+    cross_all_reduce,  ///< among the ranks that have the same position in their groups
+    doubling,          ///< whole messages between pairs of ranks at distance 1, 2, 4, ...
+    neighbours,        ///< a whole message to the rank at each of `distances`
+    owners,   ///< each rank owns a shard: deltas go to it, and new values return and are broadcast in each
+              ///< group
+    servers,  ///< a group's first rank exchanges all shards with parameter servers, then broadcasts them
+  };
+  enum class Content : std::uint8_t {
+    gradients,        ///< with the loss and batch statistics
+    deltas,           ///< of all trainable parameters
+    optimizer_state,  ///< `arrays` uncompressed arrays; sent less often if deltas are compressed
+    buffers,          ///< running statistics
+    loss,
+  };
+  Route route = Route::all_reduce;
+  Content content = Content::gradients;
+  std::int64_t period = 1;  ///< steps between two transfers
+  /// Steps that compute while it is in flight. With 0, gradients overlap the backward pass and all else
+  /// blocks.
+  double hidden_steps = 0;
+  int arrays = 1;
+  std::vector<int> distances = {};
 };
 
 /// The defaults describe bulk-synchronous training, which is also what a rule is at its neutral setting.
@@ -55,7 +76,7 @@ struct SyncTraits {
   bool scales_deltas = false;     ///< an outer learning rate multiplies all that is compressed
   bool capturable = true;         ///< in a CUDA graph
   bool cpu_only = false;
-  std::optional<SyncPattern> rhythm = SyncPattern{};  ///< none: the rule has no forecast model
+  std::vector<SyncTransfer> transfers = {SyncTransfer{}};  ///< all that the rule sends
   /// Bytes that rank 0 sends for a step; null: WireCosts::gradient_step().
   std::function<std::int64_t(const WireCosts&, std::int64_t step)> bytes = {};
 

@@ -151,6 +151,9 @@ SyncTraits describe_adasum(const SyncRequest& request) {
     return rounds * message_bytes(wire, wire.layout(), step);
   });
   traits.cpu_only = traits.local();
+  if (traits.local())
+    traits.transfers.push_back(
+        {SyncTransfer::Route::doubling, SyncTransfer::Content::deltas, request.period});
   return traits;
 }
 

@@ -133,7 +133,7 @@ SyncTraits describe_bounded_staleness(const SyncRequest& request) {
                                   .lead = bound,
                                   .warmup_steps = request.settings.integer("warmup_steps"),
                                   .capturable = false,
-                                  .rhythm = std::nullopt});
+                                  .transfers = {{.hidden_steps = 1}}});
 }
 
 }  // namespace

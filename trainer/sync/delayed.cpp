@@ -39,7 +39,7 @@ SyncTraits describe_delayed(const SyncRequest& request) {
   return delayed_traits(request, {.delay = steps,
                                   .warmup_steps = request.settings.integer("warmup_steps"),
                                   .capturable = false,
-                                  .rhythm = SyncPattern{.with_backward = false, .hidden_steps = 1}});
+                                  .transfers = {{.hidden_steps = 1}}});
 }
 
 }  // namespace

@@ -10,13 +10,6 @@ std::int64_t optimizer_interval(const comm::MessagePlan& deltas, std::int64_t bu
   return (2 * buffers * deltas.exact_bytes + deltas.compressed_bytes - 1) / deltas.compressed_bytes;
 }
 
-double relative_traffic(const comm::MessagePlan& deltas, std::int64_t buffers) {
-  if (deltas.exact_bytes == 0) return 1;
-  const std::int64_t interval = optimizer_interval(deltas, buffers, deltas.exact_steps);
-  return 1 + static_cast<double>(buffers * deltas.exact_bytes) /
-                 static_cast<double>(interval * deltas.compressed_bytes);
-}
-
 DeltaMean::DeltaMean(const SyncContext& site, ReplicaMean& mean)
     : site_(site),
       mean_(mean),

@@ -17,8 +17,6 @@ namespace lockstep::trainer {
 /// half as many bytes as the deltas. 1 if `step` compresses nothing.
 [[nodiscard]] std::int64_t optimizer_interval(const comm::MessagePlan& deltas, std::int64_t buffers,
                                               std::int64_t step);
-/// For forecasts: the mean traffic of a synchronisation after the warm-up, in units of that of the deltas.
-[[nodiscard]] double relative_traffic(const comm::MessagePlan& deltas, std::int64_t buffers);
 
 /// All functions that enqueue are collective, overwrite the gradients, and change neither their arrays nor
 /// the residuals if the step saw NaN or Inf.

@@ -273,9 +273,11 @@ SyncTraits describe_diloco(const SyncRequest& request) {
   traits.replica_ranks = 1;
   traits.fragments = fragments;
   traits.capturable = interval > 1;
-  traits.rhythm = {.with_backward = false,
-                   .period = request.period,
-                   .hidden_steps = static_cast<double>(delay * fragments)};
+  traits.transfers = {{.content = SyncTransfer::Content::loss, .period = interval},
+                      {.content = SyncTransfer::Content::buffers, .period = interval},
+                      {.content = SyncTransfer::Content::deltas,
+                       .period = request.period,
+                       .hidden_steps = static_cast<double>(delay * fragments)}};
   traits.conflicts = fragment_conflicts(options, request.period);
   traits.bytes = [=, ranks = request.ranks](const WireCosts& wire, std::int64_t step) -> std::int64_t {
     if ((step + 1) % interval != 0) return 0;

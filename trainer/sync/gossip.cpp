@@ -161,11 +161,11 @@ class Gossip final : public LocalSteps {
   Event mixed_by_;
 };
 
-/// How many ranks rank 0 sends to. Throws Fault::config unless the links connect all ranks.
-std::int64_t directed_peers(const Options& options, int ranks) {
+/// The ranks that rank 0 sends to. Throws Fault::config unless the links connect all ranks.
+std::vector<int> directed_peers(const Options& options, int ranks) {
   const Links links = read_links(options, "links", ranks);
   static_cast<void>(push_sum_weights(links));
-  return std::ssize(links.front());
+  return links.front();
 }
 
 SyncTraits describe_gossip(const SyncRequest& request) {
@@ -174,12 +174,19 @@ SyncTraits describe_gossip(const SyncRequest& request) {
   SyncTraits traits{.payload = SyncTraits::Payload::parameters,
                     .replica_ranks = 1,
                     .capturable = false,
-                    .rhythm = std::nullopt};
+                    .transfers = {{.content = SyncTransfer::Content::loss, .period = kAgreeEvery}}};
   const std::string graph = request.settings.text("graph");
   std::int64_t peers = 1;
   try {
-    peers = graph == "directed" ? directed_peers(request.settings, ranks)
-                                : std::ssize(distances(graph, ranks).front());
+    const std::vector<std::vector<int>> phases =
+        graph == "directed" ? Links{directed_peers(request.settings, ranks)} : distances(graph, ranks);
+    peers = std::ssize(phases.front());
+    for (const std::vector<int>& phase : phases)
+      traits.transfers.push_back({.route = SyncTransfer::Route::neighbours,
+                                  .content = SyncTransfer::Content::deltas,
+                                  .period = request.period * std::ssize(phases),
+                                  .hidden_steps = 1,
+                                  .distances = phase});
   } catch (const Error& error) {
     if (request.resumed) {
       traits.adapted = Options::of(kGossipSettings);

@@ -41,7 +41,7 @@ SyncTraits periodic_traits(const SyncRequest& request,
   SyncTraits traits{.payload = SyncTraits::Payload::parameters,
                     .replica_ranks = 1,
                     .capturable = request.period > 1,
-                    .rhythm = std::nullopt};
+                    .transfers = {{.content = SyncTransfer::Content::loss, .period = request.period}}};
   traits.bytes = [period = request.period, ranks = request.ranks, exchange](const WireCosts& wire,
                                                                             std::int64_t step) {
     return (step + 1) % period == 0 ? wire.loss(ranks) + exchange(wire, step) : 0;
@@ -61,7 +61,12 @@ SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state) 
       });
   if (!traits.local()) return traits;
   traits.payload = SyncTraits::Payload::deltas;
-  traits.rhythm = {.with_backward = false, .period = request.period, .arrays = static_cast<double>(arrays)};
+  using Content = SyncTransfer::Content;
+  traits.transfers.push_back({.content = Content::deltas, .period = request.period});
+  if (state) traits.transfers.push_back({.content = Content::buffers, .period = request.period});
+  if (arrays > 1)
+    traits.transfers.push_back(
+        {.content = Content::optimizer_state, .period = request.period, .arrays = arrays - 1});
   return traits;
 }
 

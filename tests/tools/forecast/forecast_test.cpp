@@ -62,12 +62,11 @@ TEST(StepLoad, samples_are_those_of_the_data_set_the_user_or_the_model) {
 /// Sums hide behind the last microbatch alone. A global batch is that of the rank whose time is known.
 TEST(StepLoad, counts_the_microbatches_of_a_rank) {
   const StepLoad one = load_of(config(kSmallBuckets));
-  EXPECT_EQ(one.microbatches, 1);
   Overrides overrides = kSmallBuckets;
   overrides.emplace_back("batch.microbatch=8");
   const StepLoad eight = load_of(config(overrides));
-  EXPECT_EQ(eight.microbatches, 8);
-  EXPECT_EQ(load_of(config({"batch.microbatch=8", "batch.global=0", "batch.per_rank=16"})).microbatches, 2);
+  EXPECT_EQ(eight.batch / eight.microbatch, 8);
+  EXPECT_EQ(load_of(config({"batch.microbatch=8", "batch.global=0", "batch.per_rank=16"})).batch, 16);
   EXPECT_GT(fastest(eight, machine(1), 8).step_s, fastest(one, machine(1), 8).step_s);
 }
 
@@ -145,7 +144,6 @@ TEST(Forecast, rules_that_exchange_seldom_expose_less) {
   EXPECT_LT(exposed({"sync.name=local_sgd", "sync.period=4", "optimizer.sgd.momentum=0"}), 0.6 * four);
   EXPECT_LT(exposed({"sync.name=delayed"}), exposed({"exchange.overlap=false"}));
   EXPECT_DOUBLE_EQ(exposed({"sync.name=delayed", "sync.delayed.steps=0"}), exposed({}));
-  EXPECT_THROW(exposed({"sync.name=gossip"}), Error);
 }
 
 TEST(Forecast, compressors_send_what_they_state) {

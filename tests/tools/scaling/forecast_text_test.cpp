@@ -40,17 +40,24 @@ TEST(StudyForecast, names_what_limits_the_most_ranks_and_the_setting_that_helps)
   const std::vector<std::string> headers = forecast_tables(made_outlook(50, 100, 1.6)).front().headers;
   EXPECT_EQ(std::ranges::count(headers, "efficiency vs 1 rank"), 1) << "others are against the first row";
   EXPECT_PRED2(holds, sums, "(50 %)");
-  EXPECT_PRED2(holds, sums, "compress.name=int8: 1.60 times");
+  EXPECT_FALSE(holds(sums, "int8")) << "advice is separate";
+  EXPECT_PRED2(holds, forecast_advice(made_outlook(50, 100, 1.6)).at(0), "compress.name=int8: 1.60 times");
   EXPECT_PRED2(holds, last_words(made_outlook(80, 82, 1.6)), "Waiting for stragglers");
   const std::string none = last_words(made_outlook(50, 51, 1.02));
   EXPECT_PRED2(holds, none, "No bottleneck is expected");
-  EXPECT_PRED2(holds, none, "No setting is expected to gain 5 %");
+  EXPECT_PRED2(holds, forecast_advice(made_outlook(50, 51, 1.02)).at(0),
+               "No setting is expected to gain 5 %");
 }
 
 TEST(StudyForecast, of_a_study_is_kept_in_its_file) {
   Study study;
   EXPECT_FALSE(holds(study_text(study), "forecast"));
   study.outlook = made_outlook(50, 100, 1.6);
+  study.outlook.checks = {{Mode::weak, 2, 50, 55}};
+  study.outlook.points.back().speedup_low = 256;
+  study.outlook.points.back().speedup_high = 768;
+  EXPECT_PRED2(holds, last_words(study.outlook), "efficiency 0.50 (0.25 to 0.75)");
+  EXPECT_EQ(forecast_tables(study.outlook).at(1).rows.at(0).back(), "+10.0");
   const std::string text = study_text(study);
   const Study back = read_study(text, "a");
   EXPECT_EQ(study_text(back), text);

@@ -95,10 +95,12 @@ std::int64_t server_bytes(const SyncTraits& traits, const WireCosts& wire, std::
 
 SyncTraits describe_asynchronous_hybrid(const SyncRequest& request) {
   const Options& options = request.settings;
-  SyncTraits traits{.payload = SyncTraits::Payload::parameters,
-                    .asynchronous = true,
-                    .capturable = false,
-                    .rhythm = std::nullopt};
+  SyncTraits traits{
+      .payload = SyncTraits::Payload::parameters,
+      .asynchronous = true,
+      .capturable = false,
+      .transfers = {{.route = SyncTransfer::Route::group_all_reduce},
+                    {SyncTransfer::Route::servers, SyncTransfer::Content::deltas, request.period}}};
   assign_ranks(traits, request);
   const std::int64_t groups = std::ssize(traits.replica_ends);
   if (options.given("staleness") && options.integer("staleness") < groups - 1)

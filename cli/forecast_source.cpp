@@ -1,0 +1,87 @@
+#include "cli/forecast_source.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+
+#include "cli/config_file.h"
+#include "trainer/builtin/config_schema.h"
+
+namespace lockstep::programs {
+
+namespace {
+
+using SettingList = std::vector<std::string>;
+using trainer::Scaling;
+
+Scaling scaling_of(const scaling::Curve& curve) {
+  return curve.mode == scaling::Mode::weak ? Scaling::weak : Scaling::strong;
+}
+
+ForecastSource study_source(const std::filesystem::path& file, SettingList overrides,
+                            std::optional<Scaling> mode) {
+  std::ifstream in(file);
+  const scaling::Study study = scaling::read_study({std::istreambuf_iterator<char>(in), {}}, file);
+  const trainer::Calibration calibration =
+      trainer::read_calibration(std::filesystem::absolute(file).parent_path());
+  const scaling::Curve* curve = nullptr;
+  trainer::Measurements measured;
+  std::pair best{-1, false};
+  for (const scaling::Curve& each : study.curves) {
+    const auto shared = std::ranges::count_if(
+        each.settings, [&](const auto& setting) { return std::ranges::count(overrides, setting) > 0; });
+    const std::pair fit{static_cast<int>(shared), mode == scaling_of(each)};
+    trainer::Measurements found = trainer::study_measurements(study, each, calibration);
+    if (fit <= best || found.points.empty()) continue;
+    best = fit;
+    curve = &each;
+    measured = std::move(found);
+  }
+  if (curve == nullptr)
+    throw Error(Fault::config, "the study in '" + file.string() + "' has no measurements yet",
+                "run its `lockstep scale` command again");
+  std::erase_if(overrides,
+                [&](const auto& setting) { return std::ranges::count(curve->settings, setting) > 0; });
+  SettingList all = curve->settings;
+  all.insert(all.end(), overrides.begin(), overrides.end());
+  return {.measured_config = Config::parse(study.config, file, curve->settings, trainer::config_schema()),
+          .config = Config::parse(study.config, file, all, trainer::config_schema()),
+          .measured = measured,
+          .changes = overrides,
+          .sweep = curve->settings,
+          .scaling = mode.value_or(scaling_of(*curve))};
+}
+
+}  // namespace
+
+ForecastSource forecast_source(const cxxopts::ParseResult& words, std::optional<Scaling> mode) {
+  const std::filesystem::path path = config_word(words);
+  const SettingList overrides = words.count("set") > 0 ? words["set"].as<SettingList>() : SettingList{};
+  std::error_code unknown;
+  if (path.filename() == "scaling.json") return study_source(path, overrides, mode);
+  if (std::filesystem::exists(path / "scaling.json", unknown))
+    return study_source(path / "scaling.json", overrides, mode);
+  if (!std::filesystem::exists(path / "config.yaml", unknown)) {
+    const Config config = load_config(words);
+    return {.measured_config = config, .config = config, .scaling = mode.value_or(Scaling::weak)};
+  }
+  const ConfigSource run = ConfigSource::stored(path / "config.yaml");
+  return {.measured_config = load_config(run, {}),
+          .config = load_config(run, overrides),
+          .measured = trainer::run_measurements(path),
+          .changes = overrides,
+          .scaling = mode.value_or(Scaling::weak)};
+}
+
+std::int64_t forecast_batch(const ForecastSource& source) {
+  trainer::MeasuredPoint point = source.measured.points.front();
+  const Options batch = source.config.section("batch");
+  if (sets_key(source.changes, "batch.per_rank") && batch.integer("per_rank") > 0)
+    point.batch = batch.integer("per_rank") * trainer::workers_of(source.measured_config, point.ranks);
+  else if (sets_key(source.changes, "batch.global") && batch.integer("global") > 0)
+    point.batch = batch.integer("global");
+  return trainer::scaled_batch(point, source.measured_config, source.scaling);
+}
+
+}  // namespace lockstep::programs

@@ -1,0 +1,31 @@
+// What `lockstep forecast` starts from: a config, a run directory or the directory of a scaling study.
+#pragma once
+
+#include <cxxopts.hpp>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "tools/forecast/forecast.h"
+#include "tools/forecast/measurements.h"
+
+namespace lockstep::programs {
+
+struct ForecastSource {
+  Config measured_config;
+  Config config;                          ///< with the overrides of --set
+  trainer::Measurements measured = {};    ///< no points for a config
+  std::vector<std::string> changes = {};  ///< the overrides that were not measured
+  std::vector<std::string> sweep = {};    ///< the settings of the measured curve
+  trainer::Scaling scaling = trainer::Scaling::weak;
+};
+
+/// `mode`: the one that was requested, if any. Of a study, takes the curve of that mode that shares the most
+/// sweep settings with the overrides. Throws Fault::config if a directory holds no step times.
+[[nodiscard]] ForecastSource forecast_source(const cxxopts::ParseResult& words,
+                                             std::optional<trainer::Scaling> mode);
+
+/// StepLoad::batch: as measured, unless --set changes it. Requires measured points.
+[[nodiscard]] std::int64_t forecast_batch(const ForecastSource& source);
+
+}  // namespace lockstep::programs

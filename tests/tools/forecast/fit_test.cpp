@@ -1,0 +1,164 @@
+// Forecasts from measurements that are computed by formula, so that the right answer is known.
+#include "tools/forecast/fit.h"
+
+#include <gtest/gtest.h>
+
+#include <algorithm>
+#include <fstream>
+
+#include "tests/support/tiny_run.h"
+#include "trainer/builtin/config_schema.h"
+
+namespace lockstep::trainer::forecast_fit_test {
+namespace {
+
+constexpr comm::Line kLink{1e-3, 1e-8};
+
+StepLoad ring_load() {
+  return load_of(
+      Config::parse("model: mlp\ndata: {files: []}\nbatch: {global: 64}\ntrain: {steps: 1}\nallreduce: ring\n"
+                    "exchange: {first_bucket_mib: 25}\n",
+                    "test.yaml", {}, config_schema()));
+}
+
+LinkTimes swaps_of(const comm::Line& line, int sharing = 1) {
+  LinkTimes times{.sharing = sharing};
+  for (const double bytes : {1e-9, 1e3, 1e5, 1e6}) times.swaps.emplace_back(bytes, line.at(sharing * bytes));
+  return times;
+}
+
+double compute_s(double batch) { return 0.02 + 0.002 * batch; }
+
+/// Nothing overlaps. The loss and the gradients each take 2 (p - 1) rounds.
+double step_s(const StepLoad& load, int ranks, double batch) {
+  return compute_s(batch) + 2 * (ranks - 1) * (kLink.latency_s + kLink.at(load.sums[1].wire.summed / ranks));
+}
+
+/// Weak scaling on 1, 2 and 4 nodes, with `extra_s` on 4.
+Measurements on_nodes(const StepLoad& load, double extra_s = 0) {
+  Measurements measured{.network = NetworkTimes{.ranks = 4, .nodes = 4, .across = swaps_of(kLink)}};
+  for (const int batch : {1, 2, 64}) measured.curve.set(batch, compute_s(batch));
+  for (const int ranks : {1, 2, 4})
+    measured.points.push_back({.ranks = ranks,
+                               .nodes = ranks,
+                               .batch = std::int64_t{64} * ranks,
+                               .step_s = step_s(load, ranks, 64) + (ranks == 4 ? extra_s : 0),
+                               .backward = 0});
+  return measured;
+}
+
+ForecastRow row_at(const Forecaster& forecaster, const StepLoad& load, int ranks,
+                   Scaling scaling = Scaling::weak) {
+  return forecaster.forecast(load, scaling, ranks, {.configured = true}, true).front();
+}
+
+bool says(const Forecaster& forecaster, const ForecastRow& row, const std::string& part) {
+  return std::ranges::any_of(forecaster.notes({row}),
+                             [&](const auto& note) { return note.find(part) != std::string::npos; });
+}
+
+TEST(ForecastFit, recovers_the_machine_that_produced_the_measurements) {
+  const StepLoad load = ring_load();
+  const Forecaster forecaster(load, on_nodes(load), {});
+  ASSERT_EQ(forecaster.checks().size(), 2U);
+  for (const PointCheck& check : forecaster.checks()) EXPECT_NEAR(check.error(), 0, 1e-3);
+  const ForecastRow weak = row_at(forecaster, load, 37),
+                    strong = row_at(forecaster, load, 16, Scaling::strong);
+  EXPECT_NEAR(weak.step_s, step_s(load, 37, 64), 1e-4);
+  EXPECT_NEAR(strong.step_s, step_s(load, 16, 4), 1e-4);
+  EXPECT_EQ(weak.nodes, 37);
+  EXPECT_LT(weak.speedup_low, weak.speedup);
+  EXPECT_GT(weak.speedup_high, weak.speedup);
+  EXPECT_LT(weak.speedup_high / weak.speedup_low, 1.3);
+  EXPECT_TRUE(says(forecaster, weak, "between nodes 800 Mbit/s and 1 ms"));
+  EXPECT_FALSE(says(forecaster, weak, "a link of"));
+  EXPECT_FALSE(says(forecaster, weak, "cannot explain"));
+}
+
+TEST(ForecastFit, a_point_that_it_cannot_explain_is_reported_and_widens_the_range) {
+  const StepLoad load = ring_load();
+  const Measurements measured = on_nodes(load, 0.1);
+  const Forecaster forecaster(load, measured, {});
+  EXPECT_NEAR(row_at(forecaster, load, 4).step_s, measured.points.back().step_s, 1e-9);
+  const ForecastRow row = row_at(forecaster, load, 16);
+  EXPECT_GT(row.step_s, step_s(load, 16, 64) + 0.1);
+  EXPECT_GT(row.speedup_high / row.speedup_low, 2);
+  EXPECT_TRUE(says(forecaster, row, "cannot explain the measurement on 4 ranks"));
+}
+
+TEST(ForecastFit, more_ranks_are_not_more_efficient_than_the_measured_ones) {
+  const StepLoad load = ring_load();
+  for (const int nodes : {0, 1, 3}) {
+    const Measurements measured{
+        .points = {{.ranks = 1, .nodes = 1, .batch = 64, .step_s = 0.87, .work_s = 0.87},
+                   {.ranks = 6, .nodes = nodes, .batch = 384, .step_s = 1}}};
+    const Forecaster forecaster(load, measured, {});
+    const ForecastRow row = row_at(forecaster, load, 1024);
+    EXPECT_LE(row.efficiency, 0.87 + 1e-9);
+    EXPECT_TRUE(
+        says(forecaster, row, nodes == 1 ? "because the measurement used one node" : "was not calibrated"));
+    EXPECT_EQ(row.nodes, nodes == 0 ? 1024 : nodes == 1 ? 171 : 512);
+  }
+}
+
+TEST(ForecastFit, overrides_replace_what_was_measured) {
+  const StepLoad load = ring_load();
+  const Forecaster fast(load, on_nodes(load), {.across = comm::Line{0, 1e-15}});
+  EXPECT_NEAR(row_at(fast, load, 64).efficiency, 1, 1e-3);
+  EXPECT_NEAR(fast.checks().back().error(), 0, 1e-3) << "measured points keep the measured link";
+  EXPECT_TRUE(says(fast, row_at(fast, load, 64), "as specified"));
+  const Forecaster other(load, on_nodes(load), {.ranks_per_node = 4, .node_flops = 1e9});
+  EXPECT_DOUBLE_EQ(row_at(other, load, 64).compute_s, 64 * load.flops_per_sample / 0.25e9);
+  EXPECT_EQ(row_at(other, load, 64).nodes, 16);
+}
+
+TEST(ForecastFit, another_model_than_the_measured_one_is_rejected) {
+  const StepLoad load = ring_load();
+  Measurements measured = on_nodes(load);
+  measured.parameters = load.parameters + 1;
+  EXPECT_THROW(Forecaster(load, measured, {}), Error);
+}
+
+TEST(Calibration, compute_time_is_interpolated_and_keeps_its_fixed_cost) {
+  ComputeCurve curve;
+  curve.set(8, compute_s(8));
+  EXPECT_DOUBLE_EQ(curve.at(2), compute_s(8) / 4);
+  curve.set(2, compute_s(2));
+  EXPECT_NEAR(curve.fixed_s(), compute_s(0), 1e-12);
+  for (const int batch : {1, 2, 5, 8, 97}) EXPECT_NEAR(curve.at(batch), compute_s(batch), 1e-12);
+}
+
+TEST(Calibration, batch_sizes_can_be_trained) {
+  using Sizes = std::vector<std::int64_t>;
+  EXPECT_EQ(calibration_batches(1, 0), Sizes{1});
+  EXPECT_EQ(calibration_batches(64, 0), (Sizes{64, 16, 4, 2, 1}));
+  EXPECT_EQ(calibration_batches(7, 7), (Sizes{7, 2, 1}));
+  EXPECT_EQ(calibration_batches(43, 8), (Sizes{40, 8, 2, 1}));
+  EXPECT_EQ(calibration_batches(11, 8), (Sizes{8, 2, 1}));
+}
+
+TEST(Calibration, a_link_belongs_to_the_node_and_keeps_a_change_of_protocol) {
+  LinkTimes times = swaps_of(kLink, 4);
+  for (std::size_t i = 1; i < times.swaps.size(); ++i) times.swaps[i].second += 2e-3;
+  const FittedLink link = fit_link(times);
+  EXPECT_NEAR(link.line.s_per_byte, kLink.s_per_byte, 1e-15);
+  EXPECT_NEAR(link.line.latency_s, kLink.latency_s, 1e-12);
+  EXPECT_NEAR(link.costs.extra_s(1e9), 2e-3, 1e-9);
+  EXPECT_NEAR(link.costs.extra_s(0), 0, 1e-9);
+}
+
+TEST(Calibration, survives_its_file_and_a_damaged_file_is_rejected) {
+  const ScratchDirectory scratch;
+  EXPECT_TRUE(read_calibration(scratch.path()).networks.empty());
+  save_calibration(
+      {{{{"train.precision=bf16"}, 3, 0.5, 0.01}}, {{.ranks = 2, .nodes = 2, .across = swaps_of(kLink)}}},
+      scratch.path());
+  const Calibration back = read_calibration(scratch.path());
+  EXPECT_EQ(back.compute.at(0).step_s, 0.5);
+  EXPECT_EQ(back.networks.at(0).across.swaps, swaps_of(kLink).swaps);
+  std::ofstream(scratch.path() + "/calibration.json") << "{";
+  EXPECT_THROW(static_cast<void>(read_calibration(scratch.path())), Error);
+}
+
+}  // namespace
+}  // namespace lockstep::trainer::forecast_fit_test

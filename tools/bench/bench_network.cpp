@@ -1,0 +1,196 @@
+#include "tools/bench/bench_network.h"
+
+#include <algorithm>
+#include <array>
+#include <functional>
+#include <nlohmann/json.hpp>
+#include <set>
+
+#include "comm/bench/bench_pattern.h"
+#include "comm/message/message_codec.h"
+#include "core/device/memory.h"
+#include "core/device/stopwatch.h"
+#include "core/vector/vector.h"
+#include "tools/bench/bench_compress.h"
+#include "trainer/setup/compression.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+constexpr std::int64_t kSmallestSwap = 16, kLargestSwap = 16 << 20;
+/// Above MPI's usual eager limits. From this size on, a slow link ends the measurement early.
+constexpr std::int64_t kLongSwap = 256 << 10;
+constexpr double kSlowSwap_s = 0.05;
+
+/// Sizes double in the range in which MPI libraries change their protocol.
+std::int64_t next_swap(std::int64_t bytes) { return bytes < 2048 ? 2048 : 2 * bytes; }
+
+class NetworkBench {
+ public:
+  NetworkBench(const Config& config, comm::World& world)
+      : config_(config),
+        device_(device_of(config, world)),
+        topology_(world.transport(config.section("run").real("deadline_s"))->topology()),
+        control_(host_collectives(config, world)),
+        ranks_(connect(config, world, device_,
+                       make_schedule(config, device_, on_one_node(world), world.size()))),
+        stream_(make_stream(device_, {.name = "network"})),
+        stopwatch_(make_stopwatch(device_)),
+        out_(make_array(device_, Dtype::f32, kLargestSwap / 4)),
+        in_(make_array(device_, Dtype::f32, kLargestSwap / 4)) {}
+
+  NetworkTimes measure() {
+    NetworkTimes times{.ranks = topology_.ranks(), .nodes = topology_.nodes()};
+    for (int node = 0; node < times.nodes; ++node)
+      times.ranks_per_node = std::max(times.ranks_per_node, topology_.size_of(node));
+    if (times.ranks_per_node > 1) times.inside = link(partner(false));
+    if (times.nodes > 1) {
+      times.across = link(partner(true));
+      times.across.sharing = std::min(topology_.size_of(0), topology_.size_of(1));
+    }
+    times.all_reduce_s = mean_s(true, 6, [&] { ranks_->sum(out_.span.part(0, 4), *stream_); });
+    const FlatSpan left = out_.span.part(0, 1 << 18), right = in_.span.part(0, 1 << 18);
+    times.add_s_per_byte = mean_s(true, 2, [&] { vector::sum(left, right, right, *stream_); }) /
+                           static_cast<double>(left.bytes());
+    for (const std::string& name : std::set<std::string>{"bf16", "int8", config_.part_name("compress")})
+      if (name != "none" && name != "auto") add_codec(name, times);
+    return times;
+  }
+
+ private:
+  /// The next rank in the node, or the same position in the next node; -1: none.
+  [[nodiscard]] int partner(bool across) const {
+    const int own = topology_.node_of(control_.rank());
+    const std::vector<int> members = topology_.ranks_of(own);
+    const auto position = static_cast<int>(std::ranges::find(members, control_.rank()) - members.begin());
+    const int node = across ? own ^ 1 : own, place = across ? position : position ^ 1;
+    return node < topology_.nodes() && place < topology_.size_of(node) ? topology_.rank_at(node, place) : -1;
+  }
+
+  /// The median over three rounds of `repeats` calls, averaged over the active ranks. An even number of swaps
+  /// cancels the difference between the partners' start times.
+  double mean_s(bool active, int repeats, const std::function<void()>& work) {
+    std::array<double, 3> rounds{};
+    control_.barrier();
+    for (double& seconds : rounds) {
+      stopwatch_->start(*stream_);
+      for (int i = 0; i < repeats; ++i) work();
+      stopwatch_->stop(*stream_);
+      stream_->synchronize();
+      seconds = stopwatch_->seconds() / repeats;
+    }
+    std::ranges::sort(rounds);
+    std::array<double, 2> sums{active ? rounds[1] : 0, active ? 1.0 : 0};
+    control_.sum(sums);
+    return sums[0] / sums[1];
+  }
+
+  double swap_s(int peer, std::int64_t bytes, int messages, int repeats) {
+    std::vector<comm::Send> sends;
+    std::vector<comm::Recv> receives;
+    const std::int64_t count = bytes / 4;
+    for (int i = 0; i < messages && peer >= 0; ++i) {
+      sends.push_back({peer, out_.span.part(i * count, count)});
+      receives.push_back({peer, in_.span.part(i * count, count)});
+    }
+    return mean_s(peer >= 0, repeats, [&] { ranks_->exchange(sends, receives, *stream_); });
+  }
+
+  LinkTimes link(int peer) {
+    constexpr int kBurst = 9;
+    constexpr double kShort_s = 1e-3;
+    LinkTimes times;
+    double last_s = swap_s(peer, kSmallestSwap, 1, 2);  // opens the connection
+    const auto repeats = [&] { return last_s < kShort_s ? 8 : 2; };
+    const double burst_s = swap_s(peer, kSmallestSwap, kBurst, repeats());
+    for (std::int64_t bytes = kSmallestSwap; bytes <= kLargestSwap; bytes = next_swap(bytes)) {
+      last_s = swap_s(peer, bytes, 1, repeats());
+      times.swaps.emplace_back(static_cast<double>(bytes), last_s);
+      if (bytes >= kLongSwap && last_s > kSlowSwap_s) break;
+    }
+    times.gap_s = std::max(0.0, (burst_s - times.swaps.front().second) / (kBurst - 1));
+    return times;
+  }
+
+  void add_codec(const std::string& name, NetworkTimes& times) {
+    comm::CompressionOptions options = exchange_options(config_).compression;
+    options.name = name;
+    options.rules.clear();
+    options.exact_steps = 0;
+    const SlotLayout layout = comm::gradient_layout("256K");
+    std::unique_ptr<comm::MessageCodec> codec;
+    try {
+      codec = comm::make_message_codec(layout, device_, options);
+    } catch (const Error& error) {
+      if (error.fault() != Fault::config) throw;
+      return;  // it compresses an optimizer's momentum, so only training can time it
+    }
+    const FlatArray host = make_array({}, Dtype::f32, layout.stored_count());
+    comm::fill_with_values(host.span, comm::values_of(0));
+    const FlatSpan values = out_.span.part(0, host.span.count);
+    copy_from_host(host.span.data, values);
+    const FlatArray wire = make_array(device_, Dtype::u8, codec->bytes(0));
+    const double seconds = mean_s(true, 1, [&] {
+      codec->encode(values, wire.span, 0, 0, *stream_);
+      codec->add(wire.span, values, 0, *stream_);
+    });
+    times.encode_s_per_byte[name] = seconds / static_cast<double>(values.bytes());
+  }
+
+  const Config& config_;
+  Device device_;
+  comm::Topology topology_;
+  comm::Control control_;
+  std::unique_ptr<comm::Collectives> ranks_;
+  std::unique_ptr<Stream> stream_;
+  std::unique_ptr<Stopwatch> stopwatch_;
+  FlatArray out_, in_;
+};
+
+nlohmann::ordered_json link_times_json(const LinkTimes& link) {
+  return {{"swaps", link.swaps}, {"gap_s", link.gap_s}, {"sharing", link.sharing}};
+}
+
+LinkTimes link_times_from_json(const nlohmann::ordered_json& json) {
+  LinkTimes link{json.at("swaps").get<decltype(link.swaps)>(), json.at("gap_s"), json.at("sharing")};
+  bool valid = link.sharing > 0 && link.gap_s >= 0 && (link.swaps.empty() || link.swaps.size() > 2);
+  for (std::size_t i = 0; i < link.swaps.size(); ++i)
+    valid = valid && link.swaps[i].second > 0 && link.swaps[i].first > (i == 0 ? 0 : link.swaps[i - 1].first);
+  if (!valid) throw nlohmann::ordered_json::other_error::create(501, "invalid link", &json);
+  return link;
+}
+
+}  // namespace
+
+NetworkTimes bench_network(const Config& config, comm::World& world) {
+  return NetworkBench(config, world).measure();
+}
+
+nlohmann::ordered_json network_json(const NetworkTimes& times) {
+  return {{"ranks", times.ranks},
+          {"nodes", times.nodes},
+          {"ranks_per_node", times.ranks_per_node},
+          {"inside", link_times_json(times.inside)},
+          {"across", link_times_json(times.across)},
+          {"all_reduce_s", times.all_reduce_s},
+          {"add_s_per_byte", times.add_s_per_byte},
+          {"encode_s_per_byte", times.encode_s_per_byte}};
+}
+
+NetworkTimes network_from_json(const nlohmann::ordered_json& json) {
+  NetworkTimes times{.ranks = json.at("ranks"),
+                     .nodes = json.at("nodes"),
+                     .ranks_per_node = json.at("ranks_per_node"),
+                     .inside = link_times_from_json(json.at("inside")),
+                     .across = link_times_from_json(json.at("across")),
+                     .all_reduce_s = json.at("all_reduce_s"),
+                     .add_s_per_byte = json.at("add_s_per_byte"),
+                     .encode_s_per_byte = json.at("encode_s_per_byte").get<std::map<std::string, double>>()};
+  if (std::min({times.ranks, times.nodes, times.ranks_per_node}) > 0) return times;
+  throw nlohmann::ordered_json::other_error::create(501, "no ranks", &json);
+}
+
+}  // namespace lockstep::trainer

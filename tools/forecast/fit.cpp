@@ -1,0 +1,221 @@
+#include "tools/forecast/fit.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <cmath>
+#include <numbers>
+
+#include "comm/forecast/link_text.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Assumptions of the range: the least relative error of a step time, and the error of exposed communication
+/// for each doubling of the ranks beyond the anchor.
+constexpr double kLeastError = 0.03, kErrorPerDoubling = 0.05;
+
+int ranks_on_node(const MeasuredPoint& point, int otherwise) {
+  return point.nodes > 0 ? (point.ranks - 1) / point.nodes + 1 : otherwise;
+}
+
+/// How much later the last of `ranks` ranks is if delays are exponentially instead of normally distributed.
+double heavy_tail(int ranks) {
+  const double count = std::max(ranks, 2);
+  return (std::log(count) + std::numbers::egamma + 0.5 / count - 1) / expected_maximum(std::max(ranks, 2));
+}
+
+double straggler_s(const ForecastRow& row) { return row.compute_s - row.even_s; }
+
+/// What a residual adds to a simulated step: as expected, at least and at most.
+struct Residual {
+  double expected_s = 0, least_s = 0, most_s = 0;
+  double constant_s = 0;  ///< the part of expected_s that is not attributed to the network
+};
+
+/// Waiting may take between half and twice its simulated time, and that part grows as the simulation does.
+/// The rest is expected to stay constant, but may grow like the depth of a tree.
+Residual residual_at(const ForecastRow& row, const PointCheck& anchor, bool same_network) {
+  const ForecastRow& then = anchor.simulated;
+  const double all_s = anchor.measured.step_s - then.step_s, waits_s = then.step_s - then.even_s;
+  const double scaled_s = std::clamp(all_s, -waits_s / 2, waits_s);
+  const double depth = std::log2(row.ranks) / std::log2(then.ranks);
+  double constant_s = (all_s - scaled_s) * std::min(1.0, depth), grown_s = 0;
+  if (same_network && waits_s > 0)
+    grown_s =
+        scaled_s * (row.communication_s + straggler_s(row)) / (then.communication_s + straggler_s(then));
+  else if (anchor.measured.nodes <= 1)  // the costs within a node remain
+    constant_s = all_s * std::min(1.0, depth);
+  if (constant_s < 0) constant_s *= std::min(1.0, row.step_s / then.step_s);
+  const double kept_s = same_network ? scaled_s : 0;
+  return {.expected_s = grown_s + constant_s,
+          .least_s = std::min(grown_s, kept_s) + constant_s,
+          .most_s = std::max(grown_s, kept_s) + std::max(constant_s, constant_s * std::max(1.0, depth)),
+          .constant_s = constant_s};
+}
+
+}  // namespace
+
+Forecaster::Forecaster(const StepLoad& load, Measurements measured, MachineOverrides overrides)
+    : measured_(std::move(measured)), overrides_(std::move(overrides)) {
+  if (measured_.parameters > 0 && measured_.parameters != load.parameters)
+    throw Error(
+        Fault::config,
+        fmt::format("the measured model has {} parameters, but its config now gives {}{}",
+                    measured_.parameters, load.parameters, load.note.empty() ? "" : " (" + load.note + ")"),
+        "run the command in the directory of the measurement, or give the input with --sample and --classes");
+  fit_network();
+  if (measured_.points.empty()) return;
+  fit_compute(load);
+  for (const MeasuredPoint& point : measured_.points) {
+    if (point.ranks == 1) continue;
+    StepLoad then = load;
+    then.batch = point.batch;
+    Machine machine = fitted_;
+    machine.scaling = Scaling::strong;
+    machine.compute_s = machine.curve.at(point.batch);
+    machine.ranks_per_node = ranks_on_node(point, fitted_.ranks_per_node);
+    checks_.push_back({point, trainer::forecast(then, machine, point.ranks, {.configured = true}).front()});
+  }
+}
+
+/// A link that was not measured is the user's, or else the default.
+void Forecaster::fit_network() {
+  fitted_.across = overrides_.across.value_or(comm::parse_link(kAssumedLink));
+  fitted_.inside = overrides_.inside.value_or(comm::parse_link(kAssumedInside));
+  fitted_.ranks_per_node = overrides_.ranks_per_node.value_or(1);
+  if (!measured_.points.empty())
+    fitted_.ranks_per_node = ranks_on_node(measured_.points.back(), fitted_.ranks_per_node);
+  if (!measured_.network) return;
+  const NetworkTimes& network = *measured_.network;
+  fitted_.add_s_per_byte = network.add_s_per_byte;
+  fitted_.encode_s_per_byte = network.encode_s_per_byte;
+  if (!network.inside.swaps.empty()) {
+    const FittedLink link = fit_link(network.inside);
+    std::tie(fitted_.inside, fitted_.inside_costs) = std::tie(link.line, link.costs);
+  }
+  if (link_measured()) {
+    const FittedLink link = fit_link(network.across);
+    std::tie(fitted_.across, fitted_.across_costs) = std::tie(link.line, link.costs);
+  }
+}
+
+void Forecaster::fit_compute(const StepLoad& load) {
+  const MeasuredPoint& reference = measured_.points.front();
+  const std::int64_t batch = scaled_batch(reference, *load.config, Scaling::weak);
+  ComputeCurve& curve = fitted_.curve = measured_.curve;
+  if (curve.points().empty())
+    curve.set(batch, reference.work_s > 0 ? reference.work_s : reference.step_s);
+  else if (reference.work_s > 0 && ranks_on_node(reference, 1) == 1)
+    curve.scale(reference.work_s / curve.at(batch));  // the reference was measured more often
+  fitted_.backward = reference.backward;
+  fitted_.jitter = measured_.jitter;
+  for (const MeasuredPoint& point : measured_.points) {
+    fitted_.jitter = point.jitter.value_or(fitted_.jitter);
+    if (point.encoding_s > 0 && !load.compressor.empty())
+      fitted_.encode_s_per_byte[load.compressor] =
+          point.encoding_s / (4 * static_cast<double>(load.layout.stored_count()));
+    if (point.work_s > 0 && ranks_on_node(point, 1) > 1) {
+      fitted_.contending = ranks_on_node(point, 1);
+      fitted_.contention = point.work_s / curve.at(scaled_batch(point, *load.config, Scaling::weak));
+    }
+  }
+  if (!measured_.network) return;
+  Machine calibrated = fitted_;
+  calibrated.ranks_per_node = measured_.network->ranks_per_node;
+  const double messages_s =
+      comm::sum_s(*configured_schedule(load, calibrated, measured_.network->ranks).schedule,
+                  calibrated.network(measured_.network->ranks), 4);
+  fitted_.collective_s = std::max(0.0, measured_.network->all_reduce_s - messages_s);
+}
+
+Machine Forecaster::machine(const StepLoad& load, Scaling scaling) const {
+  Machine machine = fitted_;
+  machine.scaling = scaling;
+  machine.fabric = overrides_.fabric;
+  machine.crowding = overrides_.crowding;
+  machine.jitter = overrides_.jitter.value_or(machine.jitter);
+  machine.ranks_per_node = overrides_.ranks_per_node.value_or(machine.ranks_per_node);
+  if (overrides_.across)
+    std::tie(machine.across, machine.across_costs) = std::pair(*overrides_.across, comm::MessageCosts{});
+  if (overrides_.inside)
+    std::tie(machine.inside, machine.inside_costs) = std::pair(*overrides_.inside, comm::MessageCosts{});
+  if (overrides_.across && link_measured())
+    machine.collective_s = 0;  // it includes the misfit of the measured link
+  if (!other_compute()) {
+    machine.compute_s = machine.curve.at(load.batch);
+    return machine;
+  }
+  machine.contention = 1;
+  machine.compute_s = overrides_.compute_s ? *overrides_.compute_s
+                                           : load.flops_per_sample * static_cast<double>(load.batch) *
+                                                 machine.ranks_per_node / *overrides_.node_flops;
+  if (machine.compute_s > 0) return machine;
+  throw Error(Fault::config, "the model has no operations whose FLOPs are counted",
+              "use --compute-ms instead");
+}
+
+const PointCheck* Forecaster::anchor(int ranks) const {
+  if (checks_.empty() || ranks == 1 || other_compute()) return nullptr;
+  const auto above =
+      std::ranges::upper_bound(checks_, ranks, {}, [](const auto& each) { return each.measured.ranks; });
+  return above == checks_.begin() ? &checks_.front() : &*(above - 1);
+}
+
+bool Forecaster::same_network(const PointCheck& anchor, const ForecastRow& row) const {
+  if (anchor.simulated.nodes == 1) return row.nodes == 1 && !overrides_.inside;
+  return link_measured() && !overrides_.across;
+}
+
+void Forecaster::correct(ForecastRow& row, bool as_measured) const {
+  const PointCheck* const from = anchor(row.ranks);
+  const Residual residual = from != nullptr ? residual_at(row, *from, same_network(*from, row)) : Residual{};
+  const MeasuredPoint& known = from != nullptr ? from->measured : measured_.points.front();
+  const double work_s = row.step_s * row.speedup,
+               beyond = std::max(0.0, std::log2(1.0 * row.ranks / known.ranks));
+  double step_s = std::max(row.step_s + residual.expected_s, row.step_s / 4);
+  const bool no_faster = from != nullptr && as_measured && !overrides_.jitter && row.ranks >= known.ranks &&
+                         row.own_batch <= from->simulated.own_batch && !overrides_.inside &&
+                         (known.nodes == 1 || !overrides_.across) &&
+                         overrides_.ranks_per_node.value_or(row.ranks) >= ranks_on_node(known, 1);
+  if (no_faster)
+    step_s = std::max(step_s, known.step_s * static_cast<double>(row.own_batch) /
+                                  static_cast<double>(from->simulated.own_batch));
+
+  double error = std::max(kLeastError, known.uncertainty);
+  for (const PointCheck& check : checks_)
+    if (!other_compute()) error = std::max(error, std::min(1.0, std::abs(check.error())));
+  const double exposed_s = kErrorPerDoubling * beyond * row.exposed_s;
+  const double tail_s =
+      straggler_s(row) * std::max(0.0, heavy_tail(row.workers) / heavy_tail(known.ranks) - 1);
+  // Below the smallest measured batch size, a step may not become shorter at all.
+  const ComputeCurve& curve = fitted_.curve;
+  const double floor_s =
+      row.compute_s * std::max(0.0, curve.at(std::max(row.own_batch, curve.points().begin()->first)) /
+                                            curve.at(row.own_batch) -
+                                        1);
+  const double longest_s = std::max(step_s, row.step_s + residual.most_s) + exposed_s + tail_s + floor_s;
+  const double shortest_s = std::min(
+      step_s, std::max(row.step_s + residual.least_s - exposed_s - std::min(tail_s, straggler_s(row) / 2),
+                       step_s / 4));
+  row.unexplained_s = step_s - row.step_s - (residual.expected_s - residual.constant_s);
+  row.step_s = step_s;
+  row.compute_s = std::min(row.compute_s, step_s);
+  row.even_s = std::min(row.even_s, step_s);
+  row.exposed_s = step_s - row.compute_s;
+  row.speedup = work_s / step_s;
+  row.efficiency = row.speedup / row.ranks;
+  row.speedup_low = work_s / (longest_s * (1 + error));
+  row.speedup_high = std::min(work_s / shortest_s * (1 + error), std::max(row.speedup, work_s / row.even_s));
+}
+
+std::vector<ForecastRow> Forecaster::forecast(const StepLoad& load, Scaling scaling, int ranks,
+                                              const ScheduleChoice& choice, bool as_measured) const {
+  std::vector<ForecastRow> rows = trainer::forecast(load, machine(load, scaling), ranks, choice);
+  if (measured_.points.empty()) return rows;
+  for (ForecastRow& row : rows) correct(row, as_measured);
+  return rows;
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,106 @@
+// The notes of a Forecaster.
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cmath>
+
+#include "tools/forecast/fit.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// A larger error of the simulation is reported as unexplained.
+constexpr double kExplained = 0.1;
+
+std::string check_text(const std::vector<PointCheck>& checks) {
+  const PointCheck& worst =
+      *std::ranges::max_element(checks, {}, [](const PointCheck& each) { return std::abs(each.error()); });
+  if (std::abs(worst.error()) <= kExplained)
+    return fmt::format("The forecast model reproduces the measured step times to within {:.1f} %.",
+                       100 * std::abs(worst.error()));
+  return fmt::format(
+      "The forecast model cannot explain the measurement on {} ranks: it gives {:.3g} ms per step, but "
+      "{:.3g} ms were "
+      "measured. The forecast includes the measured difference, but how it grows is unknown: rely on the "
+      "range.",
+      worst.measured.ranks, 1e3 * worst.simulated.step_s, 1e3 * worst.measured.step_s);
+}
+
+}  // namespace
+
+std::string Forecaster::measured_text() const {
+  std::vector<std::string> parts;
+  const auto& batches = fitted_.curve.points();
+  if (batches.size() > 1)
+    parts.push_back(
+        fmt::format("compute time at {} to {} samples per rank, of which {:.3g} ms per step are fixed",
+                    batches.begin()->first, batches.rbegin()->first, 1e3 * fitted_.curve.fixed_s()));
+  else
+    parts.push_back(fmt::format("compute time at {} samples per rank", batches.begin()->first));
+  if (fitted_.jitter > 0) parts.push_back(fmt::format("compute jitter of {:.1f} %", 100 * fitted_.jitter));
+  if (fitted_.contention != 1)
+    parts.push_back(fmt::format("{:.2f} times the compute time with {} ranks on a node", fitted_.contention,
+                                fitted_.contending));
+  if (link_measured()) parts.push_back("between nodes " + describe_link(fitted_.across));
+  if (measured_.network && !measured_.network->inside.swaps.empty())
+    parts.push_back("within a node " + describe_link(fitted_.inside));
+  if (measured_.network)
+    parts.push_back(fmt::format("a fixed cost of {:.0f} us per all-reduce", 1e6 * fitted_.collective_s));
+  return fmt::format("Measured for the forecast: {}.", fmt::join(parts, "; "));
+}
+
+std::vector<std::string> Forecaster::assumptions(const std::vector<ForecastRow>& rows) const {
+  std::vector<std::string> assumed;
+  const int per_node = overrides_.ranks_per_node.value_or(fitted_.ranks_per_node);
+  const MeasuredPoint& largest = measured_.points.back();
+  if (std::ranges::max(rows, {}, &ForecastRow::nodes).nodes > 1) {
+    const char* why = overrides_.across    ? "as specified"
+                      : largest.nodes == 1 ? "a default, because the measurement used one node"
+                                           : "a default, because the network was not calibrated";
+    if (overrides_.across || !link_measured())
+      assumed.push_back(fmt::format("a link of {} between nodes ({})",
+                                    describe_link(overrides_.across.value_or(fitted_.across)), why));
+    assumed.push_back(overrides_.fabric == "full" ? "full bisection bandwidth"
+                                                  : "the fabric " + overrides_.fabric);
+  }
+  if (per_node > 1 && (overrides_.inside || !measured_.network || measured_.network->inside.swaps.empty()))
+    assumed.push_back(
+        fmt::format("a link of {} within a node", describe_link(overrides_.inside.value_or(fitted_.inside))));
+  if (largest.nodes == 0)
+    assumed.push_back(
+        fmt::format("{} per node in the measurement", scaling::ranks_text(fitted_.ranks_per_node)));
+  if (per_node > fitted_.ranks_per_node && !other_compute())
+    assumed.push_back(
+        fmt::format("{} ranks on a node compute as fast as {}", per_node, fitted_.ranks_per_node));
+  if (overrides_.node_flops)
+    assumed.push_back(fmt::format("{:.4g} TFLOP/s per node", *overrides_.node_flops / 1e12));
+  if (overrides_.compute_s)
+    assumed.push_back(fmt::format("{:.4g} ms of compute per step", 1e3 * *overrides_.compute_s));
+  if (overrides_.jitter || fitted_.jitter == 0)
+    assumed.push_back(fmt::format("compute jitter of {:.1f} %", 100 * overrides_.jitter.value_or(0)));
+  const std::int64_t smallest = fitted_.curve.points().begin()->first,
+                     most = fitted_.curve.points().rbegin()->first;
+  if (std::ranges::min(rows, {}, &ForecastRow::own_batch).own_batch < smallest)
+    assumed.push_back(fmt::format("compute time falls linearly below {} samples per rank", smallest));
+  if (std::ranges::max(rows, {}, &ForecastRow::own_batch).own_batch > most)
+    assumed.push_back(fmt::format("compute time grows linearly above {} samples per rank", most));
+  if (std::ranges::max(rows, {}, &ForecastRow::ranks).ranks > largest.ranks)
+    assumed.emplace_back("the file system supplies data to each rank as fast as in the measurement");
+  return assumed;
+}
+
+std::vector<std::string> Forecaster::notes(const std::vector<ForecastRow>& rows) const {
+  if (measured_.points.empty() || rows.empty()) return {};
+  std::vector<std::string> notes{measured_text()};
+  if (const std::vector<std::string> assumed = assumptions(rows); !assumed.empty())
+    notes.push_back(fmt::format("Assumed, not measured: {}.", fmt::join(assumed, "; ")));
+  if (checks_.empty())
+    notes.emplace_back("The forecast model was not checked, because only one rank was measured.");
+  else if (!other_compute())
+    notes.push_back(check_text(checks_));
+  return notes;
+}
+
+}  // namespace lockstep::trainer

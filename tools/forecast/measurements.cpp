@@ -1,0 +1,108 @@
+#include "tools/forecast/measurements.h"
+
+#include <algorithm>
+#include <cmath>
+#include <fstream>
+#include <iterator>
+#include <regex>
+
+#include "core/error.h"
+#include "core/json_text.h"
+#include "tools/scaling/analysis.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Older studies do not record nodes, but their launches chose the all-reduce in shared memory on one node
+/// only.
+int nodes_of_point(const scaling::Study& study, const scaling::Point& point, const Calibration& calibration) {
+  if (point.nodes > 0) return point.nodes;
+  if (!calibration.networks.empty())
+    return (point.ranks - 1) / calibration.networks.back().ranks_per_node + 1;
+  const bool shared = std::ranges::any_of(study.machine, [&](const std::string& fact) {
+    return fact.starts_with("ranks: " + std::to_string(point.ranks) + " ") &&
+           fact.find("all-reduce shared") != std::string::npos;
+  });
+  return shared || point.ranks == 1 ? 1 : 0;
+}
+
+/// Tracing slows a step down, so traces give only fractions of the untraced step time.
+MeasuredPoint measured_point(const scaling::Row& row) {
+  const scaling::Estimate& step = row.step_ms;
+  MeasuredPoint point{.ranks = row.point->ranks,
+                      .batch = row.point->batch,
+                      .step_s = 1e-3 * step.value,
+                      .uncertainty = std::isfinite(step.high) ? step.high / step.value - 1 : 0,
+                      .encoding_s = 1e-3 * row.phases.encoding};
+  const scaling::Waits& waits = row.waits;
+  const double work_ms = row.traced_ms - waits.communication - waits.uneven_samples - waits.uneven_work;
+  if (work_ms > 0 && row.phases.backward > 0) point.backward = std::min(1.0, row.phases.backward / work_ms);
+  if (point.ranks == 1) {
+    point.work_s = std::max(point.step_s - point.encoding_s, point.step_s / 10);
+    point.jitter = jitter_from_quantiles(step.value, row.p95_ms);
+  } else if (work_ms > 0) {
+    point.work_s = point.step_s * work_ms / row.traced_ms;
+    point.jitter = std::clamp(
+        (waits.uneven_work + waits.uneven_samples) / expected_maximum(point.ranks) / work_ms, 0.0, 1.0);
+  }
+  return point;
+}
+
+std::int64_t parameters_in(const std::vector<std::string>& facts) {
+  static const std::regex kModel(R"(^model: [^,]*, (\d{1,18}) parameters)");
+  for (const std::string& fact : facts)
+    if (std::smatch match; std::regex_search(fact, match, kModel)) return std::stoll(match[1]);
+  return 0;
+}
+
+}  // namespace
+
+std::int64_t scaled_batch(const MeasuredPoint& point, const Config& config, Scaling scaling) {
+  return scaling == Scaling::strong ? point.batch : (point.batch - 1) / workers_of(config, point.ranks) + 1;
+}
+
+Measurements study_measurements(const scaling::Study& study, const scaling::Curve& curve,
+                                const Calibration& calibration) {
+  Measurements measured;
+  for (const scaling::Row& row : scaling::rows_of(study)) {
+    if (row.curve != &curve) continue;
+    measured.points.push_back(measured_point(row));
+    measured.points.back().nodes = nodes_of_point(study, *row.point, calibration);
+  }
+  for (const ComputeTime& each : calibration.compute) {
+    if (each.settings != compute_settings(curve.settings) || !(each.step_s > 0)) continue;
+    measured.curve.set(each.batch, each.step_s);
+    if (each.batch == measured.curve.points().rbegin()->first) measured.jitter = each.jitter;
+  }
+  for (NetworkTimes network : calibration.networks) {
+    if (measured.network && network.inside.swaps.empty()) network.inside = measured.network->inside;
+    if (measured.network && network.across.swaps.empty()) network.across = measured.network->across;
+    measured.network = std::move(network);
+  }
+  // A sweep may vary the model.
+  if (compute_settings(curve.settings).empty()) measured.parameters = parameters_in(study.machine);
+  return measured;
+}
+
+Measurements run_measurements(const std::string& directory) try {
+  std::ifstream in(directory + "/summary.json");
+  const auto summary = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
+  const double batch = summary.at("samples").get<double>() / summary.at("steps").get<double>();
+  const double median_ms = summary.at("step_ms").at("median");
+  MeasuredPoint point{.ranks = summary.at("ranks"),
+                      .step_s = batch / summary.at("samples_per_s").get<double>()};
+  if (!(batch >= 1 && std::isfinite(point.step_s) && point.step_s > 0 && median_ms > 0 && point.ranks > 0))
+    throw nlohmann::json::other_error::create(501, "no time", &summary);
+  point.batch = std::llround(batch);
+  point.nodes = point.ranks == 1 ? 1 : 0;
+  const double waited_s = point.ranks == 1 ? 0 : 1e-3 * summary.at("exposed_comm_ms").get<double>();
+  point.work_s = std::max(0.0, point.step_s - waited_s);
+  if (point.ranks == 1) point.jitter = jitter_from_quantiles(median_ms, summary.at("step_ms").at("p95"));
+  return {.points = {point}, .parameters = summary.value("parameters", std::int64_t{0})};
+} catch (const nlohmann::json::exception&) {
+  throw Error(Fault::config, "'" + directory + "' has no summary.json with step times",
+              "pass a run that has finished or was stopped, or a config with --compute-ms");
+}
+
+}  // namespace lockstep::trainer
