@@ -178,7 +178,9 @@ int run_scale(Context& context) {
   Study study = described(*request, config, training);
   if (words["minutes"].as<double>() > 0) check_points(study, words, timing, config);
   const ForecastRequest forecast = parse_forecast_request(words);
-  if (!forecast.ranks.empty() || request->as_jobs)
+  if (!forecast.ranks.empty())
+    load_python_model(context, config);
+  else if (request->as_jobs)
     load_python_model(context, config, {trainer::TorchUse::Purpose::check});
   signals.renew();
   check_forecast(forecast, load_config(words, study.curves.front().settings));
