@@ -35,12 +35,8 @@ namespace fs = std::filesystem;
 using scaling::Point;
 using scaling::Study;
 
-/// What times a launch: no target ends it either.
 std::vector<std::string> timing_of(const cxxopts::ParseResult& words) {
-  std::vector<std::string> timing = scaling::timing_settings(load_config(words), steps_of(words));
-  for (const Setting& goal : trainer::target_settings())
-    timing.push_back("train.until." + std::string(goal.key) + "=0");
-  return timing;
+  return scaling::timing_settings(load_config(words), steps_of(words));
 }
 
 /// Leaves out combinations of a sweep whose parts do not go together, and returns a sentence for each.

@@ -6,7 +6,6 @@
 #include <optional>
 #include <set>
 
-#include "cli/slurm_submission.h"
 #include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
 #include "tools/scaling/tables.h"
@@ -72,8 +71,6 @@ void check_trainings(const Rounds& rounds, const Config& training, const scaling
   if (rounds.seeds == 0 || rounds.minutes <= 0) return;
   for (const scaling::Point& point : study.points)
     trainer::require_plan(training.with(scaling::training_settings(point)), {.ranks = point.ranks});
-  if (training.section("eval").integer("every_steps") == 0)
-    print_warning("the target is checked only at the end of each training: set eval.every_steps");
 }
 
 int missing_trainings(const Rounds& rounds, const scaling::Study& study) {

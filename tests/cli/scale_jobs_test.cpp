@@ -31,9 +31,12 @@ class ScaleJobs : public ProgramTest {
 };
 
 TEST_F(ScaleJobs, states_the_cost_and_writes_nothing_without_submit) {
-  const Ran ran = scale("--nodes 1,2,4 --mode weak --ranks-per-node 2 -c 3 --time 1:30:00");
+  const Ran ran = scale(
+      "--nodes 1,2,4 --mode weak --ranks-per-node 2 -c 3 --time 1:30:00 "
+      "--set eval.every_steps=2 --set train.until.loss=0.5");
   EXPECT_EQ(ran.code, 0) << ran.output;
   EXPECT_PRED2(holds, ran.output, "at most 10.5 node-hours (63.0 core-hours)");
+  EXPECT_PRED2(holds, ran.output, "Each training runs until loss 0.5");
   EXPECT_FALSE(std::filesystem::exists(file("runs")) || std::filesystem::exists(file("1")));
 }
 

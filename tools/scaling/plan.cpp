@@ -6,6 +6,7 @@
 #include <set>
 
 #include "core/error.h"
+#include "trainer/metric/target.h"
 
 namespace lockstep::scaling {
 
@@ -94,6 +95,8 @@ std::vector<std::string> timing_settings(const Config& recipe, int steps) {
                                        "sync.delayed.warmup_steps=0",
                                        "sync.bounded_staleness.warmup_steps=0",
                                        "rate_shape.name=constant"};
+  for (const Setting& goal : trainer::target_settings())
+    settings.push_back(fmt::format("train.until.{}=0", goal.key));
   if (warmup > steps) {
     settings.push_back(fmt::format("rate.warmup_steps={}", steps));
     settings.push_back(

@@ -37,9 +37,9 @@ struct Wanted {
 /// `before`.
 void take_launches(const Study& before, Study& study);
 
-/// Overrides for a launch of `steps` timed steps: log every step, disable intermediate evaluation and
-/// checkpoints, skip the warm-up of synchronisation rules and compressors, and use the learning rate of the
-/// config's first steps.
+/// Overrides for a launch of `steps` timed steps: log every step, disable the target, intermediate evaluation
+/// and checkpoints, skip the warm-up of synchronisation rules and compressors, and use the learning rate of
+/// the config's first steps.
 [[nodiscard]] std::vector<std::string> timing_settings(const Config& recipe, int steps);
 /// The sweep settings and batch size of a point, as overrides.
 [[nodiscard]] std::vector<std::string> training_settings(const Point& point);

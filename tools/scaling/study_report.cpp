@@ -57,15 +57,13 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
         "Time to solution is the configured number of steps multiplied by the step time. It excludes "
         "start-up, "
         "evaluation and checkpoints, and does not show whether a larger batch reaches the same accuracy.");
-  if (any([](const Row& row) { return !row.point->target_runs.empty(); })) {
-    const double every = number_setting(study.training, {}, "eval.every_steps");
+  if (any([](const Row& row) { return !row.point->target_runs.empty(); }))
     method.push_back(
-        fmt::format("The target was checked {}. Its time includes evaluation and checkpoints, but not "
-                    "start-up. Statistical "
-                    "efficiency is the samples that the first row of a scaling mode needed, divided by those "
-                    "of this row.",
-                    every > 0 ? fmt::format("every {:.0f} steps", every) : "only at the end of training"));
-  }
+        fmt::format("The target was checked every {:.0f} steps. Its time includes evaluation and "
+                    "checkpoints, but not start-up. "
+                    "Statistical efficiency is the samples that the first row of a scaling mode needed, "
+                    "divided by those of this row.",
+                    number_setting(study.training, {}, "eval.every_steps")));
   return method;
 }
 

@@ -191,7 +191,8 @@ Table target_table(const Study& study, const std::vector<Row>& rows) {
                                {"speed-up", estimate_text({target.speedup})},
                                {"node-hours", amount_text(time.hours_on(row.point->nodes))}}));
   }
-  return table_of_cells("Training to " + study.target + "; ratios are relative to the first row", cells);
+  return table_of_cells(
+      "Training to " + study.target + "; ratios are relative to the first row of each scaling mode", cells);
 }
 
 Table placement_table(const std::vector<Row>& rows) {
