@@ -6,7 +6,7 @@ hosts with training runs that the forecast does not see. Prints a Markdown table
 
 Measurements are kept in --output and are not repeated, so a changed forecast model is evaluated in seconds. Needs what
 tests/cluster/slow_link.sh needs. The hosts share this machine's cores. Therefore ranks sleep instead of computing
-(debug.step_ms, debug.sample_ms), the model is tiny and the links are slow.
+(debug.step_ms, debug.sample_ms), the model is tiny, and the links are much slower than the delays of a busy scheduler.
 """
 import argparse
 import itertools
@@ -17,13 +17,12 @@ import shutil
 import statistics
 import subprocess
 import sys
-import time
-from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 from trainings import lines_of, sets, share_cores
 
 SLOW_LINK = pathlib.Path(__file__).resolve().parent.parent / "tests/cluster/slow_link.sh"
-BATCH, PERIOD, WARM_UP, STEPS = 64, 4, 8, 24
+BATCH, PERIOD, WARM_UP, STEPS = 64, 4, 4, 12
 CONFIG = f"""model: {{name: mlp, mlp: {{hidden: [48, 48, 48]}}}}
 data: {{files: [noise.h5]}}
 batch: {{global: {BATCH}}}
@@ -32,9 +31,9 @@ rate: {{peak: 0.001}}
 run: {{log_every: 1}}
 eval: {{microbatches: 1}}
 compress: {{exact_steps: 0}}
-debug: {{step_ms: 12, sample_ms: 2}}
+debug: {{step_ms: 40, sample_ms: 4}}
 """
-LINKS = [(10, 1), (40, 4)]  # Mbit/s, ms
+LINKS = [(2, 25), (5, 60)]  # Mbit/s, ms
 RULES = {"bulk": [], "int8": ["compress.name=int8"], "diloco": ["sync.name=diloco", f"sync.period={PERIOD}"],
          "hybrid": ["sync.name=hybrid", "sync.hybrid.groups=2"]}
 MODES, HOSTS = ("weak", "strong"), (8, 16)
@@ -50,18 +49,21 @@ class Case:
     def run(self, hosts: int, command: list[str]) -> None:
         """Runs a command on the login host of an emulated cluster."""
         cluster = ["--hosts", str(hosts), "--mbit", str(self.link[0]), "--latency-ms", str(self.link[1])]
-        subprocess.run([SLOW_LINK, *cluster, "--", *command, *sets(RULES[self.rule])], check=True, stdout=sys.stderr)
+        # A rank that yields whenever it polls loses its core to other programs for milliseconds.
+        subprocess.run([SLOW_LINK, *cluster, "--", "env", "OMPI_MCA_mpi_yield_when_idle=0", *command, *sets(RULES[self.rule])],
+                       check=True, stdout=sys.stderr)
 
-    def measure(self) -> Iterator[None]:
-        """Takes the missing measurements, and yields before each."""
+    def study(self) -> None:
+        """Measures what the forecast starts from."""
         if not (self.folder / "study/report.html").exists():
-            yield
             self.run(4, [self.program, "scale", "mlp.yaml", "--ranks", "1,2,4", "--mode", "both", "--repeat", "1",
                          "--steps", "30", "--output", str(self.folder / "study")])
+
+    def train(self) -> None:
+        """Measures what the forecast is compared with."""
         for mode, hosts in itertools.product(MODES, HOSTS):
             run = self.folder / f"{mode}-{hosts}"
             if not (run / "summary.json").exists():
-                yield
                 shutil.rmtree(run, ignore_errors=True)
                 batch = BATCH * hosts if mode == "weak" else BATCH
                 self.run(hosts, ["mpirun", "-n", str(hosts), self.program, "train", "mlp.yaml", "--run-dir", str(run),
@@ -97,21 +99,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--program", required=True, type=os.path.abspath)
     parser.add_argument("--output", required=True, type=pathlib.Path)
-    parser.add_argument("--seconds", type=float, default=float("inf"), help="start no measurement after this time")
     arguments = parser.parse_args()
-    deadline = time.monotonic() + arguments.seconds
     share_cores()
     arguments.output.mkdir(parents=True, exist_ok=True)
     os.chdir(arguments.output)
     pathlib.Path("mlp.yaml").write_text(CONFIG)
     if not os.path.exists("noise.h5"):
         subprocess.run([arguments.program, "data", "generate", "noise_images", "--train", "4096", "--test", "64", "--side", "5",
-                        "--output", "noise.h5"], check=True, stdout=sys.stderr)
+                        "--classes", "10", "--output", "noise.h5"], check=True, stdout=sys.stderr)
     cases = [Case(arguments.program, link, rule) for link in LINKS for rule in RULES]
-    for case in cases:
-        for _ in case.measure():
-            if time.monotonic() > deadline:
-                sys.exit("out of time: run the same command again to resume")
+    for measure, at_once in ((Case.study, 8), (Case.train, 2)):
+        with ThreadPoolExecutor(at_once) as pool:
+            list(pool.map(measure, cases))
     report(cases)
 
 

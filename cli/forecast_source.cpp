@@ -19,6 +19,15 @@ Scaling scaling_of(const scaling::Curve& curve) {
   return curve.mode == scaling::Mode::weak ? Scaling::weak : Scaling::strong;
 }
 
+/// Moves the overrides that only locate the data to `measured`.
+void take_locations(SettingList& overrides, SettingList& measured) {
+  const auto rest = std::ranges::stable_partition(overrides, [](const std::string& setting) {
+    return !sets_key({setting}, "data.files") && !sets_key({setting}, "model.torch.file");
+  });
+  measured.insert(measured.end(), rest.begin(), rest.end());
+  overrides.erase(rest.begin(), rest.end());
+}
+
 ForecastSource study_source(const std::filesystem::path& file, SettingList overrides,
                             std::optional<Scaling> mode) {
   std::ifstream in(file);
@@ -43,9 +52,11 @@ ForecastSource study_source(const std::filesystem::path& file, SettingList overr
                 "run its `lockstep scale` command again");
   std::erase_if(overrides,
                 [&](const auto& setting) { return std::ranges::count(curve->settings, setting) > 0; });
-  SettingList all = curve->settings;
+  SettingList before = curve->settings;
+  take_locations(overrides, before);
+  SettingList all = before;
   all.insert(all.end(), overrides.begin(), overrides.end());
-  return {.measured_config = Config::parse(study.config, file, curve->settings, trainer::config_schema()),
+  return {.measured_config = Config::parse(study.config, file, before, trainer::config_schema()),
           .config = Config::parse(study.config, file, all, trainer::config_schema()),
           .measured = measured,
           .changes = overrides,
@@ -67,10 +78,12 @@ ForecastSource forecast_source(const cxxopts::ParseResult& words, std::optional<
     return {.measured_config = config, .config = config, .scaling = mode.value_or(Scaling::weak)};
   }
   const ConfigSource run = ConfigSource::stored(path / "config.yaml");
-  return {.measured_config = load_config(run, {}),
+  SettingList changes = overrides, before;
+  take_locations(changes, before);
+  return {.measured_config = load_config(run, before),
           .config = load_config(run, overrides),
           .measured = trainer::run_measurements(path),
-          .changes = overrides,
+          .changes = changes,
           .scaling = mode.value_or(Scaling::weak)};
 }
 

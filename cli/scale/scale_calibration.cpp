@@ -64,7 +64,7 @@ class CalibrationLaunches {
       const auto same = [&](const auto& each) { return each.batch == batch && each.settings == settings; };
       if (std::ranges::any_of(calibration_.compute, same)) continue;
       const trainer::ComputeTime time = time_steps(settings, batch, std::min(batch, microbatch), step_s);
-      if (interrupted()) return;
+      if (interrupted() || launcher_failed_) return;
       if (time.step_s > 0) step_s = time.step_s;
       calibration_.compute.push_back(time);
       save();
@@ -90,6 +90,7 @@ class CalibrationLaunches {
       run_launch(rounds_.starter, ranks, words, scratch_ + "/launch.log", signals_);
     } catch (const Error& error) {
       std::printf("note: cannot calibrate %s: %s\n", what.c_str(), error.what());
+      launcher_failed_ = ranks == 1 && error.fault() == Fault::communication;
       return false;
     }
     if (interrupted()) return false;
@@ -131,6 +132,7 @@ class CalibrationLaunches {
   const scaling::Study& study_;
   std::string scratch_;
   trainer::Calibration calibration_;
+  bool launcher_failed_ = false;  ///< not the fault of the batch size, so a later call tries again
 };
 
 }  // namespace

@@ -15,6 +15,8 @@ namespace {
 /// Assumptions of the range: the least relative error of a step time, and the error of exposed communication
 /// for each doubling of the ranks beyond the anchor.
 constexpr double kLeastError = 0.03, kErrorPerDoubling = 0.05;
+/// No correction shortens a step to less than this fraction.
+constexpr double kLeastShare = 0.25;
 
 int ranks_on_node(const MeasuredPoint& point, int otherwise) {
   return point.nodes > 0 ? (point.ranks - 1) / point.nodes + 1 : otherwise;
@@ -27,6 +29,13 @@ double heavy_tail(int ranks) {
 }
 
 double straggler_s(const ForecastRow& row) { return row.compute_s - row.even_s; }
+
+/// How much longer, relatively, the compute time is if it does not fall below the smallest measured batch
+/// size.
+double unmeasured_saving(const ComputeCurve& curve, std::int64_t batch) {
+  const auto& [smallest, seconds] = *curve.points().begin();
+  return batch < smallest ? seconds / curve.at(batch) - 1 : 0;
+}
 
 /// What a residual adds to a simulated step: as expected, at least and at most.
 struct Residual {
@@ -64,7 +73,8 @@ Forecaster::Forecaster(const StepLoad& load, Measurements measured, MachineOverr
         Fault::config,
         fmt::format("the measured model has {} parameters, but its config now gives {}{}",
                     measured_.parameters, load.parameters, load.note.empty() ? "" : " (" + load.note + ")"),
-        "run the command in the directory of the measurement, or give the input with --sample and --classes");
+        "run the command where the measurement was started, or use --set data.files=FILE, or --sample and "
+        "--classes");
   fit_network();
   if (measured_.points.empty()) return;
   fit_compute(load);
@@ -168,53 +178,67 @@ bool Forecaster::same_network(const PointCheck& anchor, const ForecastRow& row) 
   return link_measured() && !overrides_.across;
 }
 
-void Forecaster::correct(ForecastRow& row, bool as_measured) const {
-  const PointCheck* const from = anchor(row.ranks);
-  const Residual residual = from != nullptr ? residual_at(row, *from, same_network(*from, row)) : Residual{};
-  const MeasuredPoint& known = from != nullptr ? from->measured : measured_.points.front();
-  const double work_s = row.step_s * row.speedup,
-               beyond = std::max(0.0, std::log2(1.0 * row.ranks / known.ranks));
-  double step_s = std::max(row.step_s + residual.expected_s, row.step_s / 4);
-  const bool no_faster = from != nullptr && as_measured && !overrides_.jitter && row.ranks >= known.ranks &&
-                         row.own_batch <= from->simulated.own_batch && !overrides_.inside &&
-                         (known.nodes == 1 || !overrides_.across) &&
-                         overrides_.ranks_per_node.value_or(row.ranks) >= ranks_on_node(known, 1);
-  if (no_faster)
-    step_s = std::max(step_s, known.step_s * static_cast<double>(row.own_batch) /
-                                  static_cast<double>(from->simulated.own_batch));
+/// The step at the anchor's throughput per rank; 0 if `row` may be faster than that.
+double Forecaster::least_step_s(const ForecastRow& row, const PointCheck& anchor) const {
+  const MeasuredPoint& known = anchor.measured;
+  const bool other_machine = overrides_.jitter || overrides_.inside ||
+                             (known.nodes != 1 && overrides_.across) ||
+                             overrides_.ranks_per_node.value_or(row.ranks) < ranks_on_node(known, 1);
+  if (other_machine || row.ranks < known.ranks || row.own_batch > anchor.simulated.own_batch) return 0;
+  return known.step_s * static_cast<double>(row.own_batch) / static_cast<double>(anchor.simulated.own_batch);
+}
 
+double Forecaster::relative_error(const MeasuredPoint& known) const {
   double error = std::max(kLeastError, known.uncertainty);
   for (const PointCheck& check : checks_)
     if (!other_compute()) error = std::max(error, std::min(1.0, std::abs(check.error())));
-  const double exposed_s = kErrorPerDoubling * beyond * row.exposed_s;
+  return error;
+}
+
+void Forecaster::correct(ForecastRow& row, bool as_measured) const {
+  const PointCheck* const from = anchor(row.ranks);
+  const MeasuredPoint& known = from != nullptr ? from->measured : measured_.points.front();
+  const Residual residual = from != nullptr ? residual_at(row, *from, same_network(*from, row)) : Residual{};
+  const double step_s = std::max({row.step_s + residual.expected_s, kLeastShare * row.step_s,
+                                  from != nullptr && as_measured ? least_step_s(row, *from) : 0});
+
+  const double doublings = std::max(0.0, std::log2(row.ranks) - std::log2(known.ranks));
+  const double exposed_s = kErrorPerDoubling * doublings * row.exposed_s;
   const double tail_s =
       straggler_s(row) * std::max(0.0, heavy_tail(row.workers) / heavy_tail(known.ranks) - 1);
-  // Below the smallest measured batch size, a step may not become shorter at all.
-  const ComputeCurve& curve = fitted_.curve;
-  const double floor_s =
-      row.compute_s * std::max(0.0, curve.at(std::max(row.own_batch, curve.points().begin()->first)) /
-                                            curve.at(row.own_batch) -
-                                        1);
-  const double longest_s = std::max(step_s, row.step_s + residual.most_s) + exposed_s + tail_s + floor_s;
-  const double shortest_s = std::min(
-      step_s, std::max(row.step_s + residual.least_s - exposed_s - std::min(tail_s, straggler_s(row) / 2),
-                       step_s / 4));
+  const double small_batch_s = row.compute_s * unmeasured_saving(fitted_.curve, row.own_batch);
+  const double longest_s =
+      std::max(step_s, row.step_s + residual.most_s) + exposed_s + tail_s + small_batch_s;
+  const double shortest_s =
+      std::clamp(row.step_s + residual.least_s - exposed_s - std::min(tail_s, straggler_s(row) / 2),
+                 kLeastShare * step_s, step_s);
+
+  const double alone_s = row.step_s * row.speedup, margin = 1 + relative_error(known);
   row.unexplained_s = step_s - row.step_s - (residual.expected_s - residual.constant_s);
   row.step_s = step_s;
   row.compute_s = std::min(row.compute_s, step_s);
   row.even_s = std::min(row.even_s, step_s);
   row.exposed_s = step_s - row.compute_s;
-  row.speedup = work_s / step_s;
+  row.speedup = alone_s / step_s;
   row.efficiency = row.speedup / row.ranks;
-  row.speedup_low = work_s / (longest_s * (1 + error));
-  row.speedup_high = std::min(work_s / shortest_s * (1 + error), std::max(row.speedup, work_s / row.even_s));
+  row.speedup_low = alone_s / (longest_s * margin);
+  row.speedup_high = alone_s / std::max(shortest_s / margin, row.even_s);
 }
 
 std::vector<ForecastRow> Forecaster::forecast(const StepLoad& load, Scaling scaling, int ranks,
                                               const ScheduleChoice& choice, bool as_measured) const {
-  std::vector<ForecastRow> rows = trainer::forecast(load, machine(load, scaling), ranks, choice);
+  const Machine simulated = machine(load, scaling);
+  std::vector<ForecastRow> rows = trainer::forecast(load, simulated, ranks, choice);
   if (measured_.points.empty()) return rows;
-  for (ForecastRow& row : rows) correct(row, as_measured);
+  // As in the study's own table, the step of one rank includes its encoding.
+  const MeasuredPoint& reference = measured_.points.front();
+  const double encoding_s = reference.ranks == 1 && reference.encoding_s > 0 && !other_compute()
+                                ? reference.step_s - reference.work_s
+                                : 0;
+  for (ForecastRow& row : rows) {
+    row.speedup *= 1 + encoding_s / simulated.compute_s;
+    correct(row, as_measured);
+  }
   return rows;
 }
 

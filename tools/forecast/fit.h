@@ -62,6 +62,8 @@ class Forecaster {
   }
   [[nodiscard]] const PointCheck* anchor(int ranks) const;
   [[nodiscard]] bool same_network(const PointCheck& anchor, const ForecastRow& row) const;
+  [[nodiscard]] double least_step_s(const ForecastRow& row, const PointCheck& anchor) const;
+  [[nodiscard]] double relative_error(const MeasuredPoint& known) const;
   void correct(ForecastRow& row, bool as_measured) const;
   [[nodiscard]] std::string measured_text() const;
   [[nodiscard]] std::vector<std::string> assumptions(const std::vector<ForecastRow>& rows) const;

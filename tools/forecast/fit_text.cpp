@@ -35,10 +35,10 @@ std::string Forecaster::measured_text() const {
   const auto& batches = fitted_.curve.points();
   if (batches.size() > 1)
     parts.push_back(
-        fmt::format("compute time at {} to {} samples per rank, of which {:.3g} ms per step are fixed",
+        fmt::format("compute time at per-rank batch sizes {} to {}, of which {:.3g} ms per step are fixed",
                     batches.begin()->first, batches.rbegin()->first, 1e3 * fitted_.curve.fixed_s()));
   else
-    parts.push_back(fmt::format("compute time at {} samples per rank", batches.begin()->first));
+    parts.push_back(fmt::format("compute time at batch size {}", batches.begin()->first));
   if (fitted_.jitter > 0) parts.push_back(fmt::format("compute jitter of {:.1f} %", 100 * fitted_.jitter));
   if (fitted_.contention != 1)
     parts.push_back(fmt::format("{:.2f} times the compute time with {} ranks on a node", fitted_.contention,
@@ -83,9 +83,9 @@ std::vector<std::string> Forecaster::assumptions(const std::vector<ForecastRow>&
   const std::int64_t smallest = fitted_.curve.points().begin()->first,
                      most = fitted_.curve.points().rbegin()->first;
   if (std::ranges::min(rows, {}, &ForecastRow::own_batch).own_batch < smallest)
-    assumed.push_back(fmt::format("compute time falls linearly below {} samples per rank", smallest));
+    assumed.push_back(fmt::format("compute time falls linearly below batch size {}", smallest));
   if (std::ranges::max(rows, {}, &ForecastRow::own_batch).own_batch > most)
-    assumed.push_back(fmt::format("compute time grows linearly above {} samples per rank", most));
+    assumed.push_back(fmt::format("compute time grows linearly above batch size {}", most));
   if (std::ranges::max(rows, {}, &ForecastRow::ranks).ranks > largest.ranks)
     assumed.emplace_back("the file system supplies data to each rank as fast as in the measurement");
   return assumed;

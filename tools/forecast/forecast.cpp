@@ -91,7 +91,7 @@ std::vector<std::string> batch_notes(const StepLoad& load, const std::vector<For
     if (!trains && row.ranks != std::exchange(last, row.ranks))
       notes.push_back(
           fmt::format("Sharing a global batch of {} among {} ranks requires another batch.microbatch; the "
-                      "forecast assumes up to {} samples per rank.",
+                      "forecast assumes a per-rank batch size of up to {}.",
                       row.batch, row.workers, row.own_batch));
   }
   return notes;

@@ -8,6 +8,7 @@
 
 #include "core/error.h"
 #include "core/json_text.h"
+#include "tools/report/run_record.h"
 #include "tools/scaling/analysis.h"
 
 namespace lockstep::trainer {
@@ -47,6 +48,19 @@ MeasuredPoint measured_point(const scaling::Row& row) {
         (waits.uneven_work + waits.uneven_samples) / expected_maximum(point.ranks) / work_ms, 0.0, 1.0);
   }
   return point;
+}
+
+/// With fewer steps, the p95 of a run includes its slow first steps.
+constexpr int kLongRun = 100;
+
+/// Of the logged steps but the first.
+std::optional<double> logged_jitter(const std::string& directory) {
+  std::vector<double> times;
+  for (const scaling::LoggedStep& step : scaling::read_run(directory).steps)
+    if (step.ms > 0) times.push_back(step.ms);
+  if (times.size() < 4) return std::nullopt;
+  times.erase(times.begin());
+  return jitter_from_quantiles(scaling::median(times), scaling::quantile(times, 0.95));
 }
 
 std::int64_t parameters_in(const std::vector<std::string>& facts) {
@@ -98,7 +112,10 @@ Measurements run_measurements(const std::string& directory) try {
   point.nodes = point.ranks == 1 ? 1 : 0;
   const double waited_s = point.ranks == 1 ? 0 : 1e-3 * summary.at("exposed_comm_ms").get<double>();
   point.work_s = std::max(0.0, point.step_s - waited_s);
-  if (point.ranks == 1) point.jitter = jitter_from_quantiles(median_ms, summary.at("step_ms").at("p95"));
+  if (point.ranks == 1)
+    point.jitter = summary.at("steps") < kLongRun
+                       ? logged_jitter(directory)
+                       : jitter_from_quantiles(median_ms, summary.at("step_ms").at("p95"));
   return {.points = {point}, .parameters = summary.value("parameters", std::int64_t{0})};
 } catch (const nlohmann::json::exception&) {
   throw Error(Fault::config, "'" + directory + "' has no summary.json with step times",
