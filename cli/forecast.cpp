@@ -191,7 +191,7 @@ int run_forecast(Context& context) {
   const trainer::Forecaster forecaster(
       source.changes.empty() ? load : trainer::load_of(source.measured_config, samples), source.measured,
       overrides);
-  if (measured) load.batch = forecast_batch(source);
+  load.batch = forecast_batch(source).value_or(load.batch);
   const trainer::Machine machine = forecaster.machine(load, source.scaling);
   trainer::Forecast all{.checks = forecaster.checks(), .notes = source_notes(source)};
   std::optional<Error> impossible;

@@ -87,9 +87,13 @@ ForecastSource forecast_source(const cxxopts::ParseResult& words, std::optional<
           .scaling = mode.value_or(Scaling::weak)};
 }
 
-std::int64_t forecast_batch(const ForecastSource& source) {
-  trainer::MeasuredPoint point = source.measured.points.front();
+std::optional<std::int64_t> forecast_batch(const ForecastSource& source) {
   const Options batch = source.config.section("batch");
+  if (source.measured.points.empty()) {
+    if (source.scaling == Scaling::weak || batch.integer("global") == 0) return std::nullopt;
+    return batch.integer("global");
+  }
+  trainer::MeasuredPoint point = source.measured.points.front();
   if (sets_key(source.changes, "batch.per_rank") && batch.integer("per_rank") > 0)
     point.batch = batch.integer("per_rank") * trainer::workers_of(source.measured_config, point.ranks);
   else if (sets_key(source.changes, "batch.global") && batch.integer("global") > 0)

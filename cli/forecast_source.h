@@ -25,7 +25,7 @@ struct ForecastSource {
 [[nodiscard]] ForecastSource forecast_source(const cxxopts::ParseResult& words,
                                              std::optional<trainer::Scaling> mode);
 
-/// StepLoad::batch: as measured, unless --set changes it. Requires measured points.
-[[nodiscard]] std::int64_t forecast_batch(const ForecastSource& source);
+/// StepLoad::batch: as measured, unless --set changes it. None: that of the config's load.
+[[nodiscard]] std::optional<std::int64_t> forecast_batch(const ForecastSource& source);
 
 }  // namespace lockstep::programs

@@ -128,7 +128,8 @@ void Forecaster::fit_compute(const StepLoad& load) {
           point.encoding_s / (4 * static_cast<double>(load.layout.stored_count()));
     if (point.work_s > 0 && ranks_on_node(point, 1) > 1) {
       fitted_.contending = ranks_on_node(point, 1);
-      fitted_.contention = point.work_s / curve.at(scaled_batch(point, *load.config, Scaling::weak));
+      fitted_.contention =
+          std::max(1.0, point.work_s / curve.at(scaled_batch(point, *load.config, Scaling::weak)));
     }
   }
   if (!measured_.network) return;

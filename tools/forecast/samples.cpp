@@ -26,6 +26,7 @@ GivenSamples usual_samples(const Config& config) {
   constexpr std::int64_t kGpt2Vocabulary = 50257;
   const std::string model = config.part_name("model");
   if (model == "gpt2") return {Shape{config.section("data").integer("context")}, kGpt2Vocabulary};
+  if (model == "detector") return {Shape{16, 768, 1152}, 4};  // ExtremeWeather
   if (model == "unet") return {Shape{1, 128, 128}, 0};
   if (model == "resnet" && std::ranges::count(kCifarDepths, config.part("model").integer("depth")) > 0)
     return {Shape{3, 32, 32}, 10};
@@ -38,6 +39,10 @@ data::LoaderSpec spec_of(const GivenSamples& samples, const std::string& model) 
   if (model == "gpt2") {
     spec.input_dtype = Dtype::i32;
     spec.target = samples.input;
+  } else if (model == "detector" && samples.input.rank() == 3) {
+    spec.target = Shape{1, 5};
+    spec.target_dtype = Dtype::f32;
+    spec.boxes = true;
   } else if (samples.classes == 0) {
     spec.target = samples.input;
     spec.target_dtype = Dtype::f32;

@@ -59,6 +59,10 @@ TEST(StepLoad, samples_are_those_of_the_data_set_the_user_or_the_model) {
   EXPECT_EQ(load_of(config(with_data), {Shape{2, 5, 5}, 7}).parameters, 50 * 10 + 10 + 10 * 7 + 7);
 }
 
+TEST(StepLoad, a_detector_needs_no_dataset) {
+  EXPECT_GT(load_of(config({"model.name=detector", "loss.name=detection"})).flops_per_sample, 0);
+}
+
 /// Sums hide behind the last microbatch alone. A global batch is that of the rank whose time is known.
 TEST(StepLoad, counts_the_microbatches_of_a_rank) {
   const StepLoad one = load_of(config(kSmallBuckets));
