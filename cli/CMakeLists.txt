@@ -11,6 +11,7 @@ lockstep_library(
           eval.cpp
           export.cpp
           forecast.cpp
+          forecast_source.cpp
           generate.cpp
           installation.cpp
           predict.cpp
@@ -18,13 +19,19 @@ lockstep_library(
           report.cpp
           scale/scale.cpp
           scale/scale_arguments.cpp
+          scale/scale_calibration.cpp
+          scale/scale_folder.cpp
           scale/scale_forecast.cpp
+          scale/scale_jobs.cpp
           scale/scale_launch.cpp
+          scale/scale_nodes.cpp
           scale/scale_rounds.cpp
+          scale/scale_target.cpp
           slurm.cpp
           slurm_arguments.cpp
           slurm_checks.cpp
           slurm_request.cpp
+          slurm_submission.cpp
           train.cpp
           trained_model.cpp
           version.cpp

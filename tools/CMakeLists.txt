@@ -5,6 +5,7 @@ lockstep_library(
           bench/bench_codecs.cpp
           bench/bench_compress.cpp
           bench/bench_families.cpp
+          bench/bench_network.cpp
           bench/bench_rig.cpp
           bench/bench_step.cpp
           bench/bench_step_report.cpp
@@ -21,11 +22,17 @@ lockstep_library(
           doctor/speed.cpp
           doctor/step.cpp
           doctor/time_left.cpp
+          forecast/calibration.cpp
           forecast/exchange_times.cpp
+          forecast/fit.cpp
+          forecast/fit_text.cpp
           forecast/forecast.cpp
           forecast/load.cpp
+          forecast/measurements.cpp
           forecast/report.cpp
+          forecast/routes.cpp
           forecast/samples.cpp
+          forecast/step_model.cpp
           report/bar_chart.cpp
           report/chart.cpp
           report/comparison.cpp
@@ -34,21 +41,26 @@ lockstep_library(
           report/evaluation_page.cpp
           report/evaluation_record.cpp
           report/page.cpp
+          report/ranking.cpp
           report/run_record.cpp
           report/runs_page.cpp
           report/runs_text.cpp
           report/statistics.cpp
           scaling/analysis.cpp
           scaling/bottleneck.cpp
+          scaling/caveats.cpp
           scaling/findings.cpp
           scaling/forecast_text.cpp
           scaling/machine.cpp
           scaling/plan.cpp
           scaling/run_times.cpp
           scaling/study.cpp
+          scaling/study_csv.cpp
+          scaling/study_figures.cpp
           scaling/study_file.cpp
           scaling/study_forecast.cpp
           scaling/study_page.cpp
+          scaling/study_report.cpp
           scaling/tables.cpp
           scaling/traces.cpp
   LINKS lockstep::trainer
