@@ -3,7 +3,7 @@
 
   bench/detection_accuracy.py --program build/release/lockstep --folder DIR --cyclones DATA --blood-cells DATA
 
-Each DATA folder has train.h5 and validation.h5. Finished runs in DIR are reused. docs/detection.md describes the method.
+Each DATA folder has train.h5 and validation.h5. docs/detection.md describes the method.
 """
 import argparse
 import json
@@ -43,19 +43,18 @@ def average_precision(options: argparse.Namespace, name: str, seed: int) -> floa
     """At IoU 0.5, of the last weights."""
     row, run = ROWS[name], options.folder / f"{name}-{seed}"
     data = getattr(options, row.data)
-    if not (run / "summary.json").exists():
-        settings = [f"data.files={data / 'train.h5'}", f"eval.files={data / 'validation.h5'}", f"run.seed={seed}", "device.auto.threads=1"]
-        subprocess.run([options.program, "train", CONFIGS / f"{row.data}.yaml", "--run-dir", run, *sets(settings + row.settings + options.set)],
-                       check=True, stdout=subprocess.DEVNULL)
+    settings = [f"data.files={data / 'train.h5'}", f"eval.files={data / 'validation.h5'}", f"run.seed={seed}", "device.auto.threads=1"]
+    subprocess.run([options.program, "train", CONFIGS / f"{row.data}.yaml", "--run-dir", run, *sets(settings + row.settings + options.set)],
+                   check=True, stdout=subprocess.DEVNULL)
     evaluation = json.loads((run / "summary.json").read_text())["eval"]
     return float(evaluation[f"ap50_{row.result}" if row.result else "average_precision"])
 
 
 def main() -> None:
-    """Trains what is missing and prints the table."""
+    """Trains and prints the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--program", required=True, help="path of the lockstep executable")
-    parser.add_argument("--folder", required=True, type=pathlib.Path, help="where the runs are stored")
+    parser.add_argument("--folder", required=True, type=pathlib.Path, help="a new directory for the runs")
     parser.add_argument("--cyclones", type=pathlib.Path, help="data for the recipe cyclones")
     parser.add_argument("--blood-cells", type=pathlib.Path, help="data for the recipe blood_cells")
     parser.add_argument("--only", nargs="+", choices=list(ROWS), default=list(ROWS), help="rows of the table")

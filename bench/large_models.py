@@ -114,7 +114,8 @@ COSMOFLOW_LAYERS = (", ".join(f"conv {width}, leaky_relu, max_pool" for width in
                     + ", flatten, linear 128, leaky_relu, dropout 0.5, linear 64, leaky_relu, dropout 0.5, linear, soft_cap 1.2")
 RANDOM = np.random.default_rng(1)
 NETWORKS = {
-    "detector": Network(Detector, "model: {name: detector, detector: {preset: racah}}\ndata: {files: [data.h5], classes: 4}", 1,
+    "detector": Network(Detector, "model: {name: detector, detector: {preset: racah}}\ndata: {files: [data.h5], classes: 4}\n"
+                        "loss: {name: detection, detection: {form: racah, reconstruction: 10}}", 1,
                         (16, 768, 768), ("images", "boxes"), lambda n: np.tile(np.array([100, 100, 190, 170, 1], "i4"), (n, 1, 1)), 3),
     "unet": Network(UNet, "model: {name: unet, unet: {channels: 32, levels: 4}}\ndata: {files: [data.h5], classes: 3}", 1,
                     (16, 768, 768), ("input", "label"), lambda n: RANDOM.integers(0, 3, (n, 768, 768), "i4"), 4),

@@ -26,7 +26,8 @@ std::vector<Head> module_heads(const Graph& graph) {
     }
     heads.back().multi_label = std::holds_alternative<BinaryCrossEntropy>(loss_op(graph, head));
     heads.back().auxiliary = options.auxiliary;
-    if (options.target == kInputTensor) heads.back().target.clear();  // reconstruction needs no labels
+    // Reconstruction needs no labels.
+    if (options.auxiliary && options.target == kInputTensor) heads.back().target.clear();
   }
   return heads;
 }

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "core/error.h"
+#include "core/system/log.h"
 #include "core/vector/vector.h"
 #include "data/boxes.h"
 #include "data/schema/boxes/labelled_share.h"
@@ -33,7 +34,11 @@ bool uses_pseudo_labels(const Config& config) {
 }
 
 std::string pseudo_label_warning(const Config& config, const data::Dataset& trained) {
-  if (!uses_pseudo_labels(config) || trained.scan_limit() < trained.size()) return "";
+  if (!uses_pseudo_labels(config)) return "";
+  const std::int64_t steps = config.section("train").integer("steps");
+  if (steps > 0 && config.part("loss").integer("pseudo_start") >= steps)
+    return "loss.detection.pseudo_weight has no effect: the run ends before pseudo_start";
+  if (trained.scan_limit() < trained.size()) return "";
   std::vector<std::byte> target;
   for (std::int64_t sample = 0; sample < trained.size(); ++sample) {
     data::read_tensor(trained, data::box_tensor(trained), {&sample, 1}, target);
@@ -116,6 +121,13 @@ void MeanTeacherModule::label_frames(const Microbatch& batch) {
     for (const Detection& found : detections_of(predicted, output[1] - 4, detection_))
       if (std::ssize(boxes) < detection_.most_per_class) boxes.push_back(found.box);
     data::write_boxes(boxes, std::span(labels_).subspan(frame * target_size, target_size));
+    frames_without_boxes_ = boxes.empty() ? frames_without_boxes_ + 1 : 0;
+    constexpr std::int64_t kSuspicious = 100;
+    if (frames_without_boxes_ == kSuspicious && !std::exchange(warned_, true))
+      log::warn(
+          "the teacher found no box in {} unlabelled frames in a row, so they train as background. If they "
+          "contain objects, raise loss.detection.pseudo_start or lower pseudo_threshold or train.ema",
+          kSuspicious);
   }
 }
 

@@ -22,7 +22,7 @@ namespace lockstep::trainer {
 /// Whether the config's loss asks for pseudo-labels. Throws Fault::config if it does, but there is no EMA.
 [[nodiscard]] bool uses_pseudo_labels(const Config& config);
 
-/// A warning if the config asks for pseudo-labels, but all training samples have labels; otherwise empty.
+/// A warning if the config asks for pseudo-labels, but they cannot take effect; otherwise empty.
 /// Does not read a dataset with one file per sample.
 [[nodiscard]] std::string pseudo_label_warning(const Config& config, const data::Dataset& trained);
 
@@ -50,6 +50,8 @@ class MeanTeacherModule final : public models::GraphModule {
   std::int64_t first_step_;
   DetectionOptions detection_;
   bool synchronised_norm_;
+  std::int64_t frames_without_boxes_ = 0;  ///< in a row
+  bool warned_ = false;
   FlatArray working_;     ///< the EMA weights in reduced precision
   FlatArray statistics_;  ///< of the teacher's batch norms; nobody reads them
   std::vector<float> prediction_;

@@ -107,7 +107,9 @@ DirectConvolution::DirectConvolution(const ConvolutionGeometry& geometry, const 
   const bool needs_forward = !wants.transposed || wants.input_gradient;
   std::optional<dnnl::convolution_backward_data::primitive_desc> data;
   if (needs_data) data = onednn::convolution_backward_data(shape, plain, forward);
-  stored_ = wants.transposed && !wants.tied ? data->weights_desc() : forward.weights_desc();
+  stored_ = wants.transposed ? data->weights_desc() : forward.weights_desc();
+  if (wants.tied)  // without the bias and the activation, in which the two layers may differ
+    stored_ = onednn::convolution_forward(shape_of(geometry, wants.compute), plain).weights_desc();
   weight_order_ = order_of(stored_);
   if (needs_forward) plan_forward(forward, wants);
   if (data) plan_data(*data);
