@@ -10,9 +10,10 @@ namespace {
 
 constexpr std::array kInputs{"image", "input",    "field",   "images", "inputs", "fields", "x",
                              "data",  "features", "feature", "pixels", "imgs",   "img"};
-constexpr std::array kTargets{"label", "target",       "mask", "labels", "targets", "masks", "y",
-                              "class", "segmentation", "gt",   "ans",    "boxes",   "bboxes"};
+constexpr std::array kTargets{"label", "target", "mask",         "labels", "targets", "masks",
+                              "y",     "class",  "segmentation", "gt",     "ans"};
 constexpr std::array kBoxNames{"boxes", "bboxes"};
+constexpr std::array kLabelledFlagNames{"labelled", "labeled"};
 constexpr std::array kFields{"target", "field", "image"};
 constexpr std::array kClasses{"label", "labels", "mask", "masks", "class", "segmentation", "ans"};
 
@@ -30,6 +31,7 @@ std::span<const char* const> field_names() { return kFields; }
 bool is_sample_name(std::string_view name) { return is_among(kInputs, name) || is_among(kTargets, name); }
 bool is_target_name(std::string_view name) { return is_among(kTargets, name); }
 bool is_box_name(std::string_view name) { return is_among(kBoxNames, name); }
+bool is_labelled_flag_name(std::string_view name) { return is_among(kLabelledFlagNames, name); }
 bool is_class_name(std::string_view name) { return is_among(kClasses, name); }
 
 }  // namespace lockstep::data

@@ -18,7 +18,9 @@ namespace lockstep::data {
 [[nodiscard]] bool is_target_name(std::string_view name);
 /// Whether the name implies class labels, regardless of dtype: "label" and "mask" do, "target" does not.
 [[nodiscard]] bool is_class_name(std::string_view name);
-/// "boxes" or "bboxes", which are target names too.
+/// "boxes" or "bboxes". They are not target names, because the shape and the settings decide too.
 [[nodiscard]] bool is_box_name(std::string_view name);
+/// "labelled" or "labeled".
+[[nodiscard]] bool is_labelled_flag_name(std::string_view name);
 
 }  // namespace lockstep::data

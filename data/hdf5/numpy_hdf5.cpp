@@ -76,7 +76,8 @@ void copy_numpy_parts(Hdf5File& file, const std::string& name, const NumpyParts&
 std::string sole_array_name(const std::string& path) {
   // The folder is ignored because stage-in does not preserve it.
   const auto [split, tensor] = parse_file_name(std::filesystem::path(path).filename().string());
-  const std::string name = is_sample_name(tensor) ? parse_tensor_name(tensor).tensor : "data";
+  const std::string name =
+      is_sample_name(tensor) || is_box_name(tensor) ? parse_tensor_name(tensor).tensor : "data";
   return split == SplitKind::none ? name : fmt::format("{}/{}", split_name(split), name);
 }
 
@@ -90,9 +91,11 @@ SplitTensorName parse_file_name(const std::string& path) {
   SplitTensorName result{split_kind(std::filesystem::path(path).parent_path().filename().string()),
                          file_stem(path)};
   bool target = false;
-  for (const std::string& word : name_words(file_stem(path))) {
+  const auto words = name_words(file_stem(path));
+  const bool has_sample_name = std::ranges::any_of(words, is_sample_name);
+  for (const std::string& word : words) {
     if (split_kind(word) != SplitKind::none) result.kind = split_kind(word);
-    if (!is_sample_name(word)) continue;
+    if (has_sample_name ? !is_sample_name(word) : !is_box_name(word)) continue;
     const SplitTensorName part = parse_tensor_name(word);
     if (part.kind != SplitKind::none) result.kind = part.kind;
     if (!target) result.tensor = part.tensor;  // "y_data" is a target

@@ -120,7 +120,8 @@ std::vector<NumpyArray> named_arrays(const std::vector<std::string>& files, cons
       }
       if (array.name.empty()) continue;
       const bool has_split =
-          is_sample_name(array.name) && parse_tensor_name(array.name).kind != SplitKind::none;
+          (is_sample_name(array.name) || is_box_name(array.name) || is_labelled_flag_name(array.name)) &&
+          parse_tensor_name(array.name).kind != SplitKind::none;
       if (several_splits && !has_split && array.name.find('/') == std::string::npos)
         array.name =
             fmt::format("{}/{}", split_name(split == SplitKind::none ? SplitKind::train : split), array.name);

@@ -67,7 +67,7 @@ class SplitCopier {
     std::vector<std::string> names;
     for (const auto& tensor : trained.sample()) names.push_back(tensor.name);
     const int input = find_input(names);
-    guessed_ = input < 0;  // trainings on fields take the first
+    guessed_ = input < 0 && box_tensor(trained) < 0;  // trainings on fields take the first
     input_ = static_cast<std::size_t>(std::max(input, 0));
     statistics_.emplace(trained.sample()[input_]);
   }

@@ -206,7 +206,14 @@ class Arrays final : public UnlabelledSamples {
     } else {
       read_inputs(tensor, form.settings);
     }
+    const RowReader* const stored_order = tensor.reader.get();
     align(tensor);
+    if (tensor.reader.get() != stored_order && std::ranges::any_of(known.sample(), &TensorSpec::boxes))
+      throw Error(Fault::data,
+                  fmt::format("the coordinates of {} are in another order than those of the training data, "
+                              "so predicted boxes would not refer to its pixels",
+                              tensor.where),
+                  "store the file with the same order of coordinates as the training data");
     const bool coarse = factor_ > 1 && bare(tensor.spec.shape) == bare(coarse_shape(asked_.shape, factor_));
     if (!coarse && bare(tensor.spec.shape) != bare(asked_.shape))
       throw Error(Fault::data,

@@ -10,6 +10,7 @@
 #include "data/elements.h"
 #include "data/loader/assemble.h"
 #include "data/loader/sample_views.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/check_labels.h"
 #include "data/schema/layout.h"
 #include "data/schema/scales.h"
@@ -142,6 +143,7 @@ class SamplesWithTargets final : public Assembler {
       return;
     }
     target_ = choose_tensor(dataset_, settings.text("target"), settings.where("target"), target_names());
+    if (target_ < 0) target_ = box_tensor(dataset_);
     input_ = choose_tensor(dataset_, settings.text("input"), settings.where("input"), input_names());
     if (input_ < 0 && dataset_.sample().size() == 2 && target_ >= 0) input_ = 1 - target_;
     if (input_ >= 0 && target_ >= 0) return;

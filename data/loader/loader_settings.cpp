@@ -25,7 +25,7 @@ constexpr std::array kSettings{
     Setting{
         "boxes", SettingType::text, "auto",
         "whether the target is bounding boxes; auto: if it is named boxes or bboxes and has samples of shape "
-        "[rows, 5]",
+        "[rows, 5], and the file has no other common target",
         "auto|on|off"},
     Setting{"box_columns", SettingType::texts, "[ymin, xmin, ymax, xmax, class]",
             "the five columns of a stored box, in order; height, width, ycentre and xcentre are also valid"},

@@ -85,6 +85,13 @@ std::optional<SplitLocation> find_split(const Hdf5File& file, const std::string&
       place.tensors.push_back({"/" + tensor, parse_tensor_name(tensor).tensor});
   }
   if (place.tensors.empty()) return {};
+  // Boxes and their flag accompany an input. They come last, because the first tensor is the default field.
+  if (std::ranges::all_of(place.tensors, is_target_name, &PlacedTensor::name)) return place;
+  for (const auto& tensor : datasets) {
+    const SplitTensorName parts = parse_tensor_name(tensor);
+    if (parts.kind == kind && (is_box_name(tensor) || is_labelled_flag_name(tensor)))
+      place.tensors.push_back({"/" + tensor, parts.tensor});
+  }
   return place;
 }
 

@@ -7,10 +7,12 @@
 #include <numeric>
 
 #include "data/import/tools.h"
+#include "data/inference/sample_schema.h"
 #include "data/loader/move_boxes.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/tensor_access.h"
-#include "tests/data/sample_files.h"
+#include "tests/data/grid_files.h"
+#include "tests/support/refusal.h"
 
 namespace lockstep::data::boxes_test {
 namespace {
@@ -157,7 +159,73 @@ TEST_F(BoxFiles, an_import_converts_the_format_and_keeps_the_flags) {
 
 TEST_F(BoxFiles, lead_pairs_an_image_with_later_boxes) {
   write({{}, {kRow}, {kRow, kRow}});
-  EXPECT_EQ(counts_of(*open({{"lead", "1"}})), (std::vector{1, 2}));
+  EXPECT_EQ(counts_of(*open({{"lead", "1"}, {"boxes", "on"}})), (std::vector{1, 2}));
+  for (const char* boxes : {"auto", "off"})
+    EXPECT_EQ(open({{"lead", "1"}, {"boxes", boxes}})->sample().back().name, "images");
+}
+
+TEST_F(BoxFiles, the_flag_is_found_in_any_case_and_with_a_split_in_its_name) {
+  write({{}, {kRow}}).put_numbers("Labelled", H5T_STD_U8LE, {2}, {0, 1});
+  EXPECT_EQ(counts_of(*open()), (std::vector{-1, 1}));
+  RawFile& file = write({{}, {kRow}}, 1, "a.h5", "train_boxes");
+  H5Lmove(file.id(), "images", file.id(), "train_images", H5P_DEFAULT, H5P_DEFAULT);
+  file.put_numbers("train_labelled", H5T_STD_U8LE, {2}, {0, 1});
+  EXPECT_EQ(counts_of(*open({}, "train")), (std::vector{-1, 1}));
+}
+
+TEST_F(BoxFiles, evaluation_files_may_omit_a_named_flag) {
+  const Given given{{"labelled_flag", "checked"}};
+  write({{}, {kRow}}).put_numbers("checked", H5T_STD_U8LE, {2}, {0, 1});
+  write({{}, {kRow}}, 3, "b.h5");
+  write({{}, {kRow}}, 3, "c.h5").put_numbers("checked", H5T_STD_U8LE, {3}, {0, 1, 1});
+  const auto trained = open(given);
+  EXPECT_EQ(counts_of(*open_all({"b.h5"}, given, "/", trained.get())), (std::vector{0, 1}));
+  EXPECT_THROW(open_all({"c.h5"}, given, "/", trained.get()), Error);
+}
+
+TEST_F(BoxFiles, boxes_under_another_name_are_read_or_rejected_but_never_unlabelled) {
+  write({{kRow}}, 1);
+  for (const char* name : {"bboxes", "Boxes"}) {
+    write({{kRow, kRow}}, 2, "b.h5", name);
+    EXPECT_EQ(counts_of(*open_all({"a.h5", "b.h5"})), (std::vector{1, 2})) << name;
+  }
+  write({{kRow}}, 1, "b.h5", "events");
+  expect_error(Fault::data, {"b.h5", "'events'"}, [&] { (void)open_all({"a.h5", "b.h5"}); });
+  write({{}, {}}, 0, "b.h5").put_numbers("boxes", H5T_IEEE_F32LE, {1, 1, 5}, {2, 9, 6, 14, 1});
+  expect_error(Fault::data, {"b.h5", "'boxes'"}, [&] { (void)open_all({"a.h5", "b.h5"}); });
+}
+
+TEST_F(BoxFiles, any_other_common_target_comes_before_boxes) {
+  for (const char* name : {"Y", "Label"}) {
+    write({{kRow}, {}}).put_numbers(name, H5T_STD_I32LE, {2}, {1, 0});
+    for (const char* boxes : {"auto", "off"})
+      EXPECT_EQ(feed(*open({{"boxes", boxes}})).labels, (std::vector{1, 0})) << name;
+    EXPECT_EQ(counts_of(*open({{"boxes", "on"}})), (std::vector{1, 0}));
+  }
+}
+
+TEST_F(BoxFiles, a_model_that_learned_a_field_is_evaluated_on_a_field) {
+  write({{kRow}});
+  const auto trained = open({{"target", "boxes"}, {"boxes", "off"}}, "/", nullptr, Targets::numbers);
+  const SampleSchema known(*trained, loader_options({{"target", "boxes"}}));
+  EXPECT_LT(box_tensor(*open({{"target", "boxes"}}, "/", &known, Targets::numbers)), 0);
+}
+
+TEST_F(BoxFiles, netcdf_floats_are_boxes_and_prediction_rejects_reordered_coordinates) {
+  put_field(fresh("b.h5"), {"images"}, {.lat = {70, 55, 45, 35}});
+  RawFile& file = fresh();
+  put_field(file, {"images"}, {});
+  file.put_numbers("boxes", H5T_IEEE_F32LE, {3, 1, 5}, {0, 1, 2, 3, 0, -1, -1, -1, -1, -1, 1, 1, 4, 4, 0});
+  const auto set = open();
+  ASSERT_GE(box_tensor(*set), 0);
+  EXPECT_EQ(counts_of(*set), (std::vector{1, 0, 1}));
+  EXPECT_EQ(boxes_in(target_of(*set, 0)), (Boxes{{0, 1, 2, 3, 0}}));
+  const SampleSchema known(SampleSchema(*set, loader_options()).to_text(), "a run");
+  const auto inputs = [&](const char* name) {
+    return open_unlabelled_arrays({folder_.file(name)}, known, {.settings = loader_options()});
+  };
+  EXPECT_EQ(inputs("a.h5")->size(), 3);
+  expect_error(Fault::data, {"b.h5", "another order"}, [&] { (void)inputs("b.h5"); });
 }
 
 /// The pixels whose centres are in a box must be those that are bright.

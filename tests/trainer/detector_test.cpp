@@ -1,7 +1,10 @@
 // Training a detector on partly labelled frames: rank counts, resume, pseudo-labels and what is learned.
 #include "data/hdf5/hdf5_file.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "tests/support/refusal.h"
 #include "tests/trainer/saved_runs.h"
+#include "trainer/builtin/data_sets.h"
+#include "trainer/setup/resume_policy.h"
 
 namespace lockstep::trainer::detector_test {
 namespace {
@@ -48,6 +51,21 @@ TEST_F(DetectorRuns, learn_to_find_the_boxes) {
       run("run", 1, detector_ + Overrides{"optimizer=adamw", "rate.peak=0.03", "train.steps=150"});
   EXPECT_EQ(outcome.evaluation.values.front().first, "average_precision");
   EXPECT_GT(outcome.evaluation.values.front().second, 0.9);
+}
+
+TEST_F(DetectorRuns, the_loss_and_the_model_decide_whether_the_target_is_boxes) {
+  const auto has_boxes = [&](const Overrides& overrides) {
+    return data::box_tensor(*open_dataset(config(overrides))) >= 0;
+  };
+  const Overrides torch{"data.files=" + path("boxes.h5"), "model={name: torch, torch: {file: model.py}}",
+                        "data.target=boxes"};
+  EXPECT_TRUE(has_boxes(torch + Overrides{"data.boxes=on"}));
+  EXPECT_FALSE(has_boxes(torch + Overrides{"data.ignore_label=-1"}));
+  EXPECT_TRUE(has_boxes(detector_ + Overrides{"data.lead=1"}));
+}
+
+TEST(InputTransform, must_fit_at_resume) {
+  EXPECT_EQ(resume_policy("data.input_transform").name, "must fit");
 }
 
 TEST_F(DetectorRuns, do_not_depend_on_ranks_and_microbatches) {

@@ -50,10 +50,15 @@ Config with(const Config& config, const std::string& key, std::int64_t value) {
 /// Section "data", with the label that the loss ignores where only the loss names one.
 Options reading_settings(const Config& config) {
   const Options settings = config.section("data");
-  // Choosing a target for a regression loss makes it a field, whatever its name.
-  if (!settings.given("boxes") && !settings.text("target").empty() && !has_class_labels(config) &&
-      config.part_name("loss") != "detection")
-    return reading_settings(config.with({"data.boxes=off"}));
+  if (!settings.given("boxes")) {
+    const bool detects = config.part_name("loss") == "detection";
+    // Choosing a target for a regression loss or a PyTorch model makes it a field, whatever its name.
+    if (!detects && !settings.text("target").empty() &&
+        (!has_class_labels(config) || config.part_name("model") == "torch"))
+      return reading_settings(config.with({"data.boxes=off"}));
+    // data.lead alone would forecast the input.
+    if (detects && settings.integer("lead") > 0) return reading_settings(config.with({"data.boxes=on"}));
+  }
   if (is_multi_label(config)) return config.with({"data.normalise_target=false"}).section("data");
   if (settings.given("ignore_label") || !has_class_labels(config)) return settings;
   const Options loss = config.part("loss");
@@ -76,7 +81,9 @@ void expect_target(const Config& config, const data::Dataset& set, const std::st
   const auto target_of = [&](const data::Dataset& samples) {
     std::vector<std::string> names;
     for (const auto& tensor : samples.sample()) names.push_back(tensor.name);
-    const int found = data::find_named(names, settings.text("target"), data::target_names());
+    const int boxes = data::box_tensor(samples);
+    const int found =
+        boxes >= 0 ? boxes : data::find_named(names, settings.text("target"), data::target_names());
     return found < 0 ? "" : names[static_cast<std::size_t>(found)];
   };
   const std::string target = target_of(trained);

@@ -17,7 +17,7 @@ constexpr ResumePolicy kResumePolicies[] = {
      "model.torch.*"},
     {"must fit", "rejected unless the saved parameters, classes and optimizer state are still compatible",
      "optimizer.name model.name model.*.* data.input data.target data.classes data.first_label data.layout "
-     "data.shape data.boxes "
+     "data.shape data.boxes data.input_transform "
      "data.spatial_axes data.size data.crop_size data.downsample data.upsample"},
     {"reorders data", "the step count is kept, so the current epoch may repeat or skip samples",
      "run.seed batch.global batch.per_rank data.files data.split data.shuffle data.tail data.sharding "

@@ -11,13 +11,17 @@
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/read_inputs.h"
 #include "data/schema/unwritten_data.h"
+#include "data/split_names.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {
 namespace {
 
+/// Floats of a netCDF file get a channel axis when they are opened.
 bool has_box_shape(const TensorSpec& tensor) {
-  return tensor.shape.rank() == 2 && tensor.shape[1] == kBoxColumns;
+  const Shape& shape = tensor.shape;
+  return (shape.rank() == 2 || (shape.rank() == 3 && shape[0] == 1)) &&
+         shape[shape.rank() - 1] == kBoxColumns;
 }
 
 void require_box_shape(const StoredTensor& target) {
@@ -28,10 +32,39 @@ void require_box_shape(const StoredTensor& target) {
               "store one row of ymin, xmin, ymax, xmax and class per box, and fill unused rows with -1");
 }
 
+std::vector<std::string> tensor_names_of(const SplitPart& part) {
+  std::vector<std::string> names;
+  for (const StoredTensor& tensor : part.tensors) names.push_back(tensor.spec.name);
+  return names;
+}
+
+/// The input and the tensor that has the name and shape of boxes. Unless boxes are `expected`, any other
+/// common target comes first, and so does a forecast of the input.
+std::optional<TensorPair> pair_by_box_name(const SplitPart& part, const Options& settings, bool expected) {
+  std::vector<std::string> names = tensor_names_of(part);
+  if (!settings.text("target").empty() || settings.integer("downsample") > 1) return {};
+  if (!expected && (settings.integer("lead") > 0 || find_named(names, "", target_names()) >= 0)) return {};
+  const auto boxes = std::ranges::find_if(part.tensors, looks_like_boxes, &StoredTensor::spec);
+  if (boxes == part.tensors.end()) return {};
+  std::erase_if(names, [&](const std::string& name) {
+    return name == boxes->spec.name || is_labelled_flag_name(name);
+  });
+  int input = find_named(names, settings.text("input"), input_names());
+  if (input < 0 && settings.text("input").empty() && names.size() == 1 && !is_target_name(names.front()))
+    input = 0;
+  if (input < 0) return {};
+  return TensorPair{names[static_cast<std::size_t>(input)], boxes->spec.name};
+}
+
 /// A file without labels may come first, and one with the flag has a third tensor.
-std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const Options& settings) {
+std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const ReadingOptions& how) {
+  const Options& settings = how.settings;
   const bool forced = settings.text("boxes") == "on";
+  const bool learned =
+      how.trained != nullptr && std::ranges::any_of(how.trained->sample(), &TensorSpec::boxes);
+  if (!forced && how.trained != nullptr && !learned) return {};
   for (SplitPart& part : parts) {
+    if (auto named = pair_by_box_name(part, settings, forced || learned)) return named;
     auto pair = find_pair(part, settings);
     if (!pair) continue;
     const StoredTensor& target = *find_tensor(part, pair->target);
@@ -41,6 +74,45 @@ std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const Opt
   return {};
 }
 
+/// Gives the boxes of a file the name that they have in `pair` and the shape [rows, 5]. A file without them
+/// counts as unlabelled, so it must have nothing else that may be boxes.
+void unify_boxes(SplitPart& part, const TensorPair& pair, const Options& settings) {
+  const std::vector<std::string> names = tensor_names_of(part);
+  const int named = find_named(names, pair.target, {});
+  auto boxes = named < 0 ? part.tensors.end() : part.tensors.begin() + named;
+  if (named < 0 && settings.text("target").empty())
+    boxes = std::ranges::find_if(part.tensors, looks_like_boxes, &StoredTensor::spec);
+  if (boxes != part.tensors.end()) {
+    require_box_shape(*boxes);
+    boxes->spec.name = pair.target;
+    boxes->spec.shape = Shape{boxes->spec.shape.count() / kBoxColumns, kBoxColumns};
+    return;
+  }
+  const auto unusable = [&](const std::string& name) {
+    return Error(Fault::data,
+                 fmt::format("'{}' has no boxes '{}' for its samples, but has '{}', which may hold them",
+                             part.file.path(), pair.target, name),
+                 "store boxes as [samples, rows, 5] under the same name in all files; if the file is "
+                 "unlabelled, remove that HDF5 dataset");
+  };
+  for (const StoredTensor& tensor : part.tensors)
+    if (tensor.spec.name != pair.input && (has_box_shape(tensor.spec) || is_box_name(tensor.spec.name)))
+      throw unusable(tensor.spec.name);
+  for (const std::string& entry : part.beside)  // a remark may follow the name
+    if (const std::string name = entry.substr(0, entry.find(" (")); is_box_name(name) || name == pair.target)
+      throw unusable(name);
+}
+
+/// Whether the file has an HDF5 dataset named like the flag that is not among the tensors of the split.
+bool has_unusable_flag(const SplitPart& part, const std::string& flag) {
+  if (find_named(part.beside, flag, {}) >= 0) return true;
+  return std::ranges::any_of(part.file.datasets(part.group), [&](const std::string& name) {
+    const SplitTensorName parts = parse_tensor_name(name);
+    const bool of_other_split = parts.kind != SplitKind::none && is_labelled_flag_name(name);
+    return !of_other_split && parts.tensor == parse_tensor_name(flag).tensor;
+  });
+}
+
 }  // namespace
 
 bool looks_like_boxes(const TensorSpec& tensor) { return is_box_name(tensor.name) && has_box_shape(tensor); }
@@ -48,7 +120,10 @@ bool looks_like_boxes(const TensorSpec& tensor) { return is_box_name(tensor.name
 std::optional<BoxTargets> BoxTargets::find(std::vector<SplitPart>& parts, const ReadingOptions& how) {
   const Options& settings = how.settings;
   if (settings.text("boxes") == "off") return {};
-  if (auto pair = find_box_pair(parts, settings)) return BoxTargets(*std::move(pair), parts, how);
+  if (auto pair = find_box_pair(parts, how)) {
+    for (SplitPart& part : parts) unify_boxes(part, *pair, settings);
+    return BoxTargets(*std::move(pair), parts, how);
+  }
   if (settings.text("boxes") == "auto") return {};
   throw Error(Fault::config,
               fmt::format("{} is on, but '{}' has no input with a target", settings.where("boxes"),
@@ -65,9 +140,7 @@ BoxTargets::BoxTargets(TensorPair pair, const std::vector<SplitPart>& parts, con
                 "remove it; if the target is a field, set data.boxes to off");
   for (const SplitPart& part : parts) {
     for (const StoredTensor& tensor : part.tensors) {
-      if (tensor.spec.name != pair_.target) continue;
-      require_box_shape(tensor);
-      rows_ = std::max(rows_, tensor.spec.shape[0]);
+      if (tensor.spec.name == pair_.target) rows_ = std::max(rows_, tensor.spec.shape[0]);
     }
   }
   if (how.trained != nullptr)
@@ -110,8 +183,9 @@ std::vector<bool> BoxTargets::labelled_samples(SplitPart& part, const StoredTens
   const std::vector<std::string> names =
       given.empty() ? std::vector<std::string>{kLabelledFlag, "labeled"} : std::vector{given};
   for (const std::string& name : names) {
-    const StoredTensor* flag = find_tensor(part, name);
-    if (flag == nullptr && given.empty() && std::ranges::count(part.beside, name) == 0) continue;
+    const int found = find_named(tensor_names_of(part), name, {});
+    const StoredTensor* flag = found < 0 ? nullptr : &part.tensors[static_cast<std::size_t>(found)];
+    if (flag == nullptr && (given.empty() || follows_training_) && !has_unusable_flag(part, name)) continue;
     if (flag == nullptr || flag->spec.shape.count() != 1)
       throw Error(Fault::data,
                   fmt::format("'{}' has no HDF5 dataset '{}' with one number for each of its {} samples",
@@ -121,7 +195,7 @@ std::vector<bool> BoxTargets::labelled_samples(SplitPart& part, const StoredTens
     flag->reader->read(0, input.rows, flags.data());
     for (std::size_t i = 0; i < samples; ++i)
       labelled[i] = element_as<double>(flags.data(), flag->spec.dtype, i) > 0;
-    std::erase_if(part.tensors, [&](const StoredTensor& each) { return each.spec.name == name; });
+    part.tensors.erase(part.tensors.begin() + found);
     break;
   }
   return labelled;
@@ -174,7 +248,6 @@ void BoxTargets::convert(SplitPart& part, SetAlignment& alignment, Totals& total
   const BoxLimits limits{prepare_input(part.tensors.front(), alignment), classes_};
   if (!has_boxes) part.tensors.emplace_back().rows = static_cast<std::int64_t>(samples);
   StoredTensor& target = part.tensors.back();
-  if (has_boxes) require_box_shape(target);
   FileBoxes file =
       has_boxes
           ? read_boxes(target, labelled, limits, settings_)
@@ -193,6 +266,7 @@ void BoxTargets::convert(SplitPart& part, SetAlignment& alignment, Totals& total
 
 void BoxTargets::convert(SplitPart& part, SetAlignment& alignment) const {
   Totals unused;
+  unify_boxes(part, pair_, settings_);
   convert(part, alignment, unused);
 }
 
