@@ -20,6 +20,10 @@ namespace lockstep::programs {
 
 namespace {
 
+/// Other programs disturb single launches, so compute times are measured again while that is quick.
+constexpr int kComputeRounds = 3;
+constexpr double kRepeatWithin_s = 20;
+
 class CalibrationLaunches {
  public:
   CalibrationLaunches(const Rounds& rounds, const trainer::SignalWatch& signals, const scaling::Study& study)
@@ -48,8 +52,8 @@ class CalibrationLaunches {
     save();
   }
 
-  /// At the batch size of a rank in the curve's first point, and below.
-  void measure_compute(const scaling::Curve& curve) {
+  /// At the batch size of a rank in the curve's first point, and below. `round` counts from 0.
+  void measure_compute(const scaling::Curve& curve, int round) {
     const auto measured = std::ranges::find_if(
         curve.points, [&](std::size_t at) { return !study_.points[at].launches.empty(); });
     if (measured == curve.points.end()) return;
@@ -62,7 +66,10 @@ class CalibrationLaunches {
     for (const std::int64_t batch :
          trainer::calibration_batches((point.batch - 1) / workers + 1, microbatch)) {
       const auto same = [&](const auto& each) { return each.batch == batch && each.settings == settings; };
-      if (std::ranges::any_of(calibration_.compute, same)) continue;
+      const auto first = std::ranges::find_if(calibration_.compute, same);
+      if (first != calibration_.compute.end() &&
+          (first->step_s == 0 || std::ranges::count_if(calibration_.compute, same) > round))
+        continue;
       const trainer::ComputeTime time = time_steps(settings, batch, std::min(batch, microbatch), step_s);
       if (interrupted() || launcher_failed_) return;
       if (time.step_s > 0) step_s = time.step_s;
@@ -142,7 +149,10 @@ bool calibrate(const Rounds& rounds, const trainer::SignalWatch& signals, const 
   if (rounds.minutes <= 0 || study.curves.empty()) return true;
   CalibrationLaunches launches(rounds, signals, study);
   launches.measure_network(max_ranks);
-  launches.measure_compute(study.curves.front());
+  const double deadline = now_s() + kRepeatWithin_s;
+  for (int round = 0; round < std::min(rounds.repeat, kComputeRounds) && (round == 0 || now_s() < deadline);
+       ++round)
+    launches.measure_compute(study.curves.front(), round);
   return !launches.interrupted();
 }
 

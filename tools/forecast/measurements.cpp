@@ -86,6 +86,8 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
   }
   for (const ComputeTime& each : calibration.compute) {
     if (each.settings != compute_settings(curve.settings) || !(each.step_s > 0)) continue;
+    // Disturbances only slow a launch down, so the fastest gives the shape of the curve.
+    if (measured.curve.points().contains(each.batch) && measured.curve.at(each.batch) < each.step_s) continue;
     measured.curve.set(each.batch, each.step_s);
     if (each.batch == measured.curve.points().rbegin()->first) measured.jitter = each.jitter;
   }
