@@ -63,7 +63,7 @@ class Case:
         """Measures what the forecast is compared with."""
         for mode, hosts in itertools.product(MODES, HOSTS):
             run = self.folder / f"{mode}-{hosts}"
-            if not (run / "summary.json").exists():
+            if len(lines_of(run, "step")) < WARM_UP + STEPS:
                 shutil.rmtree(run, ignore_errors=True)
                 batch = BATCH * hosts if mode == "weak" else BATCH
                 self.run(hosts, ["mpirun", "-n", str(hosts), self.program, "train", "mlp.yaml", "--run-dir", str(run),

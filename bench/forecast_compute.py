@@ -44,7 +44,7 @@ def main() -> None:
     times: dict[int, list[float]] = {batch: [] for batch in BATCHES}
     for turn, batch in itertools.product(range(ROUNDS), BATCHES):
         run = arguments.output / f"batch-{batch}-{turn}"
-        if not (run / "summary.json").exists():
+        if len(lines_of(run, "step")) < WARM_UP + STEPS:
             shutil.rmtree(run, ignore_errors=True)
             lockstep("train", arguments.config, *at_batch(batch), *sets(TIMING), "--run-dir", run)
         times[batch].append(statistics.median([line["step_ms"] for line in lines_of(run, "step")][WARM_UP:]))

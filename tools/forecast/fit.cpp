@@ -15,7 +15,7 @@ namespace {
 /// Assumptions of the range: the least relative error of a step time, and the error of exposed communication
 /// for each doubling of the ranks beyond the anchor.
 constexpr double kLeastError = 0.03, kErrorPerDoubling = 0.05;
-/// No correction shortens a step to less than this fraction.
+/// No correction shortens a step to less than this fraction of what the anchor suggests.
 constexpr double kLeastShare = 0.25;
 
 int ranks_on_node(const MeasuredPoint& point, int otherwise) {
@@ -200,7 +200,8 @@ void Forecaster::correct(ForecastRow& row, bool as_measured) const {
   const PointCheck* const from = anchor(row.ranks);
   const MeasuredPoint& known = from != nullptr ? from->measured : measured_.points.front();
   const Residual residual = from != nullptr ? residual_at(row, *from, same_network(*from, row)) : Residual{};
-  const double step_s = std::max({row.step_s + residual.expected_s, kLeastShare * row.step_s,
+  const double share = kLeastShare / (from != nullptr ? std::max(1.0, 1 + from->error()) : 1);
+  const double step_s = std::max({row.step_s + residual.expected_s, share * row.step_s,
                                   from != nullptr && as_measured ? least_step_s(row, *from) : 0});
 
   const double doublings = std::max(0.0, std::log2(row.ranks) - std::log2(known.ranks));

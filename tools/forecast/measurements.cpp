@@ -23,7 +23,7 @@ int nodes_of_point(const scaling::Study& study, const scaling::Point& point, con
     return (point.ranks - 1) / calibration.networks.back().ranks_per_node + 1;
   const bool shared = std::ranges::any_of(study.machine, [&](const std::string& fact) {
     return fact.starts_with("ranks: " + std::to_string(point.ranks) + " ") &&
-           fact.find("all-reduce shared") != std::string::npos;
+           fact.find(" shared,") != std::string::npos;
   });
   return shared || point.ranks == 1 ? 1 : 0;
 }
