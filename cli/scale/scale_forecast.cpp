@@ -152,8 +152,11 @@ ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words) {
               "omit it to use the ranks per node of the study");
 }
 
-void check_forecast(const ForecastRequest& request, const Config& config) {
+void check_forecast(const ForecastRequest& request, const Config& config) try {
   if (!request.ranks.empty()) static_cast<void>(trainer::load_of(config));
+} catch (const Error& error) {
+  if (error.fault() != Fault::data)
+    throw;  // data may yet be generated; otherwise the first launch reports it
 }
 
 scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling::Study& study,
