@@ -23,7 +23,7 @@ int nodes_of_point(const scaling::Study& study, const scaling::Point& point, con
     return (point.ranks - 1) / calibration.networks.back().ranks_per_node + 1;
   const bool shared = std::ranges::any_of(study.machine, [&](const std::string& fact) {
     return fact.starts_with("ranks: " + std::to_string(point.ranks) + " ") &&
-           fact.find("all-reduce shared") != std::string::npos;
+           fact.find(" shared,") != std::string::npos;
   });
   return shared || point.ranks == 1 ? 1 : 0;
 }
@@ -86,6 +86,8 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
   }
   for (const ComputeTime& each : calibration.compute) {
     if (each.settings != compute_settings(curve.settings) || !(each.step_s > 0)) continue;
+    // Disturbances only slow a launch down, so the fastest gives the shape of the curve.
+    if (measured.curve.points().contains(each.batch) && measured.curve.at(each.batch) < each.step_s) continue;
     measured.curve.set(each.batch, each.step_s);
     if (each.batch == measured.curve.points().rbegin()->first) measured.jitter = each.jitter;
   }
