@@ -22,6 +22,7 @@
 #include "cli/version.h"
 #include "comm/worlds.h"
 #include "tools/scaling/analysis.h"
+#include "tools/scaling/study_report.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/workload.h"
 #include "trainer/metric/target.h"
@@ -129,7 +130,8 @@ Rounds rounds_for(const ScaleRequest& request, const Study& study, const std::ve
   return rounds;
 }
 
-/// Takes the missing measurements. The report is written even after a failure or a stop request.
+/// Takes the missing measurements. The report is written even after a failure or a stop request, and also
+/// before calibration and trainings, during which a job may be killed.
 int run_study(const Rounds& rounds, const ForecastRequest& forecast, const trainer::SignalWatch& signals,
               Study& study) {
   if (const std::string made = trainer::generate_missing_data(*rounds.config, *comm::make_self_world());
@@ -147,10 +149,17 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const train
   int largest = 0;
   for (const scaling::Row& row : scaling::rows_of(study))
     if (rounds.covers(*row.point)) largest = std::max(largest, row.point->ranks);
+  const auto write_interim_report = [&] {
+    if (!running || largest == 0 || rounds.minutes <= 0) return;
+    save_study(study, rounds.folder);
+    static_cast<void>(scaling::write_report(study, scaling::study_report(study), rounds.folder));
+  };
+  attempt(write_interim_report);
   if (running && largest > 0) attempt([&] { running = calibrate(rounds, signals, study, largest); });
-  if (running) running = train_to_target(rounds, signals, study, failures);
   const bool measured = !scaling::rows_of(study).empty();
   if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });
+  if (missing_trainings(rounds, study) > 0) attempt(write_interim_report);
+  if (running) running = train_to_target(rounds, signals, study, failures);
   save_study(study, rounds.folder);
   if (measured || study.separate_jobs) publish_report(study, rounds.folder);
   if (!running) {

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <chrono>
 #include <cstdio>
+#include <cstdlib>
 #include <filesystem>
 #include <fstream>
 #include <map>
@@ -33,10 +34,16 @@ namespace fs = std::filesystem;
 /// Without a limit the cost could not be stated. Debug partitions commonly allow this much.
 constexpr const char* kDefaultStudyTime = "30:00";
 
+/// The contents of a job's record file.
+struct QueuedJob {
+  std::string id;
+  std::string cluster;  ///< empty: the local one
+};
+
 struct StudyJob {
   int nodes = 0, ranks = 0;
   int launches = 0, trainings = 0;  ///< that are missing
-  std::string id;                   ///< of its queued or running job
+  QueuedJob queued;                 ///< its queued or running job
   bool needed = false;
   Job job = {};  ///< set if it is needed
 };
@@ -45,27 +52,47 @@ fs::path job_record(const std::string& folder, int ranks) {
   return fs::path(folder) / "jobs" / ("ranks-" + std::to_string(ranks));
 }
 
+/// The one that --clusters or a variable selects; empty: the local one.
+std::string cluster_of(const Job& job) {
+  const std::string cluster = sbatch_value(job.options, "cluster").value_or(effective_value(job, "clusters"));
+  const char* const variable = std::getenv("SLURM_CLUSTERS");
+  return cluster.empty() && variable != nullptr ? variable : cluster;
+}
+
+/// scontrol reads its cluster from this variable.
+void select_cluster(const std::string& cluster) {
+  if (cluster.empty())
+    ::unsetenv("SLURM_CLUSTERS");
+  else
+    ::setenv("SLURM_CLUSTERS", cluster.c_str(), 1);
+}
+
 /// Empty if the controller does not respond. A completing job does no more work.
-std::optional<bool> is_queued(const std::string& id) {
+std::optional<bool> is_queued(const QueuedJob& job) {
   constexpr double kControllerPatience_s = 20;
-  const std::optional<SlurmRecord> record = query_slurm_job(id, kControllerPatience_s);
+  const char* const variable = std::getenv("SLURM_CLUSTERS");
+  const std::string selected = variable == nullptr ? "" : variable;
+  select_cluster(job.cluster);
+  const std::optional<SlurmRecord> record = query_slurm_job(job.id, kControllerPatience_s);
+  select_cluster(selected);
   if (!record) return std::nullopt;
   return record->state == "PENDING" || (!record->over() && record->state != "COMPLETING");
 }
 
 /// By record file; includes the jobs of node counts that this command does not name.
-std::map<fs::path, std::string> queued_jobs(const std::string& folder) {
-  std::map<fs::path, std::string> queued;
+std::map<fs::path, QueuedJob> queued_jobs(const std::string& folder) {
+  std::map<fs::path, QueuedJob> queued;
   std::error_code none;
   for (const auto& entry : fs::directory_iterator(fs::path(folder) / "jobs", none)) {
-    std::string id;
-    if (!entry.path().filename().string().starts_with("ranks-") || !(std::ifstream(entry.path()) >> id))
-      continue;
-    const std::optional<bool> active = is_queued(id);
+    QueuedJob job;
+    if (entry.path().filename().string().starts_with("ranks-"))
+      std::ifstream(entry.path()) >> job.id >> job.cluster;
+    if (job.id.empty()) continue;
+    const std::optional<bool> active = is_queued(job);
     if (!active)
-      throw Error(Fault::busy, "cannot ask Slurm whether job " + id + " of this study has ended",
+      throw Error(Fault::busy, "cannot ask Slurm whether job " + job.id + " of this study has ended",
                   "try again when `scontrol show job` responds, or remove '" + entry.path().string() + "'");
-    if (*active) queued[entry.path()] = id;
+    if (*active) queued[entry.path()] = job;
   }
   return queued;
 }
@@ -91,6 +118,13 @@ Job study_job(const ScaleRequest& request, const Rounds& rounds, const scaling::
   if (effective_value(job, "time").empty()) job.time = kDefaultStudyTime;
   if (job.lead_s == 0) job.lead_s = lead_time_s(0, time_limit_s(effective_value(job, "time")));
   const std::string after = sbatch_value(job.options, "dependency").value_or("singleton");
+  if (after.find('?') != std::string::npos)
+    throw Error(Fault::config,
+                "--dependency with '?' cannot be combined with the 'singleton' dependency of a study's jobs",
+                "name one job to wait for, or separate the dependencies with ',' to wait for all");
+  if (const std::string cluster = cluster_of(job); cluster == "all" || cluster.find(',') != std::string::npos)
+    throw Error(Fault::config, "the jobs of a study must run on one cluster",
+                "name only one with --clusters");
   const std::string logs = std::regex_replace(rounds.folder, std::regex("%"), "%%") + "/jobs/%j.out";
   job.options.insert(job.options.begin(), "--output=" + sbatch_quote(logs));
   job.options.push_back("--dependency=" + sbatch_quote(after == "singleton" ? after : after + ",singleton"));
@@ -103,7 +137,7 @@ Job study_job(const ScaleRequest& request, const Rounds& rounds, const scaling::
 }
 
 std::vector<StudyJob> plan_jobs(const ScaleRequest& request, Rounds rounds, const scaling::Study& study,
-                                const std::map<fs::path, std::string>& queued) {
+                                const std::map<fs::path, QueuedJob>& queued) {
   std::vector<StudyJob> jobs;
   JobFindings findings;
   for (const int nodes : request.nodes) {
@@ -111,8 +145,8 @@ std::vector<StudyJob> plan_jobs(const ScaleRequest& request, Rounds rounds, cons
     const fs::path record = job_record(rounds.folder, rounds.only_ranks);
     StudyJob& each = jobs.emplace_back(StudyJob{nodes, rounds.only_ranks, missing_launches(rounds, study),
                                                 missing_trainings(rounds, study),
-                                                queued.contains(record) ? queued.at(record) : ""});
-    each.needed = each.id.empty() && (each.launches + each.trainings > 0 || fs::exists(record));
+                                                queued.contains(record) ? queued.at(record) : QueuedJob{}});
+    each.needed = each.queued.id.empty() && (each.launches + each.trainings > 0 || fs::exists(record));
     if (each.needed) each.job = study_job(request, rounds, study, nodes, findings);
   }
   const auto first = std::ranges::find(jobs, true, &StudyJob::needed);
@@ -140,9 +174,9 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const scaling::Study& s
                           std::to_string(each.launches), std::to_string(each.trainings),
                           each.needed && limit_s ? scaling::time_text(static_cast<double>(*limit_s)) : time,
                           scaling::amount_text(hours),
-                          each.needed       ? "new"
-                          : each.id.empty() ? "complete"
-                                            : each.id + ", already submitted"});
+                          each.needed              ? "new"
+                          : each.queued.id.empty() ? "complete"
+                                                   : each.queued.id + ", already submitted"});
     if (!each.needed) continue;
     const Allocation allocation = allocation_of(each.job);
     node_hours += hours;
@@ -168,14 +202,15 @@ int submit_one(StudyJob& each, const std::string& folder, bool parsable) {
   if (sbatch_value(job.options, "test-only"))
     return submit_passthrough(batch_script(job), sbatch_arguments(job));
   std::erase_if(job.options, wants_sbatch_output);
-  each.id = submit(batch_script(job), sbatch_arguments(job));
-  if (const std::error_code refusal = replace_file(job_record(folder, each.ranks), each.id + "\n"))
-    print_warning("cannot record job " + each.id + " in '" + folder + "': " + refusal.message());
+  each.queued = {submit(batch_script(job), sbatch_arguments(job)), cluster_of(job)};
+  if (const std::error_code refusal =
+          replace_file(job_record(folder, each.ranks), each.queued.id + "\n" + each.queued.cluster))
+    print_warning("cannot record job " + each.queued.id + " in '" + folder + "': " + refusal.message());
   if (parsable)
-    std::printf("%s\n", each.id.c_str());
+    std::printf("%s\n", each.queued.id.c_str());
   else
-    std::printf("submitted job %s on %s, log %s\n", each.id.c_str(),
-                scaling::count_text(each.nodes, "node").c_str(), log_file(job, each.id).c_str());
+    std::printf("submitted job %s on %s, log %s\n", each.queued.id.c_str(),
+                scaling::count_text(each.nodes, "node").c_str(), log_file(job, each.queued.id).c_str());
   std::fflush(stdout);
   return 0;
 }
@@ -185,11 +220,11 @@ int wait_for_jobs(const std::vector<StudyJob>& jobs, const std::string& folder,
   constexpr int kLongestPause_s = 10;  // like sbatch --wait, to spare the controller
   std::string unfinished;
   for (const StudyJob& each : jobs) {
-    for (int polls = 0; !each.id.empty() && is_queued(each.id).value_or(true); ++polls) {
+    for (int polls = 0; !each.queued.id.empty() && is_queued(each.queued).value_or(true); ++polls) {
       if (!signals.name().empty()) return trainer::kStoppedExitCode;  // the jobs continue
       std::this_thread::sleep_for(std::chrono::seconds(std::min(kLongestPause_s, 1 + polls / 10)));
     }
-    if (std::ifstream(job_record(folder, each.ranks))) unfinished += " " + each.id;
+    if (std::ifstream(job_record(folder, each.ranks))) unfinished += " " + each.queued.id;
   }
   if (const auto study = stored_study(folder))
     std::fprintf(out, "%sresults  %s/report.html\n",

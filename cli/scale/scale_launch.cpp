@@ -8,6 +8,7 @@
 #include <algorithm>
 #include <chrono>
 #include <csignal>
+#include <cstdlib>
 #include <cstring>
 #include <filesystem>
 #include <fstream>
@@ -26,6 +27,16 @@ using Clock = std::chrono::steady_clock;
 
 /// Launchers end their ranks within seconds.
 constexpr std::chrono::seconds kPatience{30};
+constexpr std::chrono::seconds kCheckpointPatience{900};
+
+/// Executes an mpirun command with SIGTERM blocked for it and its daemons, like slurm/script/mpirun.sh. Slurm
+/// signals every process of a cancelled job, and they would kill the ranks within 2 s.
+constexpr const char* kShieldLauncher = R"sh(shield='env --block-signal=TERM'
+$shield true 2>/dev/null || exec "$@"
+bin=$(dirname "$(command -v "$1")")
+if daemon=$(PATH=$bin:$PATH; command -v orted); then export OMPI_MCA_orte_launch_agent="$shield $daemon"; fi
+if daemon=$(PATH=$bin:$PATH; command -v prted); then export PRTE_MCA_prte_launch_agent="$shield $daemon"; fi
+exec $shield "$@")sh";
 
 /// In the process group of this one, so that Ctrl-C reaches it.
 pid_t start(const std::vector<std::string>& words, const std::string& log) {
@@ -46,19 +57,21 @@ pid_t start(const std::vector<std::string>& words, const std::string& log) {
 }
 
 /// The exit code, as a shell counts it. Launchers pass SIGUSR1, Slurm's warning of the time limit, to the
-/// ranks, which then have until that limit to save; a launcher may miss it while it starts.
-int await(pid_t child, const trainer::SignalWatch& signals) {
+/// ranks, which then have until that limit to save; a launcher may miss it while it starts. On SIGTERM
+/// they kill the ranks, so a launch that `checkpoints` gets SIGUSR1 for every stop request.
+int await(pid_t child, const trainer::SignalWatch& signals, bool checkpoints) {
   constexpr std::chrono::seconds kWarnEvery{10};
   int status = 0;
-  Clock::time_point told{};
+  Clock::time_point first{}, told{};
   while (::waitpid(child, &status, WNOHANG) == 0) {
     std::this_thread::sleep_for(std::chrono::milliseconds(50));
     if (signals.name().empty()) continue;
-    const bool warned = signals.name() == "SIGUSR1";
-    if (told == Clock::time_point{} || (warned && Clock::now() - told > kWarnEvery)) {
+    const bool warned = signals.name() == "SIGUSR1", gently = warned || checkpoints;
+    if (first == Clock::time_point{}) first = Clock::now();
+    if (told == Clock::time_point{} || (gently && Clock::now() - told > kWarnEvery)) {
       told = Clock::now();
-      ::kill(child, warned ? SIGUSR1 : SIGTERM);
-    } else if (Clock::now() - told > kPatience) {
+      ::kill(child, gently ? SIGUSR1 : SIGTERM);
+    } else if (!warned && Clock::now() - first > (checkpoints ? kCheckpointPatience : kPatience)) {
       ::kill(child, SIGKILL);
     }
   }
@@ -108,7 +121,9 @@ void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::s
   for (const auto& part :
        {placement_options(starter, ranks), starter.options, starter.prefix, command, words})
     all.insert(all.end(), part.begin(), part.end());
-  const int code = await(start(all, log), signals);
+  if (starter.checkpoints && starter.program != "srun" && std::getenv("SLURM_JOB_ID") != nullptr)
+    all.insert(all.begin(), {"sh", "-c", kShieldLauncher, "sh"});
+  const int code = await(start(all, log), signals, starter.checkpoints);
   if (code != 0 && signals.name().empty()) throw error_of(code, ranks, log);
 }
 

@@ -21,6 +21,7 @@ struct RankLauncher {
   int cores_per_rank = 1;                 ///< to which Open MPI binds a rank, with `placement`
   std::vector<std::string> prefix = {};   ///< a command that executes each rank
   std::vector<std::string> command = {};  ///< starts `lockstep` in a container; empty: this executable
+  bool checkpoints = false;               ///< on a stop request, the ranks get time to save a checkpoint
 };
 
 /// Runs `lockstep` with the given arguments on `ranks` ranks and blocks until it exits; output goes to the

@@ -12,6 +12,7 @@
 #include "cli/slurm_submission.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
+#include "slurm/shell_text.h"
 
 namespace lockstep::programs {
 
@@ -91,10 +92,33 @@ void refuse_job_options(const cxxopts::ParseResult& job_words, const ArgumentLis
                 "remove it, or add --submit or --dry-run for separate jobs");
 }
 
-int allocated_ranks_per_node(int otherwise) {
-  if (const int ranks = slurm_count("SLURM_NTASKS_PER_NODE"); ranks > 0) return ranks;
-  const int ranks = slurm_count("SLURM_NTASKS") / std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
-  return ranks > 0 ? ranks : otherwise;
+int allocated_gpus_per_node() {
+  for (const auto& [variable, option] : {std::pair{"SLURM_GPUS_PER_NODE", "--gpus-per-node="},
+                                         {"SLURM_GPUS_ON_NODE", "--gpus-per-node="},
+                                         {"SLURM_GPUS", "--gpus="}}) {
+    const char* const value = environment_variable(variable);
+    if (value == nullptr) continue;
+    Job job;
+    job.nodes = std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
+    job.options = {option + sbatch_quote(value)};
+    return allocation_of(job).gpus_per_node;
+  }
+  return 0;
+}
+
+/// The allocation's tasks per node, else slurm.ranks_per_node, else one per GPU as far as the cores suffice.
+int allocated_ranks_per_node(const SlurmRequest& request) {
+  const int gpus = allocated_gpus_per_node(), cores = slurm_count("SLURM_JOB_CPUS_PER_NODE");
+  int ranks = slurm_count("SLURM_NTASKS_PER_NODE");
+  if (ranks <= 0) ranks = slurm_count("SLURM_NTASKS") / std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
+  if (ranks <= 0 && request.runs.front().config.section("slurm").integer("ranks_per_node") == 0)
+    ranks = cores > 0 ? std::min(gpus, cores / std::max(1, slurm_count("SLURM_CPUS_PER_TASK"))) : gpus;
+  if (ranks <= 0) ranks = allocation_of(request.job).ranks_per_node;
+  if (ranks < gpus)
+    print_warning(fmt::format(
+        "the study uses {} of the {} GPUs per node: allocate one task per GPU with --ntasks-per-node", ranks,
+        gpus));
+  return ranks;
 }
 
 void require_allocated(int nodes) {
@@ -133,8 +157,7 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   } else {
     refuse_job_options(job_words, request.slurm.sbatch);
     require_allocated(split.has("only-nodes") ? (*typed)["only-nodes"].as<int>() : request.nodes.back());
-    if (!split.has("ranks-per-node"))
-      request.ranks_per_node = allocated_ranks_per_node(request.ranks_per_node);
+    if (!split.has("ranks-per-node")) request.ranks_per_node = allocated_ranks_per_node(largest);
   }
   std::vector<std::int64_t> ranks;
   for (const std::int64_t nodes : request.nodes) ranks.push_back(nodes * request.ranks_per_node);

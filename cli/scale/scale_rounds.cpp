@@ -50,8 +50,13 @@ void describe_launch(const fs::path& folder, Point& point, Study& study) {
   const long threads =
       std::strtol(settings["device." + settings["device.name"] + ".threads"].c_str(), nullptr, 10);
   const bool gpu = model.find(", on cuda") != std::string::npos;
-  study.add_facts(
-      scaling::read_placement(folder / "ranks", gpu ? 0 : static_cast<int>(std::max(1L, threads)), point));
+  scaling::GpuSharing sharing{.allowed = settings["device.cuda.share"] == "true"};
+  if (const auto index = settings.find("device.cuda.index"); index != settings.end())
+    sharing.index = static_cast<int>(std::strtol(index->second.c_str(), nullptr, 10));
+  study.add_facts(scaling::read_placement(folder / "ranks", gpu ? 0 : static_cast<int>(std::max(1L, threads)),
+                                          point, sharing));
+  if (const char* const cores = std::getenv("SLURM_CPUS_PER_TASK"))
+    point.placement.allocated_cores = point.ranks * static_cast<int>(std::strtol(cores, nullptr, 10));
   study.add_facts({"model: " + model, "data: " + data.substr(0, comma)});
 }
 

@@ -45,8 +45,10 @@ std::optional<scaling::TargetRun> train_point(const Rounds& rounds, const traine
   std::filesystem::create_directories(run);
   std::vector<std::string> words = with_settings(rounds.training_words, scaling::training_settings(point));
   words.insert(words.end(), {"--set", "run.seed=" + std::to_string(seed), "--run-dir", run, "--resume"});
+  RankLauncher starter = rounds.starter;
+  starter.checkpoints = true;
   try {
-    run_launch(rounds.starter, point.ranks, words, run / "launch.log", signals);
+    run_launch(starter, point.ranks, words, run / "launch.log", signals);
   } catch (const Error&) {
     if (!scaling::read_target_run(run)) throw;
   }

@@ -63,11 +63,27 @@ TEST_F(ScaleJobs, a_job_starts_only_its_own_size_in_the_container_and_reports_it
   EXPECT_PRED2(holds, text_of(file("runs/q-scaling/report.html")), "Not measured: 2 ranks; 4 ranks (failed)");
 }
 
+TEST_F(ScaleJobs, looks_for_a_job_on_the_cluster_that_it_was_submitted_to) {
+  write_text(file("scontrol"),
+             "#!/bin/bash\n[ \"$SLURM_CLUSTERS\" = far ] || { echo Invalid job id; exit 1; }\n"
+             "printf 'JobId=%s\\n   JobState=PENDING Reason=None\\n' $3\n");
+  EXPECT_PRED2(holds, scale("--nodes 1 --submit -M far").output, "submitted job 1");
+  EXPECT_PRED2(holds, scale("--nodes 1 --submit").output, "1, already submitted");
+}
+
+TEST_F(ScaleJobs, starts_one_rank_per_gpu_of_an_allocation_without_tasks) {
+  expect_refused(in_folder("SLURM_JOB_ID=9 SLURM_JOB_NUM_NODES=2 SLURM_GPUS_PER_NODE=a100:2 "
+                           "$L scale q.yaml --launcher srun --nodes 2"),
+                 4, {"launch on 4 ranks failed"});
+}
+
 TEST_F(ScaleJobs, rejects_what_could_not_run_as_asked) {
   expect_refused(scale("--submit"), 2, {"--nodes"});
   expect_refused(scale("--nodes 1,2 --ranks 1,2"), 2, {"--ranks-per-node"});
   expect_refused(scale("--nodes 1-4"), 2, {"node counts"});
   expect_refused(scale("--nodes 1,5 --submit"), 2, {"5 ranks"});
+  expect_refused(scale("--nodes 1,2 -M a,b"), 2, {"one cluster"});
+  expect_refused(scale("--nodes 1,2 -d 'afterok:1?afterok:2'"), 2, {"singleton"});
   expect_refused(scale("--nodes 1,2 --ntasks=4"), 2, {"--ntasks"});
   expect_refused(scale("--nodes 1,2 --submit --set data.files=none.h5"), 3, {"none.h5", "--force"});
   const std::string allocated = "SLURM_JOB_ID=9 SLURM_JOB_NUM_NODES=2 $L scale q.yaml ";

@@ -84,6 +84,20 @@ std::set<std::string> differing_keys(const std::vector<RunRecord>& runs) {
   return keys;
 }
 
+/// Empty unless runs with different loss settings are ranked by a result that depends on them.
+std::string loss_warning(const std::vector<std::string>& criteria, const std::set<std::string>& keys) {
+  const auto key =
+      std::ranges::find_if(keys, [](const std::string& each) { return each.starts_with("loss."); });
+  const std::string& name = criteria.front();
+  if (key == keys.end() ||
+      (name.find("loss") == std::string::npos && name.find("perplexity") == std::string::npos))
+    return "";
+  return fmt::format(
+      "Warning: the runs differ in {}, so their losses are not comparable. Choose another result with "
+      "--rank-by.",
+      *key);
+}
+
 /// "a: rate.peak=0.1, run.seed=2". Settings that the name contains, as in a Slurm sweep, are not repeated.
 std::string run_label(const RunRecord& run, const std::set<std::string>& keys) {
   std::vector<std::string> settings;
@@ -145,6 +159,8 @@ Ranking rank_runs(std::vector<RunRecord> runs, const std::string& by) {
   if (states.contains("done") && std::isfinite(ranked_value(runs.front(), criteria.front())))
     ranking.summary.push_back(
         fmt::format("Best: {} ({}: {}).", runs.front().name, criteria.front(), table.rows.front()[2]));
+  if (const std::string warning = loss_warning(criteria, keys); !warning.empty())
+    ranking.summary.push_back(warning);
   ranking.runs = std::move(runs);
   return ranking;
 }

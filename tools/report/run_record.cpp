@@ -105,7 +105,9 @@ void add_target(const OrderedJson& target, RunRecord& run) {
   run.target = until;
   add_fact("target", until + (reached ? "" : ", not reached"), run);
   if (!reached) return;
-  for (const auto& [unit, key] : {std::pair("steps", "step"), std::pair("seconds", "seconds")}) {
+  const char* const seconds =
+      target.contains("run_s") ? "run_s" : "seconds";  // without start-up, if recorded
+  for (const auto& [unit, key] : {std::pair("steps", "step"), std::pair("seconds", seconds)}) {
     add_fact(unit + std::string(" to the target"), text(json_member(target, key)), run);
     run.results[unit + (" to " + until)] = real(target, key);
   }

@@ -61,6 +61,21 @@ void add_sharing(const Study& study, std::vector<std::string>& disclosures) {
         smallest_crowded->placement.threads, count_text(smallest_crowded->placement.cores, "core")));
 }
 
+/// A resumed study may use another partition, and a partition may have several kinds of node.
+void add_mixed_hardware(const Study& study, std::vector<std::string>& disclosures) {
+  std::map<std::string, std::set<int>> sizes;
+  for (const std::size_t at : wanted_points(study))
+    for (const std::string& kind : study.points[at].placement.hardware)
+      sizes[kind].insert(study.points[at].ranks);
+  if (sizes.size() < 2) return;
+  std::vector<std::string> kinds;
+  kinds.reserve(sizes.size());
+  for (const auto& [kind, ranks] : sizes)
+    kinds.push_back(fmt::format("{} (ranks: {})", kind, fmt::join(ranks, ", ")));
+  disclosures.push_back(
+      fmt::format("Speed-ups compare different kinds of node: {}.", fmt::join(kinds, "; ")));
+}
+
 void add_missing_points(const Study& study, std::vector<std::string>& caveats) {
   std::vector<std::string> missing;
   for (const std::size_t at : wanted_points(study)) {
@@ -117,6 +132,7 @@ std::vector<std::string> disclosures_of(const Study& study) {
   std::vector<std::string> disclosures;
   add_simulations(study, disclosures);
   add_sharing(study, disclosures);
+  add_mixed_hardware(study, disclosures);
   for (const std::string& note : study.notes)
     if (notes_shared_cores(note)) disclosures.push_back(note);
   return disclosures;

@@ -82,8 +82,19 @@ std::string efficient_size(const std::vector<Row>& rows, const Row& first, doubl
                      all ? ", the largest size measured" : "");
 }
 
-/// The same for the forecast sizes, relative to the measured reference `first`.
-std::string efficient_forecast(const Study& study, const Row& first) {
+/// The same for the forecast sizes, relative to the measured reference `first`. Empty if a measured size
+/// misses the limit or the forecast model does not explain the measurements.
+std::string efficient_forecast(const Study& study, const std::vector<Row>& rows, const Row& first) {
+  constexpr double kLargestError = 0.1;  // beyond it, the notes of the forecast report a failed fit
+  int measured = 0;
+  for (const Row& row : rows) {
+    if (row.curve != first.curve) continue;
+    if (!row.reference && row.efficiency.value < study.min_efficiency) return "";
+    measured = row.point->ranks;
+  }
+  for (const CheckedPoint& check : study.outlook.checks)
+    if (check.mode == first.curve->mode && std::abs(check.model_ms / check.measured_ms - 1) > kLargestError)
+      return "";
   const Predicted* kept = nullptr;
   for (const Predicted& size : study.outlook.points) {
     if (size.mode != first.curve->mode) continue;
@@ -91,7 +102,7 @@ std::string efficient_forecast(const Study& study, const Row& first) {
     if (per_rank * first.point->ranks / first.samples_per_s < study.min_efficiency) break;
     kept = &size;
   }
-  if (kept == nullptr) return "";
+  if (kept == nullptr || kept->ranks <= measured) return "";
   return fmt::format(" The largest forecast size that keeps {:g} is {}.", study.min_efficiency,
                      ranks_text(kept->ranks));
 }
@@ -174,7 +185,7 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
       if (const Row& first = reference_of(rows, *row); !row->reference)
         findings.push_back(
             verdict(first, *row) + efficient_size(rows, first, study.min_efficiency) +
-            (&first == forecast_reference(rows, mode) ? efficient_forecast(study, first) : ""));
+            (&first == forecast_reference(rows, mode) ? efficient_forecast(study, rows, first) : ""));
     if (last.size() > 1) findings.push_back(best_setting(last));
     if (const std::string cost = cost_finding(fastest_of(last)); !cost.empty()) findings.push_back(cost);
   }

@@ -23,7 +23,10 @@ constexpr const char* kRecordPlacement =
     "{ grep -Hs . /proc/sys/kernel/hostname /proc/sys/kernel/osrelease /proc/sys/kernel/random/boot_id "
     "/sys/devices/system/cpu/online; "
     "grep -HsEm1 '^(Cpus_allowed_list|MemTotal|model name|Model)\\s*:' /proc/self/status /proc/meminfo "
-    "/proc/cpuinfo /proc/driver/nvidia/gpus/*/information; } >\"$(mktemp \"$0/XXXXXXXX\")\"; exec \"$@\"";
+    "/proc/cpuinfo /proc/driver/nvidia/gpus/*/information; "
+    "echo \"visible_gpus:${CUDA_VISIBLE_DEVICES-$(ls /proc/driver/nvidia/gpus 2>/dev/null | tr ':\\n' "
+    "'_,')}\"; "
+    "} >\"$(mktemp \"$0/XXXXXXXX\")\"; exec \"$@\"";
 
 /// By file name: "hostname", "cpuinfo". Labels such as "MemTotal:" are dropped.
 using RankRecord = std::map<std::string, std::string>;
@@ -54,14 +57,26 @@ std::set<int> listed_cores(const std::string& list) {
   return cores;
 }
 
-std::string node_description(RankRecord& record, bool uses_gpu) {
-  std::vector<std::string> parts{
-      count_text(std::ssize(listed_cores(record["online"])), "logical core"), record["cpuinfo"],
-      uses_gpu ? record["gpu"] : "",
-      fmt::format("{:.0f} GiB of memory", std::strtod(record["meminfo"].c_str(), nullptr) / (1 << 20)),
-      "Linux " + record["osrelease"]};
+std::string processor_description(RankRecord& record, bool uses_gpu) {
+  std::vector<std::string> parts{count_text(std::ssize(listed_cores(record["online"])), "logical core"),
+                                 record["cpuinfo"], uses_gpu ? record["gpu"] : ""};
   std::erase(parts, "");
-  return fmt::format("node: {}", fmt::join(parts, ", "));
+  return fmt::format("{}", fmt::join(parts, ", "));
+}
+
+std::string node_description(RankRecord& record, bool uses_gpu) {
+  return fmt::format("node: {}, {:.0f} GiB of memory, Linux {}", processor_description(record, uses_gpu),
+                     std::strtod(record["meminfo"].c_str(), nullptr) / (1 << 20), record["osrelease"]);
+}
+
+/// The GPUs that a rank may select from the list `visible`.
+std::set<std::string> selectable_gpus(const std::string& visible, int index) {
+  std::set<std::string> gpus;
+  std::istringstream names(visible);
+  int at = 0;
+  for (std::string name; std::getline(names, name, ','); ++at)
+    if (index < 0 || at == index) gpus.insert(name);
+  return gpus;
 }
 
 /// Whether `next` is the number after `number`, with the same zero padding.
@@ -94,13 +109,16 @@ std::vector<std::string> placement_recorder(const std::string& directory) {
   return {"sh", "-c", kRecordPlacement, directory};
 }
 
-std::vector<std::string> read_placement(const std::string& directory, int threads, Point& point) {
+std::vector<std::string> read_placement(const std::string& directory, int threads, Point& point,
+                                        GpuSharing sharing) {
   struct MachineUse {
     std::set<int> cores;
-    int threads = 0;
+    std::set<std::string> gpus;
+    int threads = 0;  ///< one per rank on GPUs
   };
   std::map<std::string, MachineUse> machines;
   std::set<std::string> hosts, kinds;
+  std::set<std::string> hardware(point.placement.hardware.begin(), point.placement.hardware.end());
   int ranks = 0;
   std::error_code none;
   for (const auto& file : std::filesystem::directory_iterator(directory, none)) {
@@ -109,8 +127,10 @@ std::vector<std::string> read_placement(const std::string& directory, int thread
     ++ranks;
     hosts.insert(record["hostname"]);
     kinds.insert(node_description(record, threads == 0));
+    hardware.insert(processor_description(record, threads == 0));
     MachineUse& machine = machines[record[record["boot_id"].empty() ? "hostname" : "boot_id"]];
     machine.cores.merge(listed_cores(record["status"]));
+    if (sharing.allowed) machine.gpus.merge(selectable_gpus(record["visible_gpus"], sharing.index));
     machine.threads += std::max(1, threads);
   }
   if (ranks != point.ranks) return {};
@@ -118,10 +138,12 @@ std::vector<std::string> read_placement(const std::string& directory, int thread
   hosts.insert(point.placement.hosts.begin(), point.placement.hosts.end());
   point.placement = {.hosts = {hosts.begin(), hosts.end()},
                      .machines = static_cast<int>(machines.size()),
-                     .gpus = threads == 0 ? ranks : 0};
+                     .hardware = {hardware.begin(), hardware.end()}};
   for (const auto& [id, machine] : machines) {
     point.placement.threads += machine.threads;
     point.placement.cores += std::min(machine.threads, static_cast<int>(machine.cores.size()));
+    const int gpus = machine.gpus.empty() ? machine.threads : static_cast<int>(machine.gpus.size());
+    if (threads == 0) point.placement.gpus += std::min(machine.threads, gpus);
   }
   return {kinds.begin(), kinds.end()};
 }

@@ -69,6 +69,8 @@ struct Placement {
   int threads = 0;                      ///< compute threads of all ranks
   int cores = 0;                        ///< that those threads could use, at most one each
   int gpus = 0;
+  int allocated_cores = 0;                 ///< ranks x Slurm's cores per task
+  std::vector<std::string> hardware = {};  ///< the processors of each kind of node in all launches, sorted
 };
 
 /// One training of a point until `train.until` is reached or the config's training ends.

@@ -58,6 +58,14 @@ std::string title_of(Mode mode, const std::vector<Row>& rows) {
   return "";
 }
 
+/// With the range of a forecast.
+std::string node_hours_text(double hours, const Predicted& size) {
+  if (!std::isfinite(hours) || !(size.speedup_low > 0)) return amount_text(hours);
+  return fmt::format("{} ({} to {})", amount_text(hours),
+                     amount_text(hours * size.speedup / size.speedup_high),
+                     amount_text(hours * size.speedup / size.speedup_low));
+}
+
 /// `measured` has the same settings and resources per rank as `size`.
 NamedCells cost_row(const std::vector<Row>& rows, const Study& study, const Row& measured,
                     const Predicted& size) {
@@ -65,12 +73,14 @@ NamedCells cost_row(const std::vector<Row>& rows, const Study& study, const Row&
   const TrainingTime training = training_time(study, point, size.batch, size.step_ms);
   const double flops = point.flops_per_sample * 1e3 * static_cast<double>(size.batch) / size.step_ms;
   const double ratio = static_cast<double>(size.ranks) / point.ranks;
-  const int cores = point.placement.gpus > 0 ? 0 : point.placement.threads;
+  const Placement& placement = point.placement;
+  const int charged = placement.allocated_cores > 0 ? placement.allocated_cores : placement.threads;
+  const int cores = placement.gpus > 0 ? 0 : charged;
   NamedCells cells = row_name(rows, measured, size.nodes, size.ranks);
   cells.insert(cells.end(), {{"sustained", flops_text(flops > 0 ? flops : kUnknown)},
                              {"steps", integer_text(training.steps)},
                              {"time to solution", time_text(training.seconds)},
-                             {"node-hours", amount_text(training.hours_on(size.nodes))},
+                             {"node-hours", node_hours_text(training.hours_on(size.nodes), size)},
                              {"core-hours", amount_text(ratio * training.hours_on(cores))},
                              {"GPU-hours", amount_text(ratio * training.hours_on(point.placement.gpus))},
                              {"step time", study.outlook.points.empty() ? "-" : "measured"}});

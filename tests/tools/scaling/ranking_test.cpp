@@ -46,6 +46,16 @@ TEST(Ranking, with_a_common_target_the_fastest_run_wins) {
   EXPECT_EQ(rank_runs(runs).table.rows[2][2], "not reached");
 }
 
+TEST(Ranking, warns_if_it_ranks_by_losses_with_different_settings) {
+  for (const std::string metric : {"loss", "accuracy"}) {
+    std::vector runs{finished("a", metric, 0.5), finished("b", metric, 0.6)};
+    for (RunRecord& run : runs) run.settings["loss.name"] = "mse";
+    EXPECT_FALSE(holds(ranking_text(rank_runs(runs)), "Warning"));
+    runs[1].settings["loss.name"] = "huber";
+    EXPECT_EQ(holds(ranking_text(rank_runs(runs)), "differ in loss.name"), metric == "loss");
+  }
+}
+
 TEST(Ranking, shows_what_differs_and_every_reason_within_100_columns) {
   std::vector runs{finished("a", "accuracy", 0.5), finished("b", "accuracy", 0.6)};
   runs[0].status = "failed";

@@ -83,6 +83,8 @@ TEST(RunRecord, tells_steps_and_seconds_to_the_target) {
   for (const Fact& fact : {Fact{"steps to the target", "70"}, Fact{"seconds to the target", "12.5"}})
     EXPECT_EQ(std::ranges::count(run.facts, fact), 1) << fact.first;
   EXPECT_EQ(run.results.at("seconds to accuracy 0.9"), 12.5);
+  const RunRecord started = with_target(R"("reached": true, "step": 70, "seconds": 12.5, "run_s": 2.5)");
+  EXPECT_EQ(started.results.at("seconds to accuracy 0.9"), 2.5);
   const RunRecord missed = with_target(R"("reached": false)");
   EXPECT_EQ(std::ranges::count(missed.facts, Fact{"target", "accuracy 0.9, not reached"}), 1);
   EXPECT_EQ(missed.target, "accuracy 0.9");

@@ -120,6 +120,52 @@ TEST(StudyReport, without_its_smallest_point_the_next_is_the_reference) {
     EXPECT_PRED2(holds, file_of(study, "scaling.md"), part);
 }
 
+TEST(StudyReport, charges_allocated_cores_and_discloses_mixed_hardware) {
+  Study study = weak_study();
+  for (Point& point : study.points) point.placement.hardware = {"old"};
+  EXPECT_FALSE(holds(file_of(study, "scaling.md"), "kinds of node"));
+  study.points[2].placement.hardware = {"new"};
+  study.points[2].placement.allocated_cores = 64;
+  const std::string text = file_of(read_study(study_text(study), "scaling.json"), "scaling.md");
+  EXPECT_PRED2(holds, text, "different kinds of node: new (ranks: 16); old (ranks: 2, 6).");
+  EXPECT_PRED2(holds, text, "| 15.0 min | 2.00 | 16.0 |");
+}
+
+TEST(StudyReport, names_an_efficient_forecast_size_only_if_the_measurements_agree) {
+  Study study = weak_study();
+  study.outlook.points = {{.mode = Mode::weak,
+                           .ranks = 40,
+                           .batch = 1280,
+                           .step_ms = 100,
+                           .speedup = 40,
+                           .nodes = 20,
+                           .speedup_low = 20,
+                           .speedup_high = 50}};
+  // 36 x 50 steps take 180 s on 20 nodes.
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| 1.00 (0.800 to 2.00) |");
+  EXPECT_FALSE(holds(file_of(study, "scaling.md"), "largest forecast size"));
+  study.min_efficiency = 0.45;
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "largest forecast size that keeps 0.45 is 40 ranks");
+  study.outlook.checks = {{Mode::weak, 16, 200, 100}};
+  EXPECT_FALSE(holds(file_of(study, "scaling.md"), "largest forecast size"));
+}
+
+TEST(Placement, counts_a_shared_gpu_once) {
+  const ScratchDirectory records;
+  for (int rank = 0; rank < 5; ++rank)
+    std::ofstream(records.path() + "/" + std::to_string(rank))
+        << "/proc/sys/kernel/hostname:n" << rank / 4
+        << "\n/proc/self/status:Cpus_allowed_list:\t0\nvisible_gpus:0,1\n";
+  const auto gpus = [&](GpuSharing sharing) {
+    Point point{.ranks = 5};
+    read_placement(records.path(), 0, point, sharing);
+    return point.placement.gpus;
+  };
+  EXPECT_EQ(gpus({}), 5);
+  EXPECT_EQ(gpus({.allowed = true}), 3);
+  EXPECT_EQ(gpus({.allowed = true, .index = 1}), 2);
+}
+
 TEST(Latex, special_characters_stay_text) {
   EXPECT_EQ(latex_text("a_b 5% & #$ {x} \\ ~^ <|> [1]* --x é 日"),
             R"(a\_b 5\% \& \#\$ \{x\} \textbackslash{} \~{}\^{} $<$$|$$>$ {[}1]{*} -{}-x é ?)");
