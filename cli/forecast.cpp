@@ -168,6 +168,8 @@ std::vector<std::string> source_notes(const ForecastSource& source) {
   if (!changes.empty())
     notes.push_back("WARNING: the compute time was measured without " + scaling::settings_text(changes) +
                     ".");
+  if (const auto links = trainer::link_settings(source.changes); !links.empty() && source.measured.network)
+    notes.push_back("WARNING: the links were measured without " + scaling::settings_text(links) + ".");
   return notes;
 }
 

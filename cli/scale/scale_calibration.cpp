@@ -106,10 +106,10 @@ class CalibrationLaunches {
     return true;
   }
 
-  /// Trains for about a second if a step takes `guess_s`. The first steps are discarded as warm-up.
+  /// `guess_s` is the expected step time. The first steps are discarded as warm-up.
   trainer::ComputeTime time_steps(const std::vector<std::string>& sweep, std::int64_t batch,
                                   std::int64_t microbatch, double guess_s) {
-    const int steps = static_cast<int>(std::clamp(1 / guess_s, 8.0, 60.0));
+    const int steps = trainer::calibration_steps(guess_s);
     std::vector<std::string> settings = sweep;
     settings.insert(settings.end(),
                     {"batch.per_rank=0", fmt::format("batch.global={}", batch),

@@ -80,7 +80,8 @@ class CurveForecast {
             .nodes = row.nodes,
             .speedup_low = row.speedup_low,
             .speedup_high = row.speedup_high,
-            .unexplained_ms = 1e3 * row.unexplained_s};
+            .unexplained_ms = 1e3 * row.unexplained_s,
+            .default_link = forecaster_.uses_default_link(row)};
   }
 
   [[nodiscard]] double samples_per_s(const trainer::StepLoad& load, int ranks) const {

@@ -103,6 +103,7 @@ TEST_F(ForecastCommand, starts_from_a_study_that_is_calibrated_once) {
   EXPECT_NEAR(all[0].at("step_ms"), study.at("results").at(1).at("step_ms").at("value"), 1e-6);
   EXPECT_NEAR(all[1].at("speedup_low"), study.at("forecast").at("points").at(0).at("speedup_low"), 1e-9);
   EXPECT_EQ(all[1].at("nodes"), 32);
+  EXPECT_PRED2(holds, run(forecast + " --set transport.name=mpi"), "the links were measured without");
   EXPECT_PRED2(holds, run("rm " + file("study/calibration.json") + "; " + forecast),
                "a link of 800 Gbit/s and 2 us within a node");
 }

@@ -4,6 +4,7 @@
 #include <array>
 #include <functional>
 #include <nlohmann/json.hpp>
+#include <optional>
 #include <set>
 
 #include "comm/bench/bench_pattern.h"
@@ -24,6 +25,8 @@ constexpr std::int64_t kSmallestSwap = 16, kLargestSwap = 16 << 20;
 /// Above MPI's usual eager limits. From this size on, a slow link ends the measurement early.
 constexpr std::int64_t kLongSwap = 256 << 10;
 constexpr double kSlowSwap_s = 0.05;
+/// Elements at which additions and codecs are timed.
+constexpr std::int64_t kSmallBuffer = 256 << 10, kLargeBuffer = 2 << 20;
 
 /// Sizes double in the range in which MPI libraries change their protocol.
 std::int64_t next_swap(std::int64_t bytes) { return bytes < 2048 ? 2048 : 2 * bytes; }
@@ -52,9 +55,8 @@ class NetworkBench {
       times.across.sharing = std::min(topology_.size_of(0), topology_.size_of(1));
     }
     times.all_reduce_s = mean_s(true, 6, [&] { ranks_->sum(out_.span.part(0, 4), *stream_); });
-    const FlatSpan left = out_.span.part(0, 1 << 18), right = in_.span.part(0, 1 << 18);
-    times.add_s_per_byte = mean_s(true, 2, [&] { vector::sum(left, right, right, *stream_); }) /
-                           static_cast<double>(left.bytes());
+    const TimedSize small = time_add(kSmallBuffer);
+    times.add_s_per_byte = marginal_s_per_byte(small, time_add(kLargeBuffer));
     for (const std::string& name : std::set<std::string>{"bf16", "int8", config_.part_name("compress")})
       if (name != "none" && name != "auto") add_codec(name, times);
     return times;
@@ -115,18 +117,30 @@ class NetworkBench {
     return times;
   }
 
+  TimedSize time_add(std::int64_t count) {
+    const FlatSpan left = out_.span.part(0, count), right = in_.span.part(0, count);
+    return {static_cast<double>(left.bytes()),
+            mean_s(true, 2, [&] { vector::sum(left, right, right, *stream_); })};
+  }
+
   void add_codec(const std::string& name, NetworkTimes& times) {
+    const std::optional<TimedSize> small = time_codec(name, kSmallBuffer),
+                                   large = time_codec(name, kLargeBuffer);
+    if (small && large) times.encode_s_per_byte[name] = marginal_s_per_byte(*small, *large);
+  }
+
+  std::optional<TimedSize> time_codec(const std::string& name, std::int64_t count) {
     comm::CompressionOptions options = exchange_options(config_).compression;
     options.name = name;
     options.rules.clear();
     options.exact_steps = 0;
-    const SlotLayout layout = comm::gradient_layout("256K");
+    const SlotLayout layout = comm::gradient_layout(std::to_string(count >> 10) + "K");
     std::unique_ptr<comm::MessageCodec> codec;
     try {
       codec = comm::make_message_codec(layout, device_, options);
     } catch (const Error& error) {
       if (error.fault() != Fault::config) throw;
-      return;  // it compresses an optimizer's momentum, so only training can time it
+      return std::nullopt;  // it compresses an optimizer's momentum, so only training can time it
     }
     const FlatArray host = make_array({}, Dtype::f32, layout.stored_count());
     comm::fill_with_values(host.span, comm::values_of(0));
@@ -137,7 +151,7 @@ class NetworkBench {
       codec->encode(values, wire.span, 0, 0, *stream_);
       codec->add(wire.span, values, 0, *stream_);
     });
-    times.encode_s_per_byte[name] = seconds / static_cast<double>(values.bytes());
+    return TimedSize{static_cast<double>(values.bytes()), seconds};
   }
 
   const Config& config_;
@@ -164,6 +178,11 @@ LinkTimes link_times_from_json(const nlohmann::ordered_json& json) {
 }
 
 }  // namespace
+
+double marginal_s_per_byte(const TimedSize& small, const TimedSize& large) {
+  const double slope = (large.seconds - small.seconds) / (large.bytes - small.bytes);
+  return slope > 0 ? slope : large.seconds / large.bytes;
+}
 
 NetworkTimes bench_network(const Config& config, comm::World& world) {
   return NetworkBench(config, world).measure();

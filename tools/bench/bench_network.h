@@ -36,4 +36,11 @@ struct NetworkTimes {
 /// Throws the JSON library's exceptions for invalid input.
 [[nodiscard]] NetworkTimes network_from_json(const nlohmann::ordered_json& json);
 
+struct TimedSize {
+  double bytes = 0, seconds = 0;
+};
+/// The cost of a byte without fixed costs such as kernel launches. The mean of `large` if noise hides the
+/// slope.
+[[nodiscard]] double marginal_s_per_byte(const TimedSize& small, const TimedSize& large);
+
 }  // namespace lockstep::trainer

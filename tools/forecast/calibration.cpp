@@ -102,6 +102,19 @@ std::vector<std::string> compute_settings(std::vector<std::string> settings) {
   return settings;
 }
 
+std::vector<std::string> link_settings(std::vector<std::string> settings) {
+  std::erase_if(settings, [](const std::string& setting) {
+    const std::string section = setting.substr(0, setting.find_first_of(".="));
+    return section != "transport" && section != "device";
+  });
+  return settings;
+}
+
+int calibration_steps(double step_s) {
+  const double least = std::clamp(4 / step_s, 3.0, 8.0);
+  return static_cast<int>(std::clamp(1 / step_s, least, 60.0));
+}
+
 double jitter_from_quantiles(double median, double p95) {
   constexpr double kP95 = 1.645;  // in standard deviations
   return std::clamp((p95 / median - 1) / kP95, 0.0, 1.0);

@@ -51,6 +51,10 @@ void save_calibration(const Calibration& calibration, const std::string& folder)
 [[nodiscard]] std::vector<std::int64_t> calibration_batches(std::int64_t batch, std::int64_t microbatch);
 /// The `settings` that can change the compute time of a rank.
 [[nodiscard]] std::vector<std::string> compute_settings(std::vector<std::string> settings);
+/// The `settings` that can change the measured links.
+[[nodiscard]] std::vector<std::string> link_settings(std::vector<std::string> settings);
+/// How many steps of about `step_s` to time: for a second, but at least 8, or 3 if they take seconds.
+[[nodiscard]] int calibration_steps(double step_s);
 /// The relative standard deviation of a normal distribution with these quantiles.
 [[nodiscard]] double jitter_from_quantiles(double median, double p95);
 

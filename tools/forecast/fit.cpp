@@ -18,10 +18,6 @@ constexpr double kLeastError = 0.03, kErrorPerDoubling = 0.05;
 /// No correction shortens a step to less than this fraction of what the anchor suggests.
 constexpr double kLeastShare = 0.25;
 
-int ranks_on_node(const MeasuredPoint& point, int otherwise) {
-  return point.nodes > 0 ? (point.ranks - 1) / point.nodes + 1 : otherwise;
-}
-
 /// How much later the last of `ranks` ranks is if delays are exponentially instead of normally distributed.
 double heavy_tail(int ranks) {
   const double count = std::max(ranks, 2);
@@ -44,8 +40,9 @@ struct Residual {
 };
 
 /// Waiting may take between half and twice its simulated time, and that part grows as the simulation does.
-/// The rest is expected to stay constant, but may grow like the depth of a tree.
-Residual residual_at(const ForecastRow& row, const PointCheck& anchor, bool same_network) {
+/// The rest is expected to stay constant, but may grow like the depth of a tree. With another compute time,
+/// it only widens the range.
+Residual residual_at(const ForecastRow& row, const PointCheck& anchor, bool same_network, bool same_compute) {
   const ForecastRow& then = anchor.simulated;
   const double all_s = anchor.measured.step_s - then.step_s, waits_s = then.step_s - then.even_s;
   const double scaled_s = std::clamp(all_s, -waits_s / 2, waits_s);
@@ -58,10 +55,11 @@ Residual residual_at(const ForecastRow& row, const PointCheck& anchor, bool same
     constant_s = all_s * std::min(1.0, depth);
   if (constant_s < 0) constant_s *= std::min(1.0, row.step_s / then.step_s);
   const double kept_s = same_network ? scaled_s : 0;
-  return {.expected_s = grown_s + constant_s,
-          .least_s = std::min(grown_s, kept_s) + constant_s,
-          .most_s = std::max(grown_s, kept_s) + std::max(constant_s, constant_s * std::max(1.0, depth)),
-          .constant_s = constant_s};
+  const double carried_s = same_compute ? constant_s : 0;
+  return {.expected_s = grown_s + carried_s,
+          .least_s = std::min(grown_s, kept_s) + std::min(carried_s, constant_s),
+          .most_s = std::max(grown_s, kept_s) + std::max(carried_s, constant_s * std::max(1.0, depth)),
+          .constant_s = carried_s};
 }
 
 }  // namespace
@@ -88,6 +86,13 @@ Forecaster::Forecaster(const StepLoad& load, Measurements measured, MachineOverr
     machine.ranks_per_node = ranks_on_node(point, fitted_.ranks_per_node);
     checks_.push_back({point, trainer::forecast(then, machine, point.ranks, {.configured = true}).front()});
   }
+}
+
+/// Launchers fill a node before they use the next, so the last one may have fewer ranks.
+int Forecaster::ranks_on_node(const MeasuredPoint& point, int otherwise) const {
+  if (point.nodes == 0) return otherwise;
+  const int slots = measured_.network ? std::min(point.ranks, measured_.network->ranks_per_node) : 1;
+  return (point.ranks - 1) / slots + 1 == point.nodes ? slots : (point.ranks - 1) / point.nodes + 1;
 }
 
 /// A link that was not measured is the user's, or else the default.
@@ -168,7 +173,7 @@ Machine Forecaster::machine(const StepLoad& load, Scaling scaling) const {
 }
 
 const PointCheck* Forecaster::anchor(int ranks) const {
-  if (checks_.empty() || ranks == 1 || other_compute()) return nullptr;
+  if (checks_.empty() || ranks == 1) return nullptr;
   const auto above =
       std::ranges::upper_bound(checks_, ranks, {}, [](const auto& each) { return each.measured.ranks; });
   return above == checks_.begin() ? &checks_.front() : &*(above - 1);
@@ -182,7 +187,7 @@ bool Forecaster::same_network(const PointCheck& anchor, const ForecastRow& row) 
 /// The step at the anchor's throughput per rank; 0 if `row` may be faster than that.
 double Forecaster::least_step_s(const ForecastRow& row, const PointCheck& anchor) const {
   const MeasuredPoint& known = anchor.measured;
-  const bool other_machine = overrides_.jitter || overrides_.inside ||
+  const bool other_machine = other_compute() || overrides_.jitter || overrides_.inside ||
                              (known.nodes != 1 && overrides_.across) ||
                              overrides_.ranks_per_node.value_or(row.ranks) < ranks_on_node(known, 1);
   if (other_machine || row.ranks < known.ranks || row.own_batch > anchor.simulated.own_batch) return 0;
@@ -191,15 +196,25 @@ double Forecaster::least_step_s(const ForecastRow& row, const PointCheck& anchor
 
 double Forecaster::relative_error(const MeasuredPoint& known) const {
   double error = std::max(kLeastError, known.uncertainty);
-  for (const PointCheck& check : checks_)
-    if (!other_compute()) error = std::max(error, std::min(1.0, std::abs(check.error())));
+  for (const PointCheck& check : checks_) error = std::max(error, std::min(1.0, std::abs(check.error())));
   return error;
 }
 
-void Forecaster::correct(ForecastRow& row, bool as_measured) const {
+/// As in the study's own table, the step of one rank includes its encoding, as far as `load` still needs it.
+double Forecaster::reference_encoding_s(const StepLoad& load, const Machine& machine) const {
+  const MeasuredPoint& reference = measured_.points.front();
+  if (reference.ranks > 1 || reference.encoding_s <= 0 || other_compute() ||
+      obstacle(load, machine.scaling, 1))
+    return 0;
+  return std::min(reference.step_s - reference.work_s, trainer::forecast(load, machine, 1).front().exposed_s);
+}
+
+/// `slow_link_s`: how much longer the step is on kSlowLink, if the link is unknown.
+void Forecaster::correct(ForecastRow& row, bool as_measured, double slow_link_s) const {
   const PointCheck* const from = anchor(row.ranks);
   const MeasuredPoint& known = from != nullptr ? from->measured : measured_.points.front();
-  const Residual residual = from != nullptr ? residual_at(row, *from, same_network(*from, row)) : Residual{};
+  const Residual residual =
+      from != nullptr ? residual_at(row, *from, same_network(*from, row), !other_compute()) : Residual{};
   const double share = kLeastShare / (from != nullptr ? std::max(1.0, 1 + from->error()) : 1);
   const double step_s = std::max({row.step_s + residual.expected_s, share * row.step_s,
                                   from != nullptr && as_measured ? least_step_s(row, *from) : 0});
@@ -210,7 +225,7 @@ void Forecaster::correct(ForecastRow& row, bool as_measured) const {
       straggler_s(row) * std::max(0.0, heavy_tail(row.workers) / heavy_tail(known.ranks) - 1);
   const double small_batch_s = row.compute_s * unmeasured_saving(fitted_.curve, row.own_batch);
   const double longest_s =
-      std::max(step_s, row.step_s + residual.most_s) + exposed_s + tail_s + small_batch_s;
+      std::max(step_s, row.step_s + residual.most_s) + exposed_s + tail_s + small_batch_s + slow_link_s;
   const double shortest_s =
       std::clamp(row.step_s + residual.least_s - exposed_s - std::min(tail_s, straggler_s(row) / 2),
                  kLeastShare * step_s, step_s);
@@ -227,19 +242,46 @@ void Forecaster::correct(ForecastRow& row, bool as_measured) const {
   row.speedup_high = alone_s / std::max(shortest_s / margin, row.even_s);
 }
 
+/// Above the largest measured batch size, the compute time may stay constant or grow in proportion. This
+/// applies to the rank of `row` and to the single rank with `reference_batch`, unless the user gave its time.
+void Forecaster::cover_larger_batches(ForecastRow& row, std::int64_t reference_batch) const {
+  const auto [largest, largest_s] = *fitted_.curve.points().rbegin();
+  if (std::max(reference_batch, row.own_batch) <= largest) return;
+  const double alone_s = row.step_s * row.speedup;
+  const double longest_s = alone_s / row.speedup_low, shortest_s = alone_s / row.speedup_high;
+  for (const double exponent : {0.0, 1.0}) {
+    const auto factor = [&](std::int64_t batch) {
+      const double growth = std::pow(static_cast<double>(batch) / static_cast<double>(largest), exponent);
+      return batch > largest ? largest_s * growth / fitted_.curve.at(batch) : 1;
+    };
+    const double reference = other_compute() ? 1 : factor(reference_batch);
+    const double own = factor(row.own_batch) * reference / factor(reference_batch);
+    const double added_s = row.compute_s * (own - 1);
+    const double uncovered_s = std::max(0.0, std::min(-added_s, row.communication_s - row.exposed_s));
+    row.speedup_low = std::min(row.speedup_low, reference * alone_s / (longest_s + added_s + uncovered_s));
+    row.speedup_high =
+        std::max(row.speedup_high, reference * alone_s / std::max(shortest_s + added_s, own * row.even_s));
+  }
+}
+
 std::vector<ForecastRow> Forecaster::forecast(const StepLoad& load, Scaling scaling, int ranks,
                                               const ScheduleChoice& choice, bool as_measured) const {
   const Machine simulated = machine(load, scaling);
   std::vector<ForecastRow> rows = trainer::forecast(load, simulated, ranks, choice);
   if (measured_.points.empty()) return rows;
-  // As in the study's own table, the step of one rank includes its encoding.
-  const MeasuredPoint& reference = measured_.points.front();
-  const double encoding_s = reference.ranks == 1 && reference.encoding_s > 0 && !other_compute()
-                                ? reference.step_s - reference.work_s
-                                : 0;
+  std::vector<ForecastRow> slow_rows;
+  if (uses_default_link(rows.front())) {
+    Machine slow = simulated;
+    slow.across = comm::parse_link(kSlowLink);
+    slow_rows = trainer::forecast(load, slow, ranks, choice);
+  }
+  const double encoding_s = reference_encoding_s(load, simulated);
   for (ForecastRow& row : rows) {
     row.speedup *= 1 + encoding_s / simulated.compute_s;
-    correct(row, as_measured);
+    const auto slow =
+        choice.all ? std::ranges::find(slow_rows, row.schedule, &ForecastRow::schedule) : slow_rows.begin();
+    correct(row, as_measured, slow == slow_rows.end() ? 0 : std::max(0.0, slow->step_s - row.step_s));
+    cover_larger_batches(row, load.batch);
   }
   return rows;
 }

@@ -15,6 +15,8 @@
 namespace lockstep::trainer {
 
 inline constexpr const char* kAssumedLink = "100Gbit,2us";
+/// The low end of the range if the link is the default.
+inline constexpr const char* kSlowLink = "10Gbit,50us";
 inline constexpr const char* kAssumedInside = "100GB,2us";
 
 /// What the user specifies in place of measurements.
@@ -49,6 +51,10 @@ class Forecaster {
 
   [[nodiscard]] const Measurements& measured() const noexcept { return measured_; }
   [[nodiscard]] const std::vector<PointCheck>& checks() const noexcept { return checks_; }
+  /// Whether `row` depends on a link between nodes that was neither measured nor specified.
+  [[nodiscard]] bool uses_default_link(const ForecastRow& row) const {
+    return row.nodes > 1 && !link_measured() && !overrides_.across;
+  }
   /// Sentences on what was measured, on what is assumed for `rows`, and on measured points that the
   /// simulation does not explain. Empty without measurements.
   [[nodiscard]] std::vector<std::string> notes(const std::vector<ForecastRow>& rows) const;
@@ -60,11 +66,14 @@ class Forecaster {
   [[nodiscard]] bool link_measured() const {
     return measured_.network && !measured_.network->across.swaps.empty();
   }
+  [[nodiscard]] int ranks_on_node(const MeasuredPoint& point, int otherwise) const;
   [[nodiscard]] const PointCheck* anchor(int ranks) const;
   [[nodiscard]] bool same_network(const PointCheck& anchor, const ForecastRow& row) const;
   [[nodiscard]] double least_step_s(const ForecastRow& row, const PointCheck& anchor) const;
   [[nodiscard]] double relative_error(const MeasuredPoint& known) const;
-  void correct(ForecastRow& row, bool as_measured) const;
+  [[nodiscard]] double reference_encoding_s(const StepLoad& load, const Machine& machine) const;
+  void correct(ForecastRow& row, bool as_measured, double slow_link_s) const;
+  void cover_larger_batches(ForecastRow& row, std::int64_t reference_batch) const;
   [[nodiscard]] std::string measured_text() const;
   [[nodiscard]] std::vector<std::string> assumptions(const std::vector<ForecastRow>& rows) const;
 

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "comm/forecast/link_text.h"
 #include "tools/forecast/fit.h"
 
 namespace lockstep::trainer {
@@ -46,7 +47,7 @@ std::string Forecaster::measured_text() const {
   if (link_measured()) parts.push_back("between nodes " + describe_link(fitted_.across));
   if (measured_.network && !measured_.network->inside.swaps.empty())
     parts.push_back("within a node " + describe_link(fitted_.inside));
-  if (measured_.network)
+  if (measured_.network && measured_.network->all_reduce_s > 0)
     parts.push_back(fmt::format("a fixed cost of {:.0f} us per all-reduce", 1e6 * fitted_.collective_s));
   return fmt::format("Measured for the forecast: {}.", fmt::join(parts, "; "));
 }
@@ -74,6 +75,8 @@ std::vector<std::string> Forecaster::assumptions(const std::vector<ForecastRow>&
   if (per_node > fitted_.ranks_per_node && !other_compute())
     assumed.push_back(
         fmt::format("{} ranks on a node compute as fast as {}", per_node, fitted_.ranks_per_node));
+  if (std::ranges::any_of(rows, &ForecastRow::encoding_unknown))
+    assumed.emplace_back("encoding and decoding add nothing to the compute time");
   if (overrides_.node_flops)
     assumed.push_back(fmt::format("{:.4g} TFLOP/s per node", *overrides_.node_flops / 1e12));
   if (overrides_.compute_s)
@@ -96,9 +99,12 @@ std::vector<std::string> Forecaster::notes(const std::vector<ForecastRow>& rows)
   std::vector<std::string> notes{measured_text()};
   if (const std::vector<std::string> assumed = assumptions(rows); !assumed.empty())
     notes.push_back(fmt::format("Assumed, not measured: {}.", fmt::join(assumed, "; ")));
+  if (std::ranges::any_of(rows, [&](const ForecastRow& row) { return uses_default_link(row); }))
+    notes.push_back(fmt::format("The range covers links down to {}. Measure on two nodes, or use --link.",
+                                describe_link(comm::parse_link(kSlowLink))));
   if (checks_.empty())
     notes.emplace_back("The forecast model was not checked, because only one rank was measured.");
-  else if (!other_compute())
+  else
     notes.push_back(check_text(checks_));
   return notes;
 }

@@ -57,6 +57,7 @@ struct ForecastRow {
   double communication_s = 0;                ///< per step, hidden or exposed
   double unexplained_s = 0;                  ///< part of exposed_s that was measured but is not simulated
   double speedup_low = 0, speedup_high = 0;  ///< 0: no range
+  bool encoding_unknown = false;             ///< the compressor was not timed
 };
 
 /// Which all-reduce algorithms to report.

@@ -96,6 +96,11 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     if (measured.network && network.across.swaps.empty()) network.across = measured.network->across;
     measured.network = std::move(network);
   }
+  // The links were calibrated with the settings of the first curve.
+  if (measured.network && link_settings(curve.settings) != link_settings(study.curves.front().settings)) {
+    measured.network->inside = measured.network->across = {};
+    measured.network->all_reduce_s = 0;
+  }
   // A sweep may vary the model.
   if (compute_settings(curve.settings).empty()) measured.parameters = parameters_in(study.machine);
   return measured;

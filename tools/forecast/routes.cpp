@@ -22,6 +22,17 @@ void add_broadcast(int members, int root, std::int64_t count, MessageRounds& rou
     rounds.emplace_back().shift(root, root + have, std::min(have, members - have), members, count);
 }
 
+/// Adds a message in each direction between two nodes to the seconds of the fabric's links.
+void load_fabric(const comm::VirtualNetwork& network, int first, int second, double bytes,
+                 std::vector<double>& link_s) {
+  if (!network.fabric || first == second) return;
+  std::vector<int> way;
+  network.fabric->route(first, second, way);
+  network.fabric->route(second, first, way);
+  for (const int link : way)
+    link_s[static_cast<std::size_t>(link)] += bytes * network.across.s_per_byte / network.fabric->width(link);
+}
+
 }  // namespace
 
 double neighbours_s(const comm::VirtualNetwork& network, std::span<const int> distances, double bytes) {
@@ -62,6 +73,8 @@ ServerTimes servers_s(const comm::VirtualNetwork& network, const SlotLayout& lay
   // Seconds in each direction. A push and its reply load the links at both ends.
   std::vector<double> node_s(static_cast<std::size_t>(topology.nodes()));
   std::vector<double> rank_s(static_cast<std::size_t>(topology.ranks()));
+  std::vector<double> link_s(
+      static_cast<std::size_t>(network.fabric ? std::max(1, network.fabric->links()) : 1));
   for (std::size_t i = 0; i < parts.size(); ++i) {
     const int server = rule.server_ranks > 0 ? rule.replica_ends.back() + static_cast<int>(i) : leaders[i];
     const std::int64_t count = compressed_count(parts[i], ratio);
@@ -72,13 +85,16 @@ ServerTimes servers_s(const comm::VirtualNetwork& network, const SlotLayout& lay
         (near ? rank_s[static_cast<std::size_t>(end)]
               : node_s[static_cast<std::size_t>(topology.node_of(end))]) +=
             network.bytes_of(count) * (near ? network.inside : network.across).s_per_byte;
+      load_fabric(network, topology.node_of(leader), topology.node_of(server), network.bytes_of(count),
+                  link_s);
       if (leader != 0) continue;
       rounds[0].send(0, server, count);
       rounds[1].send(server, 0, count);
     }
   }
   add_broadcast(rule.replica_ends.front(), 0, layout.stored_count(), rounds);
-  return {comm::rounds_s(rounds, network), std::max(std::ranges::max(node_s), std::ranges::max(rank_s))};
+  return {comm::rounds_s(rounds, network),
+          std::max({std::ranges::max(node_s), std::ranges::max(rank_s), std::ranges::max(link_s)})};
 }
 
 }  // namespace lockstep::trainer

@@ -21,11 +21,20 @@ bool is_all_reduce(Route route) {
   return route == Route::all_reduce || route == Route::group_all_reduce || route == Route::cross_all_reduce;
 }
 
-/// The first `ranks` ranks, whose traffic stays within a few switches.
-comm::VirtualNetwork subnetwork(Machine machine, int ranks, int ranks_per_node) {
-  machine.fabric = "full";
-  machine.ranks_per_node = std::max(1, ranks_per_node);
-  return machine.network(ranks);
+/// The first `members` ranks, on the fabric of all.
+comm::VirtualNetwork group_network(comm::VirtualNetwork all, int members) {
+  std::vector<int> nodes(static_cast<std::size_t>(members));
+  for (int rank = 0; rank < members; ++rank)
+    nodes[static_cast<std::size_t>(rank)] = all.topology.node_of(rank);
+  all.topology = comm::Topology(nodes);
+  return all;
+}
+
+/// One rank of each group. Unless these are all ranks, they are too few to load the fabric.
+comm::VirtualNetwork cross_network(Machine machine, int ranks, int members) {
+  if (members > 1) machine.fabric = "full";
+  machine.ranks_per_node = std::max(1, machine.ranks_per_node / members);
+  return machine.network(ranks / members);
 }
 
 /// Ranks take whole microbatches, which shrink if there are fewer than ranks.
@@ -60,11 +69,13 @@ StepModel::StepModel(const StepLoad& load, const Machine& machine, int ranks)
       members_(rule_.local() ? rule_.replica_ranks : 1),
       row_(work_of(load, machine, ranks, ranks - rule_.server_ranks)),
       all_(machine.network(ranks)),
-      group_(subnetwork(machine, members_, machine.ranks_per_node)),
-      cross_(subnetwork(machine, ranks / members_, machine.ranks_per_node / members_)) {
+      group_(group_network(all_.network(), members_)),
+      cross_(cross_network(machine, ranks, members_)) {
   if (const auto found = machine.encode_s_per_byte.find(load.compressor);
       found != machine.encode_s_per_byte.end())
     encode_s_per_byte_ = found->second;
+  else
+    row_.encoding_unknown = !load.compressor.empty();
   row_.compute_s = slowest_s();
   for (const SyncTransfer& transfer : rule_.transfers)
     point_to_point_s_.push_back(point_to_point_s(transfer));

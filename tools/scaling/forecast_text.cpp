@@ -23,7 +23,9 @@ std::string limit_of(const Predicted& point) {
       {point.unexplained_ms, "Measured overhead that the model does not explain"}};
   const auto& [most, cause] =
       *std::ranges::max_element(losses, {}, [](const auto& loss) { return loss.first; });
-  if (most < kFelt * point.step_ms && point.efficiency() > 1 - 2 * kFelt) return "No bottleneck is expected";
+  if (most < kFelt * point.step_ms && point.efficiency() > 1 - 2 * kFelt)
+    return point.default_link ? "The bottleneck is unknown, because the network was not measured"
+                              : "No bottleneck is expected";
   return fmt::format("{} would be the bottleneck: {} ms of a {} ms step ({:.0f} %)", cause,
                      estimate_text({most}), estimate_text({point.step_ms}), 100 * most / point.step_ms);
 }

@@ -28,7 +28,8 @@ nlohmann::ordered_json forecast_json(const StudyForecast& outlook) {
                       {"nodes", point.nodes},
                       {"speedup_low", point.speedup_low},
                       {"speedup_high", point.speedup_high},
-                      {"unexplained_ms", point.unexplained_ms}});
+                      {"unexplained_ms", point.unexplained_ms},
+                      {"default_link", point.default_link}});
   nlohmann::ordered_json checks = nlohmann::ordered_json::array();
   for (const CheckedPoint& each : outlook.checks)
     checks.push_back({{"mode", mode_name(each.mode)},
@@ -60,7 +61,8 @@ StudyForecast read_forecast(const nlohmann::ordered_json& json) {
                               .nodes = point.value("nodes", 0),
                               .speedup_low = point.value("speedup_low", 0.0),
                               .speedup_high = point.value("speedup_high", 0.0),
-                              .unexplained_ms = point.value("unexplained_ms", 0.0)});
+                              .unexplained_ms = point.value("unexplained_ms", 0.0),
+                              .default_link = point.value("default_link", false)});
   for (const nlohmann::ordered_json& each : json.value("checks", nlohmann::ordered_json::array()))
     outlook.checks.push_back(
         {forecast_mode(each), each.at("ranks"), each.at("measured_ms"), each.at("model_ms")});

@@ -24,6 +24,7 @@ struct Predicted {
   int nodes = 1;                             ///< 0: unknown
   double speedup_low = 0, speedup_high = 0;  ///< the range of `speedup`; 0: unknown
   double unexplained_ms = 0;                 ///< part of the step that was measured but is not simulated
+  bool default_link = false;                 ///< the link between nodes was neither measured nor specified
   [[nodiscard]] double efficiency() const { return speedup / ranks; }
 };
 

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <fstream>
 
+#include "comm/forecast/link_text.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/builtin/config_schema.h"
 
@@ -14,11 +15,11 @@ namespace {
 
 constexpr comm::Line kLink{1e-3, 1e-8};
 
-StepLoad ring_load() {
+StepLoad ring_load(const std::vector<std::string>& overrides = {}) {
   return load_of(
       Config::parse("model: mlp\ndata: {files: []}\nbatch: {global: 64}\ntrain: {steps: 1}\nallreduce: ring\n"
                     "exchange: {first_bucket_mib: 25}\n",
-                    "test.yaml", {}, config_schema()));
+                    "test.yaml", overrides, config_schema()));
 }
 
 LinkTimes swaps_of(const comm::Line& line, int sharing = 1) {
@@ -110,6 +111,88 @@ TEST(ForecastFit, overrides_replace_what_was_measured) {
   const Forecaster other(load, on_nodes(load), {.ranks_per_node = 4, .node_flops = 1e9});
   EXPECT_DOUBLE_EQ(row_at(other, load, 64).compute_s, 64 * load.flops_per_sample / 0.25e9);
   EXPECT_EQ(row_at(other, load, 64).nodes, 16);
+}
+
+/// A run on one rank.
+Measurements alone(std::int64_t batch, double seconds) {
+  return {.points = {{.ranks = 1, .nodes = 1, .batch = batch, .step_s = seconds, .work_s = seconds}}};
+}
+
+TEST(ForecastFit, the_range_of_a_default_link_covers_a_slow_one) {
+  const StepLoad load = ring_load();
+  const Forecaster unknown(load, alone(64, 0.01), {}),
+      slow(load, alone(64, 0.01), {.across = comm::parse_link(kSlowLink)}),
+      given(load, alone(64, 0.01), {.across = comm::parse_link(kAssumedLink)});
+  const ForecastRow row = row_at(unknown, load, 64);
+  EXPECT_LT(row.speedup_low, row_at(slow, load, 64).speedup);
+  EXPECT_GT(row_at(given, load, 64).speedup_low, row_at(slow, load, 64).speedup);
+  EXPECT_TRUE(says(unknown, row, "covers links down to 10 Gbit/s"));
+}
+
+TEST(ForecastFit, the_range_above_the_measured_batch_covers_constant_and_proportional_time) {
+  const StepLoad load = ring_load();
+  const MachineOverrides perfect{.across = comm::Line{0, 1e-15}};
+  const ForecastRow linear = row_at(Forecaster(load, alone(8, 1), perfect), load, 8, Scaling::strong);
+  EXPECT_NEAR(linear.speedup, 8, 1e-3);
+  EXPECT_LT(linear.speedup_low, 1);
+  Measurements flat = alone(8, 1);
+  for (const int batch : {1, 2, 8}) flat.curve.set(batch, 1);
+  const ForecastRow constant = row_at(Forecaster(load, flat, perfect), load, 8, Scaling::strong);
+  EXPECT_NEAR(constant.speedup, 1, 1e-3);
+  EXPECT_NEAR(constant.speedup_high, 8, 1e-3);
+}
+
+TEST(ForecastFit, a_partly_filled_node_does_not_lower_the_ranks_per_node) {
+  const StepLoad load = ring_load();
+  Measurements measured = alone(64, 1);
+  measured.points.push_back({.ranks = 6, .nodes = 2, .batch = 384, .step_s = 1.1});
+  measured.network = NetworkTimes{.ranks = 6, .nodes = 2, .ranks_per_node = 4};
+  EXPECT_EQ(row_at(Forecaster(load, measured, {}), load, 24).nodes, 6);
+}
+
+TEST(ForecastFit, another_compute_time_keeps_the_error_of_the_communication) {
+  const StepLoad load = ring_load();
+  const MachineOverrides faster{.compute_s = 0.01};
+  const Forecaster exact(load, on_nodes(load), faster), wrong(load, on_nodes(load, 0.1), faster);
+  const ForecastRow row = row_at(wrong, load, 16);
+  EXPECT_GT(row.step_s, 1.5 * row_at(exact, load, 16).step_s);
+  EXPECT_GT(row.speedup_high / row.speedup_low, 2);
+  EXPECT_TRUE(says(wrong, row, "cannot explain"));
+}
+
+TEST(ForecastFit, encoding_is_counted_for_the_forecast_compressor_or_listed_as_an_assumption) {
+  const StepLoad int8 = ring_load({"compress.name=int8"});
+  Measurements measured = alone(64, 1);
+  measured.points[0].work_s = 0.8;
+  measured.points[0].encoding_s = 0.2;
+  const Forecaster forecaster(int8, measured, {});
+  for (const std::string name : {"int8", "none", "topk"}) {
+    const ForecastRow row = row_at(forecaster, ring_load({"compress.name=" + name}), 1);
+    EXPECT_NEAR(row.efficiency, 1, 1e-9) << name;
+    EXPECT_EQ(says(forecaster, row, "encoding and decoding add nothing"), name == "topk") << name;
+  }
+}
+
+TEST(ForecastFit, links_count_as_measured_only_for_the_calibrated_transport) {
+  scaling::Study study;
+  study.curves.resize(3);
+  study.curves[1].settings = {"allreduce.name=ring"};
+  study.curves[2].settings = {"transport.name=nccl"};
+  const Calibration calibration{.networks = {{.ranks = 2, .nodes = 2, .across = swaps_of(kLink)}}};
+  for (const std::size_t i : {0U, 1U, 2U})
+    EXPECT_EQ(study_measurements(study, study.curves[i], calibration).network.value().across.swaps.empty(),
+              i == 2);
+}
+
+TEST(Calibration, takes_few_steps_of_a_slow_model) {
+  EXPECT_EQ(calibration_steps(1e-3), 60);
+  EXPECT_EQ(calibration_steps(0.3), 8);
+  EXPECT_EQ(calibration_steps(25), 3);
+}
+
+TEST(Calibration, a_fixed_cost_is_not_charged_per_byte) {
+  EXPECT_DOUBLE_EQ(marginal_s_per_byte({1, 102}, {8, 116}), 2);
+  EXPECT_DOUBLE_EQ(marginal_s_per_byte({1, 20}, {8, 16}), 2);
 }
 
 TEST(ForecastFit, another_model_than_the_measured_one_is_rejected) {

@@ -80,6 +80,25 @@ TEST(ForecastRules, asynchronous_groups_are_limited_by_the_links_of_their_server
   EXPECT_EQ(with(11, 2).batch, 11 * 64) << "servers do not train";
 }
 
+TEST(ForecastRules, groups_and_servers_share_the_links_of_the_fabric) {
+  Machine narrow = slow();
+  narrow.fabric = "fat_tree:leaf=2,oversubscription=8";  // an uplink has a quarter of a node's bandwidth
+  EXPECT_NEAR(row_with({"sync.name=hybrid", "sync.period=10000"}, 8, narrow).exposed_s, 4 * 1.5, 0.05);
+  EXPECT_NEAR(row_with({"sync.name=hybrid", "sync.hybrid.asynchronous=true", "sync.hybrid.groups=10",
+                        "sync.hybrid.servers=2"},
+                       12, narrow)
+                  .step_s,
+              4 * 10, 1e-2);
+}
+
+TEST(ForecastRules, uneven_chunks_of_int8_add_no_round) {
+  const StepLoad load = load_with({"compress.name=int8", "model.mlp.hidden=[48,48,48]"});
+  const Machine distant{.across = {1, 0}, .compute_s = kCompute_s};
+  const double loss = 6, biases = 6, two_shot = 2;
+  EXPECT_NEAR(forecast(load, distant, 4, {.names = {"ring"}}).front().exposed_s, loss + biases + 3 * two_shot,
+              1e-6);
+}
+
 TEST(ForecastRules, looser_rules_wait_less_for_stragglers) {
   const Machine varying{.compute_s = 1, .jitter = 0.1};
   const auto late = [&](const std::vector<std::string>& overrides) {

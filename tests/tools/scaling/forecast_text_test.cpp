@@ -49,6 +49,13 @@ TEST(StudyForecast, names_what_limits_the_most_ranks_and_the_setting_that_helps)
                "No setting is expected to gain 5 %");
 }
 
+TEST(StudyForecast, does_not_rule_out_a_bottleneck_on_a_default_link) {
+  Study study;
+  study.outlook = made_outlook(50, 51, 1.02);
+  study.outlook.points.back().default_link = true;
+  EXPECT_PRED2(holds, last_words(read_study(study_text(study), "a").outlook), "The bottleneck is unknown");
+}
+
 TEST(StudyForecast, of_a_study_is_kept_in_its_file) {
   Study study;
   EXPECT_FALSE(holds(study_text(study), "forecast"));
