@@ -118,7 +118,7 @@ class CalibrationLaunches {
                      "sync.name=bulk", "debug.straggler_rank=-1"});
     std::vector<std::string> plain = settings;
     plain.insert(plain.end(), {"compress.name=none", "compress.rules=[]"});
-    if (trainer::plan_run(config_with(plain), {.ranks = 1}).conflicts.empty()) settings = plain;
+    if (trainer::plan_run(config_with(plain), {.ranks = 1}).conflicts.empty()) settings = std::move(plain);
     std::vector<std::string> words = rounds_.words;
     words.insert(words.end(), {"--run-dir", scratch_ + "/run"});
     trainer::ComputeTime time{.settings = sweep, .batch = batch};

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <utility>
 
 #include "comm/compress/compressor.h"
 #include "comm/compress/rules.h"
@@ -29,6 +30,11 @@ class Probe {
     shares.summed = std::max(0.0, (most - four) / 1.5);
     shares.gathered = std::max(0.0, (four - 1.5 * two) / 1.5);
     shares.scattered = std::max(0.0, two - shares.summed - shares.gathered);
+    // Two-shot compressors cut a bucket at block boundaries. The excess of the largest chunk is no
+    // all-gather.
+    constexpr double kMostExcess = 1024;  // two blocks of 16-bit values
+    if (shares.gathered < std::min(kMostExcess, shares.scattered))
+      shares.scattered += std::exchange(shares.gathered, 0);
     return shares;
   }
 

@@ -33,7 +33,8 @@ std::vector<float> target_of(const Dataset& set, std::int64_t sample) {
   std::vector<std::byte> stored;
   read_tensor(set, box_tensor(set), {&sample, 1}, stored);
   const auto* values = reinterpret_cast<const float*>(stored.data());
-  return {values, values + stored.size() / sizeof(float)};
+  const std::size_t count = stored.size() / sizeof(float);
+  return {values, values + count};
 }
 
 /// The number of boxes of each sample; -1 if it is unlabelled.

@@ -4,7 +4,6 @@
 #include <map>
 #include <optional>
 #include <string>
-#include <utility>
 
 #include "comm/buckets.h"
 #include "core/dtype.h"
@@ -65,15 +64,6 @@ double flops_per_sample(const GraphReplica& replica) {
 StepLoad::Sum agreement_of(const models::ModuleSpec& spec) {
   const std::int64_t elements = spec.statistics_count() + kTailElements;
   return {0, {.summed = static_cast<double>(elements) * sizeof(float)}};
-}
-
-/// Two-shot compressors cut a bucket at block boundaries. wire_shares() attributes the excess of the largest
-/// chunk to an all-gather, whose rounds are never sent.
-comm::WireShares without_chunk_excess(comm::WireShares wire) {
-  constexpr double kMostExcess = 1024;  // two blocks of 16-bit values
-  if (wire.gathered < std::min(kMostExcess, wire.scattered))
-    wire.scattered += std::exchange(wire.gathered, 0);
-  return wire;
 }
 
 struct ModelTimeline {
@@ -141,7 +131,7 @@ StepLoad load_of(const Config& config, const GivenSamples& given) {
     double ready = overlap ? 0 : 1;
     for (int slot = bucket.first_slot; slot < bucket.last_slot; ++slot)
       ready = std::max(ready, model.complete.at(layout.slots()[static_cast<std::size_t>(slot)].name));
-    load.sums.push_back({ready, without_chunk_excess(comm::wire_shares(layout, bucket, exchange.compression)),
+    load.sums.push_back({ready, comm::wire_shares(layout, bucket, exchange.compression),
                          static_cast<double>(bucket.range.count) * sizeof(float)});
     load.sums.back().wire.summed *= narrower;
   }

@@ -26,7 +26,8 @@ double sustained_flops(const StepLoad& load, const ForecastRow& row) {
 std::string with_si_prefix(double value) {
   constexpr std::string_view kPrefixes = "kMGTPEZ";
   std::size_t index = 0;
-  for (value /= 1e3; value >= 999.5 && index + 1 < kPrefixes.size(); value /= 1e3) ++index;
+  value /= 1e3;
+  for (; value >= 999.5 && index + 1 < kPrefixes.size(); ++index) value /= 1e3;
   return fmt::format("{:.3g} {}", value, kPrefixes[index]);
 }
 
@@ -135,7 +136,7 @@ std::string forecast_table(const StepLoad& load, const Machine& machine, const F
                         ranges ? fmt::format("  {:.1f} to {:.1f}", row.speedup_low, row.speedup_high) : "");
   if (!forecast.links.empty()) text += links_table(forecast.links);
   text += checks_table(forecast.checks);
-  if (!forecast.notes.empty()) text += "\n";
+  if (!forecast.notes.empty()) text += '\n';
   for (const std::string& note : forecast.notes) text += "# " + note + "\n";
   return text;
 }

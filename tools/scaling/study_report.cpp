@@ -142,7 +142,7 @@ std::string terminal_text(const StudyReport& report) {
   text += "\n" + (report.disclosures.empty() ? "" : line(report.disclosures));
   for (const std::string& finding : report.findings) text += line(finding);
   for (const Table& table : report.advice_tables) text += "\n" + terminal_table(table);
-  if (!report.advice.empty()) text += "\n";
+  if (!report.advice.empty()) text += '\n';
   for (const std::string& sentence : report.advice) text += line(sentence);
   return text;
 }
