@@ -139,7 +139,7 @@ INSTANTIATE_TEST_SUITE_P(
 
 TEST(Slips, folder_that_holds_runs_or_is_one_is_told_apart) {
   const std::string made = "mkdir -p runs/a && touch runs/a/config.yaml runs/a/metrics.jsonl\n";
-  expect_refused(shell(made + "$L report runs"), 2, {"'runs' contains runs", "'runs/a'"});
+  EXPECT_PRED2(holds, shell(made + "$L report runs").output, "1 run(s)");
   expect_refused(shell(made + "$L train runs/a"), 2, {"'runs/a' is a run", "'runs/a/config.yaml'"});
 }
 

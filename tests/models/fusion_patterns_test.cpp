@@ -100,6 +100,7 @@ const std::vector<Ops>& patterns() {
                                     {"conv2d", "gelu"},
                                     {"conv2d", "add"},
                                     {"conv_transpose2d", "relu"},
+                                    {"conv_transpose2d", "leaky_relu"},
                                     {"linear", "relu"},
                                     {"linear", "leaky_relu"},
                                     {"linear", "gelu"},
@@ -138,7 +139,7 @@ TEST_P(Pattern, is_not_offered_when_fusion_is_off) {
 TEST(Fusion, what_is_no_pattern_is_never_offered) {
   for (const Ops& ops :
        {Ops{"relu", "add"}, Ops{"layer_norm", "linear"}, Ops{"conv2d", "batch_norm"}, Ops{"gelu", "dropout"},
-        Ops{"batch_norm", "squared_relu"}, Ops{"conv_transpose2d", "leaky_relu"}, Ops{"dropout", "relu"}})
+        Ops{"batch_norm", "squared_relu"}, Ops{"conv_transpose2d", "gelu"}, Ops{"dropout", "relu"}})
     EXPECT_FALSE(offers(ops, Inner::read_once).contains(joined(ops))) << joined(ops);
 }
 
@@ -172,10 +173,11 @@ TEST(CpuFusion, takes_activations_and_residuals_into_products_and_norms) {
   } catch (const Error& error) {
     GTEST_SKIP() << error.what();
   }
-  const std::set<std::string> taken{"batch_norm+add+relu", "batch_norm+relu",    "batch_norm+add",
-                                    "conv2d+relu",         "conv2d+leaky_relu",  "conv_transpose2d+relu",
-                                    "linear+relu",         "linear+leaky_relu",  "linear+gelu",
-                                    "linear+add",          "linear+squared_relu"};
+  const std::set<std::string> taken{
+      "batch_norm+add+relu", "batch_norm+relu",     "batch_norm+add",
+      "conv2d+relu",         "conv2d+leaky_relu",   "conv_transpose2d+relu",
+      "linear+relu",         "linear+leaky_relu",   "linear+gelu",
+      "linear+add",          "linear+squared_relu", "conv_transpose2d+leaky_relu"};
   for (const Ops& ops : patterns()) {
     const Graph graph = chain_graph(ops, Inner::read_once);
     std::set<std::string> ran;
