@@ -41,7 +41,7 @@ def main() -> None:
     times: dict[int, list[float]] = {batch: [] for batch in BATCHES}
     for turn in range(ROUNDS):
         # One launch of the study per round, so that both sides see the same drift in the machine's speed.
-        lockstep("scale", arguments.config, *at_batch(64), "--ranks", "1", "--repeat", str(turn + 1), "--steps", "20", "--output", study)
+        lockstep("scale", arguments.config, *at_batch(64), "--ranks", "1", "--repeat", str(turn + 1), "--steps", "30", "--output", study)
         for batch in BATCHES:
             run = arguments.output / f"batch-{batch}-{turn}"
             if len(lines_of(run, "step")) < WARM_UP + STEPS:
