@@ -17,7 +17,7 @@ constexpr double kFelt = 0.05;
 
 std::string limit_of(const Predicted& point) {
   const std::pair<double, const char*> losses[] = {
-      {point.step_ms - point.compute_ms - point.unexplained_ms, "Communication"},
+      {point.step_ms - point.compute_ms - std::max(point.unexplained_ms, 0.0), "Communication"},
       {point.compute_ms - point.even_ms, "Waiting for stragglers"},
       {point.even_ms - point.step_ms * point.efficiency(), "Slower computation per sample"},
       {point.unexplained_ms, "Measured overhead that the model does not explain"}};

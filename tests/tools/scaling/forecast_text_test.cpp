@@ -32,6 +32,12 @@ StudyForecast made_outlook(double compute_ms, double step_ms, double gain) {
 
 std::string last_words(const StudyForecast& outlook) { return forecast_findings(outlook).back(); }
 
+TEST(StudyForecast, a_model_that_is_too_slow_does_not_inflate_the_bottleneck) {
+  StudyForecast outlook = made_outlook(50, 100, 1.6);
+  for (Predicted& point : outlook.points) point.unexplained_ms = -80;
+  EXPECT_PRED2(holds, forecast_findings(outlook).back(), "(50 %)");
+}
+
 TEST(StudyForecast, names_what_limits_the_most_ranks_and_the_setting_that_helps) {
   const std::string sums = last_words(made_outlook(50, 100, 1.6));
   EXPECT_PRED2(
