@@ -36,8 +36,7 @@ cxxopts::Options report_usage() {
        "with different seeds")  //
       ("rank-by",
        "rank the runs by this evaluation metric, samples/s or seconds (default: the time to train.until, "
-       "else "
-       "the primary metric)",
+       "else the primary metric)",
        cxxopts::value<std::string>()->default_value(""))  //
       ("min-efficiency", "for a scaling study: name the largest size that keeps this efficiency",
        cxxopts::value<double>())  //

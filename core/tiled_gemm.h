@@ -90,11 +90,5 @@ LOCKSTEP_INLINE void multiply_at(std::int64_t j, const Left& a, const float* b, 
   else
     multiply_strip<kLanes, 1, kAdd>(a, right, {c + j, size.columns}, size.rows, size.depth);
 }
-template <int kLanes, bool kAdd>
-LOCKSTEP_INLINE void multiply_all(const Left& a, const float* b, std::int64_t kept, float* c,
-                                  const Extents& size) {
-  for (std::int64_t j = 0; j < size.columns; j += kStripWidth<kLanes>)
-    multiply_at<kLanes, kAdd>(j, a, b, kept, c, size);
-}
 
 }  // namespace lockstep

@@ -86,15 +86,14 @@ class CalibrationLaunches {
   }
 
   /// A failure is reported, but does not end the study: batch norm, for example, may reject a single sample.
-  bool launch(int ranks, std::vector<std::string> words, const std::vector<std::string>& settings,
+  bool launch(int ranks, const std::vector<std::string>& words, const std::vector<std::string>& settings,
               const std::string& what) {
     if (interrupted()) return false;
-    for (const std::string& setting : settings) words.insert(words.end(), {"--set", setting});
     std::filesystem::remove_all(scratch_);
     std::filesystem::create_directories(scratch_);
     const double started = now_s();
     try {
-      run_launch(rounds_.starter, ranks, words, scratch_ + "/launch.log", signals_);
+      run_launch(rounds_.starter, ranks, with_settings(words, settings), scratch_ + "/launch.log", signals_);
     } catch (const Error& error) {
       std::printf("note: cannot calibrate %s: %s\n", what.c_str(), error.what());
       launcher_failed_ = ranks == 1 && error.fault() == Fault::communication;

@@ -16,7 +16,7 @@ struct RankLauncher {
   std::vector<std::string> options;
   /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
   int ranks_per_node = 0;
-  /// Set for --nodes: the launcher is told to put exactly `ranks_per_node` ranks on each node.
+  /// Set for --nodes: the launcher places exactly `ranks_per_node` ranks on each node.
   std::optional<JobLauncher::Kind> placement = {};
   int cores_per_rank = 1;                 ///< to which Open MPI binds a rank, with `placement`
   std::vector<std::string> prefix = {};   ///< a command that executes each rank

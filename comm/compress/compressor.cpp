@@ -207,8 +207,10 @@ void Compressor::save_owner(StateWriter& writer) const {
 }
 
 void Compressor::load(const StateReader& reader) {
-  if (feedback_) load_pieces(reader.scope("residual"), residual_, 1);
-  if (feedback_) load_owner(reader.scope("owner"));
+  if (feedback_) {
+    load_pieces(reader.scope("residual"), residual_, 1);
+    load_owner(reader.scope("owner"));
+  }
   load_more(reader);
 }
 

@@ -15,6 +15,7 @@
 #include "data/inference/sample_schema.h"
 #include "data/inference/unlabelled_samples.h"
 #include "data/loader/assemble.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/hdf5_samples.h"
@@ -208,7 +209,7 @@ class Arrays final : public UnlabelledSamples {
     }
     const RowReader* const stored_order = tensor.reader.get();
     align(tensor);
-    if (tensor.reader.get() != stored_order && std::ranges::any_of(known.sample(), &TensorSpec::boxes))
+    if (tensor.reader.get() != stored_order && box_tensor(known) >= 0)
       throw Error(Fault::data,
                   fmt::format("the coordinates of {} are in another order than those of the training data, "
                               "so predicted boxes would not refer to its pixels",

@@ -10,6 +10,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/layout.h"
 #include "data/schema/split_tensors.h"
 #include "data/schema/statistics.h"
@@ -116,9 +117,8 @@ void scale_inputs(Hdf5Samples& set, int input, const Options& settings) {
   // Stored statistics describe the stored values, so transformed ones are measured again.
   const bool outdated = settings.text("input_transform") != "none" && !set.fact("mean").empty();
   // Files with boxes, such as ExtremeWeather's, come without statistics.
-  const bool by_default = std::ranges::any_of(set.sample(), &TensorSpec::boxes) &&
-                          settings.boolean("normalise") && !settings.given("estimate_statistics") &&
-                          set.fact("mean").empty();
+  const bool by_default = box_tensor(set) >= 0 && settings.boolean("normalise") &&
+                          !settings.given("estimate_statistics") && set.fact("mean").empty();
   if ((settings.boolean("estimate_statistics") || by_default || outdated) && !given)
     estimate_statistics(set, input, settings);
   for (const char* key : {"mean", "deviation"})

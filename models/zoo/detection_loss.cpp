@@ -7,8 +7,7 @@ namespace {
 constexpr Setting kDetectionSettings[] = {
     {"form", SettingType::text, "giou",
      "giou: generalised IoU loss in the cells near the centre of a box, whose objectness learns the IoU; "
-     "racah: "
-     "the published loss of Racah et al., smooth L1 in the one cell that holds the centre",
+     "racah: the published loss of Racah et al., smooth L1 in the one cell that holds the centre",
      "giou|racah"},
     {"radius", SettingType::real, "1.5",
      "form giou: a box is predicted by the cells inside it that are nearer to its centre than this, in cells",

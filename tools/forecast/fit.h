@@ -49,7 +49,6 @@ class Forecaster {
   [[nodiscard]] std::vector<ForecastRow> forecast(const StepLoad& load, Scaling scaling, int ranks,
                                                   const ScheduleChoice& choice, bool as_measured) const;
 
-  [[nodiscard]] const Measurements& measured() const noexcept { return measured_; }
   [[nodiscard]] const std::vector<PointCheck>& checks() const noexcept { return checks_; }
   /// Whether `row` depends on a link between nodes that was neither measured nor specified.
   [[nodiscard]] bool uses_default_link(const ForecastRow& row) const {

@@ -7,25 +7,22 @@
 
 #include "comm/forecast/link_text.h"
 #include "tools/forecast/fit.h"
+#include "tools/scaling/study_forecast.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-/// A larger error of the simulation is reported as unexplained.
-constexpr double kExplained = 0.1;
-
 std::string check_text(const std::vector<PointCheck>& checks) {
   const PointCheck& worst =
       *std::ranges::max_element(checks, {}, [](const PointCheck& each) { return std::abs(each.error()); });
-  if (std::abs(worst.error()) <= kExplained)
+  if (std::abs(worst.error()) <= scaling::kLargestModelError)
     return fmt::format("The forecast model reproduces the measured step times to within {:.1f} %.",
                        100 * std::abs(worst.error()));
   return fmt::format(
       "The forecast model cannot explain the measurement on {} ranks: it gives {:.3g} ms per step, but "
-      "{:.3g} ms were "
-      "measured. The forecast includes the measured difference, but how it grows is unknown: rely on the "
-      "range.",
+      "{:.3g} ms were measured. The forecast includes the measured difference, but how it grows is unknown: "
+      "rely on the range.",
       worst.measured.ranks, 1e3 * worst.simulated.step_s, 1e3 * worst.measured.step_s);
 }
 

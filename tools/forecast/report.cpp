@@ -5,6 +5,8 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
+#include "tools/scaling/study.h"
+
 namespace lockstep::trainer {
 
 namespace {
@@ -41,16 +43,11 @@ std::string checks_table(const std::vector<PointCheck>& checks) {
   return text;
 }
 
-std::string counted(std::size_t count, std::string_view what) {
-  return fmt::format("{} {}{}", count, what, count == 1 ? "" : "s");
-}
-
 std::string head(const StepLoad& load, const Machine& machine) {
-  std::string text =
-      fmt::format("# {} parameters in {}; {} scaling; {:.4g} ms of compute per step\n", load.parameters,
-                  counted(load.sums.size() - 1, "bucket"), name_of(machine.scaling), machine.compute_s * 1e3);
-  text += fmt::format("# {} per node, inter-node link {}",
-                      counted(static_cast<std::size_t>(machine.ranks_per_node), "rank"),
+  std::string text = fmt::format("# {} parameters in {}; {} scaling; {:.4g} ms of compute per step\n",
+                                 load.parameters, scaling::count_text(std::ssize(load.sums) - 1, "bucket"),
+                                 name_of(machine.scaling), machine.compute_s * 1e3);
+  text += fmt::format("# {} per node, inter-node link {}", scaling::ranks_text(machine.ranks_per_node),
                       describe_link(machine.across));
   if (machine.ranks_per_node > 1) text += ", intra-node link " + describe_link(machine.inside);
   text += ", fabric " + machine.fabric + "\n";

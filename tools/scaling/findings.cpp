@@ -85,7 +85,6 @@ std::string efficient_size(const std::vector<Row>& rows, const Row& first, doubl
 /// The same for the forecast sizes, relative to the measured reference `first`. Empty if a measured size
 /// misses the limit or the forecast model does not explain the measurements.
 std::string efficient_forecast(const Study& study, const std::vector<Row>& rows, const Row& first) {
-  constexpr double kLargestError = 0.1;  // beyond it, the notes of the forecast report a failed fit
   int measured = 0;
   for (const Row& row : rows) {
     if (row.curve != first.curve) continue;
@@ -93,7 +92,8 @@ std::string efficient_forecast(const Study& study, const std::vector<Row>& rows,
     measured = row.point->ranks;
   }
   for (const CheckedPoint& check : study.outlook.checks)
-    if (check.mode == first.curve->mode && std::abs(check.model_ms / check.measured_ms - 1) > kLargestError)
+    if (check.mode == first.curve->mode &&
+        std::abs(check.model_ms / check.measured_ms - 1) > kLargestModelError)
       return "";
   const Predicted* kept = nullptr;
   for (const Predicted& size : study.outlook.points) {

@@ -18,8 +18,6 @@ using OrderedJson = nlohmann::ordered_json;
 constexpr const char* kFormat = "lockstep-scaling";
 constexpr int kVersion = 1;
 
-Mode mode_of(const OrderedJson& json) { return json.at("mode") == "weak" ? Mode::weak : Mode::strong; }
-
 OrderedJson phases_json(const Phases& phases) {
   return {{"data", phases.data},         {"forward", phases.forward},
           {"backward", phases.backward}, {"update", phases.update},

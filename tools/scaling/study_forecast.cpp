@@ -4,13 +4,9 @@
 
 namespace lockstep::scaling {
 
-namespace {
-
-Mode forecast_mode(const nlohmann::ordered_json& json) {
+Mode mode_of(const nlohmann::ordered_json& json) {
   return json.at("mode") == "weak" ? Mode::weak : Mode::strong;
 }
-
-}  // namespace
 
 nlohmann::ordered_json forecast_json(const StudyForecast& outlook) {
   nlohmann::ordered_json points = nlohmann::ordered_json::array(),
@@ -50,7 +46,7 @@ StudyForecast read_forecast(const nlohmann::ordered_json& json) {
   StudyForecast outlook{.machine = json.at("machine"),
                         .notes = json.at("notes").get<std::vector<std::string>>()};
   for (const nlohmann::ordered_json& point : json.at("points"))
-    outlook.points.push_back({.mode = forecast_mode(point),
+    outlook.points.push_back({.mode = mode_of(point),
                               .ranks = point.at("ranks"),
                               .batch = point.at("global_batch"),
                               .schedule = point.at("schedule"),
@@ -64,10 +60,9 @@ StudyForecast read_forecast(const nlohmann::ordered_json& json) {
                               .unexplained_ms = point.value("unexplained_ms", 0.0),
                               .default_link = point.value("default_link", false)});
   for (const nlohmann::ordered_json& each : json.value("checks", nlohmann::ordered_json::array()))
-    outlook.checks.push_back(
-        {forecast_mode(each), each.at("ranks"), each.at("measured_ms"), each.at("model_ms")});
+    outlook.checks.push_back({mode_of(each), each.at("ranks"), each.at("measured_ms"), each.at("model_ms")});
   for (const nlohmann::ordered_json& each : json.at("alternatives"))
-    outlook.alternatives.push_back({forecast_mode(each), each.at("settings"), each.at("gain")});
+    outlook.alternatives.push_back({mode_of(each), each.at("settings"), each.at("gain")});
   return outlook;
 }
 

@@ -10,6 +10,8 @@ namespace lockstep::scaling {
 
 enum class Mode { strong, weak };
 [[nodiscard]] const char* mode_name(Mode mode);
+/// The member "mode" of an object in scaling.json.
+[[nodiscard]] Mode mode_of(const nlohmann::ordered_json& json);
 
 /// A forecast point.
 struct Predicted {
@@ -27,6 +29,9 @@ struct Predicted {
   bool default_link = false;                 ///< the link between nodes was neither measured nor specified
   [[nodiscard]] double efficiency() const { return speedup / ranks; }
 };
+
+/// The largest relative error at which the forecast model counts as explaining a measured point.
+inline constexpr double kLargestModelError = 0.1;
 
 /// A measured point and the step time that the forecast model gives for it.
 struct CheckedPoint {

@@ -25,14 +25,11 @@ void add_filled(const Table& table, std::vector<Table>& tables) {
   if (!table.rows.empty()) tables.push_back(table);
 }
 
-/// The tables that depend on the alternative settings are advice.
+/// The last table, of the alternative settings, is advice.
 void add_forecast_tables(const StudyForecast& outlook, StudyReport& report) {
-  StudyForecast plain = outlook;
-  plain.alternatives.clear();
-  for (const Table& table : forecast_tables(plain)) add_filled(table, report.tables);
-  for (const Table& table : forecast_tables(outlook))
-    if (std::ranges::count(report.tables, table.title, &Table::title) == 0)
-      add_filled(table, report.advice_tables);
+  const std::vector<Table> tables = forecast_tables(outlook);
+  for (const Table& table : tables)
+    add_filled(table, &table == &tables.back() ? report.advice_tables : report.tables);
 }
 
 std::vector<std::string> method_of(const Study& study, const std::vector<Row>& rows) {
@@ -44,19 +41,18 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
   if (any([](const Row& row) { return row.point->ranks > 1 && row.traced_ms > 0; }))
     method.emplace_back(
         "Comm is the time per step that even the last rank waits for the all-reduce, from traces of later "
-        "steps on all "
-        "ranks. "
-        "It excludes communication that overlaps computation, and waiting for slower ranks.");
+        "steps on all ranks. It excludes communication that overlaps computation, and waiting for slower "
+        "ranks.");
   if (any([](const Row& row) { return std::isfinite(row.flops_per_s); }))
     method.emplace_back(
         "Sustained FLOP/s is the model's FLOP count for the forward and backward pass of a sample, "
-        "multiplied "
-        "by the throughput. A multiply-add counts as two; recomputation and the optimizer do not count.");
+        "multiplied by the throughput. A multiply-add counts as two; recomputation and the optimizer do not "
+        "count.");
   if (any([](const Row& row) { return std::isfinite(row.training.seconds); }))
     method.emplace_back(
         "Time to solution is the configured number of steps multiplied by the step time. It excludes "
-        "start-up, "
-        "evaluation and checkpoints, and does not show whether a larger batch reaches the same accuracy.");
+        "start-up, evaluation and checkpoints, and does not show whether a larger batch reaches the same "
+        "accuracy.");
   if (any([](const Row& row) { return !row.point->target_runs.empty(); }))
     method.push_back(
         fmt::format("The target was checked every {:.0f} steps. Its time includes evaluation and "

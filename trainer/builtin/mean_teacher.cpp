@@ -9,7 +9,6 @@
 #include "core/vector/vector.h"
 #include "data/boxes.h"
 #include "data/schema/boxes/labelled_share.h"
-#include "data/schema/tensor_access.h"
 #include "models/zoo/model.h"
 
 namespace lockstep::trainer {
@@ -39,11 +38,8 @@ std::string pseudo_label_warning(const Config& config, const data::Dataset& trai
   if (steps > 0 && config.part("loss").integer("pseudo_start") >= steps)
     return "loss.detection.pseudo_weight has no effect: the run ends before pseudo_start";
   if (trained.scan_limit() < trained.size()) return "";
-  std::vector<std::byte> target;
-  for (std::int64_t sample = 0; sample < trained.size(); ++sample) {
-    data::read_tensor(trained, data::box_tensor(trained), {&sample, 1}, target);
-    if (!data::has_box_labels({reinterpret_cast<const float*>(target.data()), 1})) return "";
-  }
+  for (std::int64_t sample = 0; sample < trained.size(); ++sample)
+    if (!data::is_labelled_sample(trained, sample)) return "";
   return "loss.detection.pseudo_weight has no effect: all training samples are labelled";
 }
 

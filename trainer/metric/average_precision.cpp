@@ -27,8 +27,7 @@ constexpr Setting kAveragePrecisionSettings[] = {
     {"min_score", SettingType::real, "0.001", "detections with a lower score are dropped", "[0,1]"},
     {"nms_iou", SettingType::real, "0.45",
      "non-maximum suppression: a detection suppresses those of its class with a lower score and a greater "
-     "IoU "
-     "than this; 1: off",
+     "IoU than this; 1: off",
      "[0,1]"},
     {"max_detections", SettingType::integer, "100", "maximum number of detections per image and class",
      "[1,inf)"},

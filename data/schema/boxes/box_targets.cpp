@@ -8,6 +8,7 @@
 
 #include "core/error.h"
 #include "data/elements.h"
+#include "data/schema/boxes/labelled_share.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/read_inputs.h"
 #include "data/schema/unwritten_data.h"
@@ -60,8 +61,7 @@ std::optional<TensorPair> pair_by_box_name(const SplitPart& part, const Options&
 std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const ReadingOptions& how) {
   const Options& settings = how.settings;
   const bool forced = settings.text("boxes") == "on";
-  const bool learned =
-      how.trained != nullptr && std::ranges::any_of(how.trained->sample(), &TensorSpec::boxes);
+  const bool learned = how.trained != nullptr && box_tensor(*how.trained) >= 0;
   if (!forced && how.trained != nullptr && !learned) return {};
   for (SplitPart& part : parts) {
     if (auto named = pair_by_box_name(part, settings, forced || learned)) return named;

@@ -13,12 +13,6 @@
 namespace lockstep::data {
 namespace {
 
-bool is_labelled_sample(const Dataset& set, std::int64_t sample) {
-  std::vector<std::byte> target;
-  read_tensor(set, box_tensor(set), {&sample, 1}, target);
-  return has_box_labels({reinterpret_cast<const float*>(target.data()), 1});
-}
-
 class LabelledShare final : public Dataset {
  public:
   /// The first `labelled` samples of `all` keep their labels.
@@ -90,6 +84,12 @@ int box_tensor(const Dataset& set) {
   const auto tensors = set.sample();
   const auto found = std::ranges::find_if(tensors, &TensorSpec::boxes);
   return found == tensors.end() ? -1 : static_cast<int>(found - tensors.begin());
+}
+
+bool is_labelled_sample(const Dataset& set, std::int64_t sample) {
+  std::vector<std::byte> target;
+  read_tensor(set, box_tensor(set), {&sample, 1}, target);
+  return has_box_labels({reinterpret_cast<const float*>(target.data()), 1});
 }
 
 bool has_labelled_sample(const Dataset& set) {

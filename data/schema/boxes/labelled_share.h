@@ -2,6 +2,7 @@
 // and optionally leaves out the samples without labels.
 #pragma once
 
+#include <cstdint>
 #include <memory>
 
 #include "core/config/options.h"
@@ -16,6 +17,9 @@ namespace lockstep::data {
 
 /// The index of the tensor that holds boxes; -1 if there is none.
 [[nodiscard]] int box_tensor(const Dataset& set);
+
+/// Reads the target of one sample, which must be boxes.
+[[nodiscard]] bool is_labelled_sample(const Dataset& set, std::int64_t sample);
 
 /// False if the target is boxes and no sample has labels. Does not read a set with one file per sample.
 [[nodiscard]] bool has_labelled_sample(const Dataset& set);

@@ -88,8 +88,9 @@ LOCKSTEP_INLINE void multiply_columns(const PanelProducts& p, int point, int nex
           prefetcher);
     }
   };
-  take(std::integral_constant < int, kLanes == 16 ? 8 : 6 > {});  // AVX-512 has 32 registers, AVX2 16
-  if constexpr (!kTransposed || kLanes != 16) {                   // channels are multiples of the lanes
+  constexpr int kMostRows = kLanes == 16 ? 8 : 6;  // AVX-512 has 32 registers, AVX2 16
+  take(std::integral_constant<int, kMostRows>{});
+  if constexpr (!kTransposed || kLanes != 16) {  // channels are multiples of the lanes
     take(std::integral_constant<int, 4>{});
     take(std::integral_constant<int, 2>{});
   }

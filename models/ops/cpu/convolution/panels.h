@@ -40,10 +40,6 @@ struct Panels {
   [[nodiscard]] LOCKSTEP_INLINE Panels from(std::int64_t panel, std::int64_t row = 0) const {
     return {data + panel * panel_stride + row * kPanel, point_stride, panel_stride};
   }
-  /// An element of the first point.
-  [[nodiscard]] LOCKSTEP_INLINE float* element(std::int64_t row, std::int64_t column) const {
-    return from(column / kPanel, row).data + column % kPanel;
-  }
 };
 
 /// Memory that is needed after the multiplications, which prefetch it at a steady rate while they compute.
