@@ -58,11 +58,13 @@ const Holder& myself() {
   return kMe;
 }
 
+/// Only an empty file is free. Text that cannot be parsed may be a heartbeat that is being written, so it
+/// counts as an unknown holder.
 std::optional<Holder> read_holder(const std::string& file) {
   std::string line;
-  std::getline(std::ifstream(file), line);
+  if (!std::getline(std::ifstream(file), line)) return std::nullopt;
   const auto json = parse_json<Json>(line);
-  if (!json.is_object()) return std::nullopt;
+  if (!json.is_object()) return Holder{};
   try {
     return Holder{json.at("host"),
                   json.at("boot"),
@@ -72,7 +74,7 @@ std::optional<Holder> read_holder(const std::string& file) {
                   json.at("beat"),
                   json.value("relaunches", 0)};
   } catch (const Json::exception&) {
-    return std::nullopt;
+    return Holder{};
   }
 }
 

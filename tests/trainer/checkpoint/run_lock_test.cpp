@@ -32,10 +32,27 @@ class Claims : public testing::Test {
     std::ifstream in(file());
     return {std::istreambuf_iterator<char>(in), {}};
   }
-  void write_far_claim(int beat) const {
-    std::ofstream(file())
-        << R"({"host": "node7", "boot": "another", "job": "", "cluster": "", "restarts": 0,)"
-        << R"( "beat": )" << beat << "}\n";
+  static std::string far_claim(int beat) {
+    return R"({"host": "node7", "boot": "another", "job": "", "cluster": "", "restarts": 0, "beat": )" +
+           std::to_string(beat) + "}\n";
+  }
+  /// Overwrites in place, as RunLock does. Truncating the file would release the lock for a moment.
+  void write_far_claim(int beat) const { std::fstream(file()) << far_claim(beat); }
+  /// A job on another node starts its heartbeat after `delay`, and the directory must stay its own.
+  void expect_refusal_by_heartbeat(std::chrono::milliseconds delay, const std::string& holder) const {
+    std::atomic<bool> over{false};
+    std::thread far([&] {
+      std::this_thread::sleep_for(delay);
+      for (int beat = 2; !over; ++beat) {
+        write_far_claim(beat);
+        std::this_thread::sleep_for(std::chrono::milliseconds(20));
+      }
+    });
+    RunLock claim({.patience_s = 10});  // the first heartbeat ends the wait
+    expect_error(Fault::busy, {"another job is using", holder}, [&] { claim.take(directory()); });
+    over = true;
+    far.join();
+    EXPECT_NE(text().find("node7"), std::string::npos) << "its claim was touched";
   }
   /// Quick enough for a test: a beat each 20 ms, dead after 400.
   static RunLockOptions quick(std::function<void()> on_loss = {}) {
@@ -77,7 +94,7 @@ TEST_F(Claims, ends_with_its_job_or_its_process) {
 }
 
 TEST_F(Claims, of_a_dead_node_is_taken_over_even_while_its_lock_stays) {
-  write_far_claim(17);
+  std::ofstream(file()) << far_claim(17);
   const int lock = ::open(file().c_str(), O_RDWR);
   ASSERT_EQ(::flock(lock, LOCK_EX | LOCK_NB), 0);
   testing::internal::CaptureStderr();
@@ -93,19 +110,20 @@ TEST_F(Claims, of_a_dead_node_is_taken_over_even_while_its_lock_stays) {
 
 /// Also where the file system's lock says nothing: here nobody holds one.
 TEST_F(Claims, of_a_live_job_on_another_node_refuses) {
-  write_far_claim(1);
-  std::atomic<bool> over{false};
-  std::thread far([&] {
-    for (int beat = 2; !over; ++beat) {
-      std::this_thread::sleep_for(std::chrono::milliseconds(20));
-      write_far_claim(beat);
-    }
-  });
+  std::ofstream(file()) << far_claim(1);
+  expect_refusal_by_heartbeat(std::chrono::milliseconds(0), "node7");
+}
+
+TEST_F(Claims, read_in_the_middle_of_a_heartbeat_refuses) {
+  std::ofstream(file()) << far_claim(1).substr(0, 40);
+  expect_refusal_by_heartbeat(std::chrono::milliseconds(100), "node");
+}
+
+TEST_F(Claims, damaged_by_a_crash_is_taken_over) {
+  std::ofstream(file()) << std::string(80, '\0');
   RunLock claim(quick());
-  expect_error(Fault::busy, {"another job is using", "node7"}, [&] { claim.take(directory()); });
-  over = true;
-  far.join();
-  EXPECT_NE(text().find("node7"), std::string::npos) << "its claim was touched";
+  claim.take(directory());
+  EXPECT_NE(text().find("\"beat\""), std::string::npos);
 }
 
 TEST_F(Claims, tells_a_job_that_another_has_taken_its_place) {
