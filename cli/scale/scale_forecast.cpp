@@ -3,6 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <map>
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
@@ -36,7 +37,8 @@ class CurveForecast {
     load_.batch = trainer::scaled_batch(measured.points.front(), *load_.config, scaling_);
   }
 
-  void add_to(scaling::StudyForecast& outlook) const {
+  /// Returns the notes on what was measured and assumed, which other curves may share.
+  [[nodiscard]] std::vector<std::string> add_to(scaling::StudyForecast& outlook) const {
     std::vector<trainer::ForecastRow> rows;
     for (const int ranks : request_.ranks) {
       try {
@@ -50,13 +52,12 @@ class CurveForecast {
     }
     std::vector<std::string> notes = trainer::batch_notes(load_, rows);
     std::ranges::move(forecaster_.notes(rows), std::back_inserter(notes));
-    for (const std::string& note : notes)
-      if (std::ranges::find(outlook.notes, note) == outlook.notes.end()) outlook.notes.push_back(note);
     for (const trainer::PointCheck& check : forecaster_.checks())
       outlook.checks.push_back(
           {curve_.mode, check.measured.ranks, 1e3 * check.measured.step_s, 1e3 * check.simulated.step_s});
     if (outlook.machine.empty()) outlook.machine = machine_text();
     if (!rows.empty()) add_alternatives(rows.back(), outlook);
+    return notes;
   }
 
  private:
@@ -122,6 +123,19 @@ class CurveForecast {
   trainer::Forecaster forecaster_;
 };
 
+/// A note that all modes share appears once. The others start with their mode.
+void add_mode_notes(const std::map<Mode, std::vector<std::string>>& by_mode,
+                    std::vector<std::string>& notes) {
+  for (const auto& [mode, own] : by_mode)
+    for (const std::string& note : own) {
+      const auto has_it = [&](const auto& each) { return std::ranges::count(each.second, note) > 0; };
+      if (!std::ranges::all_of(by_mode, has_it))
+        notes.push_back(fmt::format("({} scaling) {}", mode_name(mode), note));
+      else if (mode == by_mode.begin()->first)
+        notes.push_back(note);
+    }
+}
+
 }  // namespace
 
 void add_forecast_options(cxxopts::Options& options) {
@@ -165,6 +179,7 @@ scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling:
   scaling::StudyForecast outlook;
   if (request.ranks.empty()) return outlook;
   const trainer::Calibration calibration = trainer::read_calibration(folder);
+  std::map<Mode, std::vector<std::string>> notes;
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const auto curve = std::ranges::find(study.curves, mode, &scaling::Curve::mode);
     if (curve == study.curves.end()) continue;
@@ -173,8 +188,9 @@ scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling:
     if (outlook.machine.empty() && !curve->settings.empty())
       outlook.notes.push_back("The forecast uses the first configuration of the sweep, " +
                               scaling::settings_text(curve->settings) + ".");
-    CurveForecast(request, *curve, measured).add_to(outlook);
+    notes[mode] = CurveForecast(request, *curve, measured).add_to(outlook);
   }
+  add_mode_notes(notes, outlook.notes);
   return outlook;
 }
 

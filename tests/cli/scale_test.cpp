@@ -1,6 +1,7 @@
 // `lockstep scale` and `lockstep report`: real launches of a tiny model, their files, and going on.
 #include <csignal>
 #include <filesystem>
+#include <map>
 
 #include "tests/cli/program_test.h"
 
@@ -107,6 +108,19 @@ TEST_F(ScaleCommand, sweeps_settings_within_its_time_and_forecasts_from_them) {
   expect_refused(shell(scale("--ranks 1 --minutes 0", "none")), 2, {"--minutes 0", "--output"});
   run("$L report " + file("study"));
   EXPECT_PRED2(holds, text_of(file("study/report.html")), "Forecast for 8 ranks");
+}
+
+TEST_F(ScaleCommand, forecast_notes_that_differ_between_modes_name_their_mode) {
+  run(scale("--ranks 1 --repeat 1 --mode both --forecast 4"));
+  const auto shared = json_of(file("study/scaling.json")).at("forecast").at("notes");
+  EXPECT_FALSE(holds(shared.dump(), " scaling) ")) << "both modes have the same single point: " << shared;
+  run(scale("--ranks 1,2 --repeat 1 --mode both --forecast 4"));
+  const auto notes = json_of(file("study/scaling.json")).at("forecast").at("notes");
+  std::map<std::string, int> beginnings;
+  for (const Json& note : notes) ++beginnings[note.get<std::string>().substr(0, 40)];
+  EXPECT_EQ(beginnings.size(), notes.size()) << notes;
+  EXPECT_PRED2(holds, notes.dump(), "(strong scaling) ");
+  EXPECT_PRED2(holds, notes.dump(), "(weak scaling) ");
 }
 
 TEST_F(ScaleCommand, leaves_out_combinations_that_training_would_refuse) {
