@@ -13,6 +13,9 @@
 namespace lockstep::models {
 namespace {
 
+/// A step this long averages out short disturbances, and repeating it would take minutes.
+constexpr double kLongStep_s = 1;
+
 /// Samples over rounds of the fastest of some repetitions.
 struct Series {
   std::vector<double> rounds;
@@ -132,6 +135,7 @@ struct Measured {
   std::vector<NodeReport> report, alone;
   std::size_t arena_bytes = 0;
   StepPieces pieces;
+  int repetitions = 1;
 };
 
 /// One executor and its share of a round.
@@ -149,7 +153,9 @@ class Parts {
     auto rig = make({.fuse = options_.fuse, .reuse_memory = true});
     Rig& r = *rig;
     to_.arena_bytes = r.executor().arena_bytes();
-    return {std::move(rig), [this, &r] { to_.steps.round(r, options_.repetitions); }};
+    const double forward_s = r.forward();
+    to_.repetitions = forward_s + r.backward() < kLongStep_s ? options_.repetitions : 1;
+    return {std::move(rig), [this, &r] { to_.steps.round(r, to_.repetitions); }};
   }
   [[nodiscard]] Part fused() const {
     auto rig = make({.fuse = options_.fuse, .reuse_memory = false});
@@ -157,7 +163,7 @@ class Parts {
     to_.report = rig->executor().report();
     Rig& r = *rig;
     if (options_.sustain_s > 0) to_.pieces = measure_pieces(r, options_.sustain_s);
-    return {std::move(rig), [this, &r] { to_.fused->round(r, options_.repetitions); }};
+    return {std::move(rig), [this, &r] { to_.fused->round(r, to_.repetitions); }};
   }
   [[nodiscard]] Part single() const {
     auto rig = make({.fuse = false, .reuse_memory = false});
@@ -167,8 +173,8 @@ class Parts {
     to_.alone = rig->executor().report();
     Rig& r = *rig;
     return {std::move(rig), [this, &r] {
-              to_.single->round(r, options_.repetitions);
-              to_.products->round(r, options_.repetitions);
+              to_.single->round(r, to_.repetitions);
+              to_.products->round(r, to_.repetitions);
             }};
   }
 

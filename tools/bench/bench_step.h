@@ -23,7 +23,7 @@ struct StepBenchOptions {
   Dtype compute = Dtype::f32;  ///< what the backend was made for
   int threads = 1;             ///< as the backend's
   int rounds = 7;              ///< each times the step and every kernel; medians over rounds are reported
-  int repetitions = 3;         ///< of each thing within a round; the fastest counts
+  int repetitions = 3;         ///< within a round, unless a step takes seconds; the fastest counts
   bool fuse = true;            ///< of the step under test
   /// Clock the compute thread's processor time, not the wall: for busy machines. Meaningful for one thread.
   bool processor_time = false;
