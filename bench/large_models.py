@@ -2,9 +2,9 @@
 """Times f32 training steps of four large networks on the CPU, in Lockstep and in PyTorch.
 
 Lockstep's time is the median step of `lockstep train`, including its data loader. PyTorch trains on one batch that is already in memory,
-in channels-last order, with a fused optimizer. The programs alternate for --rounds rounds.
+in channels-last order, with a fused optimizer. Programs and thread counts alternate for --rounds rounds.
 
-    bench/large_models.py LOCKSTEP [detector unet cosmoflow resnet50] [--threads 1,2] [--compile] [--rounds 3] [--keep DIR]
+    bench/large_models.py LOCKSTEP [detector unet cosmoflow resnet50] [--threads 1,2] [--compile | --no-pytorch] [--rounds 3] [--keep DIR]
 """
 import argparse
 import json
@@ -16,6 +16,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from typing import Any
 
@@ -143,7 +144,7 @@ def lockstep_step_s(lockstep: str, folder: pathlib.Path, threads: int) -> float:
     return float(json.loads((folder / "run" / "summary.json").read_text())["step_ms"]["median"]) / 1e3
 
 
-def pytorch_timer(network: Network, compiled: bool) -> Callable[[], float]:
+def pytorch_timer(network: Network, compiled: bool, threads: int) -> Callable[[], float]:
     """Returns a function that measures one round."""
     order = torch.channels_last if len(network.sample) == 3 else torch.channels_last_3d
     module = network.module().to(memory_format=order)
@@ -155,6 +156,7 @@ def pytorch_timer(network: Network, compiled: bool) -> Callable[[], float]:
         module.compile()
 
     def step_s() -> float:
+        torch.set_num_threads(threads)
         start = time.perf_counter()
         optimizer.zero_grad()
         module(x, y).backward()
@@ -165,24 +167,36 @@ def pytorch_timer(network: Network, compiled: bool) -> Callable[[], float]:
     return lambda: statistics.median(step_s() for _ in range(max(network.steps - 2, 1)))
 
 
-def compare(name: str, folder: pathlib.Path, threads: int, options: argparse.Namespace) -> None:
-    torch.set_num_threads(threads)
-    timers = {"Lockstep": lambda: lockstep_step_s(options.lockstep, folder, threads), "eager": pytorch_timer(NETWORKS[name], False)}
-    if options.compile:
-        timers["compiled"] = pytorch_timer(NETWORKS[name], True)
-    rounds = [{program: timer() for program, timer in timers.items()} for _ in range(options.rounds)]
-    times = {program: sorted(each[program] for each in rounds) for program in timers}
-    ours, *theirs = (statistics.median(each) for each in times.values())
-    cells = [f"{program} {statistics.median(each):.3f} s ({each[0]:.3f} to {each[-1]:.3f})" for program, each in times.items()]
-    print(f"{name}, {threads} thread(s): {', '.join(cells)}; speed-up {min(theirs) / ours:.2f}", flush=True)
+def spread(values: list[float], digits: int) -> str:
+    return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
+
+
+def compare(name: str, folder: pathlib.Path, options: argparse.Namespace) -> None:
+    peers = [] if options.no_pytorch else ["eager", "compiled"] if options.compile else ["eager"]
+    timers: dict[tuple[str, int], Callable[[], float]] = {
+        ("Lockstep", threads): partial(lockstep_step_s, options.lockstep, folder, threads) for threads in options.threads}
+    timers |= {(peer, threads): pytorch_timer(NETWORKS[name], peer == "compiled", threads) for peer in peers for threads in options.threads}
+    rounds = [{key: timer() for key, timer in timers.items()} for _ in range(options.rounds)]
+    fewest = min(options.threads)
+    for threads in options.threads:
+        times = {program: [each[program, threads] for each in rounds] for program in ("Lockstep", *peers)}
+        cells = [f"{program} {spread(each, 3)} s" for program, each in times.items()]
+        ours, *theirs = (statistics.median(each) for each in times.values())
+        if theirs:
+            cells.append(f"speed-up {min(theirs) / ours:.2f}")
+        if threads > fewest:
+            ratios = [each["Lockstep", fewest] / each["Lockstep", threads] for each in rounds]
+            cells.append(f"against {fewest} thread(s) {spread(ratios, 2)}")
+        print(f"{name}, {threads} thread(s): {', '.join(cells)}", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("lockstep", type=lambda path: str(pathlib.Path(path).resolve()))
     parser.add_argument("networks", nargs="*", default=list(NETWORKS), help=", ".join(NETWORKS))
-    parser.add_argument("--threads", default="1,2")
+    parser.add_argument("--threads", default=[1, 2], type=lambda text: [int(count) for count in text.split(",")])
     parser.add_argument("--compile", action="store_true", help="also time torch.compile")
+    parser.add_argument("--no-pytorch", action="store_true", help="only compare thread counts")
     parser.add_argument("--rounds", type=int, default=3, help="0 only writes the files")
     parser.add_argument("--keep", type=pathlib.Path, help="keep data and recipes here, for `lockstep bench step`")
     options = parser.parse_args()
@@ -191,8 +205,8 @@ def main() -> None:
         for name in options.networks:
             folder = (options.keep or pathlib.Path(temporary)) / name
             prepare(NETWORKS[name], folder)
-            for threads in options.threads.split(",") if options.rounds > 0 else []:
-                compare(name, folder, int(threads), options)
+            if options.rounds > 0:
+                compare(name, folder, options)
 
 
 if __name__ == "__main__":
