@@ -25,6 +25,7 @@ import numpy as np
 import torch
 import torch.nn.functional as F
 import torchvision
+from sync_study import spread
 from torch import Tensor, nn
 
 
@@ -165,10 +166,6 @@ def pytorch_timer(network: Network, compiled: bool, threads: int) -> Callable[[]
 
     step_s()
     return lambda: statistics.median(step_s() for _ in range(max(network.steps - 2, 1)))
-
-
-def spread(values: list[float], digits: int) -> str:
-    return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
 
 
 def compare(name: str, folder: pathlib.Path, options: argparse.Namespace) -> None:
