@@ -126,6 +126,11 @@ class Module {
   /// ranks skip the step, and can save a checkpoint together before they fail.
   [[nodiscard]] virtual std::optional<Error> failure() const { return std::nullopt; }
 
+  /// The values of `complete` at which a ReadyHook starts an all-reduce, in ascending order.
+  virtual void set_bucket_ends(std::span<const int> /*ends*/) {}
+  /// Messages for the log since the last call.
+  [[nodiscard]] virtual std::vector<std::string> take_notes() { return {}; }
+
   /// For heads with a metric: copy the output and the unreduced losses of the last forward pass to the host.
   /// There is one loss per class label, or else per sample; those of masked labels are not used.
   virtual void read_output(std::size_t head, float* output, Stream& stream);

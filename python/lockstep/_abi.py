@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from ctypes import CFUNCTYPE, POINTER, Structure, c_char, c_char_p, c_double, c_float, c_int, c_int32, c_int64
-from ctypes import c_size_t, c_uint8, c_uint32, c_uint64, c_void_p
+from ctypes import addressof, c_size_t, c_uint8, c_uint32, c_uint64, c_void_p
 from types import SimpleNamespace
 
 import torch
@@ -127,7 +127,13 @@ class Pass(Structure):
         ("stream", c_void_p),
         ("ready", CFUNCTYPE(None, c_void_p, c_int64)),
         ("internal", c_void_p),
+        ("bucket_ends", POINTER(c_int64)),
+        ("bucket_count", c_int64),
+        ("log", CFUNCTYPE(None, c_void_p, c_char_p)),
     ]
+
+    def note(self, text: str) -> None:
+        self.log(addressof(self), text.encode(errors="replace"))
 
 
 OnBatch = CFUNCTYPE(None, c_void_p, POINTER(Batch))

@@ -32,6 +32,17 @@ def whole(dataset: Any) -> Any:
     return whole(dataset.dataset) if isinstance(dataset, Subset) else dataset
 
 
+def reads_batches(dataset: Any) -> bool:
+    """Whether it has __getitems__, and that does not bypass the __getitem__ of a subclass."""
+    for kind in type(dataset).__mro__:
+        if "__getitems__" in vars(kind):
+            # That of Subset only loops over the samples unless its dataset has one too.
+            return reads_batches(dataset.dataset) if kind is Subset else callable(dataset.__getitems__)
+        if "__getitem__" in vars(kind):
+            break
+    return False
+
+
 def arrays_in(samples: list[Any]) -> list[torch.Tensor]:
     """Tensors and numeric NumPy arrays."""
 
@@ -125,19 +136,29 @@ class Datasets:
                 raise LockstepError(f"{message}: {listing(differing)}", "give all splits the same classes", DATA)
 
     def samples(self, request: Request) -> list[Any]:
+        fetched = self._fetch(request, reads_batches(self.splits[request.training]))
+        return fetched if isinstance(fetched, list) else list(self._fetch(request, False))
+
+    def read(self, request: Request) -> Any:
+        """As with DataLoader, __getitems__ may return anything that the file's collate() accepts."""
+        if not self.script.defines("collate"):
+            return collate(self.script, self.samples(request))
+        return collate(self.script, self._fetch(request, reads_batches(self.splits[request.training])))
+
+    def _fetch(self, request: Request, batched: bool) -> Any:
         dataset, samples = self.splits[request.training], []
         if hasattr(owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"):
             owner.set_epoch(request.epoch)
         for position, index in enumerate(request.indices, request.position):
             seed_host(derive(self.script.task.seed, "sample", request.training, position))
             try:
+                if batched:
+                    return dataset.__getitems__(list(request.indices))
                 samples.append(dataset[index])
             except Exception as error:
-                raise as_error(error, DATA, f"sample {index} of '{self.names[request.training]}' raised ") from None
+                what = f"the microbatch that starts with sample {index}" if batched else f"sample {index}"
+                raise as_error(error, DATA, f"{what} of '{self.names[request.training]}' raised ") from None
         return samples
-
-    def read(self, request: Request) -> Any:
-        return collate(self.script, self.samples(request))
 
 
 def collate(script: Script, samples: list[Any]) -> Any:

@@ -13,7 +13,7 @@ from typing import Any
 
 import torch
 
-from . import _abi, _export
+from . import _abi, _export, _flags
 from ._datasets import Datasets
 from ._library import CONFIG, LockstepError, library
 from ._loader import Loader, request_of
@@ -54,6 +54,7 @@ class Frontend:
             return
         self.opened, self.failure = file, None
         torch.set_num_threads(1)  # as in the workers
+        _flags.watch_benchmark()
         try:
             self.script = Script(file, Task(Arguments.from_paths(args), seed), run, run_copy)
             if purpose != "train" and self.script.record:
@@ -173,9 +174,9 @@ def run_command(arguments: list[str]) -> int:
     words = [os.fsencode(each) for each in arguments]
     frontend = Frontend()
     callbacks = frontend._callbacks(words[0])
-    status = library().lockstep_private_main(
-        len(words), (ctypes.c_char_p * (len(words) + 1))(*words), ctypes.byref(callbacks)
-    )
-    if frontend.loader:
-        frontend.loader.close()
-    return int(status)
+    argv = (ctypes.c_char_p * (len(words) + 1))(*words)
+    try:
+        return int(library().lockstep_private_main(len(words), argv, ctypes.byref(callbacks)))
+    finally:
+        if frontend.loader:
+            frontend.loader.close()

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import itertools
+from concurrent.futures import Future
 from typing import Any
 
 from . import _abi
 from ._datasets import Datasets, Request
-from ._workers import Result, Worker
+from ._staging import HostBuffers
+from ._workers import Worker
 
 
 def request_of(batch: _abi.Batch) -> Request:
@@ -19,34 +21,40 @@ class Loader:
         self.datasets = datasets
         self.workers = [Worker(datasets) for _ in range(workers)]
         self.turns = itertools.cycle(self.workers)
-        self.results: dict[Request, Result] = {}
-        self.current: dict[Request, Any] = {}  # at most one batch, or its error
+        self.buffers = HostBuffers()  # replaced by pinned ones when the device is known
+        self.results: dict[Request, Future[Any]] = {}
 
     def prefetch(self, request: Request) -> None:
         if self.workers and request not in self.results:
-            self.results[request] = next(self.turns).submit(request)
+            self.results[request] = next(self.turns).submit(request, self.buffers)
 
     def wait(self, request: Request) -> None:
         """Reads the microbatch for the next take(), and forgets earlier ones of its split."""
-        self.current = {}
         for key in list(self.results):
             if key.training == request.training and key.position < request.position:
-                del self.results[key]
-        try:
-            self.current[request] = self._read(request)
-        except BaseException as error:
-            self.current[request] = error
+                self.results.pop(key).cancel()
+        self._result(request).exception()
+
+    def peek(self, request: Request) -> Any:
+        """The object that take() will return. The caller must not modify it."""
+        return self._result(request).result()
 
     def take(self, request: Request) -> Any:
         """Never returns the same object twice, because loss() may modify it."""
-        batch = self.current.pop(request) if request in self.current else self._read(request)
-        if isinstance(batch, BaseException):
-            raise batch
-        return batch
+        result = self._result(request)
+        del self.results[request]
+        return result.result()
 
-    def _read(self, request: Request) -> Any:
+    def _result(self, request: Request) -> Future[Any]:
         self.prefetch(request)
-        return self.results[request].get() if self.workers else self.datasets.read(request)
+        if request not in self.results:
+            # Not on another thread: the dataset and the model share the global random number generators.
+            result = self.results[request] = Future()
+            try:
+                result.set_result(self.datasets.read(request))
+            except BaseException as error:
+                result.set_exception(error)
+        return self.results[request]
 
     def close(self) -> None:
         self.results.clear()

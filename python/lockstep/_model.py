@@ -1,4 +1,4 @@
-"""Builds the user's module, rejects what cannot be trained, and applies compilation and checkpointing."""
+"""Builds the user's module, rejects what cannot be trained, and applies activation checkpointing."""
 
 from __future__ import annotations
 
@@ -27,14 +27,13 @@ def stored_name(name: str) -> str:
     return plain_name(name).replace("/", "%2F")
 
 
-def select_device(gpu: int, threads: int, precision: str, reproducible: bool) -> torch.device:
+def select_device(gpu: int, threads: int, reproducible: bool) -> torch.device:
     torch.set_num_threads(threads)
     if gpu < 0:
         return torch.device("cpu")
     if not torch.cuda.is_available():
         hint = "install a CUDA build of PyTorch that the driver supports, or set device=cpu"
         raise LockstepError(f"the device is a GPU, but PyTorch {torch.__version__} cannot use CUDA", hint, DEVICE)
-    torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = precision != "f32"
     if reproducible:
         os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
         torch.use_deterministic_algorithms(True)
@@ -103,12 +102,6 @@ def repeated_blocks(module: nn.Module) -> Iterator[nn.Module]:
         inner = list(repeated_blocks(child))
         is_block = isinstance(module, containers) and composite and type(child).forward is not nn.Module.forward
         yield from [child] if is_block and not (isinstance(child, containers) and inner) else inner
-
-
-def compile_blocks(model: nn.Module) -> None:
-    """A graph of the whole model would deliver all gradients at its end, too late to overlap."""
-    for block in dict.fromkeys(repeated_blocks(model)) or [model]:
-        block.forward = torch.compile(block.forward)
 
 
 def recompute_blocks(model: nn.Module) -> None:

@@ -42,20 +42,17 @@ def tensors_in(value: Any) -> list[torch.Tensor]:
     return found
 
 
-def to_device(batch: Any, device: torch.device) -> Any:
-    def move(leaf: Any) -> Any:
-        if type(leaf) is torch.Tensor and leaf.is_cpu and leaf.layout == torch.strided and leaf.is_contiguous():
-            return leaf.pin_memory().to(device, non_blocking=True)
-        return leaf.to(device) if hasattr(leaf, "to") else leaf
-
-    return batch if device.type == "cpu" else map_leaves(move, batch)
+def on_one_device(first: torch.Tensor, second: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    """The GPU, if either is there."""
+    device = second.device if first.is_cpu else first.device
+    return first.to(device), second.to(device)
 
 
 def same(first: torch.Tensor | None, second: torch.Tensor | None) -> bool:
     """Equality in which NaN equals NaN."""
     if first is None or second is None or first.shape != second.shape:
         return first is second
-    first, second = first.to_dense(), second.to_dense().to(first.device)
+    first, second = on_one_device(first.to_dense(), second.to_dense())
     if first.dtype == second.dtype and torch.equal(first, second):  # needs no temporary memory
         return True
     return bool(((first == second) | (first.isnan() & second.isnan())).all())

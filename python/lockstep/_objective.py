@@ -21,7 +21,7 @@ OWN_LOSS = "define loss(model, batch), which returns a mean, or a sum and a coun
 
 class Loss(NamedTuple):
     mean: torch.Tensor
-    labels: float | None = None  # None: the mean is over the samples
+    labels: Any = None  # a number, or a tensor that has not been read yet; None: the mean is over the samples
 
 
 def is_pair(batch: Any) -> bool:
@@ -63,6 +63,7 @@ class Objective:
             if self.own and settings.loss[key]:
                 raise LockstepError(f"{key} has no effect, because the file defines loss()", "remove one of them")
         self.class_weights = torch.tensor(self.options["class_weights"]) if self.options["class_weights"] else None
+        self.device_weights = self.class_weights
         # The output and unreduced losses of the last evaluation. With HDF5 data the built-in metrics read them.
         self.output: Any = None
         self.rows: Any = None
@@ -76,6 +77,7 @@ class Objective:
         )
 
     def loss(self, batch: Any, training: bool) -> Loss:
+        """Does not wait for the device. The labels of a default loss are counted by inspect() instead."""
         if self.own:
             return self._checked(self.script.module.loss(self.model, batch))
         if is_pair(batch):
@@ -87,24 +89,31 @@ class Objective:
             raise LockstepError(message, OWN_LOSS)
         if self.class_weights is not None:
             raise LockstepError("class_weights has no effect, because the model computes its loss", OWN_LOSS)
-        return Loss(self._checked(mean).mean, self.count(batch))
+        return Loss(self._checked(mean).mean)
 
-    def count(self, batch: Any) -> float | None:
-        """The labels of a default loss, which are known without running the model."""
+    def inspect(self, batch: Any) -> float | None:
+        """Checks the targets of a default loss while the batch is on the host, and returns the number of labels."""
+        if self.own:
+            return None
         if is_pair(batch):
-            classified = self.options["name"] == "softmax_cross_entropy" and not batch[1].is_floating_point()
-            return float(self._label_weights(batch[1]).sum()) if classified else None
-        labels = batch.get("labels")
+            target, name = batch[1], self.options["name"]
+            if name == "binary_cross_entropy" and not target.is_complex() and ((target < 0) | (target > 1)).any():
+                hint = "store one value from 0 to 1 per label; for one class index per sample use softmax_cross_entropy"
+                raise LockstepError("loss 'binary_cross_entropy' needs targets from 0 to 1", hint, DATA)
+            if name != "softmax_cross_entropy" or target.is_floating_point() or target.is_complex() or self.hdf5:
+                return None  # the trainer counts the labels of HDF5 data
+            return float(self._label_weights(target, self.class_weights).sum())
+        labels = batch.get("labels") if isinstance(batch, Mapping) else None
         if not isinstance(labels, torch.Tensor) or labels.is_floating_point():
             return None
         return float(((labels[..., 1:] if self.shifts_labels and labels.ndim > 1 else labels) != -100).sum())
 
-    def _label_weights(self, labels: torch.Tensor) -> torch.Tensor:
+    def _label_weights(self, labels: torch.Tensor, weights: torch.Tensor | None) -> torch.Tensor:
         """What each class label adds to the denominator of the loss."""
         counted = labels.long() != self.options["ignore_index"]
-        if self.class_weights is None:
+        if weights is None:
             return counted
-        weights = self.class_weights.to(labels.device, torch.float64)
+        weights = weights.to(labels.device, torch.float64)
         return weights[labels.long().clamp(0, len(weights) - 1)] * counted
 
     def _checked(self, result: Any) -> Loss:
@@ -118,6 +127,9 @@ class Objective:
             return Loss(value.reshape(()))
         if getattr(count, "requires_grad", False):
             raise LockstepError("the count that loss() returned requires a gradient", "to combine two losses, add them")
+        if isinstance(count, torch.Tensor) and count.numel() == 1:
+            count = count.reshape(())
+            return Loss(value.reshape(()).float() / (count.float() + (count == 0)), count)
         labels = scalar(count, "the count that loss() returned")
         return Loss(value.reshape(()).float() / (labels or 1), labels)
 
@@ -140,9 +152,8 @@ class Objective:
         if not training:
             self.output, self.rows = output.detach(), rows.detach().masked_fill(~counted, -1)
         weighted = self.class_weights is not None and not target.is_floating_point()
-        total = self._label_weights(target).sum().float() if weighted else counted.sum()
-        mean = rows.sum() / (total + (total == 0))
-        return Loss(mean, None if self.hdf5 else self.count((None, target)))
+        total = self._label_weights(target, self.device_weights).sum().float() if weighted else counted.sum()
+        return Loss(rows.sum() / (total + (total == 0)))
 
     def _cross_entropy(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> tuple[Any, Any]:
         smoothing, ignored = self.options["label_smoothing"] if training else 0, self.options["ignore_index"]
@@ -166,12 +177,12 @@ class Objective:
         return rows, target.long() != ignored
 
     def _weight(self, output: torch.Tensor) -> torch.Tensor | None:
-        if self.class_weights is not None:
-            if len(self.class_weights) != output.shape[1]:
-                message = f"class_weights has {len(self.class_weights)} values for {output.shape[1]} classes"
+        if self.device_weights is not None:
+            if len(self.device_weights) != output.shape[1]:
+                message = f"class_weights has {len(self.device_weights)} values for {output.shape[1]} classes"
                 raise LockstepError(message, "give one weight per class, in the order of the labels")
-            self.class_weights = self.class_weights.to(output.device)
-        return self.class_weights
+            self.device_weights = self.device_weights.to(output.device)
+        return self.device_weights
 
     def _regression(self, output: torch.Tensor, target: torch.Tensor) -> tuple[Any, Any]:
         """Each sample's mean over its values. The HDF5 loader marks missing values with NaN."""
@@ -180,7 +191,8 @@ class Objective:
         output, target = output.reshape(len(target), -1), target.reshape(len(target), -1)
         present = ~target.isnan() if self.hdf5 else torch.ones_like(target, dtype=torch.bool)
         if self.options["name"] == "binary_cross_entropy":
-            errors = self._binary_cross_entropy(output, target.masked_fill(~present, 0)) * present
+            errors = F.binary_cross_entropy_with_logits(output, target.masked_fill(~present, 0), reduction="none")
+            errors = errors * present
             return errors.sum(1) / present.sum(1).clamp(min=1), present.any(1)
         target = torch.where(present, target, output.detach())
         if self.options["name"] == "mse":
@@ -188,13 +200,6 @@ class Objective:
         else:
             errors = F.smooth_l1_loss(output, target, reduction="none", beta=self.options["beta"])
         return errors.sum(1) / present.sum(1).clamp(min=1), present.any(1)
-
-    @staticmethod
-    def _binary_cross_entropy(output: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
-        if bool(((target < 0) | (target > 1)).any()):
-            hint = "store one value from 0 to 1 per label; for one class index per sample use softmax_cross_entropy"
-            raise LockstepError("loss 'binary_cross_entropy' needs targets from 0 to 1", hint, DATA)
-        return F.binary_cross_entropy_with_logits(output, target, reduction="none")
 
     def _mismatch(self, output: torch.Tensor, target: torch.Tensor) -> LockstepError:
         shapes = f"an output of shape {list(output.shape)} with targets of shape {list(target.shape)}"

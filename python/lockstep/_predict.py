@@ -17,7 +17,6 @@ import torch
 from ._datasets import Datasets, collate, whole
 from ._library import DATA, LockstepError
 from ._messages import as_error
-from ._nested import to_device
 from ._objective import apply, is_detector
 from ._runner import Runner
 from ._script import replacing
@@ -104,8 +103,9 @@ class Predictor:
             samples = [self._read(*origin) for origin in origins]
             raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines("inputs")
             wrapped = raw and not self.script.bare_samples
-            batch = to_device((torch.stack(samples),) if wrapped else collate(self.script, samples), runner.device)
-            with runner.computing(False, position, False):
+            batch = runner.upload((torch.stack(samples),) if wrapped else collate(self.script, samples))
+            runner.seed(False, position)
+            with runner.computing(False):
                 if self.script.defines("predict"):
                     results = self.script.module.predict(runner.model, batch)
                 elif is_detector(runner.model):

@@ -15,7 +15,7 @@ from torch import nn
 
 from ._library import LockstepError
 from ._messages import listing, note
-from ._nested import same
+from ._nested import on_one_device, same
 from ._objective import Loss
 from ._settings import Settings
 from ._state import StatePlan, unsupported_by_rule
@@ -26,7 +26,12 @@ Snapshot = dict[Variable, torch.Tensor]
 
 
 def snapshot(variables: list[Variable]) -> Snapshot:
-    return {each: None if (value := each.get()) is None else value.detach().clone() for each in variables}
+    """Parameters are copied to the host, so that the trial passes need no more GPU memory than training."""
+
+    def copy(value: torch.Tensor) -> torch.Tensor:
+        return value.detach().to("cpu" if isinstance(value, nn.Parameter) else value.device, copy=True)
+
+    return {each: None if (value := each.get()) is None else copy(value) for each in variables}
 
 
 def restore(saved: Snapshot, variables: list[Variable]) -> None:
@@ -34,6 +39,11 @@ def restore(saved: Snapshot, variables: list[Variable]) -> None:
         value, current = saved[variable], variable.get()
         if value is not None and current is not None and value.shape == current.shape and not same(value, current):
             variable.set(value)
+
+
+def nearly_same(first: torch.Tensor, second: torch.Tensor) -> bool:
+    first, second = on_one_device(first, second)
+    return torch.equal(first, second) or torch.allclose(first, second, equal_nan=True)
 
 
 def is_batch_norm(variable: Variable) -> bool:
@@ -161,9 +171,7 @@ class Probe:
         loss = self.forward(example).mean.detach()
         if perturb:
             restore(weights, self.weights)
-        elif modified := [
-            each.name for each in self.weights if not torch.allclose(weights[each], each.get(), equal_nan=True)
-        ]:
+        elif modified := [each.name for each in self.weights if not nearly_same(weights[each], each.get())]:
             message = f"the forward pass modifies {listing(modified)}, so replicas would diverge"
             raise LockstepError(message, "use torch.nn.utils.parametrize, or make it a buffer")
         return loss, snapshot(watched)

@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
+import copy
 import ctypes
+import functools
+import gc
 import itertools
+from collections.abc import Callable
 from typing import Any
 
+import torch
 from torch import nn
 
-from . import _abi, _constants, _model, _profile
+from . import _abi, _constants, _graphs, _model, _profile
+from ._compile import compile_model
+from ._gradients import Backward, Gradients
 from ._library import LockstepError
+from ._loader import request_of
 from ._messages import listing, note
 from ._objective import Loss
+from ._pace import LaunchWatch
 from ._parameters import Parameters
 from ._probe import Probe, restore, snapshot
-from ._runner import Runner
+from ._runner import Batch, Runner
+from ._seeds import derive, seed_host
 from ._state import State
 from ._unsaved import Unsaved
 from ._weights import other_constants
@@ -27,21 +37,27 @@ def trim_heap() -> None:
 
 
 class Replica(Runner):
+    compute_loss: Callable[[Any], Loss]
+    captured: _graphs.Captured | None = None  # the graphs of the pass in progress
+    mean: torch.Tensor | None = None  # its loss
+
     def describe(self, task: _abi.Task) -> _abi.Spec:
         model, settings = self.model, self.settings
         _model.reject_unsupported(model)
+        self.compute_loss = functools.partial(self.objective.loss, training=True)
+        self.keeps_gpu_seed = False
         if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
-            self._loss(self.example(task, 0), 0)
+            self._eager_loss(self.example(task, 0), 0)
         stored = self._select_parameters(task)
         if settings.recompute:
             _model.recompute_blocks(model)
         self.set_training(True)
 
         def trial(i: int) -> Loss:
-            return self._loss(self.example(task, i), i * self.microbatch)
+            return self._eager_loss(self.example(task, i), i * self.microbatch)
 
         probe = Probe(model, stored, trial, settings)
-        self.objective.warn_of_padding(self.example(task, 0), probe.loss)
+        self.objective.warn_of_padding(self.example(task, 0).data, probe.loss)
         relaxed = settings.local_steps or settings.delayed
         self.state = State(probe.plan, self.device, settings.rule if relaxed else "")
         self.constants, self.passes = probe.constants, 0
@@ -53,13 +69,36 @@ class Replica(Runner):
         restore(initial, self.state.variables)
         self.unsaved = Unsaved(probe.unsaved)
         spec.counts_labels = self.counts = self.counts or probe.loss.labels is not None
-        if settings.compile and not settings.plan_only:
-            _model.compile_blocks(model)
-        self.parameters = Parameters(model, stored, probe.fired, settings)
+        self.parameters = Parameters(model, stored, probe.fired)
+        self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
         self._declare(spec)
-        del initial
+        if not settings.plan_only:
+            self._accelerate()
+        del initial, probe
+        self.empty_cache()  # the trainer allocates its arrays next
+        if self.device.type == "cuda" and not settings.plan_only:
+            self.parameters.make_room()
         trim_heap()
         return spec
+
+    def _accelerate(self) -> None:
+        """Applies model.torch.compile and model.torch.graph."""
+        settings = self.settings
+        overlaps = settings.overlap and settings.ranks > 1
+        if settings.compile:
+            # Reproducible mode needs the same kernels on any number of ranks.
+            self.compute_loss = compile_model(self.model, self.compute_loss, overlaps or settings.reproducible)
+        self.graphs: _graphs.Graphs | None = None
+        self.launches = LaunchWatch() if self.device.type == "cuda" and not settings.graph else None
+        if not settings.graph:
+            return
+        if not _graphs.Capture.supports(self.device):
+            note("model.torch.graph has no effect on the CPU")
+        elif settings.asynchronous:
+            note("model.torch.graph has no effect under an asynchronous rule, whose threads may disturb a capture")
+        else:
+            trainee = _graphs.Trainee(self.model, self.script.module, self.gradients, self._loss, self.state.tensors)
+            self.graphs = _graphs.Graphs(trainee, self.device, overlaps)
 
     def _select_parameters(self, task: _abi.Task) -> dict[nn.Parameter, str]:
         """What optimizer.rates freezes stays in checkpoints, so that a resumed run can unfreeze it."""
@@ -87,6 +126,7 @@ class Replica(Runner):
 
     def initialise(self, call: _abi.Pass) -> None:
         self.parameters.initialise(call)
+        self.weights_address = call.parameters[0]
         self.state.initialise(call.buffers)
         if self.constants:
             address = call.parameters[len(self.parameters.all)]
@@ -99,10 +139,20 @@ class Replica(Runner):
         self.training = training
         self.model.train(training)
 
-    def _loss(self, batch: Any, position: int) -> Loss:
-        with self.computing(True, position, True):
-            loss = self.objective.loss(batch, True)
+    def seed(self, training: bool, position: int) -> None:
+        if training and self.keeps_gpu_seed:
+            seed_host(derive(self.script.task.seed, "model", training, position))
+        else:
+            super().seed(training, position)
+
+    def _loss(self, data: Any) -> Loss:
+        with self.computing(True):
+            loss = self.compute_loss(data)
             return Loss(loss.mean.float(), loss.labels)
+
+    def _eager_loss(self, batch: Batch, position: int) -> Loss:
+        self.seed(True, position)
+        return batch.counted(self._loss(batch.data))
 
     def _check_constants(self) -> None:
         self.unsaved.check_all()
@@ -129,28 +179,102 @@ class Replica(Runner):
         self.passes += 1
         if training != self.training:
             self.set_training(training)
-        self.mean = None
+        self.mean = self.captured = None
         if call.mode == _abi.COUNT and not self.objective.own:
-            if (count := self.objective.count(self.batch(call.batch.contents))) is not None:
-                call.count[0] = count
+            self._count(call)
             return
         self.parameters.load(call)
         self.state.load(call.buffers)
+        if call.mode == _abi.TRAIN:
+            self._train(call)
+            return
+        if self.graphs:
+            self.graphs.python_has_run = True
         if training:
-            mean = self.report_loss(self._loss(self.batch(call.batch.contents), call.batch.contents.position), call)
+            self._count(call)
         else:
             super().forward(call)
         self.parameters.check_bound()
-        if call.mode == _abi.TRAIN:
-            self.mean = mean
-            self.state.report(call)
+
+    def _count(self, call: _abi.Pass) -> None:
+        """Leaves the batch in the loader for the pass that follows."""
+        request = call.batch.contents
+        data = None if self.loader is None else self.loader.peek(request_of(request))
+        if self.objective.own:
+            batch = self.batch(request) if data is None else self._prepare(copy.deepcopy(data))
+            self.report_loss(self._eager_loss(batch, request.position), call)
+        elif (count := self.objective.inspect(data)) is not None:
+            call.count[0] = count
+
+    def _train(self, call: _abi.Pass) -> None:
+        batch, position = self.batch(call.batch.contents), call.batch.contents.position
+        if self.device.type == "cuda" and (text := self.tuning.observe(batch.data)):
+            call.note(text)
+        if self.launches and (text := self.launches.begin_forward()):
+            call.note(text)
+        self.captured = self._find_graph(batch, call)
+        if self.graphs and self.captured:
+            self.seed(True, position)
+            loss = batch.counted(self.graphs.forward(self.captured, batch.data))
+            self.mean, self.captured = self.report_loss(loss, call), self.captured if loss.labels != 0 else None
+        else:
+            self.mean = self.report_loss(self._eager_loss(batch, position), call)
+            self.parameters.check_bound()
             self.unsaved.check_written()
+        self.state.report(call)
+        self.keeps_gpu_seed = self.has_rnn_dropout
+
+    @functools.cached_property
+    def has_rnn_dropout(self) -> bool:
+        """cuDNN would initialise its dropout state again after each reseeding, and wait for the GPU to do so."""
+        dropout = any(isinstance(each, nn.RNNBase) and each.dropout for each in self.model.modules())
+        return dropout and self.device.type == "cuda" and not self.settings.reproducible
+
+    def _find_graph(self, batch: Batch, call: _abi.Pass) -> _graphs.Captured | None:
+        def reset() -> None:
+            self.state.load(call.buffers)
+            self.seed(True, call.batch.contents.position)
+
+        if (graphs := self.graphs) is None:
+            return None
+        if call.bucket_count == 0 or call.parameters[0] != self.weights_address:  # a pass for timing, or on an EMA
+            graphs.python_has_run = True
+            return None
+        backward = Backward(self.parameters.gradient_views(call), bool(call.accumulate))
+        try:
+            known = len(graphs.captured)
+            captured = graphs.find(batch.data, backward, call.gradients[0], reset)
+            if known == 0 and captured:
+                call.note("forward and backward run as CUDA graphs, which agree with an eager pass")
+            return captured
+        except Exception as error:
+            call.note(f"running in eager mode, without CUDA graphs: {_graphs.reason_of(error)}")
+        self.graphs = graphs = None
+        gc.collect()
+        self.empty_cache()
+        reset()
+        return None
 
     def backward(self, call: _abi.Pass) -> None:
         mean, self.mean = self.mean, None
-        self.parameters.backward(mean, self.scalar_at(call.scale).clone(), call)
+        reports = self.settings.overlap and self.settings.ranks > 1
+        ready = functools.partial(call.ready, ctypes.addressof(call)) if reports else None
+        backward = Backward(self.parameters.gradient_views(call), bool(call.accumulate), ready)
+        if self.graphs and self.captured:
+            whole = self.parameters.gradient_array(call)
+            self.graphs.backward(self.captured, self.scalar_at(call.scale), backward, whole)
+        else:
+            self.gradients.run(mean, self.scalar_at(call.scale), backward)
+            if self.gradients.order:
+                self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
+        if not all(backward.used):
+            for i, used in enumerate(backward.used):
+                call.used[i] = used
+        if self.launches:
+            self.launches.end_backward()
 
     def release(self) -> None:
-        self.mean = None
+        self.mean = self.captured = self.graphs = None
+        self.gradients.release()
         self.parameters.release()
         super().release()

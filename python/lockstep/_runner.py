@@ -6,31 +6,53 @@ import contextlib
 import ctypes
 import os
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
-from . import _abi, _model, _weights
+from . import _abi, _flags, _model, _weights
 from ._datasets import Request
 from ._library import LockstepError
 from ._loader import Loader, request_of
 from ._messages import listing
-from ._nested import to_device
-from ._objective import Loss, Objective, apply, is_detector
+from ._objective import Loss, Objective, apply, is_detector, scalar
 from ._script import Script
 from ._seeds import derive, seed_all
 from ._settings import Settings
+from ._staging import HostBuffers, Uploader
 
 AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
+
+
+def input_dtype(tensor: torch.Tensor) -> torch.dtype:
+    return tensor.dtype if tensor.is_floating_point() else torch.int64
+
+
+class Batch(NamedTuple):
+    data: Any  # on the device
+    labels: float | None  # of a default loss, counted on the host
+
+    def counted(self, loss: Loss) -> Loss:
+        """With the number of labels on the host. Waits for the device if loss() has computed it there."""
+        labels = self.labels if loss.labels is None else scalar(loss.labels, "the count that loss() returned")
+        return Loss(loss.mean, labels)
 
 
 class Runner:
     def __init__(self, script: Script, loader: Loader | None, settings: Settings, task: _abi.Task) -> None:
         self.script, self.loader, self.settings = script, loader, settings
         self.microbatch, self.precision = task.microbatch, task.precision.decode()
-        self.device = _model.select_device(task.gpu, task.threads, self.precision, settings.reproducible)
+        self.device = _model.select_device(task.gpu, task.threads, settings.reproducible)
         seed_all(task.seed, self.device)
         self.model = _model.build(script)
+        self.uploader: Uploader | None = None
+        self.streams: dict[int, torch.cuda.Stream] = {}
+        if self.device.type == "cuda":
+            self.uploader, self.tuning = Uploader(self.device), _flags.Tuning(settings.tune)
+            if settings.names_precision:
+                _flags.apply_precision(self.precision)
+            if loader:
+                loader.buffers = HostBuffers(self.device)
         # Checkpoints leave out frozen parameters, so a trained model may need its initial weights too.
         trained = settings.weights or script.record
         if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
@@ -77,33 +99,48 @@ class Runner:
                     raise
         return self._evaluate(self._evaluation_example(task), self.microbatch, 0)
 
-    def _evaluation_example(self, task: _abi.Task) -> Any:
+    def _evaluation_example(self, task: _abi.Task) -> Batch:
         """The evaluation split may have other fields or labels than the training split."""
         if self.loader is None:
             return self.example(task, 0)
         samples = min(self.microbatch, len(self.loader.datasets.splits[False]))
-        return to_device(self.loader.take(Request(False, 0, 0, tuple(range(samples)))), self.device)
+        return self._prepare(self.loader.take(Request(False, 0, 0, tuple(range(samples)))))
 
-    def example(self, task: _abi.Task, i: int) -> Any:
+    def example(self, task: _abi.Task, i: int) -> Batch:
         if task.example_count > 0:
             return self.batch(task.examples[i].contents)
         hdf5 = self.settings.hdf5 or {}  # a forecast without data
         dtype = torch.int64 if hdf5["classes"] else torch.float32
-        return torch.zeros(self.microbatch, *hdf5["input"]), torch.zeros(self.microbatch, *hdf5["target"], dtype=dtype)
+        inputs = torch.zeros(self.microbatch, *hdf5["input"])
+        return self._prepare((inputs, torch.zeros(self.microbatch, *hdf5["target"], dtype=dtype)))
 
-    def batch(self, batch: _abi.Batch) -> Any:
+    def batch(self, batch: _abi.Batch) -> Batch:
         if self.loader is not None:
-            return to_device(self.loader.take(request_of(batch)), self.device)
-        # Copies, because the HDF5 loader reuses its memory.
+            return self._prepare(self.loader.take(request_of(batch)))
+        # The HDF5 loader reuses its memory. A GPU copies straight from it; see release_batch().
         views = (batch.tensors[i].view() for i in range(batch.tensor_count))
-        return to_device(
-            tuple(each.clone() if each.is_floating_point() else each.long() for each in views), self.device
-        )
+        data, labels = self._prepare(tuple(views))
+        copies = self.uploader is None
+        return Batch(tuple(each.to(input_dtype(each), copy=copies) for each in data), labels)
+
+    def _prepare(self, data: Any) -> Batch:
+        labels = None if self.predicts else self.objective.inspect(data)
+        return Batch(self.upload(data), labels)
+
+    def upload(self, data: Any) -> Any:
+        return data if self.uploader is None else self.uploader.upload(data)
+
+    def release_batch(self) -> None:
+        """Call it before a callback returns. This waits only for the copy, which began before the pass."""
+        if self.uploader is not None and self.loader is None:
+            self.uploader.finish()
+
+    def seed(self, training: bool, position: int) -> None:
+        seed_all(derive(self.script.task.seed, "model", training, position), self.device)
 
     @contextlib.contextmanager
-    def computing(self, training: bool, position: int, gradients: bool) -> Iterator[None]:
+    def computing(self, gradients: bool) -> Iterator[None]:
         """Autocast is entered anew for each pass, because it caches the weights."""
-        seed_all(derive(self.script.task.seed, "model", training, position), self.device)
         dtype = AUTOCAST.get(self.precision)
         with (
             torch.set_grad_enabled(gradients),
@@ -114,13 +151,13 @@ class Runner:
     @contextlib.contextmanager
     def on_stream(self, call: _abi.Pass) -> Iterator[None]:
         """Enqueues PyTorch's kernels on the trainer's compute stream."""
-        with (
-            torch.cuda.stream(torch.cuda.ExternalStream(call.stream, self.device))
-            if call.stream
-            else contextlib.nullcontext(),
-            torch.no_grad(),
-        ):
-            yield
+        if call.stream and call.stream not in self.streams:
+            self.streams[call.stream] = torch.cuda.ExternalStream(call.stream, self.device)
+        with torch.cuda.stream(self.streams[call.stream]) if call.stream else contextlib.nullcontext(), torch.no_grad():
+            try:
+                yield
+            finally:
+                self.release_batch()
 
     def scalar_at(self, address: int) -> torch.Tensor:
         if address not in self.scalars:
@@ -128,22 +165,32 @@ class Runner:
         return self.scalars[address]
 
     def initialise(self, call: _abi.Pass) -> None:
-        if self.device.type == "cuda":
-            torch.cuda.synchronize()
-            torch.cuda.empty_cache()  # the trainer's stream cannot reuse the blocks of the default stream
+        self.empty_cache()
 
-    def _evaluate(self, batch: Any, samples: int, position: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
-        with self.computing(False, position, self.evaluates_gradients):
-            return self.objective.evaluate(batch, samples)
+    def empty_cache(self) -> None:
+        """Neither the trainer nor PyTorch on the trainer's stream can reuse the blocks of the default stream."""
+        if self.uploader is not None:
+            torch.cuda.synchronize()
+            self.uploader.finish()
+            if clear := getattr(torch._C, "_cuda_clearCublasWorkspaces", None):
+                clear()
+            torch.cuda.empty_cache()
+
+    def _evaluate(self, batch: Batch, samples: int, position: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
+        self.seed(False, position)
+        with self.computing(self.evaluates_gradients):
+            loss, metrics = self.objective.evaluate(batch.data, samples)
+        return batch.counted(loss), metrics
 
     def forward(self, call: _abi.Pass) -> None:
         request = call.batch.contents
         batch = self.batch(request)
         if self.predicts:
-            with self.computing(False, request.position, False):
+            self.seed(False, request.position)
+            with self.computing(False):
                 own = self.script.defines("predict")
                 self.objective.output = (
-                    self.script.module.predict(self.model, batch) if own else apply(self.model, batch[0])
+                    self.script.module.predict(self.model, batch.data) if own else apply(self.model, batch.data[0])
                 )
             return
         loss, metrics = self._evaluate(batch, request.size, request.position)

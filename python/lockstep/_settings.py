@@ -17,10 +17,15 @@ class Settings:
     init_mismatch: str
     init_prefix: str
     compile: bool
+    graph: bool
+    tune: bool  # device.cuda.tune
+    names_precision: bool  # the config sets train.precision
     recompute: bool
     buffers: list[str]
     reproducible: bool
     overlap: bool
+    ranks: int
     rule: str  # sync.name
     local_steps: bool  # replicas differ between synchronisations
     delayed: bool
+    asynchronous: bool

@@ -10,6 +10,7 @@ each replica has its own words, and takes rank 0's when replicas are averaged (t
 from __future__ import annotations
 
 import ctypes
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -36,12 +37,16 @@ def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
 
 
 def copy_all(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
-    """Groups the tensors by dtype, which the fused CUDA kernel expects to be uniform in each list."""
-    groups: dict[tuple[torch.dtype, torch.dtype], list[tuple[torch.Tensor, torch.Tensor]]] = {}
+    for_all(torch._foreach_copy_, targets, sources)
+
+
+def for_all(operation: Callable[..., object], targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+    """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts are uniform."""
+    groups: dict[tuple[torch.dtype, torch.dtype, bool], list[tuple[torch.Tensor, torch.Tensor]]] = {}
     for target, source in zip(targets, sources):
-        groups.setdefault((target.dtype, source.dtype), []).append((target, source))
+        groups.setdefault((target.dtype, source.dtype, target.stride() == source.stride()), []).append((target, source))
     for pairs in groups.values():
-        torch._foreach_copy_(*zip(*pairs))
+        operation(*zip(*pairs))
 
 
 class State:
@@ -77,6 +82,10 @@ class State:
         self._gather()
         self.own = self._array(buffers[0])
         self.own.copy_(torch.cat([self.floats, self.words]))
+
+    def tensors(self) -> list[torch.Tensor]:
+        """The current values of the variables that are tensors of the module."""
+        return [each.get() for each in self.variables if each.in_place]
 
     def _array(self, address: int) -> torch.Tensor:
         if address not in self.arrays:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import sys
 import zlib
 
@@ -9,7 +10,7 @@ import torch
 
 from ._constants import CHUNK
 from ._messages import listing
-from ._variables import Variable
+from ._variables import Counter, Variable
 
 
 def checksum(tensor: torch.Tensor | None) -> object:
@@ -39,13 +40,25 @@ def stamp(variable: Variable) -> object:
 class Unsaved:
     def __init__(self, variables: list[Variable]) -> None:
         self.checksums = {each: checksum(each.get()) for each in variables}
-        self.stamps = {each: stamp(each) for each in variables}
+        self.stamps = {each: stamp(each) for each in variables if not isinstance(each, Counter)}
+        self._watch_numbers([each for each in variables if isinstance(each, Counter)])
+
+    def _watch_numbers(self, numbers: list[Variable]) -> None:
+        """A large model has thousands, such as in_features. These lists are compared without a loop in Python."""
+        self.numbers = numbers
+        self.owners, self.keys = [vars(each.module) for each in numbers], [each.key for each in numbers]
+        self.values = list(map(dict.get, self.owners, self.keys))
 
     def check_written(self) -> None:
         """Cheap enough for every pass: a variable that is rewritten with the same value is left to check_all()."""
         written = [each for each, before in self.stamps.items() if stamp(each) != before]
         for variable in written:
             del self.stamps[variable]
+        if not all(map(operator.is_, map(dict.get, self.owners, self.keys), self.values)):
+            for variable, before in zip(self.numbers, self.values):
+                if not isinstance(now := stamp(variable), (int, float)) or now != before:
+                    written.append(variable)
+            self._watch_numbers([each for each in self.numbers if each not in written])
         self._check([each for each in written if each in self.checksums])
 
     def check_all(self) -> None:

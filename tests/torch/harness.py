@@ -16,12 +16,12 @@ from torch.utils.data import default_collate
 SEED, BATCH, STEPS = 1, 12, 20
 CONFIG = """
 model: {{name: torch, torch: {{file: net.py, python: "{python}"}}}}
-device: {{name: {device}, cuda: {{share: true}}}}
+device: {{name: {device}, cuda: {{share: true, tune: false}}}}
 transport: {{name: mpi}}  # NCCL rejects ranks that share a GPU
 optimizer: {{name: adamw, adamw: {{epsilon: 0.001, weight_decay: 0.1}}, decays: ["*=1"]}}
 rate: {{peak: 0.01}}
 batch: {{global: 12}}
-train: {{steps: 20}}
+train: {{steps: 20, precision: f32}}
 data: {{shuffle: false}}
 exchange: {{first_bucket_mib: 0.0001, bucket_mib: 0.002}}
 """
@@ -54,7 +54,8 @@ def hashes(summary):
 class Project:
     def __init__(self, path, python):
         self.path, self.log = path, ""
-        (path / "net.yaml").write_text(CONFIG.format(python=python, device=DEVICE))
+        self.config = CONFIG.format(python=python, device=DEVICE)
+        (path / "net.yaml").write_text(self.config)
         self.write()
 
     def write(self, *changes, net="classifier"):

@@ -233,6 +233,6 @@ def test_a_gradient_after_its_all_reduce_is_an_error_unless_overlap_is_off(proje
                 x = checkpoint(model[2], x, use_reentrant=True)
             return F.cross_entropy(model[3](x), batch[1])
     """)
-    assert "exchange.overlap=false" in project.train(status=2)
-    project.resume("exchange.overlap=false")
+    assert "exchange.overlap=false" in project.train(status=2, ranks=2)
+    project.resume("exchange.overlap=false", ranks=2)
     assert_weights(project.weights(), Plain(project).train())

@@ -62,6 +62,9 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
       microbatches_(site_, agreement_, own_norm_.get(), labels_.get(), options_),
       recordings_(site_) {
   decide_recording();  // before anything is enqueued: it may refuse
+  std::vector<int> bucket_ends;
+  for (const comm::Bucket& bucket : buckets()) bucket_ends.push_back(bucket.last_slot);
+  replica.module().set_bucket_ends(bucket_ends);
   model_.begin();
 }
 
@@ -78,6 +81,8 @@ void StepEngine::decide_recording() {
     why_not_recorded_ = "the device does not support graph capture";
   } else if (!site_.replica.spec().capturable) {
     why_not_recorded_ = "the module does not support capture";
+    // That is no news for the log, and would be wrong for a module that captures its own passes.
+    if (options_.record == StepOptions::Record::where_possible) return why_not_recorded_.clear();
   } else if (!site_.collectives.capturable()) {
     why_not_recorded_ = "communication is staged through host memory";
   } else if (!options_.sync.traits.capturable || (options_.sync.traits.bulk() && !compression().plain())) {

@@ -211,6 +211,7 @@ void TrainingLoop::finish_step() {
   if (result.skipped && !bad_step_) bad_step_ = result.reported;
   if (result.skipped && result.agreed) return handle_nonfinite(result.step);
   if (result.overflowed) run_.log.note(overflow_text(result));
+  for (const std::string& note : run_.replica.module().take_notes()) tell(note);
   if (urgent_saver_) urgent_saver_->finished(at_);
   saver_.look();
   energy_.look();
