@@ -2,11 +2,13 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <atomic>
 #include <map>
 #include <utility>
 
 #include "comm/allreduce/runner.h"
 #include "comm/collective_plans.h"
+#include "comm/note.h"
 #include "comm/transport/rank_group.h"
 #include "core/device/memory.h"
 #include "core/vector/vector.h"
@@ -44,7 +46,8 @@ class PlannedCollectives final : public Collectives {
   void sum(FlatSpan data, Stream& stream, int bucket) override {
     const Operation operation = next(schedule_->name(), data, bucket);
     if (size() == 1) return;
-    if (schedule_->library() && transport_->library_sum(data, operation, stream)) return;
+    if (schedule_->library() && transport_->library_sum(data, operation, stream))
+      return count_nominal(data, 2, stream);
     const Plan& plan = plan_for(data.count);
     if (schedule_->shared() && plan.rounds.size() <= 2 &&
         transport_->shared_sum(plan, data, operation, stream)) {
@@ -56,14 +59,16 @@ class PlannedCollectives final : public Collectives {
   void reduce_scatter(FlatSpan data, const Chunks& chunks, Stream& stream, int bucket) override {
     const Operation operation = next("reduce-scatter", data, bucket);
     const ChunkPlans& plans = plans_for(chunks, data);
-    if (plans.library != nullptr && plans.library->reduce_scatter(data, operation, stream)) return;
+    if (plans.library != nullptr && plans.library->reduce_scatter(data, operation, stream))
+      return count_nominal(data, 1, stream);
     run(plans.reduce_scatter, data, operation, stream);
   }
 
   void all_gather(FlatSpan data, const Chunks& chunks, Stream& stream) override {
     const Operation operation = next("all-gather", data, -1);
     const ChunkPlans& plans = plans_for(chunks, data);
-    if (plans.library != nullptr && plans.library->all_gather(data, operation, stream)) return;
+    if (plans.library != nullptr && plans.library->all_gather(data, operation, stream))
+      return count_nominal(data, 1, stream);
     run(plans.all_gather, data, operation, stream);
   }
 
@@ -108,7 +113,10 @@ class PlannedCollectives final : public Collectives {
   void replayed(std::int64_t bytes, const Event& begin, const Event& end, Stream& stream) override {
     transport_->watch({"recorded work", ++sequence_, -1, bytes}, begin, end, stream);
   }
-  [[nodiscard]] Traffic traffic() const noexcept override { return transport_->traffic(); }
+  [[nodiscard]] Traffic traffic() const noexcept override {
+    const Traffic counted = transport_->traffic();
+    return {counted.messages + nominal_messages_.load(), counted.bytes + nominal_bytes_.load()};
+  }
   [[nodiscard]] std::unique_ptr<Collectives> duplicate() override {
     return make_collectives(transport_->duplicate(), schedule_);
   }
@@ -137,6 +145,17 @@ class PlannedCollectives final : public Collectives {
     return plans->second;
   }
 
+  /// MPI and NCCL do not report what their collectives send, so these count as `passes` around a ring, like
+  /// the bus bandwidth of nccl-tests.
+  void count_nominal(const FlatSpan& data, std::int64_t passes, Stream& stream) {
+    if (data.count == 0) return;
+    const std::int64_t messages = passes * (size() - 1);
+    note(stream, [this, messages, bytes = messages * static_cast<std::int64_t>(data.bytes()) / size()] {
+      nominal_messages_ += messages;
+      nominal_bytes_ += bytes;
+    });
+  }
+
   Operation next(std::string_view name, const FlatSpan& data, int bucket) {
     return {name, ++sequence_, bucket, static_cast<std::int64_t>(data.bytes())};
   }
@@ -160,6 +179,7 @@ class PlannedCollectives final : public Collectives {
   Scratch scratch_;
   Scratch barrier_token_;
   std::int64_t sequence_ = 0;
+  std::atomic<std::int64_t> nominal_messages_{0}, nominal_bytes_{0};
 };
 
 }  // namespace

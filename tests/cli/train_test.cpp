@@ -258,13 +258,18 @@ TEST_F(Train, a_resumed_run_names_what_changed_and_a_refused_one_leaves_the_conf
   EXPECT_PRED2(holds, text_of(file("run/config.yaml")), "steps: 6");
 }
 
-TEST_F(Train, bytes_that_nobody_counts_are_not_told_as_none) {
-  const auto bytes = [&](const std::string& schedule) {
-    train("--set allreduce=" + schedule + " --run-dir " + file(schedule), "$MPI -n 2");
-    return json_of(file(schedule + "/summary.json")).at("wire_bytes_per_step");
+TEST_F(Train, bytes_of_the_library_all_reduce_are_nominal) {
+  const auto bytes = [&](const std::string& schedule, bool nominal) {
+    const std::string log =
+        train("--set allreduce=" + schedule + " --run-dir " + file(schedule), "$MPI -n 2");
+    EXPECT_EQ(holds(log, "bytes sent are nominal"), nominal) << log;
+    const auto summary = json_of(file(schedule + "/summary.json"));
+    EXPECT_EQ(summary.at("wire_bytes_nominal"), nominal);
+    return summary.at("wire_bytes_per_step");
   };
-  EXPECT_TRUE(bytes("library").is_null());
-  EXPECT_GT(bytes("ring"), 0);
+  const auto counted = bytes("ring", false);
+  EXPECT_GT(counted, 0);
+  EXPECT_EQ(bytes("library", true), counted);
 }
 
 }  // namespace

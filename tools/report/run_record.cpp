@@ -134,8 +134,9 @@ void add_results(const OrderedJson& summary, RunRecord& run) {
   add_fact("p95 step time, ms", text(json_member(times, "p95")), run);
   add_fact("all-reduce wait per step, ms", text(json_member(summary, "exposed_comm_ms")), run);
   const double bytes = real(summary, "wire_bytes_per_step");
-  add_fact("sent by rank 0 per step, MB", std::isfinite(bytes) ? fmt::format("{:.3g}", bytes / 1e6) : "",
-           run);
+  const char* mark = json_member(summary, "wire_bytes_nominal") == true ? " (nominal)" : "";
+  add_fact("sent by rank 0 per step, MB",
+           std::isfinite(bytes) ? fmt::format("{:.3g}{}", bytes / 1e6, mark) : "", run);
   add_fact("seconds", text(json_member(summary, "seconds")), run);
   add_target(json_member(summary, "target"), run);
   if (const double joules = real(summary, "energy_j"); std::isfinite(joules))

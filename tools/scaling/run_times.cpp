@@ -52,8 +52,8 @@ std::vector<Span> traced_spans(const std::string& file) {
   return spans;
 }
 
-/// For each step whether ranks exchanged in it. Nobody counts the bytes of `library`, and older logs do not
-/// tell in which steps ranks agreed.
+/// For each step whether ranks exchanged in it. Older logs have no bytes for `library`, or do not record
+/// in which steps ranks agreed.
 std::vector<bool> exchanges_in(std::span<const StepTimes> steps) {
   const bool told = std::ranges::find(steps, false, &StepTimes::agreed) != steps.end();
   std::vector<bool> exchanges;

@@ -73,6 +73,8 @@ class TerminalLog final : public RunLog {
     print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world +
           "; all-reduce algorithm: " + facts.schedule + ", compression: " + facts.compressor +
           ", gradient buckets: " + std::to_string(facts.buckets));
+    if (facts.nominal_bytes)
+      print("traffic  bytes sent are nominal: the library's collectives count as ring algorithms");
     print("batch    " + std::to_string(facts.global_batch) +
           " samples per step over all ranks, microbatch size " + std::to_string(facts.microbatch));
     print("steps    " + std::to_string(facts.first_step) + " to " + std::to_string(facts.steps) +
@@ -193,8 +195,9 @@ class TerminalLog final : public RunLog {
                  {"step_ms", {{"median", timed(figures_.median_ms())}, {"p95", timed(figures_.p95_ms())}}},
                  {"exposed_comm_ms", timed(figures_.exposed_ms())},
                  {"latecomers", latecomers_json(end.late)},
-                 {"wire_bytes_per_step", counted(static_cast<std::int64_t>(figures_.wire_bytes()))},
-                 {"wire_bytes_total", counted(end.wire_bytes)},
+                 {"wire_bytes_per_step", static_cast<std::int64_t>(figures_.wire_bytes())},
+                 {"wire_bytes_total", end.wire_bytes},
+                 {"wire_bytes_nominal", facts_.nominal_bytes},
                  {"seconds", seconds},
                  {"restarts", goodput.restarts},
                  {"lost_steps", goodput.lost_steps},
@@ -210,11 +213,6 @@ class TerminalLog final : public RunLog {
     std::ofstream file(directory_ + "/summary.json");
     if (!(file << summary.dump(2) << "\n").flush())
       print("note     cannot write " + directory_ + "/summary.json");
-  }
-  /// Nobody counts what the library's own all-reduce sends.
-  [[nodiscard]] Json counted(std::int64_t bytes) const {
-    const bool unknown = figures_.wire_bytes() == 0 && facts_.ranks > 1 && facts_.schedule == "library";
-    return unknown ? Json() : Json(bytes);
   }
   void print(const std::string& line) {
     if (quiet_) return;

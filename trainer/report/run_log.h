@@ -42,6 +42,7 @@ struct RunFacts {
   std::string unit = "samples";
   double units_per_sample = 1;  ///< tokens per sample for language models
   double startup_s = 0;         ///< since this process began
+  bool nominal_bytes = false;   ///< the bytes sent include estimates for the collectives of MPI or NCCL
   /// Seen in so many steps.
   [[nodiscard]] std::int64_t samples_after(std::int64_t done) const noexcept {
     return done * global_batch + more_samples;

@@ -131,6 +131,7 @@ class Training final : public PreparedRun {
   int saved_ranks_ = 0;            ///< that wrote the checkpoint; 0: there is none
   /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update.
   bool peers_write_gradients_ = false;
+  bool nominal_bytes_ = false;  ///< see RunFacts
   /// What was made of init.weights; none while that waits for the search for a checkpoint.
   std::optional<std::vector<std::string>> weight_notes_;
 };
@@ -138,6 +139,7 @@ class Training final : public PreparedRun {
 /// Connects the ranks. The gradients move to the memory that the collectives lend, where they do.
 void Training::join(std::shared_ptr<const comm::Schedule> schedule) {
   peers_write_gradients_ = schedule->name().starts_with("peer");
+  nominal_bytes_ = schedule->library() && world_.size() > 1;
   collectives_ = connect(config_, world_, device_, std::move(schedule));
   batch_norm_sum_ = collectives_->duplicate();
   ParameterStore& store = replica_.store();
@@ -247,6 +249,7 @@ void Training::introduce(const Progress& from) {
   facts.first_step = from.first;
   facts.more_samples = from.more_samples;
   facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());
+  facts.nominal_bytes = nominal_bytes_;
   facts.compressor = compression_text(config_, choice_.compressor);
   facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options_.began).count();
   log_->start(facts);

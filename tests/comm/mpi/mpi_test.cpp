@@ -42,6 +42,18 @@ TEST(Mpi, library_sum_is_the_transports_own) {
   EXPECT_EQ(transport->traffic().messages, 0);
 }
 
+TEST(Mpi, library_all_reduce_counts_the_traffic_of_a_ring) {
+  const auto collectives = make_collectives(mpi_world().transport(60), schedule_called("library"));
+  const auto stream = make_stream(Device{});
+  const int ranks = mpi_world().size();
+  std::vector<float> data(static_cast<std::size_t>(100 * ranks));
+  collectives->sum(flat(std::span(data)), *stream);
+  collectives->sum(flat(std::span(data).first(0)), *stream);
+  stream->synchronize();
+  EXPECT_EQ(collectives->traffic().messages, 2 * (ranks - 1));
+  EXPECT_EQ(collectives->traffic().bytes, 2 * (ranks - 1) * 400);
+}
+
 TEST(Mpi, shared_memory_begins_at_a_cache_line) {
   const auto transport = mpi_world().transport(60);
   const Memory memory = transport->shared_memory(1000);
