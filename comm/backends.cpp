@@ -49,7 +49,8 @@ constexpr Setting kMaxCtas = {"max_ctas", SettingType::integer, "0",
                               "maximum number of thread blocks (CTAs) that NCCL uses; 0: NCCL's default",
                               "[0,64]"};
 constexpr Setting kRegister = {"register", SettingType::boolean, "true",
-                               "allocate the gradient buffer in NCCL-registered memory (symmetric windows)"};
+                               "allocate the gradient buffer in NCCL-registered memory (symmetric windows), "
+                               "if all ranks are on one node and NCCL is at least 2.27"};
 constexpr Setting kGpuMessages = {"gpu_messages", SettingType::text, "auto",
                                   "how MPI transfers GPU buffers: direct (CUDA-aware MPI), staged (through "
                                   "pinned host memory) or auto (direct if MPI supports it)",

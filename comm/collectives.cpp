@@ -121,7 +121,7 @@ class PlannedCollectives final : public Collectives {
     return make_collectives(transport_->duplicate(), schedule_);
   }
   [[nodiscard]] std::unique_ptr<Collectives> among(std::vector<int> ranks) override {
-    return make_collectives(make_rank_group(transport_->duplicate(), std::move(ranks)), schedule_);
+    return make_collectives(split_transport(*transport_, std::move(ranks)), schedule_);
   }
 
  private:

@@ -2,17 +2,28 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <chrono>
+
 #include "core/cuda/cuda.h"
 #include "core/error.h"
+#include "core/round_up.h"
+
+// Missing in older versions of NCCL, beside which this library must still load: see nccl_has_windows().
+#pragma weak ncclMemAlloc
+#pragma weak ncclMemFree
+#pragma weak ncclCommWindowRegister
+#pragma weak ncclCommWindowDeregister
 
 namespace lockstep::comm {
 
 namespace {
 
 constexpr int kMostCtas = 64;  // NCCL's MAXCHANNELS
+/// An enqueue takes microseconds. A call that takes this long waits for a peer, and only an abort can end it.
+constexpr auto kStuckCall = std::chrono::seconds(2);
 
 ncclConfig_t config_of(const CommunicatorOptions& options) {
-  ncclConfig_t config = NCCL_CONFIG_INITIALIZER;
+  ncclConfig_t config = NCCL_CONFIG_INITIALIZER;  // an older NCCL reads only the fields that it knows
   config.blocking = 1;
   if (options.min_ctas > 0) {
     config.minCTAs = options.min_ctas;
@@ -35,7 +46,7 @@ void check_nccl(ncclResult_t result, const char* call, ncclComm_t comm) {
   const Error error(Fault::communication,
                     fmt::format("{} failed: {}{}{}", call, ncclGetErrorString(result),
                                 more != nullptr && *more != 0 ? ": " : "", more != nullptr ? more : ""),
-                    "rerun with NCCL_DEBUG=INFO for details; NCCL does not support two ranks on one GPU");
+                    "rerun with NCCL_DEBUG=INFO for details");
   throw cuda::library_error(error);
 }
 
@@ -44,31 +55,55 @@ Communicator::Communicator(const ncclUniqueId& id, int rank, int ranks, const Co
   check_nccl(ncclCommInitRankConfig(&comm_, ranks, id, rank, &config), "ncclCommInitRank");
 }
 
-Communicator::Communicator(ncclComm_t parent, const CommunicatorOptions& options) {
+Communicator::Communicator(Communicator& parent, int colour, const CommunicatorOptions& options) {
   ncclConfig_t config = config_of(options);
-  int rank = 0;
-  check_nccl(ncclCommUserRank(parent, &rank), "ncclCommUserRank");
-  check_nccl(ncclCommSplit(parent, 0, rank, &comm_, &config), "ncclCommSplit", parent);
+  parent.use([&](ncclComm_t whole) {
+    int rank = 0;
+    check_nccl(ncclCommUserRank(whole, &rank), "ncclCommUserRank");
+    check_nccl(ncclCommSplit(whole, colour, rank, &comm_, &config), "ncclCommSplit", whole);
+  });
 }
 
 Communicator::~Communicator() {
-  const std::lock_guard lock(mutex_);
   if (!aborted_ && !abandoned_ && comm_ != nullptr) ncclCommDestroy(comm_);
 }
 
-ncclComm_t Communicator::get() const {
+void Communicator::use(const std::function<void(ncclComm_t)>& call) {
+  const std::lock_guard lock(mutex_);
   if (aborted_)
     throw Error(Fault::communication, "the NCCL communicator was aborted after a timeout or an error");
-  return comm_;
+  call(comm_);
 }
 
+Memory Communicator::allocate_window(std::size_t bytes, Device device) {
+  constexpr std::size_t kPage = 4096;  // windows are whole pages
+  const std::size_t whole = round_up(bytes, kPage);
+  void* data = nullptr;
+  check_nccl(ncclMemAlloc(&data, whole), "ncclMemAlloc");
+  cuda::check(cudaMemset(data, 0, whole), "cudaMemset");
+  cuda::check(cudaDeviceSynchronize(), "cudaMemset");
+  ncclWindow_t window = nullptr;
+  use([&](ncclComm_t comm) {
+    check_nccl(ncclCommWindowRegister(comm, data, whole, &window, NCCL_WIN_COLL_SYMMETRIC),
+               "ncclCommWindowRegister (disabled by the transport's setting register: false)");
+  });
+  return Memory(data, bytes, device, [self = shared_from_this(), window](void* block) {
+    if (window != nullptr) self->deregister(window);
+    static_cast<void>(ncclMemFree(block));
+  });
+}
+
+/// An abort has removed all windows. After abandon(), a call that is stuck may hold the lock.
 void Communicator::deregister(ncclWindow_t window) noexcept {
-  if (!aborted_ && !abandoned_) static_cast<void>(ncclCommWindowDeregister(comm_, window));
+  if (aborted_ || abandoned_) return;
+  const std::lock_guard lock(mutex_);
+  if (!aborted_) static_cast<void>(ncclCommWindowDeregister(comm_, window));
 }
 
 void Communicator::abort() noexcept {
   if (aborted_.exchange(true)) return;
-  const std::lock_guard lock(mutex_);
+  // No thread may be inside NCCL while it frees the communicator. Whoever takes the lock later sees the flag.
+  if (mutex_.try_lock_for(kStuckCall)) mutex_.unlock();
   ncclCommAbort(comm_);
 }
 
@@ -78,6 +113,11 @@ ncclResult_t Communicator::asynchronous_error() const noexcept {
   ncclResult_t error = ncclSuccess;
   if (ncclCommGetAsyncError(comm_, &error) != ncclSuccess) return ncclInternalError;
   return error == ncclInProgress ? ncclSuccess : error;
+}
+
+bool nccl_has_windows() {
+  int version = 0;
+  return ncclGetVersion(&version) == ncclSuccess && version >= NCCL_VERSION(2, 27, 0);
 }
 
 std::string nccl_version() {

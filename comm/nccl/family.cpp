@@ -11,28 +11,40 @@
 
 namespace lockstep::comm {
 
-void CommunicatorFamily::add(Communicator& communicator) {
-  const std::lock_guard lock(mutex_);
-  all_.push_back(&communicator);
+namespace {
+
+void abort_together(const std::vector<std::shared_ptr<Communicator>>& communicators) {
+  std::vector<std::jthread> aborts;
+  for (const auto& each : communicators) aborts.emplace_back([&each] { each->abort(); });
 }
 
-void CommunicatorFamily::remove(Communicator& communicator) {
+}  // namespace
+
+void CommunicatorFamily::add(std::shared_ptr<Communicator> communicator) {
   const std::lock_guard lock(mutex_);
-  std::erase(all_, &communicator);
+  all_.push_back(std::move(communicator));
+}
+
+void CommunicatorFamily::remove(const std::shared_ptr<Communicator>& communicator) {
+  const std::lock_guard lock(mutex_);
+  std::erase(all_, communicator);
+}
+
+std::vector<std::shared_ptr<Communicator>> CommunicatorFamily::members() {
+  const std::lock_guard lock(mutex_);
+  return all_;
 }
 
 void CommunicatorFamily::abort(const Error& error) {
   failure_.set(error);
-  const std::lock_guard lock(mutex_);
-  std::vector<std::jthread> aborts;
-  for (Communicator* each : all_) aborts.emplace_back([each] { each->abort(); });
+  abort_together(members());
 }
 
 void CommunicatorFamily::connect(const Operation& operation, const TransportSite& site, Watchpost* post,
                                  std::function<void()> call) {
-  std::packaged_task<void()> task([device = site.device, call = std::move(call)] {
+  std::packaged_task<void()> task([device = site.device, call = std::move(call)]() mutable {
     if (device.kind == DeviceKind::cuda) cuda::use(device);
-    call();
+    std::exchange(call, nullptr)();  // releases what it owns before the caller continues
   });
   std::future<void> result = task.get_future();
   std::thread(std::move(task)).detach();
@@ -40,22 +52,28 @@ void CommunicatorFamily::connect(const Operation& operation, const TransportSite
   while (result.wait_for(std::chrono::milliseconds(20)) != std::future_status::ready) {
     if (const auto error = failure_.get()) throw Error(*error);
     const double waited_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
-    if (post != nullptr && post->hopeless()) abandon(post->report(operation, waited_s));
+    if (post != nullptr && post->hopeless()) abandon(post->report(operation, waited_s), std::move(result));
     if (waited_s > site.deadline_s)
       abandon({Fault::communication,
                fmt::format("{}: NCCL did not connect to the other ranks within {:g} s", operation.name,
                            site.deadline_s),
                "look for a rank that failed or is slow, check NCCL_SOCKET_IFNAME and the firewall, or rerun "
-               "with NCCL_DEBUG=INFO"});
+               "with NCCL_DEBUG=INFO"},
+              std::move(result));
   }
   result.get();
 }
 
-void CommunicatorFamily::abandon(const Error& error) {
+void CommunicatorFamily::abandon(const Error& error, std::future<void> call) {
   failure_.set(error);
-  // Whoever holds the lock is aborting all communicators, and may be waiting for the caller's CUDA graphs.
-  if (const std::unique_lock lock(mutex_, std::try_to_lock); lock.owns_lock())
-    for (Communicator* each : all_) each->abandon();
+  auto all = members();
+  for (const auto& each : all) each->abandon();
+  // A call that connects late still launches its kernel. No watch knows of it, and it would wait for ever for
+  // peers that have given up, as would every cudaFree after it.
+  std::thread([all = std::move(all), call = std::move(call)] {
+    call.wait();
+    abort_together(all);
+  }).detach();
   throw Error(error);
 }
 

@@ -3,6 +3,8 @@
 #pragma once
 
 #include <functional>
+#include <future>
+#include <memory>
 #include <mutex>
 #include <vector>
 
@@ -14,9 +16,8 @@ namespace lockstep::comm {
 
 class CommunicatorFamily {
  public:
-  /// What is added must be removed before it goes.
-  void add(Communicator& communicator);
-  void remove(Communicator& communicator);
+  void add(std::shared_ptr<Communicator> communicator);
+  void remove(const std::shared_ptr<Communicator>& communicator);
   /// Sets failure(), then blocks until all have ended. All at once: NCCL waits in each for the graphs that
   /// use it, and they may be stuck in another.
   void abort(const Error& error);
@@ -26,16 +27,17 @@ class CommunicatorFamily {
 
   /// Runs a call in which NCCL connects to other ranks, which has no timeout of its own. After the deadline,
   /// or when `post` (may be null) knows of a lost rank, fails the family and throws. The call then keeps
-  /// running on its thread, so it must own its data.
+  /// running on its thread, so it must own its data. If it ever returns, the family is aborted.
   void connect(const Operation& operation, const TransportSite& site, Watchpost* post,
                std::function<void()> call);
 
  private:
-  [[noreturn]] void abandon(const Error& error);
+  [[noreturn]] void abandon(const Error& error, std::future<void> call);
+  [[nodiscard]] std::vector<std::shared_ptr<Communicator>> members();
 
   cuda::Failure failure_;
   std::mutex mutex_;
-  std::vector<Communicator*> all_;
+  std::vector<std::shared_ptr<Communicator>> all_;
 };
 
 }  // namespace lockstep::comm

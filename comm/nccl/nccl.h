@@ -1,4 +1,4 @@
-// Messages and sums between GPUs by NCCL, one rank a GPU.
+// Messages and sums between GPUs by NCCL. Ranks that share a GPU, which is for tests, pose as separate hosts.
 #pragma once
 
 #include <memory>

@@ -10,17 +10,13 @@ namespace lockstep::comm {
 namespace {
 
 constexpr auto kLookEvery = std::chrono::milliseconds(20);  // deadlines are seconds
+constexpr double kBlocked_s = 1;                            // a query of an event takes microseconds
 
 double seconds_since(std::chrono::steady_clock::time_point start) {
   return std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
 }
 
-Error asynchronous_failure(ncclResult_t result, const Operation& operation, Device device) {
-  try {
-    if (device.kind == DeviceKind::cuda) cuda::use(device);
-  } catch (const Error& error) {
-    return error;
-  }
+Error asynchronous_failure(ncclResult_t result, const Operation& operation) {
   const std::string detail = ncclGetLastError(nullptr);
   return cuda::library_error({Fault::communication,
                               std::string(operation.name) + ": NCCL failed: " + ncclGetErrorString(result) +
@@ -30,11 +26,12 @@ Error asynchronous_failure(ncclResult_t result, const Operation& operation, Devi
 
 }  // namespace
 
-NcclWatch::NcclWatch(Communicator& communicator, std::shared_ptr<CommunicatorFamily> family,
-                     std::shared_ptr<Watchpost> post, int rank, double deadline_s)
-    : family_(std::move(family)), post_(std::move(post)), rank_(rank), deadline_s_(deadline_s) {
-  add(communicator);
+NcclWatch::NcclWatch(std::shared_ptr<Communicator> communicator, std::shared_ptr<CommunicatorFamily> family,
+                     std::shared_ptr<Watchpost> post, int rank, const TransportSite& site)
+    : family_(std::move(family)), post_(std::move(post)), rank_(rank), site_(site) {
+  add(std::move(communicator));
   thread_ = std::thread([this] { serve(); });
+  guard_ = std::thread([this] { guard(); });
 }
 
 NcclWatch::~NcclWatch() {
@@ -44,13 +41,14 @@ NcclWatch::~NcclWatch() {
   }
   stopping_.notify_all();
   thread_.join();
-  for (Communicator* each : communicators_) family_->remove(*each);
+  guard_.join();
+  for (const auto& each : communicators_) family_->remove(each);
 }
 
-void NcclWatch::add(Communicator& communicator) {
+void NcclWatch::add(std::shared_ptr<Communicator> communicator) {
   family_->add(communicator);
   const std::lock_guard lock(mutex_);
-  communicators_.push_back(&communicator);
+  communicators_.push_back(std::move(communicator));
 }
 
 void NcclWatch::add(const Operation& operation, Event begin, Event end, Stream& stream) {
@@ -60,7 +58,7 @@ void NcclWatch::add(const Operation& operation, Event begin, Event end, Stream& 
 }
 
 ncclResult_t NcclWatch::asynchronous_error() const {
-  for (const Communicator* each : communicators_) {
+  for (const auto& each : communicators_) {
     const ncclResult_t error = each->asynchronous_error();
     if (error != ncclSuccess) return error;
   }
@@ -68,45 +66,74 @@ ncclResult_t NcclWatch::asynchronous_error() const {
 }
 
 void NcclWatch::serve() {
+  try {
+    // Without a device, destroying an event would open a context on GPU 0.
+    if (site_.device.kind == DeviceKind::cuda) cuda::use(site_.device);
+  } catch (const Error& error) {
+    return family_->abort(error);
+  }
   std::unique_lock lock(mutex_);
   while (!stopping_.wait_for(lock, kLookEvery, [this] { return stop_; })) {
-    const ncclResult_t error = asynchronous_error();
-    const Watched* late = look();
-    if (late == nullptr && (error == ncclSuccess || watched_.empty())) continue;
-    const Watched watched = late != nullptr ? *late : watched_.front();
-    watched_.clear();
+    const ncclResult_t result = asynchronous_error();
+    const bool late = look(lock);
+    if (!late && (result == ncclSuccess || watched_.empty())) continue;
+    const Watched& first = watched_.front();
+    std::optional<Error> error;
+    if (!late) call_cuda(lock, [&] { error = asynchronous_failure(result, first.operation); });
+    lock.unlock();  // whoever holds the graphs that an abort waits for may come to add()
+    if (late) error = report(first.operation, first.began);
+    // The stream fails first, so that nobody takes what the aborted kernels leave for a result.
+    first.stream->fail(*error);
+    return family_->abort(*error);
+  }
+}
+
+void NcclWatch::guard() {
+  std::unique_lock lock(mutex_);
+  while (!stopping_.wait_for(lock, std::chrono::duration<double>(kBlocked_s), [this] { return stop_; })) {
+    if (!in_cuda_since_ || seconds_since(*in_cuda_since_) < kBlocked_s || !expired(*in_cuda_since_)) continue;
+    const Clock::time_point since = *in_cuda_since_;
+    const Operation operation = watched_.front().operation;
     lock.unlock();
-    if (late != nullptr) {
-      const double waited = seconds_since(watched.began);
-      give_up(watched, post_ ? Error(post_->report(watched.operation, waited))
-                             : Error(DeadlineExpired({rank_, watched.operation, waited, {}, {}})));
-    } else {
-      give_up(watched, asynchronous_failure(error, watched.operation, watched.stream->device()));
-    }
-    return;
+    return family_->abort(report(operation, since));
   }
 }
 
-const NcclWatch::Watched* NcclWatch::look() {
-  while (!watched_.empty() && watched_.front().end.complete()) {
-    if (post_) post_->publish(position_in(watched_.front().operation, false));
-    watched_.pop_front();
-  }
-  if (watched_.empty()) return nullptr;
-  Watched& first = watched_.front();
-  if (!first.running && first.begin.complete()) {
-    first.running = true;
-    first.began = Clock::now();
-  }
-  const bool over = seconds_since(first.began) > deadline_s_ || (post_ && post_->hopeless());
-  return first.running && over ? &first : nullptr;
+void NcclWatch::call_cuda(std::unique_lock<std::mutex>& lock, const std::function<void()>& calls) {
+  in_cuda_since_ = Clock::now();
+  lock.unlock();
+  calls();
+  lock.lock();
+  in_cuda_since_.reset();
 }
 
-/// The stream fails first, so that nobody takes what the aborted kernels leave for a result. Not under the
-/// lock: who holds the graphs that NCCL waits for may come to add().
-void NcclWatch::give_up(const Watched& watched, const Error& error) {
-  watched.stream->fail(error);
-  family_->abort(error);
+bool NcclWatch::look(std::unique_lock<std::mutex>& lock) {
+  for (; !watched_.empty(); watched_.pop_front()) {
+    Watched& first = watched_.front();
+    bool ended = false;
+    call_cuda(lock, [&] {
+      ended = first.end.complete();
+      if (ended) {
+        first.begin = first.end = Event();
+      } else if (!first.running && first.begin.complete()) {
+        first.running = true;
+        first.began = Clock::now();
+      }
+    });
+    if (!ended) return first.running && expired(first.began);
+    if (post_) post_->publish(position_in(first.operation, false));
+  }
+  return false;
+}
+
+bool NcclWatch::expired(Clock::time_point since) const {
+  return seconds_since(since) > site_.deadline_s || (post_ && post_->hopeless());
+}
+
+Error NcclWatch::report(const Operation& operation, Clock::time_point since) const {
+  const double waited_s = seconds_since(since);
+  if (post_) return post_->report(operation, waited_s);
+  return Error(DeadlineExpired({rank_, operation, waited_s, {}, {}}));
 }
 
 }  // namespace lockstep::comm

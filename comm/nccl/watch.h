@@ -1,5 +1,7 @@
 // Watches operations on a GPU: a thread that looks which have begun and not ended for longer than the
-// deadline, and whether NCCL met an error. NCCL itself waits for ever.
+// deadline, and whether NCCL met an error. NCCL itself waits for ever. That thread's CUDA calls can block
+// behind another thread that waits for the stuck kernel, for example to load a module or to free memory. A
+// second thread, which makes no CUDA calls, applies the deadline to them.
 #pragma once
 
 #include <chrono>
@@ -8,6 +10,7 @@
 #include <functional>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <thread>
 #include <vector>
 
@@ -20,15 +23,15 @@ namespace lockstep::comm {
 class NcclWatch {
  public:
   /// Ends all of `family`, to which `communicator` and what is added belong while the watch lives. `post` may
-  /// be null; communicators must outlive the watch.
-  NcclWatch(Communicator& communicator, std::shared_ptr<CommunicatorFamily> family,
-            std::shared_ptr<Watchpost> post, int rank, double deadline_s);
+  /// be null.
+  NcclWatch(std::shared_ptr<Communicator> communicator, std::shared_ptr<CommunicatorFamily> family,
+            std::shared_ptr<Watchpost> post, int rank, const TransportSite& site);
   NcclWatch(const NcclWatch&) = delete;
   NcclWatch& operator=(const NcclWatch&) = delete;
   ~NcclWatch();
 
   /// Another communicator that operations may run on.
-  void add(Communicator& communicator);
+  void add(std::shared_ptr<Communicator> communicator);
   /// An operation that stands between two points of `stream`, which must live until its work has run.
   void add(const Operation& operation, Event begin, Event end, Stream& stream);
 
@@ -43,22 +46,27 @@ class NcclWatch {
   };
 
   void serve();
-  /// Under the lock. What expired, if something did.
-  [[nodiscard]] const Watched* look();
-  void give_up(const Watched& watched, const Error& error);
+  void guard();
+  /// Runs `calls` without the lock and under the deadline. `watched_` must not be empty.
+  void call_cuda(std::unique_lock<std::mutex>& lock, const std::function<void()>& calls);
+  /// Removes the operations that have ended. True if the first of the others has expired.
+  [[nodiscard]] bool look(std::unique_lock<std::mutex>& lock);
+  [[nodiscard]] bool expired(Clock::time_point since) const;
+  [[nodiscard]] Error report(const Operation& operation, Clock::time_point since) const;
   /// Under the lock.
   [[nodiscard]] ncclResult_t asynchronous_error() const;
 
   std::shared_ptr<CommunicatorFamily> family_;
   std::shared_ptr<Watchpost> post_;
   int rank_;
-  double deadline_s_;
+  TransportSite site_;
   std::mutex mutex_;  // guards what follows
-  std::vector<Communicator*> communicators_;
+  std::vector<std::shared_ptr<Communicator>> communicators_;
   std::condition_variable stopping_;
   bool stop_ = false;
-  std::deque<Watched> watched_;
-  std::thread thread_;
+  std::deque<Watched> watched_;  ///< only serve() removes entries or uses their events
+  std::optional<Clock::time_point> in_cuda_since_;
+  std::thread thread_, guard_;
 };
 
 }  // namespace lockstep::comm

@@ -13,19 +13,15 @@ namespace lockstep::comm {
 
 namespace {
 
-class RankGroup final : public Transport {
+/// Forwards messages to a transport that is reserved for the groups of one partition.
+class RankGroup final : public Transport, public Splittable {
  public:
   RankGroup(std::unique_ptr<Transport> whole, std::vector<int> ranks, int rank)
       : whole_(std::move(whole)), ranks_(std::move(ranks)), rank_(rank) {}
 
   [[nodiscard]] int rank() const noexcept override { return rank_; }
   [[nodiscard]] int size() const noexcept override { return static_cast<int>(ranks_.size()); }
-  [[nodiscard]] Topology topology() const override {
-    const Topology whole = whole_->topology();
-    std::vector<int> nodes;
-    for (const int rank : ranks_) nodes.push_back(whole.node_of(rank));
-    return Topology(nodes);
-  }
+  [[nodiscard]] Topology topology() const override { return topology_of(ranks_, whole_->topology()); }
 
   void transfer(std::span<const Send> sends, std::span<const Recv> receives, const Operation& operation,
                 Stream& stream) override {
@@ -36,13 +32,13 @@ class RankGroup final : public Transport {
     whole_->transfer(outgoing, incoming, of_group(operation), stream);
   }
 
-  /// Turns this group into one of some of its ranks: whoever waits there is known by its number in the whole.
-  [[nodiscard]] std::unique_ptr<Transport> part(std::vector<int> ranks, int rank) {
+  /// Reports name ranks by their numbers in the whole, so groups are not nested.
+  [[nodiscard]] std::unique_ptr<Transport> split(std::vector<int> ranks, int rank) override {
     for (int& each : ranks) each = in_whole(each);
-    return std::make_unique<RankGroup>(std::move(whole_), std::move(ranks), rank);
+    return std::make_unique<RankGroup>(whole_->duplicate(), std::move(ranks), rank);
   }
   [[nodiscard]] std::unique_ptr<Transport> duplicate() override {
-    return make_rank_group(whole_->duplicate(), ranks_);
+    return std::make_unique<RankGroup>(whole_->duplicate(), ranks_, rank_);
   }
   [[nodiscard]] Traffic traffic() const noexcept override { return whole_->traffic(); }
   [[nodiscard]] bool capturable() const noexcept override { return whole_->capturable(); }
@@ -68,16 +64,22 @@ class RankGroup final : public Transport {
 
 }  // namespace
 
-std::unique_ptr<Transport> make_rank_group(std::unique_ptr<Transport> whole, std::vector<int> ranks) {
-  const auto me = std::find(ranks.begin(), ranks.end(), whole->rank());
+std::unique_ptr<Transport> split_transport(Transport& parent, std::vector<int> ranks) {
+  const auto me = std::find(ranks.begin(), ranks.end(), parent.rank());
   const bool ascends = std::adjacent_find(ranks.begin(), ranks.end(), std::greater_equal<>()) == ranks.end();
-  if (me == ranks.end() || !ascends || ranks.front() < 0 || ranks.back() >= whole->size()) {
+  if (me == ranks.end() || !ascends || ranks.front() < 0 || ranks.back() >= parent.size()) {
     throw Error(Fault::internal, fmt::format("ranks {} of {} are not a valid group for rank {}",
-                                             fmt::join(ranks, ", "), whole->size(), whole->rank()));
+                                             fmt::join(ranks, ", "), parent.size(), parent.rank()));
   }
   const int rank = static_cast<int>(me - ranks.begin());
-  if (auto* outer = dynamic_cast<RankGroup*>(whole.get())) return outer->part(ranks, rank);
-  return std::make_unique<RankGroup>(std::move(whole), std::move(ranks), rank);
+  if (auto* own = dynamic_cast<Splittable*>(&parent)) return own->split(std::move(ranks), rank);
+  return std::make_unique<RankGroup>(parent.duplicate(), std::move(ranks), rank);
+}
+
+Topology topology_of(const std::vector<int>& ranks, const Topology& whole) {
+  std::vector<int> nodes;
+  for (const int rank : ranks) nodes.push_back(whole.node_of(rank));
+  return Topology(nodes);
 }
 
 }  // namespace lockstep::comm

@@ -42,8 +42,8 @@ TEST(Groups, do_not_sum_what_others_hold) {  // negative control: so a group is 
 
 TEST(Groups, know_where_their_ranks_are) {
   run_ranks_as_threads(Topology(std::vector<int>{0, 0, 1, 1}), [](World& world) {
-    const auto near = make_rank_group(world.transport(60), group_of(world.rank(), {{0, 1}, {2, 3}}));
-    const auto far = make_rank_group(world.transport(60), group_of(world.rank(), {{0, 2}, {1, 3}}));
+    const auto near = split_transport(*world.transport(60), group_of(world.rank(), {{0, 1}, {2, 3}}));
+    const auto far = split_transport(*world.transport(60), group_of(world.rank(), {{0, 2}, {1, 3}}));
     EXPECT_EQ(near->topology().nodes(), 1);
     EXPECT_EQ(far->topology().nodes(), 2);
   });

@@ -1,5 +1,6 @@
 #include "trainer/run/training.h"
 
+#include <cstdlib>
 #include <optional>
 #include <utility>
 
@@ -63,6 +64,10 @@ class Training final : public PreparedRun {
     workload_->initialise(replica_.store(), control_);
     if (resumed.empty()) load_weights();
     optimizer_ = make_optimizer(config, store.all_parameters(), store.layout(), replica_.device());
+    // Two communicators then run at once, on different streams, which NCCL allows only with this. It needs
+    // the same launch order on all ranks, which holds because one thread enqueues the whole step.
+    if (synchronises_norm() && device_.kind == DeviceKind::cuda)
+      ::setenv("NCCL_LAUNCH_ORDER_IMPLICIT", "1", 0);
     if (!chooses_schedule(config)) join(run_plan_.all_reduce);
   }
 
@@ -75,6 +80,7 @@ class Training final : public PreparedRun {
     const bool may_differ = data_.spec().may_mask || replica_.spec().counts_in_forward;
     return plan_.shard.per_step > 1 && control_.maximum(may_differ ? 1 : 0) > 0;
   }
+  [[nodiscard]] bool synchronises_norm() const { return !workload_->traits().synchronised_norm.empty(); }
   [[nodiscard]] std::int64_t most_microbatches() const {
     return run_plan_.balanced ? largest_share(plan_.shard.per_step, plan_.shard.ranks) : plan_.shard.count;
   }
@@ -86,6 +92,7 @@ class Training final : public PreparedRun {
     models::ModuleOptions options = module_options(config_, device_, plan_.microbatch, true);
     options.backend_options.ranks = world_.size();
     options.backend_options.sum = [this](FlatSpan data, Stream& stream) {
+      if (!batch_norm_sum_ && collectives_) batch_norm_sum_ = collectives_->duplicate();
       if (!batch_norm_sum_)
         throw Error(Fault::config, "the module all-reduces without having declared it",
                     "set WorkloadTraits::synchronised_norm");
@@ -116,7 +123,7 @@ class Training final : public PreparedRun {
   Device device_;
   comm::Control saving_;
   std::unique_ptr<comm::Collectives> collectives_;     ///< of gradients
-  std::unique_ptr<comm::Collectives> batch_norm_sum_;  ///< a duplicate
+  std::unique_ptr<comm::Collectives> batch_norm_sum_;  ///< a duplicate; null until a layer needs it
   Replica replica_;
   std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
   std::unique_ptr<comm::Collectives> balancing_;     ///< null: no load balancing
@@ -141,7 +148,7 @@ void Training::join(std::shared_ptr<const comm::Schedule> schedule) {
   peers_write_gradients_ = schedule->name().starts_with("peer");
   nominal_bytes_ = schedule->library() && world_.size() > 1;
   collectives_ = connect(config_, world_, device_, std::move(schedule));
-  batch_norm_sum_ = collectives_->duplicate();
+  if (synchronises_norm()) batch_norm_sum_ = collectives_->duplicate();
   ParameterStore& store = replica_.store();
   if (Memory lent = collectives_->shared_memory(store.gradients().bytes()); lent.data() != nullptr)
     store.move_gradients(std::move(lent));
@@ -149,7 +156,7 @@ void Training::join(std::shared_ptr<const comm::Schedule> schedule) {
 
 /// Backward is timed before ranks are connected: only norms that sum over them need a connection for it.
 void Training::choose_then_join(const StateReader& saved, StepOptions& options) {
-  if (!workload_->traits().synchronised_norm.empty())
+  if (synchronises_norm())
     batch_norm_sum_ = connect(config_, world_, device_, comm::schedules().create("recursive_doubling", {}));
   const bool records =
       options.record != StepOptions::Record::never && can_record(device_) && replica_.spec().capturable;

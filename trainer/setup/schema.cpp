@@ -194,7 +194,7 @@ constexpr Setting kCudaSettings[] = {
     {"index", SettingType::integer, "-1", "index of the GPU among the visible devices; -1: the local rank",
      "[-1,inf)"},
     {"share", SettingType::boolean, "false",
-     "allow several ranks on a node to share one GPU; slow, for testing only, and not supported by NCCL"},
+     "allow several ranks on a node to share one GPU; slow, and for testing only"},
     {"graph", SettingType::text, "auto",
      "capture the training step as a CUDA graph; auto: if the whole step can be captured; on: fail if it "
      "cannot; off: never",
