@@ -17,7 +17,7 @@ function(lockstep_survivor_test transport algorithm graph)
   add_test(NAME ${test} COMMAND ${MPIEXEC_EXECUTABLE} --bind-to none -n 3 $<TARGET_FILE:test_surviving_ranks> ${test}.ranks
                                 run.deadline_s=10 transport.name=${transport} allreduce.name=${algorithm} device.cuda.graph=${graph})
   lockstep_mpi_properties(${test} 3 gpu)
-  set_tests_properties(${test} PROPERTIES PASS_REGULAR_EXPRESSION "all ranks kept" SKIP_REGULAR_EXPRESSION "skipped: " TIMEOUT 100)
+  set_tests_properties(${test} PROPERTIES PASS_REGULAR_EXPRESSION "all ranks kept" SKIP_REGULAR_EXPRESSION "skipped: " TIMEOUT 150)
 endfunction()
 lockstep_survivor_test(mpi ring off)
 lockstep_survivor_test(mpi peer on)

@@ -2,13 +2,13 @@
 // then continues with whatever they left in its buffers. Every rank must still hold the last complete step.
 #include <chrono>
 #include <cstdio>
-#include <cstdlib>
 #include <filesystem>
 #include <fstream>
 #include <thread>
 
 #include "comm/worlds.h"
 #include "tests/trainer/cuda/gpu_steps.h"
+#include "tests/trainer/stall_report.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -23,15 +23,19 @@ void await_ranks(const fs::path& directory, int ranks) {
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
 }
 
-bool survives(comm::World& world, const fs::path& directory, const Overrides& overrides) {
+bool survives(comm::World& world, const fs::path& directory, const Overrides& overrides, StallReport& stall) {
   const ScratchDirectory scratch;
   const Config config = gpu_steps_config(scratch, overrides);
   const Memory starts_cuda = allocate(kGpu, 1);
+  stall.enter("connecting");
   // Never destroyed: the last rank may still use this rank's memory.
   comm::Collectives& ranks = *connect(config, world, kGpu, make_schedule(config, kGpu, true)).release();
-  const GpuSteps good = run_gpu_steps(config, ranks, kGood);
+  const GpuSteps good = run_gpu_steps(config, ranks, kGood, [&](int step) {
+    stall.enter("step " + std::to_string(step) + " of the first run");
+  });
   if (good.error) throw Error(*good.error);
   const GpuSteps failed = run_gpu_steps(config, ranks, kGood + 3, [&](int step) {
+    stall.enter("step " + std::to_string(step) + " of the second run");
     if (step == kGood && world.rank() == world.size() - 1) await_ranks(directory, world.size() - 1);
   });
   std::fprintf(stderr, "rank %d, %d steps: %s\n", world.rank(), failed.collected,
@@ -50,16 +54,14 @@ int main(int argc, char** argv) {
     std::printf("skipped: %s\n", why.c_str());
     return 0;
   }
-  // NCCL accepts several ranks on one GPU if it takes them for different hosts.
   const std::string rank = std::to_string(world->rank());
-  setenv("NCCL_HOSTID", rank.c_str(), 1);
-  setenv("NCCL_NET", "Socket", 1);
-  setenv("NCCL_SOCKET_IFNAME", "lo", 1);
+  trainer::StallReport stall(world->rank(), std::chrono::seconds(60));
   const std::filesystem::path directory = argv[1];
   std::filesystem::create_directories(directory);
   std::filesystem::remove(directory / rank);
-  if (!trainer::survives(*world, directory, {argv + 2, argv + argc})) comm::abort_job(1);
+  if (!trainer::survives(*world, directory, {argv + 2, argv + argc}, stall)) comm::abort_job(1);
   std::ofstream(directory / rank).put('\n');
+  stall.enter("waiting for the other ranks to finish");
   trainer::await_ranks(directory, world->size());
   std::puts("all ranks kept the last complete step");
   comm::abort_job(0);
