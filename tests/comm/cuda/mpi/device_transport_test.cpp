@@ -13,8 +13,8 @@ class DeviceTransport : public ::testing::TestWithParam<std::string> {
  protected:
   void SetUp() override {
     if (gpus() == 0) GTEST_SKIP() << "no GPU is visible";
-    if (GetParam().starts_with("nccl") && gpus() < world().local_size())
-      GTEST_SKIP() << "NCCL needs a GPU a rank, but there are " << gpus();
+    if (GetParam().starts_with("nccl:") && gpus() < world().local_size())
+      GTEST_SKIP() << "ranks that share a GPU are slow, and test NCCL only with its default settings";
     if (GetParam() == kDirect && !world().takes_gpu_memory())
       GTEST_SKIP() << world().description() << " takes no GPU memory";
   }
