@@ -3,9 +3,11 @@
 #   ./test.sh                all tests except the long ones that emulate a cluster
 #   ./test.sh --all          those too; most of them need root, and two need Slurm
 #   ./test.sh -R allreduce   other arguments go to ctest, which then sees every test case by name
-# The PyTorch tests are skipped unless python3 has the packages in tests/torch/requirements.txt.
+#   ./test.sh --gpu          the tests that need a GPU, in build/cuda; further arguments go to ctest
+# The PyTorch tests are skipped unless python3 has the packages in tests/torch/requirements.txt. With --gpu, that is a failure.
 set -euo pipefail
 cd "$(dirname "$0")"
+[ "${1:-}" != --gpu ] || exec cmake/run_gpu_tests.sh "${@:2}"
 
 ./install-dependencies.sh
 source cmake/mpi_environment.sh
