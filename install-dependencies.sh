@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Provides the build dependencies. Uses those that CMake finds; otherwise installs them with apt, as root or with sudo; otherwise installs
 # environment.yml in build/conda with micromamba, mamba or conda. Once build/conda exists, the scripts use it until you remove it.
-#   --apt            use apt, and install the optional libraries too
+# On a machine with an NVIDIA GPU it also provides CUDA, NCCL and cuDNN (cmake/cuda.sh), and build/release becomes a CUDA build.
+# LOCKSTEP_CUDA=on does so without a GPU, a version such as 12.9 selects CUDA too, and off prevents it. Later runs keep that choice.
+#   --apt            use apt, and install the optional libraries too; nothing else, so that it is safe with sudo
 #   --conda          use conda-forge
 #   --mpi PACKAGE    use conda-forge with this MPI: mpich (default) or openmpi, optionally with a version, as in openmpi=5.0
 #   --cuda VERSION   use conda-forge, and add this CUDA Toolkit, cuDNN and NCCL; `none` removes them
@@ -56,6 +58,7 @@ can_sudo() {
 use_apt() {
   local missing apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qq)
   command -v apt-get >/dev/null || { echo "apt is not available." && return 1; }
+  if $wants_cuda && ! python3 -m pip --version &>/dev/null; then apt_packages+=(python3-pip); fi # for NVIDIA's wheels
   mapfile -t missing < <(missing_apt_packages)
   if [ ${#missing[@]} -gt 0 ]; then
     if [ "$(id -u)" -ne 0 ]; then
@@ -68,11 +71,17 @@ use_apt() {
   check_cmake
 }
 
-recorded() { [ ! -f "$conda_record" ] || sed -n "s/^$1 //p" "$conda_record"; }
+# Packaged headers have old timestamps, so objects that were compiled against another MPI or CUDA would look up to date.
+reset_builds() {
+  local cache
+  for cache in build/*/CMakeCache.txt; do
+    [ ! -f "$cache" ] || find "${cache%/*}/" \( -name CMakeFiles -o -name CMakeCache.txt \) -prune -exec rm -rf {} + || return
+  done
+}
 
 # create_environment TOOL PACKAGE...: keeps the previous environment if it fails.
 create_environment() {
-  local previous=$conda_prefix.previous cache
+  local previous=$conda_prefix.previous
   if [ -f "$conda_record" ]; then rm -rf "$previous" && mv "$conda_prefix" "$previous" || return; fi
   rm -rf "$conda_prefix" && mkdir -p build || return
   if ! "$1" create --yes --prefix "$conda_prefix" --override-channels --channel conda-forge "${@:2}" </dev/null >build/conda.log 2>&1; then
@@ -82,15 +91,12 @@ create_environment() {
     return 1
   fi
   rm -rf "$previous"
-  # Packaged headers have old timestamps, so objects that were compiled against another MPI would look up to date.
-  for cache in build/*/CMakeCache.txt; do
-    [ ! -f "$cache" ] || find "${cache%/*}/" \( -name CMakeFiles -o -name CMakeCache.txt \) -prune -exec rm -rf {} + || return
-  done
+  reset_builds
 }
 
 use_conda() {
   local packages record tool
-  mpi=${mpi:-$(recorded mpi)} cuda=${cuda:-$(recorded cuda)}
+  mpi=${mpi:-$(recorded mpi "$conda_record")} cuda=${cuda:-$(recorded cuda "$conda_record")}
   mapfile -t packages < <(sed -n '/^dependencies:/,$s/^  - \([^ ]*\).*/\1/p' environment.yml | grep -vx mpich)
   packages+=("${mpi:=mpich}")
   [ "${cuda:=none}" = none ] || packages+=("cuda-version=$cuda" "${cuda_packages[@]}")
@@ -108,6 +114,33 @@ use_conda() {
   return 1
 }
 
+# The system's nvcc may not support the environment's compiler, so a CUDA build takes its toolkit from the environment too.
+use_conda_with_cuda() {
+  local before
+  before=$(recorded cuda "$conda_record")
+  if [ -z "$cuda" ] && $wants_cuda && { [ "${before:-none}" = none ] || [[ $LOCKSTEP_CUDA == 1[2-9]* ]]; }; then
+    cuda=$(cmake/cuda.sh version) use_conda && return
+  fi
+  use_conda
+}
+
+# Records the request, and LOCKSTEP_CUDA for build/release. Without a value, the build keeps the one that it has.
+provide_cuda() {
+  local option=
+  source cmake/toolchain.sh # build/conda may be new
+  if ! $wants_cuda; then
+    [ "${LOCKSTEP_CUDA,,}" = auto ] || option=OFF
+  elif cmake/cuda.sh install; then
+    option=ON
+    if [[ $LOCKSTEP_CUDA == 1[2-9]* && $LOCKSTEP_CUDA != "$(recorded request "$cuda_record")" ]]; then reset_builds; fi
+  elif [ "${LOCKSTEP_CUDA,,}" = auto ]; then
+    echo "warning: this machine has a GPU, but CUDA cannot be installed. Continuing without it; see docs/install.md." >&2
+  else
+    echo "install-dependencies: cannot install CUDA. Load a CUDA module, see docs/install.md, or set LOCKSTEP_CUDA=off." >&2 && exit 1
+  fi
+  mkdir -p build && printf '%s\n' "request $LOCKSTEP_CUDA" "option $option" >"$cuda_record"
+}
+
 method=auto mpi='' cuda=''
 [ ! -f "$conda_record" ] || method=conda
 while [ $# -gt 0 ]; do
@@ -121,10 +154,16 @@ while [ $# -gt 0 ]; do
   shift
 done
 
+request=${cuda/none/off}
+request=${request:-${LOCKSTEP_CUDA:-$(recorded request "$cuda_record")}}
+export LOCKSTEP_CUDA=${request:-auto}
+wants_cuda=true
+cmake/cuda.sh wanted || { [ $? -eq 1 ] && wants_cuda=false; } || exit 2
+
 case $method in
-  auto) use_installed || use_apt || use_conda ;;
+  auto) { use_installed || use_apt || use_conda_with_cuda; } && provide_cuda ;;
   apt) use_apt ;;
-  conda) use_conda ;;
+  conda) use_conda_with_cuda && provide_cuda ;;
 esac && exit
 
 cat >&2 <<END

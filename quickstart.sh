@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Installs missing dependencies, builds Lockstep, and trains a small classifier of synthetic weather patterns on two MPI ranks.
+# On a machine with NVIDIA GPUs it builds for CUDA and trains on up to two of them; LOCKSTEP_CUDA=on or off overrides that choice of build.
 # Does not need root. To choose where the dependencies come from, first run ./install-dependencies.sh with options.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -12,13 +13,33 @@ cmake/build.sh release lockstep
 
 run=runs/quickstart-$(date +%Y%m%d-%H%M%S)
 PATH=$PWD/build/release:$PATH # a conda build has its mpirun there
-if command -v mpirun >/dev/null; then
-  launch="mpirun -n 2 --bind-to none" ranks="two ranks"
-  $launch lockstep train configs/quickstart.yaml --run-dir "$run"
-else # as on Cray systems, where ranks start only in a job
-  launch="srun -n 2" ranks="one rank (there is no mpirun)"
-  lockstep train configs/quickstart.yaml --run-dir "$run"
+count=2 device=()
+version=$(lockstep --version)
+if ! grep -q '^  CUDA  *no$' <<<"$version"; then
+  gpus=$(nvidia-smi -L 2>/dev/null | grep -c '^GPU ') || true
+  if [ -n "${CUDA_VISIBLE_DEVICES+set}" ]; then
+    listed=$(tr , '\n' <<<"$CUDA_VISIBLE_DEVICES" | grep -cE '^([0-9]|GPU-|MIG-)') || true
+    gpus=$((listed < gpus ? listed : gpus))
+  fi
+  if [ "$gpus" -gt 0 ] && grep -q '^  cuDNN  *no$' <<<"$version"; then
+    echo "This build has no cuDNN, so the built-in model trains on CPUs. PyTorch models will use the GPUs."
+    device=(--set device=cpu)
+  elif [ "$gpus" -eq 1 ]; then
+    count=1 # each rank needs its own GPU
+  fi
 fi
+ranks="two ranks"
+[ $count -eq 2 ] || ranks="one rank (there is one GPU)"
+if command -v mpirun >/dev/null; then
+  launch="mpirun -n $count --bind-to none"
+  $launch lockstep train configs/quickstart.yaml --run-dir "$run" "${device[@]}"
+else # as on Cray systems, where ranks start only in a job
+  launch="srun -n $count" ranks="one rank (there is no mpirun)"
+  lockstep train configs/quickstart.yaml --run-dir "$run" "${device[@]}"
+fi
+
+# Comparing all-reduce algorithms takes two ranks.
+if [ $count -eq 1 ]; then launch=${launch/-n 1/-n 2} device=(--set device=cpu); fi
 
 # The user's shell does not have this script's environment.
 as_root=""
@@ -34,8 +55,8 @@ Built Lockstep and trained a model on $ranks in $SECONDS s. The results are in $
 
 Try next:$as_root
   export PATH=$(printf %q "$PWD")/build/release:\$PATH
-  lockstep train quickstart --dry-run   # FLOPs, memory and traffic per step
-  $launch lockstep train quickstart --set allreduce.name=ring   # another all-reduce algorithm
+  lockstep train quickstart --dry-run${device[*]:+ ${device[*]}}   # FLOPs, memory and traffic per step
+  $launch lockstep train quickstart --set allreduce.name=ring${device[*]:+ ${device[*]}}   # another all-reduce algorithm
   $launch lockstep bench allreduce   # compare the algorithms
   ./test.sh   # run the tests
 END

@@ -1,24 +1,29 @@
-# The CUDA language, toolkit, cuDNN with its header-only frontend, and NCCL. Called only when LOCKSTEP_CUDA is on.
+# How CUDA sources are compiled. Called only when LOCKSTEP_CUDA is on.
 
-if(NOT CMAKE_CUDA_ARCHITECTURES)
-  set(CMAKE_CUDA_ARCHITECTURES 80 90)  # A100; H100 and H200
+include(LockstepCudaToolkit)
+if(NOT NCCL_FOUND)
+  message(FATAL_ERROR " Missing dependencies: NCCL.\n Run LOCKSTEP_CUDA=on ./install-dependencies.sh, or pass -DNCCL_ROOT=DIRECTORY.")
 endif()
-enable_language(CUDA)
+if(NOT cuDNN_FOUND OR NOT cuDNNFrontend_FOUND)
+  set(LOCKSTEP_WITHOUT_CUDNN TRUE)
+  message(STATUS "cuDNN or its frontend not found: built-in models with convolutions or attention will not run on GPUs")
+endif()
+message(STATUS "CUDA build: ${CMAKE_CUDA_COMPILER} ${CUDAToolkit_VERSION}, architectures ${CMAKE_CUDA_ARCHITECTURES}, NCCL ${NCCL_VERSION}")
+
 if(NOT CMAKE_CUDA20_STANDARD_COMPILE_OPTION)  # CMake 3.25 does not know that nvcc speaks C++20 since 12.0
   set(CMAKE_CUDA20_STANDARD_COMPILE_OPTION "-std=c++20")
   set(CMAKE_CUDA20_EXTENSION_COMPILE_OPTION "-std=c++20")
 endif()
 set(CMAKE_CUDA_STANDARD 20)
-find_package(CUDAToolkit 12.0 REQUIRED)
 
 target_compile_options(
   lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CUDA>:--extended-lambda --expt-relaxed-constexpr
                              -Xcompiler=-Wall,-Wno-unused-parameter -diag-suppress=20012>)
 
-# The least versions that have every name the code uses.
-find_package(cuDNN REQUIRED)
-find_package(cuDNNFrontend 1.13 REQUIRED)
-find_package(NCCL 2.27 REQUIRED)
+# CMake makes NVRTC depend on the driver's library. The program must start on hosts that have none.
+if(TARGET CUDA::nvrtc)
+  set_property(TARGET CUDA::nvrtc PROPERTY INTERFACE_LINK_LIBRARIES "")
+endif()
 
 # What programs link that call CUDA.
 add_library(lockstep_cuda_runtime INTERFACE)

@@ -28,6 +28,24 @@ endforeach()
 
 # Libraries outside of the system's folders, as modules of a cluster provide them, are found again.
 set_target_properties(lockstep lockstep_shared PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
+# The CUDA libraries that cmake/cuda.sh installed are copied, because the source tree may not outlive the installation. As dependencies of
+# the wheel, NCCL and cuDNN would overwrite those of a PyTorch for another CUDA version.
+if(LOCKSTEP_OWN_LIBRARIES)
+  set(own_libraries)
+  foreach(name cudart cublas cublasLt nvrtc nvrtc-builtins nccl cudnn*)
+    file(GLOB found "${LOCKSTEP_OWN_TOOLKIT}/lib/lib${name}.so.*" "${LOCKSTEP_OWN_LIBRARIES}/lib/lib${name}.so.*")
+    list(APPEND own_libraries ${found})
+  endforeach()
+  list(FILTER own_libraries INCLUDE REGEX "(\\.so|builtins\\.so\\.[0-9]+)\\.[0-9]+$") # the names that the loader looks for
+  foreach(library IN LISTS own_libraries)
+    file(REAL_PATH "${library}" file)
+    cmake_path(GET library FILENAME name)
+    install(FILES "${file}" DESTINATION lib/lockstep RENAME "${name}")
+  endforeach()
+  if(own_libraries)
+    set_property(TARGET lockstep lockstep_shared APPEND PROPERTY INSTALL_RPATH "$ORIGIN/../lib/lockstep")
+  endif()
+endif()
 install(TARGETS lockstep RUNTIME DESTINATION bin)
 install(DIRECTORY "${recipes_folder}" DESTINATION share/lockstep)
 install(FILES "${PROJECT_SOURCE_DIR}/LICENSE" DESTINATION share/doc/lockstep RENAME copyright)

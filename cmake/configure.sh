@@ -14,5 +14,12 @@ if [ -n "$made_in" ] && [ "$(realpath -m "$made_in")" != "$(realpath .)" ]; then
 elif [ ! -d "$conda_prefix" ] && grep -qsF "=$conda_prefix/" "build/$1/CMakeCache.txt"; then
   echo "build/conda was removed: reconfiguring build/$1"
   fresh=(--fresh)
+elif nvcc=$(sed -n 's/^CMAKE_CUDA_COMPILER:[A-Z]*=\//\//p' "build/$1/CMakeCache.txt" 2>/dev/null) && [ -n "$nvcc" ] && [ ! -e "$nvcc" ]; then
+  echo "$nvcc was removed: reconfiguring build/$1"
+  fresh=(--fresh)
 fi
-exec cmake "${fresh[@]}" --preset "$@"
+# What install-dependencies.sh chose. The request selects among several toolkits.
+LOCKSTEP_CUDA=${LOCKSTEP_CUDA:-$(recorded request "$cuda_record")} cuda=
+export LOCKSTEP_CUDA
+[ "$1" != release ] || cuda=$(recorded option "$cuda_record")
+exec cmake "${fresh[@]}" --preset "$1" ${cuda:+"-DLOCKSTEP_CUDA=$cuda"} "${@:2}"

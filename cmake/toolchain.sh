@@ -2,6 +2,11 @@
 # To be sourced in the top directory. Selects the environment in build/conda if install-dependencies.sh created one, and the generator.
 conda_prefix=$(pwd -P)/build/conda
 conda_record=$conda_prefix/lockstep-packages # written last, so an interrupted installation has none
+# shellcheck disable=SC2034 # for the scripts that source this one
+cuda_record=build/cuda-choice
+
+# recorded KEY FILE: a value in one of these records.
+recorded() { [ ! -f "$2" ] || sed -n "s/^$1 //p" "$2"; }
 
 if [ -f "$conda_record" ]; then
   export PATH=$conda_prefix/bin:$PATH CC=$conda_prefix/bin/gcc CXX=$conda_prefix/bin/g++

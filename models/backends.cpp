@@ -2,6 +2,7 @@
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
+#include <algorithm>
 #include <array>
 #include <cassert>
 #include <chrono>
@@ -89,6 +90,16 @@ std::vector<std::pair<std::string, std::string>> cuda_libraries() {
 #else
   return {};
 #endif
+}
+
+bool lacks_cudnn() {
+  return std::ranges::count(cuda_libraries(), std::pair<std::string, std::string>{"cuDNN", "no"}) > 0;
+}
+
+Error missing_cudnn() {
+  return {Fault::device, "this build has no cuDNN, which built-in convolutions and attention need on GPUs",
+          "install cuDNN 9 and its frontend and rebuild (docs/install.md), use a PyTorch model, or set "
+          "device=cpu"};
 }
 
 std::vector<std::string_view> backend_names() {

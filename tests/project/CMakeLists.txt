@@ -13,6 +13,7 @@ add_test(NAME project.local_names COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/local_name
 add_test(NAME project.moved_checkout COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/moved_checkout.sh ${PROJECT_SOURCE_DIR}/cmake/configure.sh)
 add_test(NAME project.install_dependencies COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/install_dependencies.sh ${PROJECT_SOURCE_DIR})
 add_test(NAME project.gpu_test_command COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/gpu_test_command.sh ${PROJECT_SOURCE_DIR})
+add_test(NAME project.quickstart COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/quickstart.sh ${PROJECT_SOURCE_DIR})
 add_test(NAME project.ci_stages COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/ci_stages.sh ${PROJECT_SOURCE_DIR}/.ci/stages)
 set_tests_properties(project.ci_stages PROPERTIES SKIP_RETURN_CODE 77)
 add_test(NAME project.compilers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/compilers.sh ${PROJECT_SOURCE_DIR})

@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# install_dependencies.sh SOURCE: which source of dependencies install-dependencies.sh chooses. The package managers are mocks.
+# install_dependencies.sh SOURCE: which source of dependencies install-dependencies.sh chooses, and whether it chooses CUDA.
+# The package managers, CMake, nvcc and nvidia-smi are mocks.
 # shellcheck disable=SC2016  # the mocks expand their own variables
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/{bin,tree/cmake}
 cp "$1"/{install-dependencies.sh,environment.yml} "$work/tree"
-cp "$1"/cmake/{toolchain,configure}.sh "$work/tree/cmake"
-for tool in bash cat dirname env find grep mkdir mktemp mv rm sed sort tail; do ln -s "$(command -v $tool)" "$work/bin"; done
+cp "$1"/cmake/{toolchain,configure,cuda}.sh "$work/tree/cmake"
+sed -i "s|/usr/local/cuda|$work/cuda|" "$work/tree/cmake/cuda.sh" # not this machine's toolkit
+for tool in awk bash cat cp dirname env find grep ln mkdir mktemp mv paste realpath rm sed sort tail touch tr; do ln -s "$(command -v $tool)" "$work/bin"; done
 cd "$work/tree"
 
 # mock NAME SCRIPT
@@ -15,10 +17,11 @@ mock() { printf '#!/bin/sh\necho "%s $*" >>%s/log\n%s\n' "$1" "$work" "$2" >"$wo
 mock_cmake() { mock cmake "[ \$1 != --version ] || { echo cmake version $1; exit; }; $2"; }
 fail() { echo "line ${BASH_LINENO[1]}: $1" && cat "$work/log" && exit 1; }
 # run STATUS [OPTION...]
+variables=()
 run() {
   local status=0
   : >"$work/log"
-  env -i PATH="$work/bin" ./install-dependencies.sh "${@:2}" </dev/null >>"$work/log" 2>&1 || status=$?
+  env -i PATH="$work/bin" "${variables[@]}" ./install-dependencies.sh "${@:2}" </dev/null >>"$work/log" 2>&1 || status=$?
   [ $status = "$1" ] || fail "exit code $status"
 }
 has() { grep -qE -- "$1" "$work/log" || fail "expected '$1'"; }
@@ -55,9 +58,65 @@ run 0
 lacks . # the previous environment is back
 [ -d build/release/comm/CMakeFiles ]
 
+# mock_nvcc VERSION: prints a script
+mock_nvcc() { printf '#!/bin/sh\necho "release %s, V"\n' "$1"; }
+mock_nvcc 12.9 >"$work/nvcc12" && mock_nvcc 13.0 >"$work/nvcc13" && chmod +x "$work"/nvcc1?
+mock conda 'mkdir -p "$4/bin"; case "$*" in *cuda-nvcc*) cp '"$work"'/nvcc12 "$4/bin/nvcc" ;; esac'
+mock_cmake 4.0.1 true
 run 0 --mpi openmpi --cuda 12.9
 has ' openmpi cuda-version=12.9 .*nccl' && lacks mpich
 [ "$(find build/release -type f -o -name CMakeFiles)" = build/release/notes ]
 mv "$work/tree" "$work/moved" && cd "$work/moved"
 run 0
 has '/moved/build/conda .* openmpi cuda-version=12.9'
+
+# configures OPTION: the options that build/release then gets from the scripts.
+configures() {
+  : >"$work/log"
+  env -i PATH="$work/bin" cmake/configure.sh release >/dev/null
+  grep -qx -- "cmake --preset release${1:+ $1}" "$work/log" || fail "expected the option '$1'"
+}
+configures -DLOCKSTEP_CUDA=ON
+run 0 --cuda none
+configures -DLOCKSTEP_CUDA=OFF
+
+# start VARIABLE=VALUE...: a new checkout.
+start() { rm -rf build && variables=("$@"); }
+mock_cmake 4.0.1 'echo "-- missing: $MISSING"'
+mock python3 'case "$*" in *"${REFUSED:-nothing}"*) exit 1 ;; esac
+while [ "$1" != --target ]; do shift; done; mkdir -p "$2/nvidia/cu13/bin" "$2/nvidia/cu13/lib"
+case $3 in cuda-toolkit*) cp '"$work"'/nvcc13 "$2/nvidia/cu13/bin/nvcc" ;; *nccl*) touch "$2/nvidia/cu13/lib/libnccl.so.2" ;; esac'
+
+# Without a GPU, nvcc alone changes nothing. A request does, and is kept.
+cp "$work/nvcc13" "$work/bin/nvcc"
+start && run 0 && configures ''
+start LOCKSTEP_CUDA=maybe && run 2
+start LOCKSTEP_CUDA=on && run 0
+lacks '^(python3|conda)' && configures -DLOCKSTEP_CUDA=ON
+variables=() && run 0 && configures -DLOCKSTEP_CUDA=ON
+
+cp "$1/tests/support/mock_gpu/nvidia-smi" "$work/bin"
+start LOCKSTEP_CUDA=off && run 0 && configures -DLOCKSTEP_CUDA=OFF
+variables=() && run 0 && configures -DLOCKSTEP_CUDA=OFF
+start MISSING=NCCL && run 0
+has 'nvidia-nccl-cu13' && lacks 'cudnn|cuda-toolkit' && configures -DLOCKSTEP_CUDA=ON
+[ -f build/cuda-libraries/lib/libnccl.so ]
+start MISSING=cuDNN REFUSED=cudnn && run 0
+has 'PyTorch models will run on GPUs' && configures -DLOCKSTEP_CUDA=ON
+start MISSING=NCCL REFUSED=nccl && run 0
+has 'warning: this machine has a GPU' && configures ''
+start MISSING=NCCL REFUSED=nccl LOCKSTEP_CUDA=on && run 1
+for too_old in MOCK_CAPABILITY=7.0 MOCK_DRIVER=470.82; do
+  start $too_old && run 0
+  has 'building for CPUs' && configures ''
+done
+[ "$(MOCK_CAPABILITY='9.0\n7.0\n10.0\n9.0' PATH=$work/bin cmake/cuda.sh architectures)" = '90;100' ]
+
+# The toolkit must suit the driver. Only conda-forge has nvcc 12.
+start MOCK_DRIVER=550.54 && run 0
+has '^conda create .*cuda-toolkit .*cuda-version=12.9 cuda-nvcc-impl' && has nvidia-nccl-cu12 && configures -DLOCKSTEP_CUDA=ON
+rm "$work/bin/nvcc"
+start && run 0
+has 'cuda-toolkit\[nvcc.*==13.0' && has nvidia-cudnn-cu13 && lacks '^conda' && configures -DLOCKSTEP_CUDA=ON
+start MOCK_DRIVER=550.54 && run 0 --conda
+has '^conda create .*build/conda .* mpich cuda-version=12.9 ' && configures -DLOCKSTEP_CUDA=ON

@@ -28,6 +28,7 @@ export OMPI_MCA_rmaps_base_oversubscribe=1 PRTE_MCA_rmaps_default_mapping_policy
 quickstart='timeout -k 9 900 mpirun -n 2 --bind-to none lockstep train quickstart --run-dir run --set train.epochs=1'
 
 # quickstart_with FOLDER: runs it in an empty folder, with FOLDER first in the path.
+# shellcheck disable=SC2030
 quickstart_with() {
   local empty
   empty=$(mktemp -d -p "$work")
@@ -137,10 +138,20 @@ try_deb() {
   fi
 }
 
+# With a mock GPU. It only configures: the wheel is empty.
+pip_chooses_cuda() {
+  command -v nvcc >/dev/null || { echo "no nvcc: pip's choice of CUDA is not checked, because it would download the toolkit"; return; }
+  git clone -q "$source" "$work/with-gpu"
+  # shellcheck disable=SC2031
+  PATH=$source/tests/support/mock_gpu:$PATH logged "$work/environment/bin/pip" wheel -v -w "$work/with-gpu/wheel" "$work/with-gpu" \
+    --config-settings=build.targets=lockstep_hot_headers --config-settings=install.components=none
+  grep 'CUDA build: .*architectures 89,' "$work/log"
+}
+
 try_pip() {
   python3 -m venv "$work/environment" >"$work/log" 2>&1 || { echo "skipped: python3 cannot make a virtual environment here"; return; }
   local needed
-  needed=$(sed -n 's/^requires = \["\(.*\)"\]/\1/p' "$source/pyproject.toml")
+  needed=$(sed -n 's/^requires = \["\([^"]*\)".*/\1/p' "$source/pyproject.toml")
   "$work/environment/bin/pip" download -q --no-deps --retries 1 -d "$work/needed" "$needed" >"$work/log" 2>&1 ||
     { echo "skipped: pip cannot get $needed here"; return; }
   # pip clones into TMPDIR; the compiler cache takes paths below CCACHE_BASEDIR as relative, and minds the compiler's name, which pip would
@@ -156,6 +167,7 @@ try_pip() {
     import_with "$environment" "$environment/bin/python" -I # which has no PyTorch
     example_with "$environment"
   done
+  pip_chooses_cuda
   "$work/environment/bin/pip" show lockstep | sed -n '/^\(Name\|Version\|License\)/p'
 }
 

@@ -7,6 +7,7 @@
 #include <functional>
 #include <utility>
 
+#include "models/versions.h"
 #include "tools/bench/bench_rig.h"
 #include "tools/doctor/gpus.h"
 #include "trainer/external/torch_model.h"
@@ -118,8 +119,10 @@ Finding check_step(Job& job) {
   // PyTorch has its own convolutions and mixed precision, which may work where ours are unavailable.
   const bool builtin = !trainer::is_torch_model(job.config);
   if (!builtin) options.compute = Dtype::f32;
-  const auto errors = ask(job, CheckScope::ranks, [backend = module.backend, options, builtin] {
-    return update_error(trial_update(backend, options, builtin), trial_update("reference", {}, builtin));
+  // Without cuDNN, the loader check reports a config whose own model needs it.
+  const bool convolves = builtin && !(module.backend == "cuda" && models::lacks_cudnn());
+  const auto errors = ask(job, CheckScope::ranks, [backend = module.backend, options, convolves] {
+    return update_error(trial_update(backend, options, convolves), trial_update("reference", {}, convolves));
   });
   return assess_step(errors, job.places,
                      options.compute == Dtype::f32 && !options.tf32 ? kStepErrorF32 : kStepErrorMixed);

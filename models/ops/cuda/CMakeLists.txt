@@ -5,17 +5,13 @@ set(cuda_sources
     attention/attention.cpp
     attention/attention_cudnn.cpp
     attention/attention_mask.cu
-    attention/attention_plan.cpp
     attention/attention_softmax.cu
     backend.cpp
     norm/batch_norm.cu
     convert.cu
     convolution/convolution.cpp
-    convolution/convolution_cudnn.cpp
     convolution/convolution_direct.cu
-    convolution/convolution_graph.cpp
     convolution/convolution_plans.cpp
-    cudnn_handle.cpp
     dropout.cu
     embedding.cu
     linear/feed_forward.cpp
@@ -44,10 +40,16 @@ set(cuda_sources
     versions.cpp
     linear/vocabulary.cpp
     gradient.cu)
-# cuDNN's header-only frontend calls NVRTC.
+set(cuda_libraries CUDA::cublasLt)
+if(LOCKSTEP_WITHOUT_CUDNN)
+  list(APPEND cuda_sources no_cudnn.cpp)
+else()
+  list(APPEND cuda_sources attention/attention_plan.cpp convolution/convolution_cudnn.cpp convolution/convolution_graph.cpp cudnn_handle.cpp)
+  list(APPEND cuda_libraries CUDA::nvrtc cuDNN::cuDNN cuDNN::frontend) # the header-only frontend calls NVRTC
+endif()
 lockstep_cuda_folder(
   models cuda
   SOURCES ${cuda_sources}
-  LINKS CUDA::cublasLt CUDA::nvrtc cuDNN::cuDNN cuDNN::frontend)
+  LINKS ${cuda_libraries})
 # It describes graphs to cuDNN once a shape; optimising what its frontend instantiates for that took longer than any kernel.
 set_source_files_properties(attention/attention_plan.cpp PROPERTIES COMPILE_OPTIONS "$<$<CONFIG:Release>:-O1>")

@@ -6,6 +6,7 @@
 
 #include "core/cuda/cuda.h"
 #include "core/error.h"
+#include "models/ops/cuda/versions.h"
 
 namespace lockstep::models::cuda {
 namespace {
@@ -51,3 +52,5 @@ HandlePtr handle_of(Device device) {
 }
 
 }  // namespace lockstep::models::cuda
+
+std::string lockstep::models::cudnn_versions() { return library_versions(CUDNN_VERSION, cudnnGetVersion()); }
