@@ -20,6 +20,19 @@ constexpr std::array kHardwareFaults = {cudaErrorECCUncorrectable,
                                         cudaErrorSystemDriverMismatch,
                                         cudaErrorUnknown};
 
+/// cudaErrorContained, which older toolkits do not name. The GPU that reports it may be healthy: it accessed
+/// the memory of a peer that failed.
+constexpr auto kPeerFailure = static_cast<cudaError_t>(226);
+
+/// Every later call fails after these. A wrong kernel causes them again, but a passing hardware fault does
+/// not.
+constexpr std::array kContextLosses = {cudaErrorIllegalAddress,      cudaErrorLaunchFailure,
+                                       cudaErrorLaunchTimeout,       cudaErrorHardwareStackError,
+                                       cudaErrorIllegalInstruction,  cudaErrorMisalignedAddress,
+                                       cudaErrorInvalidAddressSpace, cudaErrorInvalidPc};
+/// slurm/script/job.sh looks for this in outcome.json, and relaunches once.
+constexpr const char* kContextLost = " (the CUDA context is lost)";
+
 std::string cure_of(cudaError_t status) {
   switch (status) {
     case cudaErrorNoDevice:
@@ -44,6 +57,12 @@ bool is_hardware_fault(cudaError_t status) { return std::ranges::count(kHardware
 
 Error error_of(cudaError_t status, const char* call) {
   const std::string what = std::string(call) + ": " + cudaGetErrorString(status);
+  if (status == kPeerFailure)
+    return {Fault::communication, what,
+            "another GPU has probably failed: check nvidia-smi, then resume the run"};
+  if (std::ranges::count(kContextLosses, status) > 0)
+    return {Fault::device, what + kContextLost,
+            "resume the run; if the error recurs, it is a bug in a kernel"};
   if (!is_hardware_fault(status)) return {Fault::device, what, cure_of(status)};
   return {Fault::unfit, what,
           "the GPU is faulty or unavailable: check nvidia-smi and the Xid messages in dmesg, or exclude this "
@@ -54,9 +73,15 @@ Error library_error(const Error& error) {
   const cudaError_t sticky = cudaStreamQuery(cudaStreamPerThread);
   static_cast<void>(cudaGetLastError());
   const std::string what = error.what();
+  const auto is_cause = [&](cudaError_t fault) {
+    return fault == sticky ||
+           what.find(std::string("'") + cudaGetErrorString(fault) + "'") != std::string::npos;
+  };
   for (const cudaError_t fault : kHardwareFaults)
-    if (fault == sticky || what.find(std::string("'") + cudaGetErrorString(fault) + "'") != std::string::npos)
-      return error_of(fault, error.what());
+    if (is_cause(fault)) return error_of(fault, error.what());
+  if (is_cause(kPeerFailure)) return error_of(kPeerFailure, error.what());
+  for (const cudaError_t fault : kContextLosses)
+    if (is_cause(fault)) return {error.fault(), what + kContextLost, error.hint()};
   return error;
 }
 

@@ -9,7 +9,7 @@ import os
 from pathlib import Path
 
 LIBRARY = "lib/liblockstep.so.1"
-CONFIG, DATA, DEVICE, CHECKPOINT, UNFIT = 2, 3, 5, 6, 77  # include/lockstep/status.h
+CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, UNFIT = 2, 3, 4, 5, 6, 77  # include/lockstep/status.h
 
 
 class LockstepError(RuntimeError):

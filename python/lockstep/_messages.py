@@ -11,12 +11,18 @@ from typing import Any
 
 import torch
 
-from ._library import CONFIG, DEVICE, UNFIT, LockstepError, library
+from ._library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, library
 
 # The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose the error code.
 HARDWARE_FAULT = re.compile(
     r"CUDA error: (uncorrectable (ECC|NVLink)|.*busy or unavailable|.*valid Grid license"
     r"|system not yet initialized|system has unsupported display driver|unknown error)"
+)
+# Likewise kPeerFailure and kContextLosses.
+PEER_FAILURE = re.compile(r"CUDA error: Invalid access of peer GPU memory")
+CONTEXT_LOSS = re.compile(
+    r"CUDA error: (an illegal (memory access|instruction)|unspecified launch failure|the launch timed out"
+    r"|hardware stack error|misaligned address|operation not supported on global/shared|invalid program counter)"
 )
 
 notes: list[str] = []
@@ -46,6 +52,11 @@ def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> L
         status, hint = DEVICE, "lower batch.microbatch, or set model.recompute=blocks"
     elif HARDWARE_FAULT.search(summary):
         status, hint = UNFIT, "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node"
+    elif PEER_FAILURE.search(summary):
+        status, hint = COMMUNICATION, "another GPU has probably failed: check nvidia-smi, then resume the run"
+    elif CONTEXT_LOSS.search(summary):
+        summary += " (the CUDA context is lost)"  # slurm/script/job.sh relaunches once
+        status, hint = DEVICE, "resume the run; if the error recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
     return LockstepError(f"{context}{summary}\n{text}", hint, status)
 
 

@@ -52,6 +52,8 @@ BAD_FILES = [
     ("define collate", 3, "def dataset(split): return [(torch.ones(i), 1) for i in range(20)]"),
     ("lower batch.microbatch", 5, "def loss(model, b): b[0].new_empty(2**55)"),
     ("GPU is faulty", 77, "def loss(model, b): raise RuntimeError('CUDA error: uncorrectable ECC error encountered')"),
+    ("another GPU", 4, "def loss(model, b): raise RuntimeError('CUDA error: Invalid access of peer GPU memory')"),
+    ("context is lost", 5, "def loss(model, b): raise RuntimeError('CUDA error: unspecified launch failure')"),
 ]
 BAD_SETTINGS = [
     ("train.precision=fp8", "fp8"),

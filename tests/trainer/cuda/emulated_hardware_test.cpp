@@ -42,11 +42,24 @@ TEST_F(EmulatedHardware, turing_trains_in_f16_and_rejects_bf16_and_fp8) {
 }
 
 TEST_F(EmulatedHardware, an_ecc_error_in_a_step_is_a_node_fault_but_a_wrong_kernel_is_not) {
-  for (const auto& [fault, code] : {std::pair{cudaErrorECCUncorrectable, 77}, {cudaErrorIllegalAddress, 5}}) {
+  for (const auto& [fault, code] : {std::pair{cudaErrorECCUncorrectable, 77},
+                                    {cudaErrorIllegalAddress, 5},
+                                    {static_cast<cudaError_t>(226), 4}}) {
     hardware = {};
     EXPECT_EQ(run({}, fault).error.value().exit_code(), code);
     EXPECT_EQ(lockstep::cuda::library_error({Fault::device, "cuBLAS failed"}).exit_code(), code);
   }
+}
+
+TEST_F(EmulatedHardware, only_errors_that_destroy_the_context_ask_for_a_relaunch) {
+  const auto asks = [](const Error& error) {
+    return std::string(error.what()).ends_with("(the CUDA context is lost)");
+  };
+  EXPECT_TRUE(asks(lockstep::cuda::error_of(cudaErrorLaunchFailure, "kernel")));
+  EXPECT_FALSE(asks(lockstep::cuda::error_of(cudaErrorMemoryAllocation, "cudaMalloc")));
+  EXPECT_FALSE(asks(lockstep::cuda::library_error({Fault::device, "cuBLAS failed"})));
+  hardware.fault = cudaErrorIllegalAddress;
+  EXPECT_TRUE(asks(lockstep::cuda::library_error({Fault::device, "cuBLAS failed"})));
 }
 
 }  // namespace
