@@ -15,6 +15,7 @@
 #include "core/system/path_text.h"
 #include "data/hdf5/hdf5_file.h"
 #include "models/ops/kernel.h"
+#include "models/versions.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
@@ -67,6 +68,16 @@ class JobChecker {
       warn("the directory '" + directory.string() + "' of --" + option +
            " does not exist: create it before the job starts");
   }
+  void check_gpu_binding(const Job& job) {
+    for (const std::string option : {"gpus-per-task", "tres-per-task", "gpu-bind", "tres-bind"}) {
+      const std::string value = effective_value(job, option);
+      const bool of_gpus =
+          option.starts_with("gpu") ? !value.empty() : value.find("gpu") != std::string::npos;
+      if (of_gpus && !value.ends_with("none") && allocation_.ranks_per_node > 1)
+        warn("--" + option + " may hide the other GPUs of a node from each rank, and NCCL then fails: use " +
+             "--gpus-per-node without binding");
+    }
+  }
   void check_mpi_plugin(const std::string& mpi) {
     const auto types = srun_mpi_types();
     if (types && std::ranges::count(*types, mpi) == 0)
@@ -105,9 +116,9 @@ class JobChecker {
     const std::string named = run.config.part_name("device");
     if (named != "auto")
       site.device = named == "cuda" ? DeviceKind::cuda : DeviceKind::cpu;
-    else if (allocation_.gpus_per_node > 0 && is_built(DeviceKind::cuda))
+    else if (allocation_.gpus_per_node > 0)
       site.device = DeviceKind::cuda;
-    else if (allocation_.gpus_per_node == 0 && !is_built(DeviceKind::cuda))
+    else if (!is_built(DeviceKind::cuda))
       site.device = DeviceKind::cpu;
     if (!run.directory.empty()) site.resumed = trainer::resume_point_in(run.config, run.directory);
     return site;
@@ -209,11 +220,12 @@ class JobChecker {
 
   void check_device(const Config& config) {
     const std::string named = config.part_name("device");
-    const bool finds_gpu = allocation_.gpus_per_node > 0 && is_built(DeviceKind::cuda);
-    const std::string device = named != "auto" ? named : finds_gpu ? "cuda" : "cpu";
+    const std::string device = named != "auto" ? named : allocation_.gpus_per_node > 0 ? "cuda" : "cpu";
     if (!build_supports(device) && (device == "cuda" || !trainer::is_torch_model(config)))
       reject(Fault::device, "this build of lockstep does not support device " + device,
-             "choose another device, or submit with a build that has it (docs/install.md)");
+             device == "cuda"
+                 ? "install the CUDA build with LOCKSTEP_CUDA=on (docs/install.md), or train on CPUs"
+                 : "choose another device, or submit with a build that has it (docs/install.md)");
     if (allocation_.idle_gpus > 0)
       warn(std::to_string(allocation_.idle_gpus) + " GPU(s) would be idle, because each rank uses one GPU: " +
            "request as many ranks as GPUs (--ranks-per-node " + std::to_string(allocation_.gpus_per_node) +
@@ -225,6 +237,10 @@ class JobChecker {
   }
 
   void check_gpu_job(const Config& config) {
+    if (models::lacks_cudnn() && !trainer::is_torch_model(config) && config.part_name("model") != "mlp") {
+      const Error error = models::missing_cudnn();
+      reject(error.fault(), error.what(), error.hint());
+    }
     if (allocation_.gpus_per_node == 0)
       warn(
           "the device is cuda, but the job requests no GPUs: add --gpus-per-node unless the partition "
@@ -241,10 +257,7 @@ class JobChecker {
     const std::string named = config.part_name("device");
     if (allocation_.gpus_per_node > 0)
       warn("no rank would use the " + std::to_string(allocation_.gpus_per_node) +
-           " GPU(s) per node, because " +
-           (is_built(DeviceKind::cuda) ? "the device is " + named + ": set device=cuda"
-                                       : "this build has no CUDA support: submit with a CUDA build") +
-           ", or request no GPUs");
+           " GPU(s) per node, because the device is " + named + ": set device=cuda, or request no GPUs");
     const std::int64_t threads = config.part("device").integer("threads");
     if (!threads_unset(config) && threads != allocation_.cpus_per_rank)
       warn(threads_key(config) + " is " + std::to_string(threads) + ", but each rank gets " +
@@ -276,6 +289,7 @@ JobFindings check_job(const SlurmRequest& request) {
   for (const RequestedRun& run : request.runs) checker.check(run);
   for (const char* option : {"output", "error"}) checker.check_log(request.job, option);
   if (request.mpi != "auto" && request.launcher != "mpirun") checker.check_mpi_plugin(request.mpi);
+  checker.check_gpu_binding(request.job);
   checker.check_container(request.job);
   return checker.findings();
 }

@@ -162,6 +162,14 @@ int gpu_rank_cores(const Config& config) {
   return 3 + static_cast<int>(std::max(workers, config.section("data").integer("threads")));
 }
 
+/// Other rules, and the transport mpi, send parameters or gradients over MPI, which then needs the fast
+/// network.
+bool only_nccl_moves_tensors(const RequestedRun& run) {
+  const std::string device = run.config.part_name("device"), transport = run.config.part_name("transport");
+  return (device == "auto" || device == "cuda") && (transport == "auto" || transport == "nccl") &&
+         run.config.part_name("sync") == "bulk" && !run.config.part("device", "cuda").boolean("share");
+}
+
 class RequestReader {
  public:
   explicit RequestReader(const cxxopts::ParseResult& words)
@@ -190,6 +198,8 @@ class RequestReader {
     });
     if (all_cores && allocation_of(request.job).cpus_per_rank > 1)
       request.job.threads_key = threads_key(config);
+    request.job.mpi_over_tcp = allocation_of(request.job).gpus_per_node > 0 &&
+                               std::ranges::all_of(request.runs, only_nccl_moves_tensors);
     if (submission_ || (!reload_ && has_started(run_))) request.notes = resubmission_notes(request.job);
     return request;
   }

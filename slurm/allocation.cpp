@@ -9,6 +9,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "slurm/sbatch_options.h"
+#include "slurm/shell_text.h"
 
 namespace lockstep {
 namespace {
@@ -60,6 +61,26 @@ std::int64_t take_count(Job& job, const std::string& name) {
   return count;
 }
 
+/// --gpus-per-task confines each rank to its own GPU, and NCCL then cannot open those of its neighbours.
+void translate_gpus_per_task(Job& job) {
+  const auto value = sbatch_value(job.options, "gpus-per-task");
+  if (!value) return;
+  const std::int64_t ranks = allocation_of(job).ranks_per_node;
+  std::string request;
+  std::istringstream items(*value);
+  for (std::string item; std::getline(items, item, ',');) {
+    const std::size_t count_at = item.rfind(':') + 1;
+    const int count = count_in(item.substr(count_at), 0);
+    if (count == 0)
+      throw Error(Fault::config, "--gpus-per-task '" + excerpt(*value) + "' is not a valid count",
+                  "give a positive integer, or TYPE:COUNT");
+    request += (request.empty() ? "" : ",") + item.substr(0, count_at) + std::to_string(ranks * count);
+  }
+  std::erase_if(job.options,
+                [](const std::string& option) { return sbatch_name(option) == "gpus-per-task"; });
+  if (job_gpus(job) == 0) job.options.push_back("--gpus-per-node=" + sbatch_quote(request));
+}
+
 }  // namespace
 
 Allocation allocation_of(const Job& job) {
@@ -105,6 +126,7 @@ int default_ranks_per_node(const Job& job) {
 }
 
 void translate_per_gpu_options(Job& job) {
+  translate_gpus_per_task(job);
   const std::int64_t ranks = take_count(job, "ntasks-per-gpu"), cpus = take_count(job, "cpus-per-gpu");
   if (ranks == 0 && cpus == 0) return;
   const int tasks = count_in(effective_value(job, "ntasks"), 0);

@@ -24,8 +24,8 @@ void set_nodes(Job& job, const std::string& range);
 [[nodiscard]] int default_ranks_per_node(const Job& job);
 
 /// Converts --ntasks-per-gpu and --cpus-per-gpu into ranks per node and cores per rank, which sbatch does not
-/// accept together with them. Needs `ranks_per_node`. Throws Fault::config for an invalid count or a job
-/// without GPUs.
+/// accept together with them, and --gpus-per-task into GPUs per node. Needs `ranks_per_node`. Throws
+/// Fault::config for an invalid count or a job without GPUs.
 void translate_per_gpu_options(Job& job);
 
 }  // namespace lockstep

@@ -46,6 +46,7 @@ struct Job {
   std::string apptainer = {}, pyxis = {};  ///< container image; at most one is set
   std::vector<std::string> mounts = {};    ///< for the container: PATH or SOURCE:TARGET
   bool doctor = false;                     ///< check the nodes before training
+  bool mpi_over_tcp = false;               ///< NCCL carries the gradients, and MPI only control messages
   /// Not empty: the job runs `lockstep scale` with these arguments instead of training, in `run_directory`.
   std::vector<std::string> study = {};
 

@@ -39,6 +39,13 @@ fi
 [ ! -s "$snapshot" ] || recipe=$snapshot
 )bash";
 
+constexpr auto kMpiOverTcp =
+    R"bash(# NCCL carries the gradients, so MPI can use TCP. Under UCX, Open MPI aborts a rank that sends to a lost node before it can save.
+if [ -z "${OMPI_MCA_pml:-}" ]; then # set it in slurm.setup to choose another
+  export OMPI_MCA_pml=ob1 OMPI_MCA_btl=${OMPI_MCA_btl:-^ofi,openib,uct,usnic} OMPI_MCA_coll=${OMPI_MCA_coll:-^hcoll,ucc}
+fi
+)bash";
+
 class Script {
  public:
   void directive(const std::string& option, const std::string& value, const std::string& why = {}) {
@@ -128,6 +135,7 @@ void add_srun_options(const Job& job, Script& script) {
 void add_launcher(const Job& job, Script& script) {
   const JobLauncher& launcher = job.launcher;
   script.line("\n# ---- The launcher.");
+  if (job.mpi_over_tcp) script.raw(kMpiOverTcp);
   if (launcher.kind != JobLauncher::Kind::srun) {
     script.line("mpirun=" + shell_quote(launcher.mpirun));
     script.raw(script_parts::kMpirun);

@@ -38,6 +38,10 @@ fi
 [ ! -s "$snapshot" ] || recipe=$snapshot
 
 # ---- The launcher.
+# NCCL carries the gradients, so MPI can use TCP. Under UCX, Open MPI aborts a rank that sends to a lost node before it can save.
+if [ -z "${OMPI_MCA_pml:-}" ]; then # set it in slurm.setup to choose another
+  export OMPI_MCA_pml=ob1 OMPI_MCA_btl=${OMPI_MCA_btl:-^ofi,openib,uct,usnic} OMPI_MCA_coll=${OMPI_MCA_coll:-^hcoll,ucc}
+fi
 mpirun=mpirun
 
 # On SIGTERM, mpirun and its daemons kill the ranks within 2 s. Block it for them: Slurm also signals the ranks, which checkpoint and exit.
@@ -327,6 +331,14 @@ train() {
   if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
 }
 
+# An error that destroys the CUDA context is either a passing hardware fault, or a wrong kernel that fails again at the same step.
+retries_device_error() {
+  [ "$(outcome status)" = failed ] && grep -qF '(the CUDA context is lost)' "$run/outcome.json" || return 1
+  local previous=${context_lost_at:-}
+  context_lost_at=$(newest || echo start)
+  [ "$context_lost_at" != "$previous" ]
+}
+
 # Classifies the host that the ranks reported, if any, after the nodes were probed.
 handle_failed_host() {
   local previous=$suspect count=${#active[@]}
@@ -361,8 +373,9 @@ while [ -z "$warned$terminated" ] && ((starts <= 3)); do
   fi
   say "exited with code $code; latest checkpoint: $(newest || echo none)"
   case $code in
-    0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, device, checkpoint, divergence)
-    73 | 75) break ;;                      # the run directory is in use, or training stopped cleanly
+    0 | 2 | 3 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, checkpoint, divergence)
+    5) retries_device_error || exit 5 ;;
+    73 | 75) break ;; # the run directory is in use, or training stopped cleanly
   esac
   [ -z "$warned$terminated" ] || break
 

@@ -63,6 +63,14 @@ train() {
   if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
 }
 
+# An error that destroys the CUDA context is either a passing hardware fault, or a wrong kernel that fails again at the same step.
+retries_device_error() {
+  [ "$(outcome status)" = failed ] && grep -qF '(the CUDA context is lost)' "$run/outcome.json" || return 1
+  local previous=${context_lost_at:-}
+  context_lost_at=$(newest || echo start)
+  [ "$context_lost_at" != "$previous" ]
+}
+
 # Classifies the host that the ranks reported, if any, after the nodes were probed.
 handle_failed_host() {
   local previous=$suspect count=${#active[@]}
@@ -97,8 +105,9 @@ while [ -z "$warned$terminated" ] && ((starts <= 3)); do
   fi
   say "exited with code $code; latest checkpoint: $(newest || echo none)"
   case $code in
-    0 | 2 | 3 | 5 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, device, checkpoint, divergence)
-    73 | 75) break ;;                      # the run directory is in use, or training stopped cleanly
+    0 | 2 | 3 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, checkpoint, divergence)
+    5) retries_device_error || exit 5 ;;
+    73 | 75) break ;; # the run directory is in use, or training stopped cleanly
   esac
   [ -z "$warned$terminated" ] || break
 

@@ -39,7 +39,7 @@ def submit_with(program: str, launcher: str, options: str) -> Job:
 
 
 def shrinks(launcher: str) -> str:
-    job = submit(launcher, f"--nodes 1-2 --spare-nodes 1 --gpus-per-node 2 --cpus-per-rank 1 {PACED}")
+    job = submit(launcher, f"--nodes 1-2 --spare-nodes 1 --gpus-per-node 2 --cpus-per-rank 1 --set device=cpu {PACED}")
     job.at_work()
     for relaunch, (fault, nodes) in enumerate([("power_off n2", "n[1,3]"), ("kill_node n3", "n1")], 1):
         once(fault)

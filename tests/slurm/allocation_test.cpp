@@ -5,6 +5,7 @@
 
 #include <random>
 
+#include "core/error.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
 
@@ -28,6 +29,20 @@ TEST(Allocation, has_one_rank_per_gpu_however_gpus_are_requested) {
   EXPECT_EQ(default_ranks_per_node(two_nodes_with("-n 5")), 3);
   EXPECT_EQ(allocation_of(two_nodes_with("--gpus-per-task=2 --ntasks-per-node=2")).idle_gpus, 4);
   EXPECT_EQ(allocation_of(two_nodes_with("--nodes=2-4")).ranks, 0);
+}
+
+TEST(Allocation, gpus_per_task_become_gpus_per_node) {
+  const auto translated = [](const std::string& line) {
+    Job job = two_nodes_with(line);
+    job.ranks_per_node = default_ranks_per_node(job);
+    translate_per_gpu_options(job);
+    EXPECT_EQ(effective_value(job, "gpus-per-task"), "") << line;
+    return effective_value(job, "gpus-per-node");
+  };
+  EXPECT_EQ(translated("--gpus-per-task=1 --ntasks-per-node=4"), "4");
+  EXPECT_EQ(translated("--gpus-per-task a100:2 -n 6"), "a100:6");
+  EXPECT_EQ(translated("--gpus-per-task=1 --gres=gpu:4"), "");
+  EXPECT_THROW(translated("--gpus-per-task=many"), Error);
 }
 
 TEST(Allocation, a_wide_node_range_requests_cores_instead_of_tasks) {

@@ -98,7 +98,8 @@ TEST(Templates, are_what_the_command_writes) {
           .cpus_per_rank = 8,
           .gpus_per_node = 4,
           .time = "4:00:00",
-          .threads_key = "device.auto.threads"};
+          .threads_key = "device.auto.threads",
+          .mpi_over_tcp = true};
   Job sweep = job;
   sweep.name = "sweep";
   sweep.sweep = sweep_tasks({"rate.peak=0.01,0.03,0.1"});

@@ -50,6 +50,15 @@ TEST_F(Relaunch, only_a_gpu_fault_retires_a_node_that_responds) {
   EXPECT_TRUE(read_all(place("lockstep/bad-nodes")).starts_with("n2 "));
 }
 
+TEST_F(Relaunch, a_lost_cuda_context_is_retried_once_per_checkpoint) {
+  const std::string lost = "record failed 5; echo '(the CUDA context is lost)' >>runs/q-7/outcome.json";
+  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({lost, lost})), 5);
+  EXPECT_TRUE(has("log", "relaunch 1 on n1:"));
+  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({":"})), 5) << "the outcome is that of the last job";
+  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({"record failed 5"})), 5);
+  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({lost, "save; " + lost})), 0);
+}
+
 TEST_F(Relaunch, a_hanging_launcher_is_killed_after_the_survivor_has_saved) {
   const std::string rescue =
       "touch runs/q-7/.rescue-1; record failed 4; /bin/sleep 0.5; save; rm runs/q-7/.rescue-1; /bin/sleep "

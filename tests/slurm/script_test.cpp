@@ -80,6 +80,16 @@ TEST_F(BatchScript, setup_reaches_the_ranks_and_its_failure_ends_the_job) {
   EXPECT_TRUE(has("log", "slurm.setup failed: false"));
 }
 
+TEST_F(BatchScript, mpi_uses_tcp_beside_nccl_unless_the_user_chose) {
+  const auto pml = [&](const Job& job, const std::string& expected) {
+    EXPECT_EQ(run(job, "CODE=3 OMPI_MCA_pml=", "echo \"pml=$OMPI_MCA_pml.\""), 3);
+    return has("log", "pml=" + expected + ".");
+  };
+  EXPECT_TRUE(pml({.name = "q"}, ""));
+  EXPECT_TRUE(pml({.name = "q", .mpi_over_tcp = true}, "ob1"));
+  EXPECT_TRUE(pml({.name = "q", .setup = {"export OMPI_MCA_pml=ucx"}, .mpi_over_tcp = true}, "ucx"));
+}
+
 TEST_F(BatchScript, containers_mount_the_run_directory) {
   Job job{.name = "q", .apptainer = "a.sif", .mounts = {"/data", "/x:/y"}};
   const std::string mounts = "/work/runs/q-7,/data:/data,/x:/y ";
