@@ -14,6 +14,7 @@ lockstep_library(
           config/yaml_text.cpp
           device/backends.cpp
           system/command_output.cpp
+          system/gpu_inventory.cpp
           system/host_name.cpp
           system/input_file.cpp
           system/hydra.cpp

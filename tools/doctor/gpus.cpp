@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <iterator>
+#include <optional>
 #include <sstream>
 
 #include "core/device/backends.h"
@@ -60,6 +61,19 @@ int sharing_rank(int rank, const std::vector<std::string>& identities, const Pla
     if (other < rank && same) return other;
   }
   return -1;
+}
+
+/// Collective. `bad` with the first of the ranks' problems; nothing if there is none.
+std::optional<Finding> gather_problems(Job& job, const std::optional<Error>& own) {
+  const auto problems = job.control.gather(std::string(own ? own->what() : ""));
+  const auto first = std::ranges::find_if_not(problems, &std::string::empty);
+  if (first == problems.end()) return std::nullopt;
+  const std::string hint = own ? own->hint() : "";
+  Finding found{.state = State::bad, .value = *first, .limit = "GPUs that work with this build"};
+  found.cure = job.control.broadcast(hint, static_cast<int>(first - problems.begin()));
+  for (const int rank : job.control.ranks_where(own && own->fault() == Fault::unfit))
+    found.avoid.push_back(job.places.host(rank));
+  return found;
 }
 
 }  // namespace
@@ -129,16 +143,18 @@ Finding assess_gpus(const std::vector<std::string>& identities,
 }
 
 Finding check_gpus(Job& job) {
-  if (!is_built(DeviceKind::cuda)) return {.value = "not checked: this is a CPU-only build"};
   const std::string named = job.config.part_name("device");
   if (named != "auto" && named != "cuda") return {.value = "not checked: the config sets device: " + named};
+  const bool is_node_leader = job.places.is_node_leader(job.world.rank());
+  auto problem = is_node_leader ? trainer::gpu_hardware_fault(job.config, job.world.host()) : std::nullopt;
+  if (is_node_leader && !problem) problem = trainer::unused_gpu(job.config, job.world.host());
+  if (const auto found = gather_problems(job, problem)) return *found;
   std::string why;
   const int visible = visible_devices(DeviceKind::cuda, why);
   const Device own = own_device(job);
   const auto identities = job.control.gather(visible > 0 ? backend_of(own).identity(own) : "");
   if (std::ranges::all_of(identities, &std::string::empty) && named != "cuda")
     return {.value = "none: ranks compute on CPUs (" + why + ")"};
-  const bool is_node_leader = job.places.is_node_leader(job.world.rank());
   const auto told = job.control.gather(is_node_leader ? unhealthy_gpus() : "");
   std::vector<std::vector<GpuHealth>> health;
   for (int node = 0; node < job.places.nodes.nodes(); ++node)

@@ -8,6 +8,8 @@
 #include "core/device/backends.h"
 #include "core/error.h"
 #include "core/random.h"
+#include "core/system/gpu_inventory.h"
+#include "core/system/log.h"
 
 namespace lockstep::trainer {
 
@@ -33,21 +35,28 @@ int pick_gpu(const Options& settings, int visible, int rank, int ranks, const st
       "start " + std::to_string(visible) + " ranks on this node, or add GPUs to CUDA_VISIBLE_DEVICES");
 }
 
+bool may_use_gpu(const Config& config) {
+  const std::string named = config.part_name("device");
+  return named == "auto" || named == "cuda";
+}
+
+std::string missing_gpu_hint() {
+  return is_built(DeviceKind::cuda)
+             ? "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu"
+             : "install the CUDA build with `LOCKSTEP_CUDA=on ./quickstart.sh` or `LOCKSTEP_CUDA=on pip "
+               "install .` (docs/install.md), or set device: cpu";
+}
+
 /// The device of local rank `rank` of `ranks`.
 Device place(const Config& config, int rank, int ranks, const std::string& host) {
+  if (const auto fault = gpu_hardware_fault(config, host)) throw Error(*fault);
   if (!wants_gpu(config)) return {};
   std::string why;
   const int visible = visible_devices(DeviceKind::cuda, why);
   if (visible == 0) {
-    try {
-      const Device first{DeviceKind::cuda, 0};
-      backend_of(first).enter(first);
-    } catch (const Error& error) {
-      if (error.fault() == Fault::unfit) throw;
-    }
-    throw Error(Fault::device, "device cuda was requested on " + host + ", but " + why,
-                is_built(DeviceKind::cuda) ? "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu"
-                                           : "set device: cpu, or build with the preset 'cuda'");
+    const std::string wish =
+        config.part_name("device") == "cuda" ? "device cuda was requested" : "Slurm allocated GPUs";
+    throw Error(Fault::device, wish + " on " + host + ", but " + why, missing_gpu_hint());
   }
   return {DeviceKind::cuda, pick_gpu(config.part("device", "cuda"), visible, rank, ranks, host)};
 }
@@ -71,8 +80,8 @@ void refuse_sharing(const std::string& host, const std::string& identity, bool a
   if (sharing.empty()) return;
   const std::string pair = "ranks " + std::to_string(first_user) + " and " + std::to_string(control.rank());
   throw Error(Fault::device, control.broadcast(pair + " share " + gpu, sharing.front()),
-              "start fewer ranks on this node, or give each rank its own GPU in CUDA_VISIBLE_DEVICES; "
-              "for testing without NCCL, set device.cuda.share: true");
+              "start fewer ranks on this node, give each rank its own GPU in CUDA_VISIBLE_DEVICES, or set "
+              "device: cpu; for testing without NCCL, set device.cuda.share: true");
 }
 
 }  // namespace
@@ -80,7 +89,36 @@ void refuse_sharing(const std::string& host, const std::string& identity, bool a
 bool wants_gpu(const Config& config) {
   const std::string named = config.part_name("device");
   std::string why;
-  return named == "cuda" || (named == "auto" && visible_devices(DeviceKind::cuda, why) > 0);
+  return named == "cuda" ||
+         (named == "auto" && (allocated_gpus() > 0 || visible_devices(DeviceKind::cuda, why) > 0));
+}
+
+std::optional<Error> gpu_hardware_fault(const Config& config, const std::string& host) {
+  if (!is_built(DeviceKind::cuda) || !may_use_gpu(config) || gpus_are_hidden()) return std::nullopt;
+  std::string why;
+  const int visible = visible_devices(DeviceKind::cuda, why), allocated = allocated_gpus();
+  try {
+    const Device first{DeviceKind::cuda, 0};
+    if (visible == 0) backend_of(first).enter(first);  // classifies the reason
+  } catch (const Error& error) {
+    if (error.fault() == Fault::unfit) return error;
+  }
+  if (visible >= allocated) return std::nullopt;
+  // If the driver has them all, the cause is the job's environment, and other nodes would fail as well.
+  const std::optional<GpuListing> listing = list_gpus();
+  if (!listing || (!listing->failed && listing->count >= allocated)) return std::nullopt;
+  return Error(Fault::unfit,
+               "Slurm allocated " + std::to_string(allocated) + " GPU(s) on " + host + ", but " +
+                   std::to_string(visible) + " can be used",
+               "check nvidia-smi and the Xid messages in dmesg, or exclude this node");
+}
+
+std::optional<Error> unused_gpu(const Config& config, const std::string& host) {
+  std::string why;
+  if (!may_use_gpu(config) || visible_devices(DeviceKind::cuda, why) > 0 || !has_available_gpu())
+    return std::nullopt;
+  return Error(Fault::device, host + " has an NVIDIA GPU that Lockstep cannot use: " + why,
+               missing_gpu_hint());
 }
 
 std::string backend_on(Device device, const Config& config) {
@@ -95,8 +133,9 @@ Options device_settings(const Config& config, Device device) {
 
 Device device_of(const Config& config, comm::World& world) {
   const Device device = place(config, world.local_rank(), world.local_size(), world.host());
-  const std::string named = config.part_name("device");
-  if (world.size() == 1 || !is_built(DeviceKind::cuda) || (named != "auto" && named != "cuda")) return device;
+  if (const auto unused = world.rank() == 0 ? unused_gpu(config, world.host()) : std::nullopt)
+    log::warn("running on CPUs. {}\n  hint: {}", unused->what(), unused->hint());
+  if (world.size() == 1 || !is_built(DeviceKind::cuda) || !may_use_gpu(config)) return device;
   comm::Control control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                                comm::schedules().create("recursive_doubling", Options())));
   refuse_sharing(world.host(), backend_of(device).identity(device),

@@ -1,0 +1,53 @@
+#include "core/system/gpu_inventory.h"
+
+#include <algorithm>
+#include <charconv>
+#include <cstdlib>
+#include <sstream>
+#include <string>
+#include <string_view>
+
+#include "core/system/command_output.h"
+
+namespace lockstep {
+
+bool gpus_are_hidden() {
+  const char* const variable = std::getenv("CUDA_VISIBLE_DEVICES");
+  if (variable == nullptr) return false;
+  const std::string_view mask = variable;
+  return mask.empty() || mask.starts_with('-') || mask == "NoDevFiles";
+}
+
+int allocated_gpus() {
+  const char* const variable = std::getenv("SLURM_GPUS_ON_NODE");
+  if (variable == nullptr || gpus_are_hidden()) return 0;
+  const std::string_view text = variable;
+  int count = 0;
+  std::from_chars(text.data(), text.data() + text.size(), count);
+  if (const char* const mask = std::getenv("CUDA_VISIBLE_DEVICES"))
+    count = std::min(count, 1 + static_cast<int>(std::ranges::count(std::string_view(mask), ',')));
+  return std::max(count, 0);
+}
+
+std::optional<GpuListing> list_gpus() {
+  constexpr double kPatience_s = 15;  // without persistence mode, the driver first initialises every GPU
+  const auto answer = command_output({"nvidia-smi", "-L"}, kPatience_s);
+  if (!answer) return std::nullopt;
+  GpuListing listing{.failed = answer->exit_code != 0};
+  std::istringstream lines(answer->text);
+  for (std::string line; std::getline(lines, line);) {
+    if (line.starts_with("GPU ") || line.starts_with("  MIG ")) ++listing.count;
+    listing.failed |= line.starts_with("Unable to determine");
+  }
+  return listing;
+}
+
+bool has_available_gpu() {
+  if (gpus_are_hidden()) return false;
+  // Not every site hides the GPUs of other jobs.
+  if (std::getenv("SLURM_JOB_ID") != nullptr && std::getenv("CUDA_VISIBLE_DEVICES") == nullptr)
+    return allocated_gpus() > 0;
+  return list_gpus().value_or(GpuListing{}).count > 0;
+}
+
+}  // namespace lockstep

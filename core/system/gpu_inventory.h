@@ -1,0 +1,25 @@
+// The NVIDIA GPUs of this host according to Slurm and nvidia-smi. Needs no CUDA, so it works in a CPU build
+// and when CUDA fails to start.
+#pragma once
+
+#include <optional>
+
+namespace lockstep {
+
+/// Whether CUDA_VISIBLE_DEVICES asks for no GPU at all.
+[[nodiscard]] bool gpus_are_hidden();
+
+/// The GPUs that this process should see in its Slurm job, after binding. 0 outside a job.
+[[nodiscard]] int allocated_gpus();
+
+struct GpuListing {
+  int count = 0;        ///< GPUs and MIG instances that responded
+  bool failed = false;  ///< nvidia-smi reported an error, such as a lost GPU or an unloaded driver
+};
+/// Runs `nvidia-smi -L`, which may block for seconds. Returns nothing if it is not installed or hangs.
+[[nodiscard]] std::optional<GpuListing> list_gpus();
+
+/// Whether the host has a GPU that is neither hidden nor withheld by Slurm. May call list_gpus().
+[[nodiscard]] bool has_available_gpu();
+
+}  // namespace lockstep
