@@ -27,7 +27,12 @@ endif()
 
 # What programs link that call CUDA.
 add_library(lockstep_cuda_runtime INTERFACE)
-target_link_libraries(lockstep_cuda_runtime INTERFACE CUDA::cudart)
+if(CUDAToolkit_VERSION_MAJOR EQUAL 12)
+  # PyTorch loads its libcudart.so.12 first. Before 12.8, that lacks functions which cuDNN's frontend uses, such as cudaLibraryLoadData.
+  target_link_libraries(lockstep_cuda_runtime INTERFACE CUDA::cudart_static)
+else()
+  target_link_libraries(lockstep_cuda_runtime INTERFACE CUDA::cudart)
+endif()
 
 # lockstep_cuda_folder(comm nccl SOURCES ... LINKS ...): a folder for GPUs, part of lockstep_comm. Its sources are compiled apart, so that
 # the room's others are compiled as in a build without CUDA and a compiler cache keeps one object of each.

@@ -1,6 +1,7 @@
 # The CUDA folders for a GPU that the host emulates: tests/emulated_gpu runs their kernels, multiplies in place of cuBLASLt and has
 # no cuDNN. For the tests labelled gpu where there is none. Called in place of LockstepCuda when LOCKSTEP_EMULATED_GPU is on.
 find_package(CUDAToolkit 12.0 REQUIRED) # its headers
+list(APPEND CMAKE_PREFIX_PATH "${PROJECT_SOURCE_DIR}/build/cuda-libraries") # from cmake/cuda.sh
 find_package(NCCL 2.27 REQUIRED)
 find_package(Boost REQUIRED COMPONENTS context)
 find_package(Python3 REQUIRED COMPONENTS Interpreter)

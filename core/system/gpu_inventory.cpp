@@ -44,9 +44,9 @@ std::optional<GpuListing> list_gpus() {
 
 bool has_available_gpu() {
   if (gpus_are_hidden()) return false;
+  if (allocated_gpus() > 0) return true;
   // Not every site hides the GPUs of other jobs.
-  if (std::getenv("SLURM_JOB_ID") != nullptr && std::getenv("CUDA_VISIBLE_DEVICES") == nullptr)
-    return allocated_gpus() > 0;
+  if (std::getenv("SLURM_JOB_ID") != nullptr && std::getenv("CUDA_VISIBLE_DEVICES") == nullptr) return false;
   return list_gpus().value_or(GpuListing{}).count > 0;
 }
 

@@ -56,7 +56,7 @@ def library() -> ctypes.CDLL:
     except OSError as error:
         hint = (
             "with a conda build, import lockstep before other packages; otherwise "
-            "build Lockstep in this Python environment, with no newer libstdc++, NCCL or cuDNN than PyTorch loads"
+            "build Lockstep in this Python environment, with no newer libstdc++, CUDA or cuDNN than PyTorch loads"
         )
         raise LockstepError(f"cannot load '{path}': {error}", hint) from None
     for function in loaded.lockstep_version, loaded.lockstep_error_message, loaded.lockstep_error_hint:
