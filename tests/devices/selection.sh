@@ -42,8 +42,9 @@ lacks NVIDIA
 run 0 "${train[@]}" --set device=cpu
 lacks NVIDIA
 
-run 77 doctor
-has '^bad +gpus .*has an NVIDIA GPU' && has "$remedy" && lacks --exclude
+run 77 doctor --json doctor.json
+has '^bad +gpus .*has an NVIDIA GPU' && has "$remedy"
+grep -qF '"exclude": [],' doctor.json
 GPUS=0 "$program" doctor >log 2>&1 || true # other checks depend on the machine's load
 has '^ok +gpus '
 
@@ -55,8 +56,8 @@ if $cuda_build; then
   GPUS=1 SLURM_GPUS_ON_NODE=2 run 77 "${train[@]}" --run-dir run --resume
   has 'Slurm allocated 2 GPU'
   grep -q "\"failed_host\": \"$(uname -n)" run/outcome.json
-  GPUS=1 SLURM_GPUS_ON_NODE=2 run 77 doctor
-  has "bad nodes: --exclude="
+  GPUS=1 SLURM_GPUS_ON_NODE=2 run 77 doctor --json doctor.json
+  grep -A1 '"exclude"' doctor.json | grep -qF "$(uname -n)"
 else
   run 5 slurm q.yaml --gpus-per-node 2 --submit
   has "$remedy"
