@@ -40,11 +40,13 @@ std::size_t ZipReader::read(std::span<std::byte> into) {
   remaining_ -= into.size();
   // libzip verifies the checksum only when a read reaches past the end.
   std::byte extra{};
-  if (remaining_ == 0 && read_some({&extra, 1}) != 0) throw damaged("it is longer than its declared size");
+  if (verify_ && remaining_ == 0 && read_some({&extra, 1}) != 0)
+    throw damaged("it is longer than its declared size");
   return into.size();
 }
 
-ZipArchive::ZipArchive(const std::string& path, Fault fault) : path_(path), fault_(fault) {
+ZipArchive::ZipArchive(const std::string& path, Fault fault, ZipChecksums checksums)
+    : path_(path), fault_(fault), verify_(checksums == ZipChecksums::required) {
   int code = ZIP_ER_OK;
   zip_t* const opened = zip_open(path.c_str(), ZIP_RDONLY, &code);
   if (opened == nullptr) throw unreadable_zip(path, fault, code);
@@ -54,6 +56,7 @@ ZipArchive::ZipArchive(const std::string& path, Fault fault) : path_(path), faul
     zip_stat_t entry;
     if (zip_stat_index(opened, i, 0, &entry) != 0) throw unreadable_zip(path, fault, ZIP_ER_INCONS);
     if (std::string_view(entry.name).ends_with('/')) continue;
+    verify_ = verify_ || entry.crc != 0;
     members_.push_back({.name = entry.name, .size = entry.size, .index = i});
   }
 }
@@ -71,6 +74,7 @@ ZipReader ZipArchive::open(const ZipMember& member) const {
   reader.description_ = "'" + member.name + "' in '" + path_ + "'";
   reader.remaining_ = member.size;
   reader.fault_ = fault_;
+  reader.verify_ = verify_;
   zip_file_t* const file = zip_fopen_index(archive_.get(), member.index, 0);
   if (file == nullptr) throw reader.damaged(zip_strerror(archive_.get()));
   reader.file_.reset(file, [archive = archive_](zip_file_t* opened) { zip_fclose(opened); });

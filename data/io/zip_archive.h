@@ -23,6 +23,9 @@ struct ZipMember {
   std::uint64_t index = 0;  ///< position in the directory
 };
 
+/// `optional` accepts an archive in which every checksum is 0, which is how PyTorch omits them.
+enum class ZipChecksums : std::uint8_t { required, optional };
+
 /// Reads one member sequentially. Keeps its archive open.
 class ZipReader {
  public:
@@ -39,13 +42,15 @@ class ZipReader {
   std::string description_;
   std::uint64_t remaining_ = 0;
   Fault fault_ = Fault::data;
+  bool verify_ = true;
 };
 
 /// An open archive. Use the archive and its readers from one thread at a time.
 class ZipArchive {
  public:
   /// Reads the directory. All errors of the archive and its readers have the kind `fault` and name the file.
-  explicit ZipArchive(const std::string& path, Fault fault = Fault::data);
+  explicit ZipArchive(const std::string& path, Fault fault = Fault::data,
+                      ZipChecksums checksums = ZipChecksums::required);
 
   /// The files in directory order, without entries for folders.
   [[nodiscard]] const std::vector<ZipMember>& members() const noexcept { return members_; }
@@ -58,6 +63,7 @@ class ZipArchive {
  private:
   std::string path_;
   Fault fault_;
+  bool verify_;
   std::shared_ptr<zip> archive_;
   std::vector<ZipMember> members_;
 };

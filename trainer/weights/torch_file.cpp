@@ -130,7 +130,8 @@ std::string zip_member_text(const data::ZipArchive& archive, const data::ZipMemb
 /// Members: NAME/data.pkl, NAME/byteorder, and NAME/data/KEY for each storage.
 WeightFile open_torch_zip(const std::string& path) {
   constexpr std::uint64_t kMostInflation = 1100;  // deflate reaches 1,032
-  const auto archive = std::make_shared<data::ZipArchive>(path, Fault::checkpoint);
+  const auto archive =
+      std::make_shared<data::ZipArchive>(path, Fault::checkpoint, data::ZipChecksums::optional);
   const auto pickled = std::ranges::find_if(
       archive->members(), [](const data::ZipMember& member) { return member.name.ends_with("/data.pkl"); });
   if (pickled == archive->members().end()) reject_unsupported_format(path);

@@ -151,6 +151,19 @@ TEST_F(TorchFile, limits_bound_size_depth_and_shared_references) {
   EXPECT_EQ(read(torch_zip(one() + "q\1" + pickled_text("cycle") + "h\1s")).size(), 1U);
 }
 
+/// torch.serialization.set_crc32_options(False) sets all checksums to 0.
+TEST_F(TorchFile, checksums_are_verified_unless_all_are_omitted) {
+  const std::map<std::string, std::string> members{{"w/data.pkl", "\x80\x02" + one() + "."},
+                                                   {"w/data/0", six_floats()}};
+  const std::string unchecked = stored_zip(members, {"w/data.pkl", "w/data/0"});
+  EXPECT_EQ(read(unchecked).at("w").values, (Floats{0, 1, 2, 3, 4, 5}));
+  expect_rejected(unchecked.substr(0, unchecked.size() / 2), "truncated");
+  expect_rejected(stored_zip(members, {"w/data/0"}), "CRC");
+  std::string flipped = stored_zip(members);
+  flipped[flipped.find(six_floats())] = '\1';
+  expect_rejected(flipped, "CRC");
+}
+
 TEST_F(TorchFile, random_damage_is_rejected_by_name_or_read_safely) {
   const std::string content = pickled_dict({{"model", one(pickled_view(0, {3, 2}, {1, 3}))}});
   int rejected = 0;

@@ -5,6 +5,7 @@
 
 #include <cstdint>
 #include <map>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -18,11 +19,13 @@ inline std::string low_bytes(std::uint64_t value, std::size_t count) {
   return raw_bytes<std::uint64_t>({value}).substr(0, count);
 }
 
-/// A ZIP archive without compression.
-inline std::string stored_zip(const std::map<std::string, std::string>& members) {
+/// A ZIP archive without compression. The members in `unchecked` get the checksum 0.
+inline std::string stored_zip(const std::map<std::string, std::string>& members,
+                              const std::set<std::string>& unchecked = {}) {
   std::string body, directory;
   for (const auto& [name, data] : members) {
-    const auto crc = crc32_z(0, reinterpret_cast<const Bytef*>(data.data()), data.size());
+    const auto crc =
+        unchecked.contains(name) ? 0 : crc32_z(0, reinterpret_cast<const Bytef*>(data.data()), data.size());
     const std::string header = low_bytes(20, 2) + low_bytes(0, 8) + low_bytes(crc, 4) +
                                low_bytes(data.size(), 4) + low_bytes(data.size(), 4) +
                                low_bytes(name.size(), 4);
