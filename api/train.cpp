@@ -50,9 +50,11 @@ Config training_config(const lockstep_train_options& options) {
   if (external) std::ranges::find(schema.kinds, "model", &KindSchema::kind)->fallback = "external";
   // A model that was written for the CPU must not receive device pointers.
   if (external) std::ranges::find(schema.kinds, "device", &KindSchema::kind)->fallback = "cpu";
+  const std::string origin = from_file ? options.config_file : "config";
+  const std::string yaml = from_file ? read_config_text(origin) : optional_text(options.config);
   const std::vector<std::string> overrides(options.overrides, options.overrides + options.override_count);
-  const Config config = from_file ? Config::load(options.config_file, overrides, schema)
-                                  : Config::parse(optional_text(options.config), "config", overrides, schema);
+  const Config config =
+      Config::parse(yaml, origin, trainer::protect_own_data(yaml, origin, overrides), schema);
   const std::string model = config.part_name("model");
   if (external != (model == "external"))
     throw Error(Fault::config,

@@ -10,6 +10,7 @@
 #include "core/config/config_text.h"
 #include "core/config/yaml_text.h"
 #include "trainer/builtin/config_schema.h"
+#include "trainer/builtin/generated_data.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::programs {
@@ -62,6 +63,7 @@ Config ConfigSource::resolve(const std::vector<std::string>& typed,
   for (const auto& [key, reset] :
        {std::pair{"batch.global", "batch.per_rank=0"}, {"train.steps", "train.epochs=0"}})
     if (file_.ends_with(".py") && sets_key(overrides, key)) overrides.insert(overrides.begin(), reset);
+  overrides = trainer::protect_own_data(text_, file_, std::move(overrides));
   const Config config = Config::parse(text_, file_, overrides, trainer::config_schema());
   if (input_directories_.empty()) return config;
   for (const trainer::InputSetting& setting : trainer::input_settings(config)) {

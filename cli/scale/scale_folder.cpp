@@ -23,13 +23,14 @@ namespace fs = std::filesystem;
 
 constexpr const char* kOtherDirectory = "choose another directory with --output, or delete this one";
 
-/// Job options may change: a longer time limit, another account.
+/// Job options may change: a longer time limit, another account. So may data.generate, which only matters
+/// while the data is missing.
 void require_same_config(const std::string& folder, const std::string& before, const std::string& now) {
   const auto parsed = [&](const std::string& text) {
     return Config::parse(text, folder + "/scaling.json", {}, trainer::config_schema());
   };
   for (const std::string& change : parsed(now).changes_since(parsed(before)))
-    if (!change.starts_with("slurm."))
+    if (!change.starts_with("slurm.") && !change.starts_with("data.generate "))
       throw Error(Fault::config, "'" + folder + "' contains a study with different settings: " + change,
                   kOtherDirectory);
 }

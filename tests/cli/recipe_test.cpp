@@ -16,6 +16,35 @@ TEST(ReadyRecipes, quickstart_makes_its_data_in_an_empty_folder) {
   expect_refused(control, 3, {"no file 'weather.h5'"});
 }
 
+TEST(ReadyRecipes, mistyped_data_file_is_not_generated) {
+  for (const std::string file : {"phtos.h5", "mistyped/weather.h5"})
+    expect_refused(shell("$L train quickstart --dry-run --set data.files=" + file), 3, {"no file '" + file});
+  expect_refused(shell("$L slurm climate_boxes --submit --set 'data={files: [phtos.h5]}'"), 3, {"phtos.h5"});
+}
+
+TEST(ReadyRecipes, own_data_that_was_deleted_is_not_generated_on_resume) {
+  const Ran ran =
+      shell(kMade +
+            "mv weather.h5 own.h5\n"
+            "$L train quickstart --steps 1 --set model=mlp --set data.files=own.h5 --run-dir run\n"
+            "rm own.h5\n$L train --resume --run-dir run --set train.steps=2");
+  EXPECT_EQ(ran.code, 3) << ran.output;
+  EXPECT_FALSE(holds(ran.output, "generated ")) << ran.output;
+}
+
+TEST(ReadyRecipes, data_is_generated_into_a_named_file_on_request) {
+  const std::string train =
+      "echo 'model: mlp\nbatch: {global: 8}\ntrain: {steps: 1}\n"
+      "data: {files: [a.h5], generate: weather, generate_with: {train: 16, test: 8}}' > c.yaml\n"
+      "mkdir scratch\n$L train c.yaml --dry-run --set data.files=";
+  for (const std::string words :
+       {"scratch/a.h5", "new/b.h5 --set data.generate=weather", "b.h5 --set data.generate_with.train=24"}) {
+    const Ran ran = shell(train + words);
+    EXPECT_EQ(ran.code, 0) << ran.output;
+    EXPECT_PRED2(holds, ran.output, "generated " + words.substr(0, words.find(' ')));
+  }
+}
+
 TEST(ReadyRecipes, data_that_is_there_is_not_made) {
   const Ran ran = shell(kMade + "$L train quickstart --dry-run && $L data info weather.h5");
   EXPECT_EQ(ran.code, 0) << ran.output;

@@ -1,9 +1,11 @@
 #include "trainer/builtin/generated_data.h"
 
+#include <algorithm>
 #include <filesystem>
 #include <system_error>
 
 #include "comm/collectives.h"
+#include "core/config/yaml_text.h"
 #include "data/import/tools.h"
 #include "trainer/setup/config_change.h"
 
@@ -35,13 +37,46 @@ std::string make_file(const std::string& generator, const std::vector<std::strin
   return text + ")";
 }
 
+/// Without the directory; empty unless `files` has exactly one.
+fs::path only_file_name(const YamlValue& files) {
+  return files.items.size() == 1 ? fs::path(files.items.front().text).filename() : fs::path();
+}
+
+/// Whether only the command line chose the place of `file`, and in a directory that does not exist.
+bool moved_to_missing_directory(const Options& settings, const fs::path& file) {
+  const auto overridden = [&](const char* key) { return settings.where(key).ends_with("(--set)"); };
+  std::error_code unknown;
+  return overridden("files") && !overridden("generate") && !overridden("generate_with") &&
+         file.has_parent_path() && !fs::is_directory(file.parent_path(), unknown);
+}
+
 }  // namespace
+
+std::vector<std::string> protect_own_data(const std::string& yaml, const std::string& origin,
+                                          std::vector<std::string> overrides) {
+  const std::vector<YamlLeaf> leaves = yaml_leaves(yaml, origin);
+  const auto generator = std::ranges::find(leaves, "data.generate", &YamlLeaf::path);
+  const auto files = std::ranges::find(leaves, "data.files", &YamlLeaf::path);
+  // A config that names no file generates whichever it is given.
+  if (generator == leaves.end() || files == leaves.end() || files->value.items.empty()) return overrides;
+  if (to_text(generator->value) == "none") return overrides;
+  bool replaced = false;
+  for (const std::string& assignment : overrides) {
+    for (const YamlLeaf& leaf : override_leaves(assignment)) {
+      if (leaf.path.starts_with("data.generate")) return overrides;
+      if (leaf.path == "data.files") replaced = only_file_name(leaf.value) != only_file_name(files->value);
+    }
+  }
+  if (replaced) overrides.emplace_back("data.generate=none");
+  return overrides;
+}
 
 std::string file_to_generate(const Config& config) {
   const Options settings = config.section("data");
   if (settings.text("generate") == "none") return "";
   const std::vector<std::string> files = settings.texts("files");
   if (files.size() != 1 || files.front().find_first_of("*?[") != std::string::npos) return "";
+  if (moved_to_missing_directory(settings, files.front())) return "";
   std::error_code unknown;
   return fs::exists(files.front(), unknown) ? "" : files.front();
 }
@@ -58,7 +93,8 @@ std::string generate_missing_data(const Config& config, comm::World& world) {
   }
   std::string made;
   if (world.rank() == 0 && !file_to_generate(config).empty())
-    made = make_file(generator, settings.texts("generate_with"), files.front());
+    made = make_file(generator, settings.texts("generate_with"), files.front()) +
+           ": synthetic data, because the file was missing and " + settings.where("generate") + " is set";
   // The others look for the file only now: a network file system remembers for a while what was missing.
   comm::Control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                        comm::schedules().create("recursive_doubling", Options())))

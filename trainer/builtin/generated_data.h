@@ -2,11 +2,18 @@
 #pragma once
 
 #include <string>
+#include <vector>
 
 #include "comm/transport.h"
 #include "core/config/options.h"
 
 namespace lockstep::trainer {
+
+/// `overrides` for the config `yaml`, plus data.generate=none if they select other data than the config would
+/// generate. Then a mistyped or deleted file is an error, also when the run is resumed. Overrides that keep
+/// the file's name only move it, and those of data.generate or data.generate_with ask for generated data.
+[[nodiscard]] std::vector<std::string> protect_own_data(const std::string& yaml, const std::string& origin,
+                                                        std::vector<std::string> overrides);
 
 /// The file that generate_missing_data() would generate; empty when there is none.
 [[nodiscard]] std::string file_to_generate(const Config& config);
