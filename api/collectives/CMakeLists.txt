@@ -4,4 +4,5 @@ lockstep_sources(
   SOURCES communicator.cpp
           functions.cpp
           gradient_exchange.cpp
+          launch_order.cpp
   LINKS MPI::MPI_CXX)

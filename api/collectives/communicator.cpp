@@ -109,6 +109,26 @@ std::unique_ptr<comm::Collectives> Communicator::connect(const Config& config, D
       trainer::make_schedule(config, device, trainer::on_one_node(world_), world_.size()));
 }
 
+std::shared_ptr<LaunchOrder> Communicator::launch_order(Device device) {
+  if (device.kind == DeviceKind::cpu)
+    return std::make_shared<LaunchOrder>([](std::span<std::int64_t>) {}, kYear_s);
+  if (!gpu_order_) {
+    // No timeout: a rank may offer a bucket long before the others. LaunchOrder::run() has the deadline.
+    const auto rounds = std::make_shared<comm::Control>(
+        comm::make_collectives(world_.transport(kYear_s), comm::schedule_called("recursive_doubling")));
+    const auto minimum = [rounds](std::span<std::int64_t> counts) {
+      rounds->reduce(counts, [](std::int64_t left, std::int64_t right) { return std::min(left, right); });
+    };
+    gpu_order_ = std::make_shared<LaunchOrder>(minimum, deadline_s_);
+  }
+  return gpu_order_;
+}
+
+void Communicator::in_order(Device device, const std::function<void()>& work) {
+  if (device.kind == DeviceKind::cpu) return work();
+  launch_order(device)->run(work);
+}
+
 Stream& Communicator::stream(Device device) {
   std::unique_ptr<Stream>& stream = channel(device).stream;
   if (!stream) stream = make_stream(device, {.name = "collectives"});
@@ -129,8 +149,10 @@ void Communicator::run(const std::string& call, Device device,
   match(call);
   Stream& ordered = stream(device);
   std::unique_ptr<comm::Collectives>& collectives = channel(device).collectives;
-  if (!collectives) collectives = connect(config_, device);
-  work(*collectives, ordered);
+  in_order(device, [&] {
+    if (!collectives) collectives = connect(config_, device);
+    work(*collectives, ordered);
+  });
   complete(device);
 }
 

@@ -5,6 +5,7 @@
 #include <memory>
 #include <string>
 
+#include "api/collectives/launch_order.h"
 #include "comm/collectives.h"
 #include "core/config/options.h"
 
@@ -26,6 +27,12 @@ class Communicator {
   [[nodiscard]] bool on_any_rank(bool condition) { return control_.maximum(condition ? 1 : 0) > 0; }
   /// Collective; only after match(). A new connection. Ranks that share a GPU default to MPI.
   [[nodiscard]] std::unique_ptr<comm::Collectives> connect(const Config& config, Device device);
+
+  /// Collective; only after match(). The order in which an exchange on `device` launches its buckets. All
+  /// connections of the GPU share one. MPI needs none, so on the host each call returns a new, local one.
+  [[nodiscard]] std::shared_ptr<LaunchOrder> launch_order(Device device);
+  /// Collective; only after match(). Calls `work`, which may launch collectives on `device`, in that order.
+  void in_order(Device device, const std::function<void()>& work);
 
   /// The stream that the caller orders its work against.
   [[nodiscard]] Stream& stream(Device device);
@@ -49,6 +56,7 @@ class Communicator {
   bool timed_out_ = false;
   comm::Control control_;  ///< has no timeout: one rank may still evaluate long after the others are done
   Channel host_, gpu_;
+  std::shared_ptr<LaunchOrder> gpu_order_;
   std::unique_ptr<Stream> matcher_;  ///< runs compare(), so that match() can stop waiting
 };
 

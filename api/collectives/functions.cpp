@@ -168,9 +168,11 @@ int lockstep_exchange_create(lockstep_comm* comm, const lockstep_parameter* para
     const Device device = device_numbered(gpu);
     ranks.match(fmt::format("a new exchange on {} with parameters {:x} and settings {:x}",
                             backend_of(device).name, gradient_layout_hash(layout), config.fingerprint()));
-    std::unique_ptr<lockstep_exchange> created(
-        new lockstep_exchange{comm, GradientExchange(ranks, comm->created++, layout, device, config)});
-    *exchange = comm->exchanges.emplace_back(std::move(created)).get();
+    ranks.in_order(device, [&] {
+      std::unique_ptr<lockstep_exchange> created(
+          new lockstep_exchange{comm, GradientExchange(ranks, comm->created++, layout, device, config)});
+      *exchange = comm->exchanges.emplace_back(std::move(created)).get();
+    });
   });
 }
 
@@ -178,7 +180,10 @@ int lockstep_exchange_free(lockstep_exchange* exchange) {
   return guarded([&] {
     if (exchange == nullptr) return;
     exchange->gradients.cancel();
-    std::erase_if(exchange->owner->exchanges, [&](const auto& each) { return each.get() == exchange; });
+    lockstep_comm& owner = *exchange->owner;
+    owner.ranks.in_order(exchange->gradients.device(), [&] {
+      std::erase_if(owner.exchanges, [&](const auto& each) { return each.get() == exchange; });
+    });
   });
 }
 

@@ -35,18 +35,21 @@ GradientExchange::GradientExchange(Communicator& ranks, int number, const SlotLa
       counters_(make_array(device, Dtype::i64, 2)),
       numbers_{.scale = 1.0f / static_cast<float>(ranks.size())},
       exchange_(layout, *collectives_, loop_exchange_options(config, device)),
-      launcher_(make_stream(Device{}, {.name = "start buckets"})) {
-  if (device.kind != DeviceKind::cpu) gate_.emplace(ranks.connect(config, Device{}));
+      order_(ranks.launch_order(device)) {
   const std::size_t bytes = static_cast<std::size_t>(layout.stored_count()) * sizeof(float);
   if (number < kSharedExchanges) gradients_.memory = collectives_->shared_memory(bytes);
   if (gradients_.memory.data() == nullptr) gradients_.memory = allocate(device, bytes);
   gradients_.span = gradients_.memory.view(Dtype::f32, layout.stored_count());
   for (const Slot& slot : layout.slots())
     addresses_.push_back(static_cast<float*>(gradients_.span.data) + slot.offset);
+  for (const comm::Bucket& bucket : exchange_.buckets()) bucket_ends_.push_back(bucket.last_slot);
   info_ = {
       .gradients = addresses_.data(),
       .nonfinite = exchange_.compression().any() ? static_cast<std::int64_t*>(counters_.span.data) : nullptr,
-      .overlap = config.section("exchange").boolean("overlap") ? 1 : 0};
+      .overlap = config.section("exchange").boolean("overlap") ? 1 : 0,
+      .bucket_count = std::ssize(bucket_ends_),
+      .bucket_ends = bucket_ends_.data()};
+  order_->add_queue(number_);
 }
 
 void GradientExchange::ready(std::int64_t count, float learning_rate) {
@@ -58,15 +61,14 @@ void GradientExchange::ready(std::int64_t count, float learning_rate) {
     // At a rate of 0 compressors would send nothing, but the caller's optimizer still updates its moments.
     zero_rate_ = learning_rate < kSmallestRate;
     if (!zero_rate_) numbers_.rate = learning_rate;
-    launcher_->host([this] { exchange_.begin(gradients_.span, numbers_); });
     in_step_ = true;
     fresh_ = false;
   }
   const auto buckets = exchange_.buckets();
   for (; started_ < buckets.size() && buckets[started_].last_slot <= count; ++started_) {
-    const Event written = gate_ ? ranks_.stream(device_).record() : Event();
-    launcher_->host([this, written, slots = buckets[started_].last_slot] {
-      if (gate_) gate_->barrier();
+    const Event written = device_.kind == DeviceKind::cpu ? Event() : ranks_.stream(device_).record();
+    order_->enqueue(number_, [this, written, first = started_ == 0, slots = buckets[started_].last_slot] {
+      if (first) exchange_.begin(gradients_.span, numbers_);
       exchange_.complete(slots, written);
     });
   }
@@ -88,23 +90,27 @@ void GradientExchange::cancel() {
 }
 
 void GradientExchange::end_step(State state) {
-  launcher_->synchronize();
-  in_step_ = false;
-  started_ = 0;
-  Stream& stream = exchange_.stream();
-  if (comm::Compression& compression = exchange_.compression(); compression.any()) {
-    // Compressors send zeros for NaN and Inf and count them. Uncompressed tensors pass them on.
-    const FlatSpan nonfinite = counters_.span.part(0, 1), skip = counters_.span.part(1, 1);
-    vector::count_nonfinite(gradients_.span, nonfinite, stream);
-    vector::add(compression.nonfinite(), nonfinite, stream);
-    collectives_->sum(nonfinite, stream);
-    vector::fill(skip, state == State::revert ? 1.0f : 0.0f, stream);
-    vector::add(nonfinite, skip, stream);
-    static_assert(std::endian::native == std::endian::little, "the flag is the low half of the counter");
-    compression.accept_unless(static_cast<const std::int32_t*>(skip.data), stream);
-  }
-  ranks_.stream(device_).wait(stream.record());
+  order_->run([&] {
+    in_step_ = false;
+    started_ = 0;
+    if (exchange_.compression().any()) update_compressors(state);
+  });
+  ranks_.stream(device_).wait(exchange_.stream().record());
   ranks_.complete(device_);
+}
+
+void GradientExchange::update_compressors(State state) {
+  Stream& stream = exchange_.stream();
+  comm::Compression& compression = exchange_.compression();
+  // Compressors send zeros for NaN and Inf and count them. Uncompressed tensors pass them on.
+  const FlatSpan nonfinite = counters_.span.part(0, 1), skip = counters_.span.part(1, 1);
+  vector::count_nonfinite(gradients_.span, nonfinite, stream);
+  vector::add(compression.nonfinite(), nonfinite, stream);
+  collectives_->sum(nonfinite, stream);
+  vector::fill(skip, state == State::revert ? 1.0f : 0.0f, stream);
+  vector::add(nonfinite, skip, stream);
+  static_assert(std::endian::native == std::endian::little, "the flag is the low half of the counter");
+  compression.accept_unless(static_cast<const std::int32_t*>(skip.data), stream);
 }
 
 StateMap GradientExchange::save() {

@@ -4,7 +4,6 @@
 #pragma once
 
 #include <memory>
-#include <optional>
 #include <vector>
 
 #include "api/collectives/communicator.h"
@@ -15,10 +14,15 @@ namespace lockstep::api {
 
 class GradientExchange {
  public:
-  /// Collective. `number` counts the exchanges of `ranks`, which must outlive it.
+  /// Collective. `number` counts the exchanges of `ranks`, which must outlive it. Create and destroy it
+  /// within Communicator::in_order().
   GradientExchange(Communicator& ranks, int number, const SlotLayout& layout, Device device,
                    const Config& config);
+  GradientExchange(const GradientExchange&) = delete;
+  GradientExchange& operator=(const GradientExchange&) = delete;
+  ~GradientExchange() { order_->remove_queue(number_); }
 
+  [[nodiscard]] Device device() const noexcept { return device_; }
   [[nodiscard]] const lockstep_exchange_info& info() const noexcept { return info_; }
   [[nodiscard]] std::int64_t bytes_sent() const noexcept { return collectives_->traffic().bytes; }
   void ready(std::int64_t count, float learning_rate);
@@ -30,21 +34,21 @@ class GradientExchange {
  private:
   enum class State { commit, revert };
   void end_step(State state);
+  void update_compressors(State state);
 
   Communicator& ranks_;
   int number_;
   Device device_;
   std::unique_ptr<comm::Collectives> collectives_;
-  /// On GPUs, a host barrier precedes each bucket: a kernel that waits for a peer would block cudaFree().
-  std::optional<comm::Control> gate_;
   FlatArray gradients_, counters_;
   std::vector<float*> addresses_;
+  std::vector<std::int64_t> bucket_ends_;
   lockstep_exchange_info info_{};
   comm::StepNumbers numbers_;  ///< with the last learning rate that was not 0
   bool fresh_ = true, in_step_ = false, zero_rate_ = false;
   std::size_t started_ = 0;  ///< buckets of this step
   comm::BucketExchange exchange_;
-  std::unique_ptr<Stream> launcher_;  ///< owns exchange_ during a step
+  std::shared_ptr<LaunchOrder> order_;  ///< its thread owns exchange_ during a step
 };
 
 }  // namespace lockstep::api

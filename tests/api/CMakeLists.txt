@@ -12,6 +12,9 @@ lockstep_api_test(1 -*.split_*:*.lost_lock_*:*.hdf5_*)
 lockstep_api_test(3 -*.split_*)
 lockstep_api_test(4 *.split_*)
 
+# The launch order only spans ranks on GPUs, so it is tested by itself, with threads as ranks.
+lockstep_test(api_launch_order THREADS launch_order_test.cpp ${PROJECT_SOURCE_DIR}/api/collectives/launch_order.cpp LINKS lockstep::core)
+
 add_test(NAME api.headers_and_symbols COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/headers_and_symbols.sh $<TARGET_FILE:lockstep_shared>
                                               ${CMAKE_C_COMPILER} ${CMAKE_CXX_COMPILER} ${MPI_C_INCLUDE_DIRS})
 find_package(Python3 3.9 QUIET COMPONENTS Interpreter)
