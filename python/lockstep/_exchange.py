@@ -11,6 +11,7 @@ from typing import Any
 import torch
 
 from . import _abi
+from ._buckets import Bucket
 from ._collectives import DTYPE_CODES, Channel
 from ._job import allgather_object, job, setting_list
 from ._library import check, library
@@ -18,7 +19,13 @@ from ._messages import with_status
 
 
 class Info(Structure):
-    _fields_ = [("gradients", POINTER(c_void_p)), ("nonfinite", c_void_p), ("overlap", c_int32)]
+    _fields_ = [
+        ("gradients", POINTER(c_void_p)),
+        ("nonfinite", c_void_p),
+        ("overlap", c_int32),
+        ("bucket_count", c_int64),
+        ("bucket_ends", POINTER(c_int64)),
+    ]
 
 
 def _real_shape(tensor: torch.Tensor) -> list[int]:
@@ -49,10 +56,12 @@ class Exchange:
         info, device = library().lockstep_exchange_describe(self.handle).contents, self.channel.device
         self.overlap, self.compresses = bool(info.overlap), bool(info.nonfinite)
         self.nonfinite = _abi.tensor_at(info.nonfinite, (), device, torch.int64) if self.compresses else 0
-        self.views: dict[str, torch.Tensor] = {}
-        for index, (name, each) in enumerate(parameters.items()):
-            dtype = torch.complex64 if each.is_complex() else torch.float32
-            self.views[name] = _abi.tensor_at(info.gradients[index], each.shape, device, dtype)
+        self.ends: list[int] = info.bucket_ends[: info.bucket_count]  # as indices into `names`
+        self.buckets = [
+            Bucket({name: parameters[name] for name in self.names[first:end]}, info.gradients[first:end], device)
+            for first, end in zip([0, *self.ends], self.ends)
+        ]
+        self.views = {name: view for bucket in self.buckets for name, view in bucket.views.items()}
         # What error feedback released for parameters without a gradient, times the learning rate. It is sent again.
         self.deferred: dict[str, torch.Tensor] = {}
 
@@ -73,34 +82,28 @@ class Exchange:
     def bytes_sent(self) -> int:
         return int(library().lockstep_exchange_bytes_sent(self.handle))
 
-    def write(self, name: str, gradient: torch.Tensor | None, rate: float) -> None:
-        if gradient is None:
-            self.views[name].zero_()
-        else:
-            self.views[name].copy_(gradient.detach().to_dense())
-        if name in self.deferred and rate > 0:
-            self.views[name].add_(self.deferred[name], alpha=1 / rate)
-
-    def ready(self, count: int, rate: float) -> None:
-        self.call("ready", c_int64(count), c_float(rate))
+    def send(self, index: int, packed: torch.Tensor, rate: float) -> None:
+        """Starts the all-reduce of a bucket, after those before it. `packed` is from its pack()."""
+        bucket = self.buckets[index]
+        bucket.flat.copy_(packed)
+        if self.deferred and rate > 0:
+            for name in self.deferred.keys() & bucket.views.keys():
+                bucket.views[name].add_(self.deferred[name], alpha=1 / rate)
+        self.call("ready", c_int64(self.ends[index]), c_float(rate))
 
     def finish(self, gradients: Mapping[str, torch.Tensor], divisor: int, rate: float) -> None:
         """Writes the results into `gradients`. With compression, NaN or Inf on any rank makes them all NaN."""
-        self.ready(len(self.names), rate)
         self.call("finish")
         finite = self.nonfinite == 0
         factor: Any = 1 / divisor
         if self.compresses:
             factor = torch.where(finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan)
-        for name, view in self.views.items():
-            if name in gradients and gradients[name].device == view.device:
-                torch.mul(view, factor, out=gradients[name].detach())
-            elif name in gradients:
-                gradients[name].copy_(view.mul_(factor))
         if self.compresses and rate > 0:
             for name in [name for name in self.names if name not in gradients or name in self.deferred]:
                 released = self.views[name] * (0 if name in gradients else rate / job().size)
                 self.deferred[name] = torch.where(finite, released, self.deferred.get(name, 0))
+        for bucket in self.buckets:
+            bucket.unpack(gradients, factor)
 
     def state_dict(self) -> dict[str, Any]:
         """Collective, between steps. The state of all ranks."""

@@ -9,6 +9,7 @@ import json
 import os
 import pickle
 import sys
+from array import array
 from collections.abc import Mapping
 from ctypes import Array, Structure, addressof, byref, c_char, c_char_p, c_int32, c_int64, c_void_p, sizeof
 from typing import Any, NoReturn, TypeVar, cast
@@ -16,7 +17,7 @@ from typing import Any, NoReturn, TypeVar, cast
 from ._library import LockstepError, check, library
 
 T = TypeVar("T")
-U8, HOST = 7, -1  # include/lockstep/collectives.h
+I32, U8, HOST = 5, 7, -1  # include/lockstep/collectives.h
 
 
 class Buffer(Structure):
@@ -176,6 +177,11 @@ def gather_integers(value: int, tag: str) -> list[int]:
     mine, everyone = c_int64(value), (c_int64 * size())()
     job().call("allgather", _bytes_of(mine), everyone, tag.encode())
     return list(everyone)
+
+
+def allreduce_counts(counts: array[int], tag: str) -> None:
+    """Sums an array of type "i" in place."""
+    job().call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag.encode())
 
 
 def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None) -> T:

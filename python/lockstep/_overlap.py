@@ -1,94 +1,122 @@
 """Sends gradients during backward, although only step() knows which backward pass was the last.
 
-A gradient is sent once it has been accumulated as often as in recent steps. It stays in `.grad`, so if that guess was
-wrong the all-reduce can be cancelled and repeated.
+A bucket is sent once its gradients have been accumulated as often as in recent steps. They stay in `.grad`, so if that
+guess was wrong the all-reduce can be cancelled and repeated. Writes through `.data` and by GradScaler leave the version
+counter unchanged, so a copy of each bucket is kept until step(), which compares it with `.grad` bit by bit.
 """
 
 from __future__ import annotations
 
+import itertools
 import warnings
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Mapping
+from typing import NamedTuple
 
 import torch
 
+from ._buckets import Bucket
 from ._exchange import Exchange
 
 HISTORY = 8  # steps; covers the usual five critic updates per generator update
 PAUSE = 100  # steps without overlap after an edit, which limits repeated all-reduces to 1 % of the steps
+_INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
 
 
-def _version(gradient: torch.Tensor | None) -> tuple[int, int] | None:
-    return None if gradient is None else (id(gradient), gradient._version)
+class Sent(NamedTuple):
+    bucket: Bucket
+    passes: list[int | None]  # of each gradient; None if it was missing
+    copy: torch.Tensor  # from PyTorch's allocator, so it can reuse the memory of activations
 
 
-def _checksum(gradient: torch.Tensor) -> torch.Tensor:
-    """Detects writes through `.data` and by GradScaler, which leave the version counter unchanged."""
-    dense = gradient.detach().to_dense().resolve_conj().resolve_neg().contiguous()
-    data = dense.as_strided((dense.numel(),), (1,)).view(torch.uint8)
-    whole = 0 if data.storage_offset() % 8 else len(data) // 8 * 8
-    if whole == len(data):
-        return data.view(torch.int64).sum()
-    return data[whole:].sum() + (data[:whole].view(torch.int64).sum() if whole else 0)
+def _changed_bits(sent: Sent, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
+    """In the layout of the bucket. Unlike a comparison of floats, this finds NaN equal to itself."""
+    now, integer = sent.bucket.pack([gradients.get(name) for name in sent.bucket.names]), _INTEGERS[sent.copy.itemsize]
+    if (now.dtype, now.shape) != (sent.copy.dtype, sent.copy.shape):
+        return torch.ones_like(sent.copy, dtype=integer)
+    return now.view(integer).bitwise_xor_(sent.copy.view(integer))
+
+
+def _edited(sent: list[Sent], gradients: Mapping[str, torch.Tensor]) -> list[str]:
+    """The gradients that differ from what was sent. Unless one does, this waits for a GPU only once."""
+    if not sent:
+        return []
+    # On the CPU, the maximum of the bytes is about twice as fast as any().
+    flags = [_changed_bits(each, gradients).view(torch.uint8).max().to(sent[0].copy.device) for each in sent]
+    edited = []
+    for each in itertools.compress(sent, torch.stack(flags).tolist()):
+        changed = _changed_bits(each, gradients)
+        edited += [name for name, place in each.bucket.ranges.items() if changed[place].any()] or each.bucket.names
+    return edited
 
 
 class Overlap:
     def __init__(self) -> None:
-        self.passes: Counter[str] = Counter()  # accumulations since the last all-reduce
-        self.versions: dict[str, object] = {}  # after the last accumulation, in the order of backward
-        self.history: deque[Counter[str]] = deque(maxlen=HISTORY)
+        self.passes: dict[str, int] = {}  # accumulations since the last all-reduce
+        self.versions: dict[str, tuple[int, int]] = {}  # after the last accumulation, in the order of backward
+        self.history: deque[dict[str, int]] = deque(maxlen=HISTORY)
+        self.expected: dict[str, int] = {}  # the most passes of any step in the history
         self.paused = 0
         self.forget_sent()
 
     def forget_sent(self) -> None:
-        self.sent: dict[str, tuple[int, torch.Tensor | None]] = {}  # passes and checksum
-        self.ready, self.rate = 0, 0.0
+        self.sent: list[Sent] = []  # the first buckets
+        self.ready, self.rate = 0, 0.0  # leading gradients that have had their expected passes
 
     def next_step(self) -> None:
         self.history.append(self.passes)
-        self.passes, self.versions, self.paused = Counter(), {}, max(self.paused - 1, 0)
+        self.expected = dict(self.passes)
+        for passes in self.history:
+            if passes != self.expected:
+                self.expected.update({name: n for name, n in passes.items() if n > self.expected.get(name, 0)})
+        self.passes, self.versions, self.paused = {}, {}, max(self.paused - 1, 0)
         self.forget_sent()
 
-    def expected(self, name: str) -> int:
-        return max((passes[name] for passes in self.history), default=0)
-
-    def accumulated(self, name: str, gradient: torch.Tensor) -> bool:
-        """Returns whether to send the gradient now."""
-        self.passes[name] += 1
-        self.versions.pop(name, None)
-        self.versions[name] = _version(gradient)
-        return not self.paused and self.passes[name] == self.expected(name)
-
-    def send(self, exchange: Exchange, name: str, parameters: Mapping[str, torch.Tensor]) -> None:
-        def write(name: str) -> None:
-            gradient = parameters[name].grad
-            exchange.write(name, gradient, self.rate)
-            self.sent[name] = self.passes[name], None if gradient is None else _checksum(gradient)
-
-        write(name)
-        while self.ready < len(exchange.names):
-            following = exchange.names[self.ready]
-            if following not in self.sent:
-                if self.expected(following):
-                    break
-                write(following)
+    def accumulated(self, name: str, gradient: torch.Tensor, exchange: Exchange | None) -> bool:
+        """Returns whether a bucket can be sent now. It runs for every gradient, so it must be cheap."""
+        passes = self.passes[name] = self.passes.get(name, 0) + 1
+        if passes > 1:
+            del self.versions[name]
+        self.versions[name] = id(gradient), gradient._version
+        if self.paused or passes != self.expected.get(name) or exchange is None or not exchange.overlap:
+            return False
+        names = exchange.names
+        while self.ready < len(names):
+            if self.passes.get(names[self.ready], 0) < self.expected.get(names[self.ready], 0):
+                break
             self.ready += 1
-        exchange.ready(self.ready, self.rate)
+        return len(self.sent) < len(exchange.ends) and exchange.ends[len(self.sent)] <= self.ready
 
-    def is_stale(self, parameters: Mapping[str, torch.Tensor], rate: float) -> bool:
+    def count_passes(self, bucket: Bucket, gradients: list[torch.Tensor | None]) -> list[int | None]:
+        return [None if each is None else self.passes.get(name, 0) for name, each in zip(bucket.names, gradients)]
+
+    def send(self, exchange: Exchange, parameters: Mapping[str, torch.Tensor]) -> None:
+        for index in range(len(self.sent), len(exchange.buckets)):
+            if exchange.ends[index] > self.ready:
+                return
+            bucket = exchange.buckets[index]
+            gradients = [parameters[name].grad if name in parameters else None for name in bucket.names]
+            copy = bucket.pack(gradients)
+            if copy.shape != bucket.flat.shape:  # a parameter was resized, so step() will rebuild the buckets
+                return
+            exchange.send(index, copy, self.rate)
+            self.sent.append(Sent(bucket, self.count_passes(bucket, gradients), copy))
+
+    def is_stale(self, gradients: Mapping[str, torch.Tensor], rate: float) -> bool:
         """Whether anything that was sent is out of date. On a GPU, this waits for backward if anything was sent."""
-        gradients = {name: each.grad for name, each in parameters.items() if each.grad is not None}
-        edited = [name for name, old in self.versions.items() if name in gradients and old != _version(gradients[name])]
+        edited = [
+            name
+            for name, each in gradients.items()
+            if name in self.versions and self.versions[name] != (id(each), each._version)
+        ]
         stale = any(
-            passes != self.passes[name] or (checksum is None) == (name in gradients)
-            for name, (passes, checksum) in self.sent.items()
+            passes != self.count_passes(bucket, [gradients.get(name) for name in bucket.names])
+            for bucket, passes, _ in self.sent
         )
-        before = {name: checksum for name, (_, checksum) in self.sent.items() if checksum is not None}
-        if before and not stale and not edited:
-            now = torch.stack([_checksum(gradients[name]) for name in before])
-            changed = (now != torch.stack(list(before.values()))).tolist()
-            edited = [name for name, differs in zip(before, changed) if differs]
-        if not self.paused and any(name in self.passes and gradients[name].to_dense().any() for name in edited):
+        if not stale and not edited:
+            edited = _edited(self.sent, gradients)
+        ours = (gradients[name] for name in edited if name in self.passes and name in gradients)
+        if not self.paused and any(each.to_dense().any() for each in ours):
             warnings.warn(
                 "gradients were modified before they were averaged, so each rank modified its own; to clip or unscale "
                 "the average, call optimizer.synchronize() first",

@@ -6,27 +6,28 @@ Dense gradients of up to 32 bits use the buckets of an Exchange. Sparse and doub
 from __future__ import annotations
 
 import functools
+import itertools
 import threading
 import weakref
 import zlib
+from array import array
 from collections.abc import Mapping
 from typing import Any
 
 import torch
 
-from ._abi import CPU
-from ._collectives import Channel, ReduceOp, allreduce, divisor, reduce_sparse
+from ._collectives import ReduceOp, allreduce, divisor, reduce_sparse
 from ._exchange import Exchange
-from ._job import broadcast_object, job, setting_list
+from ._job import allreduce_counts, broadcast_object, job, setting_list
 from ._library import LockstepError
 from ._overlap import Overlap
 
 
 def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
-    reducer = reference()
-    if reducer is not None and reducer.job.active and parameter.grad is not None:
+    reducer, gradient = reference(), parameter.grad
+    if reducer is not None and gradient is not None:
         with reducer.lock:  # autograd has one thread per device
-            reducer.on_gradient(name, parameter)
+            reducer.on_gradient(name, gradient)
 
 
 def _remove_hooks(hooks: dict[str, Any]) -> None:
@@ -49,7 +50,7 @@ class Reducer:
         self.sparse: set[str] = set()  # have had a sparse gradient
         self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
         self.layout = self.earlier_bytes = 0
-        self.device = CPU
+        self.described: tuple[list[object], int] = [], 0  # the last description of the parameters, and its hash
         weakref.finalize(self, _remove_hooks, self.hooks)
         self.find_parameters()
 
@@ -66,7 +67,10 @@ class Reducer:
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
                 self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
-        return zlib.crc32(repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode())
+        description: list[object] = [(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]
+        if description != self.described[0]:
+            self.described = description, zlib.crc32(repr(description).encode())
+        return self.described[1]
 
     def rate(self) -> float:
         if self.exchange is None or not self.exchange.compresses:
@@ -74,14 +78,12 @@ class Reducer:
         rates = [group.get("lr") for group in self.optimizer.param_groups]
         return max((abs(float(rate)) for rate in rates if rate is not None), default=1.0)
 
-    def on_gradient(self, name: str, parameter: torch.Tensor) -> None:
+    def on_gradient(self, name: str, gradient: torch.Tensor) -> None:
         self.averaged, exchange = None, self.exchange
-        if not self.overlap.accumulated(name, parameter.grad) or exchange is None or not exchange.overlap:
-            return
-        if name in exchange.views and exchange.views[name].shape == parameter.shape and parameter.device == self.device:
+        if self.overlap.accumulated(name, gradient, exchange) and exchange is not None and self.job.active:
             if not self.overlap.sent:
                 self.overlap.rate = self.rate()
-            self.overlap.send(exchange, name, self.parameters)
+            self.overlap.send(exchange, self.parameters)
 
     def synchronize(self, caller: str) -> None:
         """Collective. Sends nothing if no rank has new gradients."""
@@ -89,7 +91,8 @@ class Reducer:
         tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
         if self.exchange is not None and self.exchange.compresses:
             tag += f" at learning rate {rate:.9g}"
-        new, stale, dense, sparse, trainable = self.survey(tag, self.overlap.is_stale(self.parameters, rate))
+        gradients = {name: gradient for name, each in self.parameters.items() if (gradient := each.grad) is not None}
+        new, stale, dense, sparse, trainable = self.survey(tag, gradients, rate)
         if not new:
             return
         self.sparse |= sparse
@@ -104,20 +107,19 @@ class Reducer:
         self.overlap.next_step()
         self.averaged = {name: weakref.ref(self.parameters[name].grad) for name in dense | sparse}
 
-    def survey(self, tag: str, stale: bool) -> tuple[bool, bool, set[str], set[str], set[str]]:
+    def survey(
+        self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
+    ) -> tuple[bool, bool, set[str], set[str], set[str]]:
         """Whether any rank has new or stale gradients, and which parameters are dense, sparse or trainable on any."""
-        flags = [self.averaged is None, stale]
-        for name, parameter in self.parameters.items():
-            gradient = parameter.grad
-            used = gradient is not None
-            if used and self.averaged is not None:
-                flags[0] |= name not in self.averaged or self.averaged[name]() is not gradient
-            flags += [used and not gradient.is_sparse, used and gradient.is_sparse, parameter.requires_grad]
-        counts = torch.tensor(flags, dtype=torch.int32, device=CPU)
-        Channel(CPU).call("allreduce", counts, tag=tag)
-        new, stale, *rest = counts.bool().tolist()
-        dense, sparse, trainable = ({name for name, on in zip(self.parameters, rest[i::3]) if on} for i in range(3))
-        return new, stale, dense, sparse, trainable
+        old, names = self.averaged, list(self.parameters)
+        is_sparse = [gradients[name].is_sparse if name in gradients else None for name in names]
+        flags = array("i", [each is False for each in is_sparse] + [each is True for each in is_sparse])
+        flags.extend([each.requires_grad for each in self.parameters.values()])
+        flags.append(old is None or any(name not in old or old[name]() is not each for name, each in gradients.items()))
+        flags.append(self.overlap.is_stale(gradients, rate))  # last, so that a GPU is still busy during the rest
+        allreduce_counts(flags, tag)
+        dense, sparse, trainable = (set(itertools.compress(names, flags[i * len(names) :])) for i in range(3))
+        return bool(flags[-2]), bool(flags[-1]), dense, sparse, trainable
 
     def cancel(self) -> None:
         if self.exchange is not None:
@@ -148,7 +150,6 @@ class Reducer:
         self.exchange, self.layout = None, layout
         if order:
             self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings)
-            self.device = self.parameters[order[0]].device
             if state:
                 self.exchange.load_state_dict(state)
 
@@ -161,10 +162,8 @@ class Reducer:
                 gradients[name] = parameter.grad
         if self.exchange is not None:
             rate = self.rate()
-            for index, name in enumerate(self.exchange.names):
-                if name not in self.overlap.sent:
-                    self.exchange.write(name, gradients.get(name), rate)
-                    self.exchange.ready(index + 1, rate)
+            for index, bucket in list(enumerate(self.exchange.buckets))[len(self.overlap.sent) :]:
+                self.exchange.send(index, bucket.pack([gradients.get(name) for name in bucket.names]), rate)
             self.exchange.finish(gradients, self.divisor, rate)
         others: dict[object, list[torch.Tensor]] = {}
         for name, gradient in gradients.items():

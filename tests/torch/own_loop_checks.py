@@ -14,43 +14,13 @@ from functools import partial
 
 import pytest
 import torch
+from own_loop_support import DEVICE, EXAMPLE, RANK, RANKS, assert_replicated, compare, data, loss, mlp
 from torch import nn, optim
 from torch.testing import assert_close
 
 import lockstep as hvd
 
-DEVICE, EXAMPLE = sys.argv[1:]
-hvd.init(settings={"exchange.first_bucket_mib": 0.001, "exchange.bucket_mib": 0.005, "run.deadline_s": 100})
-RANK, RANKS = hvd.rank(), range(hvd.size())
-torch.backends.cudnn.enabled = False  # it would use TF32
-warnings.filterwarnings("error", message=".*(gradients were modified|optimizer.step)")
 rejects = partial(pytest.raises, hvd.LockstepError)
-
-
-def data(step, rank, shape=(8, 32)):
-    return torch.randn(shape, generator=torch.Generator().manual_seed(100 * step + rank)).to(DEVICE)
-
-
-def mlp():
-    return nn.Sequential(nn.Linear(32, 48), nn.Tanh(), nn.Linear(48, 32)).to(DEVICE)
-
-
-def loss(model, step, ranks):
-    return sum((model(data(step, rank)) - 1).square().mean() for rank in ranks) / len(ranks)
-
-
-def assert_replicated(tensor):
-    assert all(torch.equal(each, tensor) for each in hvd.allgather(tensor.detach()[None]))
-
-
-def compare(loop, tolerance=2e-5, **options):
-    results = []
-    for wrap, ranks in (partial(hvd.DistributedOptimizer, **options), [RANK]), (lambda plain: plain, RANKS):
-        torch.manual_seed(0)
-        results.append(list(loop(wrap, ranks).parameters()))
-    for ours, theirs in zip(*results):
-        assert_close(ours, theirs, atol=0.02 if ours.dtype == torch.bfloat16 else tolerance, rtol=0)
-        assert_replicated(ours)
 
 
 def basic(wrap, ranks, edit=lambda model, optimizer: None):
@@ -151,6 +121,59 @@ def check_clipping():
     assert sent[:4] == [sent[0] * count for count in (1, 2, 4, 5)]  # only the first step with 3 passes is repeated
     with pytest.warns(UserWarning, match="synchronize"):
         compare(partial(basic, edit=lambda model, _: model[0].weight.grad.data.mul_(2)))
+
+
+def check_every_edit_of_a_sent_gradient_is_applied():
+    """Writes through .data leave no trace but the values, and these edits cancel in a sum of them or of their bits."""
+
+    def loop(wrap, ranks, edit, dtype):
+        model = nn.ParameterList(torch.zeros(size, dtype=dtype) for size in (4, 300, 4, 1)).to(DEVICE)
+        optimizer = wrap(optim.SGD(model.parameters(), 0.25))
+        slope = torch.tensor([1, 2, -3, 4] * 75, device=DEVICE)
+        for step in range(12):
+            optimizer.zero_grad()
+            sum((each * slope[: len(each)]).sum().real for each in model).backward()
+            if step >= 10:
+                edit(model, ranks)
+            optimizer.step()
+        return model
+
+    def swap(model, _):
+        gradient = model[1].grad.data
+        gradient[:4] = gradient[:4].roll(2)
+
+    def negate_on_last_rank(model, ranks):
+        model[0].grad.data.mul_(sum(-1 if rank == RANKS[-1] else 1 for rank in ranks) / len(ranks))
+
+    for dtype in torch.float32, torch.bfloat16, torch.complex64:
+        for edit in lambda model, _: model[2].grad.data.neg_(), swap:
+            with pytest.warns(UserWarning, match="synchronize"):
+                compare(partial(loop, edit=edit, dtype=dtype))
+        compare(partial(loop, edit=lambda model, _: model[0].grad.data.mul_(1), dtype=dtype))  # no change, no warning
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        compare(partial(loop, edit=negate_on_last_rank, dtype=torch.float32))
+
+
+def check_collectives_between_buckets():
+    """The ranks start the buckets of two optimizers in opposite orders, and call a collective during backward."""
+
+    def loop(wrap, ranks):
+        both = nn.Sequential(mlp(), mlp())
+        optimizers = [wrap(optim.SGD(each.parameters(), 0.1)) for each in both]
+        for step in range(4):
+            both.zero_grad()
+            for model in both[:: -1 if RANK % 2 else 1]:
+                loss(nn.Sequential(*model[:2], Averaged(), model[2]), step, ranks).backward()
+            for each in optimizers:
+                each.step()
+        return both
+
+    class Averaged(nn.Module):
+        def forward(self, x):
+            return x * hvd.allreduce(torch.ones(1, device=DEVICE, requires_grad=True))
+
+    compare(loop)
 
 
 def check_overlap():
