@@ -11,8 +11,11 @@ import torch
 
 from . import _abi
 
+# Unlike no_grad(), this skips the tracking of views, which takes most of the time of flattening small tensors.
+_without_autograd = getattr(torch._C, "_AutoDispatchBelowADInplaceOrView", torch.no_grad)
 
-def _dense_and_real(gradient: torch.Tensor) -> torch.Tensor:
+
+def _real(gradient: torch.Tensor) -> torch.Tensor:
     dense = gradient.to_dense()
     return torch.view_as_real(dense.resolve_conj()) if dense.is_complex() else dense
 
@@ -36,16 +39,15 @@ class Bucket:
 
     def pack(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
         """A new tensor in the layout of `flat`, on the parameters' device. A missing gradient counts as zeros."""
-        device, parts = self.zeros.device, []
-        with torch.no_grad(), torch._C._DisableAutocast():
-            for gradient, place, padding in zip(gradients, self.ranges.values(), self.padding):
-                if gradient is None:
-                    gradient = self.zeros[:1].expand(place.stop - place.start)
-                elif gradient.layout is not torch.strided or gradient.dtype.is_complex or gradient.device != device:
-                    gradient = _dense_and_real(gradient).to(device)
-                parts.append(gradient)
-                if padding is not None:
-                    parts.append(padding)
+        device = self.zeros.device
+        with _without_autograd(), torch._C._DisableAutocast():
+            kinds = {None if each is None else (each.layout, each.dtype, each.device) for each in gradients}
+            if kinds != {(torch.strided, self.zeros.dtype, device)}:
+                gradients = [
+                    self.zeros[:1].expand(place.stop - place.start) if each is None else _real(each).to(device)
+                    for each, place in zip(gradients, self.ranges.values())
+                ]
+            parts = [part for pair in zip(gradients, self.padding) for part in pair if part is not None]
             flat: torch.Tensor = torch._C._nn.flatten_dense_tensors(parts)
             return flat.clone() if len(parts) == 1 else flat  # a single tensor is not copied
 
@@ -53,9 +55,6 @@ class Bucket:
         """Writes the bucket times `factor` into those of its gradients that are given. It becomes undefined."""
         self.flat.mul_(factor)
         # Some versions of _foreach_copy_ convert all tensors as if they had the type of the first.
-        by_type: dict[torch.dtype, list[str]] = {}
-        for name in self.names:
-            if name in gradients:
-                by_type.setdefault(gradients[name].dtype, []).append(name)
-        for names in by_type.values():
-            torch._foreach_copy_([gradients[name] for name in names], [self.views[name] for name in names])
+        pairs = [(gradients[name], view) for name, view in self.views.items() if name in gradients]
+        for dtype in {gradient.dtype for gradient, _ in pairs}:
+            torch._foreach_copy_(*zip(*[pair for pair in pairs if pair[0].dtype is dtype]))

@@ -61,7 +61,8 @@ class Overlap:
 
     def forget_sent(self) -> None:
         self.sent: list[Sent] = []  # the first buckets
-        self.ready, self.rate = 0, 0.0  # leading gradients that have had their expected passes
+        self.awaited: set[str] = set()  # gradients of the next bucket that have not had their expected passes
+        self.rate = 0.0
 
     def next_step(self) -> None:
         self.history.append(self.passes)
@@ -72,29 +73,27 @@ class Overlap:
         self.passes, self.versions, self.paused = {}, {}, max(self.paused - 1, 0)
         self.forget_sent()
 
-    def accumulated(self, name: str, gradient: torch.Tensor, exchange: Exchange | None) -> bool:
-        """Returns whether a bucket can be sent now. It runs for every gradient, so it must be cheap."""
+    def accumulated(self, name: str, gradient: torch.Tensor) -> bool:
+        """Returns whether it is time to call send(). This runs for every gradient, so it must be cheap."""
         passes = self.passes[name] = self.passes.get(name, 0) + 1
         if passes > 1:
             del self.versions[name]
         self.versions[name] = id(gradient), gradient._version
-        if self.paused or passes != self.expected.get(name) or exchange is None or not exchange.overlap:
+        if self.paused or passes != self.expected.get(name):
             return False
-        names = exchange.names
-        while self.ready < len(names):
-            if self.passes.get(names[self.ready], 0) < self.expected.get(names[self.ready], 0):
-                break
-            self.ready += 1
-        return len(self.sent) < len(exchange.ends) and exchange.ends[len(self.sent)] <= self.ready
+        self.awaited.discard(name)
+        return not self.awaited
 
     def count_passes(self, bucket: Bucket, gradients: list[torch.Tensor | None]) -> list[int | None]:
         return [None if each is None else self.passes.get(name, 0) for name, each in zip(bucket.names, gradients)]
 
     def send(self, exchange: Exchange, parameters: Mapping[str, torch.Tensor]) -> None:
+        """Sends the next buckets, as far as they are complete."""
         for index in range(len(self.sent), len(exchange.buckets)):
-            if exchange.ends[index] > self.ready:
-                return
             bucket = exchange.buckets[index]
+            self.awaited = {name for name in bucket.names if self.passes.get(name, 0) < self.expected.get(name, 0)}
+            if self.awaited:
+                return
             gradients = [parameters[name].grad if name in parameters else None for name in bucket.names]
             copy = bucket.pack(gradients)
             if copy.shape != bucket.flat.shape:  # a parameter was resized, so step() will rebuild the buckets

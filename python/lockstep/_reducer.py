@@ -27,7 +27,9 @@ def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -
     reducer, gradient = reference(), parameter.grad
     if reducer is not None and gradient is not None:
         with reducer.lock:  # autograd has one thread per device
-            reducer.on_gradient(name, gradient)
+            reducer.averaged = None
+            if reducer.overlap.accumulated(name, gradient):
+                reducer.send()
 
 
 def _remove_hooks(hooks: dict[str, Any]) -> None:
@@ -50,14 +52,21 @@ class Reducer:
         self.sparse: set[str] = set()  # have had a sparse gradient
         self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
         self.layout = self.earlier_bytes = 0
-        self.described: tuple[list[object], int] = [], 0  # the last description of the parameters, and its hash
+        # Most steps are like the one before. These remember the inputs of work that can then be skipped.
+        self.described: tuple[list[Any], int] = [], 0  # with the result of find_parameters()
+        self.bucketed: set[str] = set()
         weakref.finalize(self, _remove_hooks, self.hooks)
         self.find_parameters()
 
     def find_parameters(self) -> int:
         """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and types."""
         self.job.require_active()
-        listed = {id(each): each for group in self.optimizer.param_groups for each in group["params"]}
+        every = [each for group in self.optimizer.param_groups for each in group["params"]]
+        lazy = torch.nn.parameter.UninitializedTensorMixin  # has no shape yet
+        description = [issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad) for p in every]
+        if description == self.described[0]:
+            return self.described[1]
+        listed = {id(each): each for each in every}
         named = {self.names.get(key, f"#{index}"): each for index, (key, each) in enumerate(listed.items())}
         found = {name: each for name, each in named.items() if not torch.nn.parameter.is_lazy(each)}
         if any(found.get(name) is not each for name, each in self.parameters.items()):
@@ -67,10 +76,9 @@ class Reducer:
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
                 self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
-        description: list[object] = [(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]
-        if description != self.described[0]:
-            self.described = description, zlib.crc32(repr(description).encode())
-        return self.described[1]
+        layout = zlib.crc32(repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode())
+        self.described = description, layout
+        return layout
 
     def rate(self) -> float:
         if self.exchange is None or not self.exchange.compresses:
@@ -78,12 +86,11 @@ class Reducer:
         rates = [group.get("lr") for group in self.optimizer.param_groups]
         return max((abs(float(rate)) for rate in rates if rate is not None), default=1.0)
 
-    def on_gradient(self, name: str, gradient: torch.Tensor) -> None:
-        self.averaged, exchange = None, self.exchange
-        if self.overlap.accumulated(name, gradient, exchange) and exchange is not None and self.job.active:
+    def send(self) -> None:
+        if self.exchange is not None and self.exchange.overlap and self.job.active:
             if not self.overlap.sent:
                 self.overlap.rate = self.rate()
-            self.overlap.send(exchange, self.parameters)
+            self.overlap.send(self.exchange, self.parameters)
 
     def synchronize(self, caller: str) -> None:
         """Collective. Sends nothing if no rank has new gradients."""
@@ -100,12 +107,12 @@ class Reducer:
             self.cancel()
         with torch.inference_mode(False), torch.no_grad():
             self.update_buckets(layout, dense | (trainable - self.sparse))
-            self.reduce_dense(dense)
+            self.reduce_dense(dense, gradients)
             for name in sorted(sparse - dense):
                 parameter = self.parameters[name]
-                parameter.grad = reduce_sparse(parameter.grad, self.op).to(parameter.device)
+                gradients[name] = parameter.grad = reduce_sparse(parameter.grad, self.op).to(parameter.device)
         self.overlap.next_step()
-        self.averaged = {name: weakref.ref(self.parameters[name].grad) for name in dense | sparse}
+        self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
 
     def survey(
         self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
@@ -133,9 +140,12 @@ class Reducer:
 
     def update_buckets(self, layout: int, wanted: set[str]) -> None:
         """Buckets follow the order of rank 0's backward pass, and only change when the parameters do."""
+        if layout == self.layout and wanted <= self.bucketed:
+            return
         present = self.exchange.views if self.exchange is not None else {}
         names = self.bucketable([name for name in self.parameters if name in wanted or name in present])
         if layout == self.layout and set(names) == set(present):
+            self.bucketed = wanted
             return
         position = {name: index for index, name in enumerate(self.overlap.versions)}
         order = broadcast_object(sorted(names, key=lambda name: position.get(name, len(position))))
@@ -147,19 +157,17 @@ class Reducer:
         if self.exchange is not None:
             self.earlier_bytes += self.exchange.bytes_sent()
             self.exchange.free()
-        self.exchange, self.layout = None, layout
+        self.exchange, self.layout, self.bucketed = None, layout, set()
         if order:
             self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings)
             if state:
                 self.exchange.load_state_dict(state)
 
-    def reduce_dense(self, used: set[str]) -> None:
-        gradients = {}
-        for name, parameter in self.parameters.items():
-            if name in used:
-                if parameter.grad is None or parameter.grad.is_sparse:
-                    parameter.grad = torch.zeros_like(parameter).add_(0 if parameter.grad is None else parameter.grad)
-                gradients[name] = parameter.grad
+    def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
+        """Adds to `mine` the gradients that only other ranks have."""
+        for name in [name for name in used if name not in mine or mine[name].is_sparse]:
+            mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
+        gradients = {name: mine[name] for name in self.parameters if name in used}
         if self.exchange is not None:
             rate = self.rate()
             for index, bucket in list(enumerate(self.exchange.buckets))[len(self.overlap.sent) :]:
