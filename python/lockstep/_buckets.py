@@ -5,6 +5,7 @@ Operations cover a whole bucket, because a PyTorch call per gradient costs more 
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 
 import torch
@@ -35,26 +36,37 @@ class Bucket:
         # With the type and device of the gradients, so that concatenating them needs no conversion.
         gaps = [start - end for start, end in zip(starts[1:], ends)] + [0]
         self.zeros = parameters[self.names[0]].detach().real.new_zeros(max(gaps) + 1)
-        self.padding = [self.zeros[:gap] if gap else None for gap in gaps]
+        self.padding = [self.zeros[:gap] for gap in gaps]
+        # The parts of the bucket, as indices into the gradients followed by the padding.
+        self.parts = [at for index, gap in enumerate(gaps) for at in (index, len(gaps) + index)[: 2 if gap else 1]]
 
     def pack(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
         """A new tensor in the layout of `flat`, on the parameters' device. A missing gradient counts as zeros."""
         device = self.zeros.device
         with _without_autograd(), torch._C._DisableAutocast():
-            kinds = {None if each is None else (each.layout, each.dtype, each.device) for each in gradients}
-            if kinds != {(torch.strided, self.zeros.dtype, device)}:
-                gradients = [
+            # Inspecting the gradients takes longer than copying them, so first try them as they are.
+            with contextlib.suppress(TypeError, RuntimeError):  # one is missing, sparse or on another device
+                flat = self.concatenate(gradients)
+                if flat.device == device and flat.layout is torch.strided and not flat.is_complex():
+                    return flat
+            return self.concatenate(
+                [
                     self.zeros[:1].expand(place.stop - place.start) if each is None else _real(each).to(device)
                     for each, place in zip(gradients, self.ranges.values())
                 ]
-            parts = [part for pair in zip(gradients, self.padding) for part in pair if part is not None]
-            flat: torch.Tensor = torch._C._nn.flatten_dense_tensors(parts)
-            return flat.clone() if len(parts) == 1 else flat  # a single tensor is not copied
+            )
+
+    def concatenate(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
+        sources = [*gradients, *self.padding]
+        flat: torch.Tensor = torch._C._nn.flatten_dense_tensors([sources[at] for at in self.parts])
+        return flat.clone() if len(self.parts) == 1 else flat  # a single tensor is not copied
 
     def unpack(self, gradients: Mapping[str, torch.Tensor], factor: float | torch.Tensor) -> None:
         """Writes the bucket times `factor` into those of its gradients that are given. It becomes undefined."""
         self.flat.mul_(factor)
         # Some versions of _foreach_copy_ convert all tensors as if they had the type of the first.
-        pairs = [(gradients[name], view) for name, view in self.views.items() if name in gradients]
-        for dtype in {gradient.dtype for gradient, _ in pairs}:
-            torch._foreach_copy_(*zip(*[pair for pair in pairs if pair[0].dtype is dtype]))
+        names = [name for name in self.names if name in gradients]
+        types = {gradients[name].dtype for name in names}
+        for dtype in types:
+            group = names if len(types) == 1 else [name for name in names if gradients[name].dtype == dtype]
+            torch._foreach_copy_([gradients[name] for name in group], [self.views[name] for name in group])

@@ -48,6 +48,7 @@ class Reducer:
         self.number, self.overlap, self.lock = self.job.optimizers, Overlap(), threading.Lock()
         self.exchange: Exchange | None = None
         self.parameters: dict[str, torch.Tensor] = {}
+        self.trainable = array("i")  # a flag for each parameter
         self.hooks: dict[str, Any] = {}
         self.sparse: set[str] = set()  # have had a sparse gradient
         self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
@@ -63,7 +64,9 @@ class Reducer:
         self.job.require_active()
         every = [each for group in self.optimizer.param_groups for each in group["params"]]
         lazy = torch.nn.parameter.UninitializedTensorMixin  # has no shape yet
-        description = [issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad) for p in every]
+        description = [
+            issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad) for p in every
+        ]
         if description == self.described[0]:
             return self.described[1]
         listed = {id(each): each for each in every}
@@ -71,7 +74,7 @@ class Reducer:
         found = {name: each for name, each in named.items() if not torch.nn.parameter.is_lazy(each)}
         if any(found.get(name) is not each for name, each in self.parameters.items()):
             _remove_hooks(self.hooks)
-        self.parameters = found
+        self.parameters, self.trainable = found, array("i", [each.requires_grad for each in found.values()])
         for name, each in found.items():
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
@@ -119,9 +122,11 @@ class Reducer:
     ) -> tuple[bool, bool, set[str], set[str], set[str]]:
         """Whether any rank has new or stale gradients, and which parameters are dense, sparse or trainable on any."""
         old, names = self.averaged, list(self.parameters)
-        is_sparse = [gradients[name].is_sparse if name in gradients else None for name in names]
-        flags = array("i", [each is False for each in is_sparse] + [each is True for each in is_sparse])
-        flags.extend([each.requires_grad for each in self.parameters.values()])
+        flags = array("i", [1]) * len(names) + array("i", [0]) * len(names) + self.trainable
+        if len(gradients) < len(names) or any([each.is_sparse for each in gradients.values()]):
+            for index, name in enumerate(names):
+                flags[index] = name in gradients and not gradients[name].is_sparse
+                flags[len(names) + index] = name in gradients and gradients[name].is_sparse
         flags.append(old is None or any(name not in old or old[name]() is not each for name, each in gradients.items()))
         flags.append(self.overlap.is_stale(gradients, rate))  # last, so that a GPU is still busy during the rest
         allreduce_counts(flags, tag)
@@ -167,16 +172,15 @@ class Reducer:
         """Adds to `mine` the gradients that only other ranks have."""
         for name in [name for name in used if name not in mine or mine[name].is_sparse]:
             mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
-        gradients = {name: mine[name] for name in self.parameters if name in used}
+        gradients = mine if len(mine) == len(used) else {name: mine[name] for name in used}
         if self.exchange is not None:
             rate = self.rate()
             for index, bucket in list(enumerate(self.exchange.buckets))[len(self.overlap.sent) :]:
                 self.exchange.send(index, bucket.pack([gradients.get(name) for name in bucket.names]), rate)
             self.exchange.finish(gradients, self.divisor, rate)
         others: dict[object, list[torch.Tensor]] = {}
-        for name, gradient in gradients.items():
-            if self.exchange is None or name not in self.exchange.views:
-                others.setdefault((gradient.dtype, gradient.device), []).append(gradient)
+        for name in sorted(used.difference(() if self.exchange is None else self.exchange.names)):
+            others.setdefault((mine[name].dtype, mine[name].device), []).append(mine[name])
         for group in others.values():
             total = allreduce(torch.cat([each.reshape(-1) for each in group]), op=self.op)
             for gradient, result in zip(group, total.split([each.numel() for each in group])):
