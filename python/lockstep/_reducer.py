@@ -6,27 +6,30 @@ Dense gradients of up to 32 bits use the buckets of an Exchange. Sparse and doub
 from __future__ import annotations
 
 import functools
+import itertools
 import threading
 import weakref
 import zlib
+from array import array
 from collections.abc import Mapping
 from typing import Any
 
 import torch
 
-from ._abi import CPU
-from ._collectives import Channel, ReduceOp, allreduce, divisor, reduce_sparse
+from ._collectives import ReduceOp, allreduce, divisor, reduce_sparse
 from ._exchange import Exchange
-from ._job import broadcast_object, job, setting_list
+from ._job import allreduce_counts, broadcast_object, job, setting_list
 from ._library import LockstepError
 from ._overlap import Overlap
 
 
 def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
-    reducer = reference()
-    if reducer is not None and reducer.job.active and parameter.grad is not None:
+    reducer, gradient = reference(), parameter.grad
+    if reducer is not None and gradient is not None:
         with reducer.lock:  # autograd has one thread per device
-            reducer.on_gradient(name, parameter)
+            reducer.averaged = None
+            if reducer.overlap.accumulated(name, gradient):
+                reducer.send()
 
 
 def _remove_hooks(hooks: dict[str, Any]) -> None:
@@ -45,28 +48,40 @@ class Reducer:
         self.number, self.overlap, self.lock = self.job.optimizers, Overlap(), threading.Lock()
         self.exchange: Exchange | None = None
         self.parameters: dict[str, torch.Tensor] = {}
+        self.trainable = array("i")  # a flag for each parameter
         self.hooks: dict[str, Any] = {}
         self.sparse: set[str] = set()  # have had a sparse gradient
         self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
         self.layout = self.earlier_bytes = 0
-        self.device = CPU
+        # Most steps are like the one before. These remember the inputs of work that can then be skipped.
+        self.described: tuple[list[Any], int] = [], 0  # with the result of find_parameters()
+        self.bucketed: set[str] = set()
         weakref.finalize(self, _remove_hooks, self.hooks)
         self.find_parameters()
 
     def find_parameters(self) -> int:
         """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and types."""
         self.job.require_active()
-        listed = {id(each): each for group in self.optimizer.param_groups for each in group["params"]}
+        every = [each for group in self.optimizer.param_groups for each in group["params"]]
+        lazy = torch.nn.parameter.UninitializedTensorMixin  # has no shape yet
+        description = [
+            issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad) for p in every
+        ]
+        if description == self.described[0]:
+            return self.described[1]
+        listed = {id(each): each for each in every}
         named = {self.names.get(key, f"#{index}"): each for index, (key, each) in enumerate(listed.items())}
         found = {name: each for name, each in named.items() if not torch.nn.parameter.is_lazy(each)}
         if any(found.get(name) is not each for name, each in self.parameters.items()):
             _remove_hooks(self.hooks)
-        self.parameters = found
+        self.parameters, self.trainable = found, array("i", [each.requires_grad for each in found.values()])
         for name, each in found.items():
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
                 self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
-        return zlib.crc32(repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode())
+        layout = zlib.crc32(repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode())
+        self.described = description, layout
+        return layout
 
     def rate(self) -> float:
         if self.exchange is None or not self.exchange.compresses:
@@ -74,14 +89,11 @@ class Reducer:
         rates = [group.get("lr") for group in self.optimizer.param_groups]
         return max((abs(float(rate)) for rate in rates if rate is not None), default=1.0)
 
-    def on_gradient(self, name: str, parameter: torch.Tensor) -> None:
-        self.averaged, exchange = None, self.exchange
-        if not self.overlap.accumulated(name, parameter.grad) or exchange is None or not exchange.overlap:
-            return
-        if name in exchange.views and exchange.views[name].shape == parameter.shape and parameter.device == self.device:
+    def send(self) -> None:
+        if self.exchange is not None and self.exchange.overlap and self.job.active:
             if not self.overlap.sent:
                 self.overlap.rate = self.rate()
-            self.overlap.send(exchange, name, self.parameters)
+            self.overlap.send(self.exchange, self.parameters)
 
     def synchronize(self, caller: str) -> None:
         """Collective. Sends nothing if no rank has new gradients."""
@@ -89,7 +101,8 @@ class Reducer:
         tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
         if self.exchange is not None and self.exchange.compresses:
             tag += f" at learning rate {rate:.9g}"
-        new, stale, dense, sparse, trainable = self.survey(tag, self.overlap.is_stale(self.parameters, rate))
+        gradients = {name: gradient for name, each in self.parameters.items() if (gradient := each.grad) is not None}
+        new, stale, dense, sparse, trainable = self.survey(tag, gradients, rate)
         if not new:
             return
         self.sparse |= sparse
@@ -97,27 +110,28 @@ class Reducer:
             self.cancel()
         with torch.inference_mode(False), torch.no_grad():
             self.update_buckets(layout, dense | (trainable - self.sparse))
-            self.reduce_dense(dense)
+            self.reduce_dense(dense, gradients)
             for name in sorted(sparse - dense):
                 parameter = self.parameters[name]
-                parameter.grad = reduce_sparse(parameter.grad, self.op).to(parameter.device)
+                gradients[name] = parameter.grad = reduce_sparse(parameter.grad, self.op).to(parameter.device)
         self.overlap.next_step()
-        self.averaged = {name: weakref.ref(self.parameters[name].grad) for name in dense | sparse}
+        self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
 
-    def survey(self, tag: str, stale: bool) -> tuple[bool, bool, set[str], set[str], set[str]]:
+    def survey(
+        self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
+    ) -> tuple[bool, bool, set[str], set[str], set[str]]:
         """Whether any rank has new or stale gradients, and which parameters are dense, sparse or trainable on any."""
-        flags = [self.averaged is None, stale]
-        for name, parameter in self.parameters.items():
-            gradient = parameter.grad
-            used = gradient is not None
-            if used and self.averaged is not None:
-                flags[0] |= name not in self.averaged or self.averaged[name]() is not gradient
-            flags += [used and not gradient.is_sparse, used and gradient.is_sparse, parameter.requires_grad]
-        counts = torch.tensor(flags, dtype=torch.int32, device=CPU)
-        Channel(CPU).call("allreduce", counts, tag=tag)
-        new, stale, *rest = counts.bool().tolist()
-        dense, sparse, trainable = ({name for name, on in zip(self.parameters, rest[i::3]) if on} for i in range(3))
-        return new, stale, dense, sparse, trainable
+        old, names = self.averaged, list(self.parameters)
+        flags = array("i", [1]) * len(names) + array("i", [0]) * len(names) + self.trainable
+        if len(gradients) < len(names) or any([each.is_sparse for each in gradients.values()]):
+            for index, name in enumerate(names):
+                flags[index] = name in gradients and not gradients[name].is_sparse
+                flags[len(names) + index] = name in gradients and gradients[name].is_sparse
+        flags.append(old is None or any(name not in old or old[name]() is not each for name, each in gradients.items()))
+        flags.append(self.overlap.is_stale(gradients, rate))  # last, so that a GPU is still busy during the rest
+        allreduce_counts(flags, tag)
+        dense, sparse, trainable = (set(itertools.compress(names, flags[i * len(names) :])) for i in range(3))
+        return bool(flags[-2]), bool(flags[-1]), dense, sparse, trainable
 
     def cancel(self) -> None:
         if self.exchange is not None:
@@ -131,9 +145,12 @@ class Reducer:
 
     def update_buckets(self, layout: int, wanted: set[str]) -> None:
         """Buckets follow the order of rank 0's backward pass, and only change when the parameters do."""
+        if layout == self.layout and wanted <= self.bucketed:
+            return
         present = self.exchange.views if self.exchange is not None else {}
         names = self.bucketable([name for name in self.parameters if name in wanted or name in present])
         if layout == self.layout and set(names) == set(present):
+            self.bucketed = wanted
             return
         position = {name: index for index, name in enumerate(self.overlap.versions)}
         order = broadcast_object(sorted(names, key=lambda name: position.get(name, len(position))))
@@ -145,31 +162,25 @@ class Reducer:
         if self.exchange is not None:
             self.earlier_bytes += self.exchange.bytes_sent()
             self.exchange.free()
-        self.exchange, self.layout = None, layout
+        self.exchange, self.layout, self.bucketed = None, layout, set()
         if order:
             self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings)
-            self.device = self.parameters[order[0]].device
             if state:
                 self.exchange.load_state_dict(state)
 
-    def reduce_dense(self, used: set[str]) -> None:
-        gradients = {}
-        for name, parameter in self.parameters.items():
-            if name in used:
-                if parameter.grad is None or parameter.grad.is_sparse:
-                    parameter.grad = torch.zeros_like(parameter).add_(0 if parameter.grad is None else parameter.grad)
-                gradients[name] = parameter.grad
+    def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
+        """Adds to `mine` the gradients that only other ranks have."""
+        for name in [name for name in used if name not in mine or mine[name].is_sparse]:
+            mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
+        gradients = mine if len(mine) == len(used) else {name: mine[name] for name in used}
         if self.exchange is not None:
             rate = self.rate()
-            for index, name in enumerate(self.exchange.names):
-                if name not in self.overlap.sent:
-                    self.exchange.write(name, gradients.get(name), rate)
-                    self.exchange.ready(index + 1, rate)
+            for index, bucket in list(enumerate(self.exchange.buckets))[len(self.overlap.sent) :]:
+                self.exchange.send(index, bucket.pack([gradients.get(name) for name in bucket.names]), rate)
             self.exchange.finish(gradients, self.divisor, rate)
         others: dict[object, list[torch.Tensor]] = {}
-        for name, gradient in gradients.items():
-            if self.exchange is None or name not in self.exchange.views:
-                others.setdefault((gradient.dtype, gradient.device), []).append(gradient)
+        for name in sorted(used.difference(() if self.exchange is None else self.exchange.names)):
+            others.setdefault((mine[name].dtype, mine[name].device), []).append(mine[name])
         for group in others.values():
             total = allreduce(torch.cat([each.reshape(-1) for each in group]), op=self.op)
             for gradient, result in zip(group, total.split([each.numel() for each in group])):
