@@ -94,8 +94,8 @@ def test_pytorch_never_synchronises_from_step_to_step(project):
     assert project.log.count("<steady>") == 19
 
 
-@pytest.mark.parametrize("ranks", [1, 2])
-def test_all_of_resnet50_is_compiled_with_static_shapes(project, ranks):
+@pytest.mark.parametrize("ranks, name, convolutions", [(1, "resnet18", 20), (2, "resnet50", 53)])
+def test_all_of_a_resnet_is_compiled_with_static_shapes(project, ranks, name, convolutions):
     pytest.importorskip("torchvision")
     project.write("""
         import collections, functools, torchvision
@@ -115,13 +115,14 @@ def test_all_of_resnet50_is_compiled_with_static_shapes(project, ranks):
         def collate(samples):
             report()
             return torch.utils.data.default_collate(samples)
-        def model(task): return torchvision.models.resnet50(num_classes=3, width_per_group=4)
+        def model(task): return torchvision.models.get_model(task.args["name"], num_classes=3)
         def dataset(split): return [(torch.randn(3, 32, 32), i % 3) for i in range(8)]
     """)
     settings = "batch.global=4", "batch.microbatch=2", "exchange.bucket_mib=25", "checkpoint.best=false"
+    settings += f"model.torch.args.name={name}", "optimizer=sgd", "rate.peak=1e-5"
     project.train("model.torch.compile=true", "train.steps=3", "eval.every_steps=2", *settings, ranks=ranks)
-    # Training includes the stem, the head and the loss. Evaluation runs the 52 convolutions of the 16 blocks.
-    assert set(re.findall(r"<ran> (.*)", project.log)) == {"53 1 1 0", "52 0 0 0"}
+    # Training includes the stem, the head and the loss. Evaluation runs all blocks.
+    assert set(re.findall(r"<ran> (.*)", project.log)) == {f"{convolutions} 1 1 0", f"{convolutions - 1} 0 0 0"}
 
 
 BATCHED = """
