@@ -51,6 +51,9 @@ def allow_recompiles(more: int) -> None:
     """After a graph break inside a block, the rest of it is cached under the code that all blocks share."""
     from torch._dynamo import config
 
-    for names in ("recompile_limit", "cache_size_limit"), ("accumulated_recompile_limit", "accumulated_cache_size_limit"):
+    for names in (
+        ("recompile_limit", "cache_size_limit"),
+        ("accumulated_recompile_limit", "accumulated_cache_size_limit"),
+    ):
         if name := next((each for each in names if hasattr(config, each)), None):
             setattr(config, name, getattr(config, name) + more)

@@ -1,4 +1,4 @@
-"""PyTorch's global flags for TF32 and cuDNN. They stay as the user's file sets them, unless the config says otherwise."""
+"""PyTorch's global flags for TF32 and cuDNN. They stay as the user's file sets them, unless the config differs."""
 
 from __future__ import annotations
 

@@ -122,6 +122,10 @@ class Graphs:
         self.misses = 0
         self._forget()
 
+    @staticmethod
+    def supports(device: torch.device) -> bool:
+        return Capture.supports(device)
+
     def _forget(self) -> None:
         self.capture = Capture(self.device)
         self.captured: dict[Hashable, Captured] = {}
@@ -204,7 +208,9 @@ class Graphs:
         backward = Backward(targets, True, self.capture.mark if self.overlaps else None)
         forward_graph = self.capture.record(lambda: losses.append(self.trainee.loss(static)))
         backward_graph = self.capture.record(lambda: self.trainee.gradients.run(losses[0].mean, self.scale, backward))
-        return Captured(inputs, Loss(losses[0].mean.detach(), losses[0].labels), forward_graph, backward_graph, backward.used)
+        return Captured(
+            inputs, Loss(losses[0].mean.detach(), losses[0].labels), forward_graph, backward_graph, backward.used
+        )
 
     def _results(self, loss: Loss) -> list[torch.Tensor]:
         count = [loss.labels] if isinstance(loss.labels, torch.Tensor) else []

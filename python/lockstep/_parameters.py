@@ -58,7 +58,7 @@ class Parameters:
         ]
 
     def make_room(self) -> None:
-        """Moves the weights to the host if the GPU cannot hold them together with the trainer's values and gradients."""
+        """Moves the weights to the host if the GPU cannot hold them and the trainer's values and gradients."""
         needed = 8 * sum(math.prod(real_shape(each)) for each in self.all)
         if torch.cuda.mem_get_info(self.device)[0] < needed + HEADROOM:
             for i, parameter in enumerate(self.all):

@@ -43,7 +43,7 @@ def restore(saved: Snapshot, variables: list[Variable]) -> None:
 
 def nearly_same(first: torch.Tensor, second: torch.Tensor) -> bool:
     first, second = on_one_device(first, second)
-    return torch.equal(first, second) or torch.allclose(first, second, equal_nan=True)
+    return bool(torch.equal(first, second) or torch.allclose(first, second, equal_nan=True))
 
 
 def is_batch_norm(variable: Variable) -> bool:

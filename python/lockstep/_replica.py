@@ -92,7 +92,7 @@ class Replica(Runner):
         self.launches = LaunchWatch() if self.device.type == "cuda" and not settings.graph else None
         if not settings.graph:
             return
-        if not _graphs.Capture.supports(self.device):
+        if not _graphs.Graphs.supports(self.device):
             note("model.torch.graph has no effect on the CPU")
         elif settings.asynchronous:
             note("model.torch.graph has no effect under an asynchronous rule, whose threads may disturb a capture")

@@ -1,4 +1,6 @@
-"""plain.py NAME BATCH MODE WORKERS LOG_EVERY [tiny]: trains a model of net.py in a well-tuned PyTorch loop, without end.
+"""Trains a model of workloads.py in a well-tuned PyTorch loop, until it is killed.
+
+  plain_loop.py NAME BATCH MODE WORKERS LOG_EVERY [tiny]
 
 MODE is eager, or a mode of torch.compile.
 """
@@ -8,8 +10,8 @@ from __future__ import annotations
 import sys
 from types import SimpleNamespace
 
-import net
 import torch
+import workloads
 from torch.utils._pytree import tree_map
 
 
@@ -17,9 +19,9 @@ def main(name: str, batch_size: str, mode: str, workers: str, log_every: str, ti
     gpu = torch.cuda.is_available()
     device, task = torch.device("cuda" if gpu else "cpu"), SimpleNamespace(args={"name": name, "tiny": bool(tiny)})
     torch.backends.cudnn.benchmark = True
-    data = net.dataset("train", task)
+    data = workloads.dataset("train", task)
     loader = torch.utils.data.DataLoader(data, int(batch_size), True, num_workers=int(workers), pin_memory=gpu)
-    module = net.model(task).to(device).train()
+    module = workloads.model(task).to(device).train()
     trained = [each for each in module.parameters() if each.requires_grad]
     optimizer = torch.optim.AdamW(trained, 1e-4, fused=True)
     model = module if mode == "eager" else torch.compile(module, mode=mode)
@@ -27,7 +29,7 @@ def main(name: str, batch_size: str, mode: str, workers: str, log_every: str, ti
     while True:
         for step, batch in enumerate(loader, 1):
             with torch.autocast(device.type, torch.bfloat16, enabled=gpu):
-                loss = net.loss(model, tree_map(lambda each: each.to(device, non_blocking=True), batch))
+                loss = workloads.loss(model, tree_map(lambda each: each.to(device, non_blocking=True), batch))
             loss.backward()
             torch.nn.utils.clip_grad_norm_(trained, 1.0)
             optimizer.step()

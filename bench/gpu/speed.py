@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares `lockstep train` with a plain PyTorch loop on one GPU: step time and GPU memory of the models in net.py.
+"""Compares `lockstep train` with a plain PyTorch loop on one GPU: step time and GPU memory of the models in workloads.py.
 
 Both use bf16 autocast, AdamW, gradient clipping and four data workers. The GPU must be otherwise idle.
 
@@ -47,7 +47,7 @@ MODELS = {
     "llama": Model(4, 42),
     "lora": Model(8, 15, True),
 }
-# Per mode, the variants that are compared: a mode of plain.py, or settings of Lockstep. The first is the baseline.
+# Per mode, the variants that are compared: a mode of plain_loop.py, or settings of Lockstep. The first is the baseline.
 MODES: dict[str, dict[str, str | list[str]]] = {
     "eager": {"PyTorch": "eager", "Lockstep": []},
     "compile": {"PyTorch, compiled": "default", "Lockstep, compile": ["model.torch.compile=true"]},
@@ -74,12 +74,18 @@ class Job:
         self.gib, self.lines = 0.0, list[str]()
         self.steps: queue.SimpleQueue[tuple[int, float] | None] = queue.SimpleQueue()
         environment = {"TORCHINDUCTOR_COMPILE_THREADS": "4", **os.environ}
-        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        self.process = subprocess.Popen(command, env=environment, text=True, start_new_session=True, **output)  # type: ignore[call-overload]
+        self.process = subprocess.Popen(
+            command,
+            env=environment,
+            text=True,
+            start_new_session=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
         threading.Thread(target=self._read, daemon=True).start()
 
     def _read(self) -> None:
-        for line in self.process.stdout:
+        for line in self.process.stdout or ():
             if found := re.match(r"step +(\d+)", line):
                 self.steps.put((int(found[1]), time.perf_counter()))
             else:
@@ -135,7 +141,7 @@ def command_of(options: argparse.Namespace, model: str, variant: str | list[str]
     batch, workers = (2, 1) if options.tiny else (MODELS[model].batch, 4)
     if isinstance(variant, str):
         words = [model, batch, variant, workers, LOG_EVERY, *["tiny"] * options.tiny]
-        return [sys.executable, str(HERE / "plain.py"), *map(str, words)]
+        return [sys.executable, str(HERE / "plain_loop.py"), *map(str, words)]
     settings = [
         f"model.torch.python={sys.executable}",
         f"model.torch.args={{name: {model}, tiny: {options.tiny}}}",
@@ -146,7 +152,13 @@ def command_of(options: argparse.Namespace, model: str, variant: str | list[str]
         *([] if options.tiny else ["device=cuda", "train.precision=bf16"]),
         *["rate.peak=1e-4", "train.clip_norm=1", "checkpoint.every_minutes=0", *variant, *options.set],
     ]
-    command = [options.lockstep, "train", str(HERE / "net.py"), "--run-dir", tempfile.mkdtemp(dir=directory) + "/run"]
+    command = [
+        options.lockstep,
+        "train",
+        str(HERE / "workloads.py"),
+        "--run-dir",
+        tempfile.mkdtemp(dir=directory) + "/run",
+    ]
     return command + [word for each in settings for word in ("--set", each)]
 
 

@@ -1,4 +1,4 @@
-"""The models of compare.py, on random data that costs little to read. task.args: name, and tiny for a smoke test."""
+"""The models of speed.py, on random data that costs little to read. task.args: name, and tiny for a smoke test."""
 
 from __future__ import annotations
 
