@@ -17,7 +17,7 @@ SEED, BATCH, STEPS = 1, 12, 20
 CONFIG = """
 model: {{name: torch, torch: {{file: net.py, python: "{python}"}}}}
 device: {{name: {device}, cuda: {{share: true, tune: false}}}}
-transport: {{name: mpi}}  # NCCL rejects ranks that share a GPU
+transport: {{name: mpi}}  # NCCL is slow between ranks that share a GPU
 optimizer: {{name: adamw, adamw: {{epsilon: 0.001, weight_decay: 0.1}}, decays: ["*=1"]}}
 rate: {{peak: 0.01}}
 batch: {{global: 12}}

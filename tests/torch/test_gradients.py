@@ -161,9 +161,8 @@ def test_bfloat16_parameters_accumulate_updates_below_their_precision(project):
 
 def test_accumulation_and_clipping_send_no_more_bytes(project):
     project.write("def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])")
-    ring = "allreduce.name=ring"  # the default on GPUs is the library's all-reduce, whose bytes are not counted
-    sent = project.train(ring, run="once", ranks=2)["wire_bytes_total"]
-    assert project.train(ring, "batch.microbatch=2", "train.clip_norm=0.1", ranks=2)["wire_bytes_total"] == sent > 0
+    sent = project.train(run="once", ranks=2)["wire_bytes_total"]
+    assert project.train("batch.microbatch=2", "train.clip_norm=0.1", ranks=2)["wire_bytes_total"] == sent > 0
     plain = Plain(project)
 
     def clip(*_):

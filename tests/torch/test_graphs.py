@@ -37,6 +37,7 @@ def assert_same_training(project, *settings, ranks=1):
         (2, ["batch.microbatch=3", "train.precision=bf16"]),
         (3, ["compress=powersgd", "compress.exact_steps=2"]),
         (2, ["sync=local_sgd", "sync.period=3"]),
+        pytest.param(2, ["transport.name=nccl"], marks=on_gpu),
     ],
 )
 def test_replays_give_the_bits_of_eager_passes(project, ranks, settings):
