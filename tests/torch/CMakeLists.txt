@@ -18,5 +18,6 @@ foreach(file IN LISTS files)
   endif()
   if(LOCKSTEP_CUDA)
     lockstep_torch_test(torch.${name}.cuda ${file} cuda gpu)
+    set_tests_properties(torch.${name}.cuda PROPERTIES COST 200) # the longest GPU tests start first
   endif()
 endforeach()
