@@ -228,10 +228,10 @@ def test_a_gradient_after_its_all_reduce_is_an_error_unless_overlap_is_off(proje
         def dataset(split): return [(*each, i) for i, each in enumerate(zip(*pairs(split)))]
         def loss(model, batch):
             x = model[0](batch[0])
-            for _ in range(1 + int(batch[2][0] == 36)):
+            for _ in range(1 + int(batch[2][0] // 12 == 3)):
                 x = checkpoint(model[2], x, use_reentrant=True)
             return F.cross_entropy(model[3](x), batch[1])
     """)
-    assert "exchange.overlap=false" in project.train(status=2, ranks=2)
+    assert "exchange.overlap=false" in project.train("exchange.bucket_mib=0.0001", status=2, ranks=2)
     project.resume("exchange.overlap=false", ranks=2)
     assert_weights(project.weights(), Plain(project).train())
