@@ -8,7 +8,7 @@ import torch
 
 from ._nested import tensors_in
 
-MOST_SHAPES = 4  # cuDNN times its algorithms again for each input shape, which takes seconds
+MOST_SHAPES = 8  # cuDNN times its algorithms again for each input shape, which takes seconds
 
 _user_set_benchmark = False
 
@@ -37,16 +37,15 @@ class Tuning:
 
     def __init__(self, tune: bool) -> None:
         self.active, self.shapes = tune and not _user_set_benchmark, set[Any]()
+        self.notes: list[str] = []  # for the log
         if self.active or not tune:
             torch._C._set_cudnn_benchmark(tune)
 
-    def observe(self, batch: Any) -> str:
-        """Returns a note for the log, or nothing."""
+    def observe(self, batch: Any) -> None:
         if not self.active or _user_set_benchmark:
-            return ""
+            return
         self.shapes.add(tuple(each.shape for each in tensors_in(batch) if not each.is_nested and each.ndim > 1))
-        if len(self.shapes) <= MOST_SHAPES:
-            return ""
-        self.active = False
-        torch._C._set_cudnn_benchmark(False)
-        return "the shapes of the batches vary: turning off cudnn.benchmark"
+        if len(self.shapes) > MOST_SHAPES:
+            self.active = False
+            torch._C._set_cudnn_benchmark(False)
+            self.notes.append("the shapes of the batches vary: turning off cudnn.benchmark")

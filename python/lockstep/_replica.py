@@ -143,6 +143,7 @@ class Replica(Runner):
         if training and self.keeps_gpu_seed:
             seed_host(derive(self.script.task.seed, "model", training, position))
         else:
+            self.keeps_gpu_seed = False  # or training would repeat its random numbers after each evaluation
             super().seed(training, position)
 
     def _loss(self, data: Any) -> Loss:
@@ -208,8 +209,8 @@ class Replica(Runner):
 
     def _train(self, call: _abi.Pass) -> None:
         batch, position = self.batch(call.batch.contents), call.batch.contents.position
-        if self.device.type == "cuda" and (text := self.tuning.observe(batch.data)):
-            call.note(text)
+        if self.uploader is not None and self.tuning.notes:
+            call.note(self.tuning.notes.pop())
         if self.launches and (text := self.launches.begin_forward()):
             call.note(text)
         self.captured = self._find_graph(batch, call)

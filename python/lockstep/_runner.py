@@ -19,7 +19,7 @@ from ._objective import Loss, Objective, apply, is_detector, scalar
 from ._script import Script
 from ._seeds import derive, seed_all
 from ._settings import Settings
-from ._staging import HostBuffers, Uploader
+from ._staging import Uploader
 
 AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
 
@@ -52,7 +52,7 @@ class Runner:
             if settings.names_precision:
                 _flags.apply_precision(self.precision)
             if loader:
-                loader.buffers = HostBuffers(self.device)
+                loader.buffers = self.uploader.buffers
         # Checkpoints leave out frozen parameters, so a trained model may need its initial weights too.
         trained = settings.weights or script.record
         if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
@@ -128,7 +128,10 @@ class Runner:
         return Batch(self.upload(data), labels)
 
     def upload(self, data: Any) -> Any:
-        return data if self.uploader is None else self.uploader.upload(data)
+        if self.uploader is None:
+            return data
+        self.tuning.observe(data)
+        return self.uploader.upload(data)
 
     def release_batch(self) -> None:
         """Call it before a callback returns. This waits only for the copy, which began before the pass."""
@@ -171,7 +174,6 @@ class Runner:
         """Neither the trainer nor PyTorch on the trainer's stream can reuse the blocks of the default stream."""
         if self.uploader is not None:
             torch.cuda.synchronize()
-            self.uploader.finish()
             if clear := getattr(torch._C, "_cuda_clearCublasWorkspaces", None):
                 clear()
             torch.cuda.empty_cache()

@@ -18,12 +18,14 @@ SMALLEST_BUFFER = 1 << 16  # bytes
 class HostBuffers:
     """Mapping, pinning and unmapping new memory for each large microbatch would take as long as a training step.
 
-    Thread-safe. The buffers are pinned if `device` is a GPU.
+    Any thread may lease a buffer. They are pinned if `device` is a GPU.
     """
 
     def __init__(self, device: torch.device = CPU) -> None:
-        self.device = device
+        self.device, self.pinned = device, device.type == "cuda"
         self.free: dict[int, collections.deque[torch.Tensor]] = {}
+        self.released: collections.deque[torch.Tensor] = collections.deque()
+        self.cooling: collections.deque[tuple[torch.cuda.Event, torch.Tensor]] = collections.deque()
 
     def lease(self, size: int) -> ctypes.Array[ctypes.c_char]:
         """At least `size` bytes, which are reused once nothing refers to the result."""
@@ -32,13 +34,23 @@ class HostBuffers:
         try:
             block = free.pop()
         except IndexError:
-            pinned = self.device.type == "cuda"
-            if pinned:
+            if self.pinned:
                 torch.cuda.set_device(self.device)  # otherwise this thread would create a context on GPU 0
-            block = torch.empty(capacity, dtype=torch.uint8, device=CPU, pin_memory=pinned)
+            block = torch.empty(capacity, dtype=torch.uint8, device=CPU, pin_memory=self.pinned)
         memory = (ctypes.c_char * capacity).from_address(block.data_ptr())
-        weakref.finalize(memory, free.append, block)
+        weakref.finalize(memory, (self.released if self.pinned else free).append, block)
         return memory
+
+    def recycle(self, stream: torch.cuda.Stream) -> None:
+        """A copy from a pinned buffer, ours or the user's, may still be queued when its last tensor is gone.
+
+        So the buffer is reused only after `stream` has run all that was enqueued before its release.
+        """
+        while self.cooling and self.cooling[0][0].query():
+            block = self.cooling.popleft()[1]
+            self.free[len(block)].append(block)
+        while self.released:
+            self.cooling.append((stream.record_event(), self.released.popleft()))
 
 
 def is_plain(leaf: Any) -> bool:
@@ -50,10 +62,11 @@ class Uploader:
 
     def __init__(self, device: torch.device) -> None:
         self.device, self.stream = device, torch.cuda.Stream(device)
-        self.in_flight: collections.deque[tuple[torch.cuda.Event, Any]] = collections.deque()
+        self.buffers = HostBuffers(device)
+        self.copied: torch.cuda.Event | None = None
 
     def upload(self, batch: Any) -> Any:
-        """The result is for the current stream. `batch` is kept alive until it has been copied."""
+        """The result is for the current stream."""
         compute, others = torch.cuda.current_stream(self.device), []
 
         def copy(leaf: Any) -> Any:
@@ -64,17 +77,13 @@ class Uploader:
             moved.record_stream(compute)
             return moved
 
-        while self.in_flight and self.in_flight[0][0].query():
-            self.in_flight.popleft()
+        self.buffers.recycle(compute)
         with torch.cuda.stream(self.stream):
             moved = map_leaves(copy, batch)
-        copied = self.stream.record_event()
-        compute.wait_event(copied)
-        if any(hasattr(leaf, "to") for leaf in others):
-            # The tensors inside such objects are out of reach of record_stream(), so they use the compute stream.
-            moved, copied = map_leaves(self._move, moved), compute.record_event()
-        self.in_flight.append((copied, batch))
-        return moved
+        self.copied = self.stream.record_event()
+        compute.wait_event(self.copied)
+        # The tensors inside other objects are out of reach of record_stream(), so they use the compute stream.
+        return map_leaves(self._move, moved) if any(hasattr(leaf, "to") for leaf in others) else moved
 
     def _move(self, leaf: Any) -> Any:
         if not hasattr(leaf, "to"):
@@ -85,6 +94,7 @@ class Uploader:
             return leaf.to(self.device)
 
     def finish(self) -> None:
-        """Blocks until the host memory of all batches may be overwritten."""
-        while self.in_flight:
-            self.in_flight.popleft()[0].synchronize()
+        """Blocks until the tensors of the last batch have been copied."""
+        if self.copied is not None:
+            self.copied.synchronize()
+            self.copied = None

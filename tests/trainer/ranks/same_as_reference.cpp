@@ -162,7 +162,7 @@ class Comparison {
 }  // namespace
 }  // namespace lockstep::trainer
 
-int main(int argc, char** argv) {
+int main(int argc, char** argv) try {
   using namespace lockstep;
   const auto world = comm::make_mpi_world(&argc, &argv);
   const trainer::Overrides tested(argv + 3, argv + argc);
@@ -178,4 +178,7 @@ int main(int argc, char** argv) {
   // A tenth of the gradient is less than what one of up to four ranks contributes.
   failures += comparison.agrees(cases.front(), {"rate.peak=0.045"}) ? 1 : 0;
   return failures == 0 ? 0 : 1;
+} catch (const std::exception& error) {
+  std::printf("failed: %s\n", error.what());
+  return 1;
 }
