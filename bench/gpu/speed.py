@@ -35,27 +35,21 @@ MOST_JOBS = 12  # at once, for 16 cores
 class Model(NamedTuple):
     batch: int
     gib: float  # an upper estimate, to plan which jobs run together
-    launch_bound: bool = False
 
 
 MODELS = {
     "resnet50": Model(256, 15),
     "resnet50_float": Model(256, 15),
-    "resnet18": Model(256, 2, True),
-    "bert": Model(32, 7, True),
+    "resnet18": Model(256, 2),
+    "bert": Model(32, 7),
     "gpt2": Model(16, 27),
     "llama": Model(4, 42),
-    "lora": Model(8, 15, True),
+    "lora": Model(8, 15),
 }
 # Per mode, the variants that are compared: a mode of plain_loop.py, or settings of Lockstep. The first is the baseline.
 MODES: dict[str, dict[str, str | list[str]]] = {
     "eager": {"PyTorch": "eager", "Lockstep": []},
     "compile": {"PyTorch, compiled": "default", "Lockstep, compile": ["model.torch.compile=true"]},
-    "graph": {
-        "PyTorch, reduce-overhead": "reduce-overhead",
-        "Lockstep, graph": ["model.torch.graph=true"],
-        "Lockstep, graph and compile": ["model.torch.graph=true", "model.torch.compile=true"],
-    },
 }
 
 
@@ -165,7 +159,6 @@ def command_of(options: argparse.Namespace, model: str, variant: str | list[str]
 def plan_waves(options: argparse.Namespace) -> list[list[tuple[str, str]]]:
     """Packs the (model, mode) pairs into few waves. Those that compile go first, because they take longest to start."""
     pairs = [(model, mode) for model in options.models for mode in options.modes]
-    pairs = [(model, mode) for model, mode in pairs if mode != "graph" or MODELS[model].launch_bound]
     room = 1e9 if options.tiny else 0.95 * gpu_mib("free") / 1024
     waves: list[list[tuple[str, str]]] = []
 
@@ -213,7 +206,6 @@ def report(jobs: list[Job]) -> None:
             row += f"  {statistics.median(other.step_ms) / step_ms:.2f} x throughput"
             row += f", {job.gib / other.gib:.2f} x memory" if other.gib > 0 else ""
         print(row, flush=True)
-        print("".join(f"    {line}" for line in job.lines if "without CUDA graphs" in line), end="")
 
 
 def main() -> int:

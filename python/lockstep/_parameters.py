@@ -46,7 +46,6 @@ class Parameters:
             or (each.is_cuda and each in packed)  # cuDNN needs its own layout
         }
         self.arrays: dict[int, list[torch.Tensor]] = {}
-        self.wholes: dict[int, torch.Tensor] = {}
         self.values: list[torch.Tensor] = []
 
     def declarations(self) -> list[_abi.Parameter]:
@@ -107,13 +106,6 @@ class Parameters:
 
     def gradient_views(self, call: _abi.Pass) -> list[torch.Tensor]:
         return self._views(call.gradients, self.trainable)
-
-    def gradient_array(self, call: _abi.Pass) -> torch.Tensor:
-        """All gradients, with the padding between them."""
-        first, last = call.gradients[0], self.gradient_views(call)[-1]
-        if first not in self.wholes:
-            self.wholes[first] = _abi.tensor_at(first, [(last.data_ptr() + last.nbytes - first) // 4], self.device)
-        return self.wholes[first]
 
     def release(self) -> None:
         """The trainer has freed its arrays, so nothing may point into them."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import ctypes
 import functools
-import gc
 import itertools
 from collections.abc import Callable
 from typing import Any
@@ -13,14 +12,13 @@ from typing import Any
 import torch
 from torch import nn
 
-from . import _abi, _constants, _graphs, _model, _profile
+from . import _abi, _constants, _model, _profile
 from ._compile import compile_model
 from ._gradients import Backward, Gradients
 from ._library import LockstepError
 from ._loader import request_of
 from ._messages import listing, note
 from ._objective import Loss
-from ._pace import LaunchWatch
 from ._parameters import Parameters
 from ._probe import Probe, restore, snapshot
 from ._runner import Batch, Runner
@@ -38,8 +36,7 @@ def trim_heap() -> None:
 
 class Replica(Runner):
     compute_loss: Callable[[Any], Loss]
-    captured: _graphs.Captured | None = None  # the graphs of the pass in progress
-    mean: torch.Tensor | None = None  # its loss
+    mean: torch.Tensor | None = None  # the loss of the pass in progress
 
     def describe(self, task: _abi.Task) -> _abi.Spec:
         model, settings = self.model, self.settings
@@ -72,33 +69,16 @@ class Replica(Runner):
         self.parameters = Parameters(model, stored, probe.fired)
         self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
         self._declare(spec)
-        if not settings.plan_only:
-            self._accelerate()
+        if settings.compile and not settings.plan_only:
+            # Reproducible mode needs the same kernels on any number of ranks.
+            separate = (settings.overlap and settings.ranks > 1) or settings.reproducible
+            self.compute_loss = compile_model(model, self.compute_loss, separate)
         del initial, probe
         self.empty_cache()  # the trainer allocates its arrays next
         if self.device.type == "cuda" and not settings.plan_only:
             self.parameters.make_room()
         trim_heap()
         return spec
-
-    def _accelerate(self) -> None:
-        """Applies model.torch.compile and model.torch.graph."""
-        settings = self.settings
-        overlaps = settings.overlap and settings.ranks > 1
-        if settings.compile:
-            # Reproducible mode needs the same kernels on any number of ranks.
-            self.compute_loss = compile_model(self.model, self.compute_loss, overlaps or settings.reproducible)
-        self.graphs: _graphs.Graphs | None = None
-        self.launches = LaunchWatch() if self.device.type == "cuda" and not settings.graph else None
-        if not settings.graph:
-            return
-        if not _graphs.Graphs.supports(self.device):
-            note("model.torch.graph has no effect on the CPU")
-        elif settings.asynchronous:
-            note("model.torch.graph has no effect under an asynchronous rule, whose threads may disturb a capture")
-        else:
-            trainee = _graphs.Trainee(self.model, self.script.module, self.gradients, self._loss, self.state.tensors)
-            self.graphs = _graphs.Graphs(trainee, self.device, overlaps)
 
     def _select_parameters(self, task: _abi.Task) -> dict[nn.Parameter, str]:
         """What optimizer.rates freezes stays in checkpoints, so that a resumed run can unfreeze it."""
@@ -126,7 +106,6 @@ class Replica(Runner):
 
     def initialise(self, call: _abi.Pass) -> None:
         self.parameters.initialise(call)
-        self.weights_address = call.parameters[0]
         self.state.initialise(call.buffers)
         if self.constants:
             address = call.parameters[len(self.parameters.all)]
@@ -180,7 +159,7 @@ class Replica(Runner):
         self.passes += 1
         if training != self.training:
             self.set_training(training)
-        self.mean = self.captured = None
+        self.mean = None
         if call.mode == _abi.COUNT and not self.objective.own:
             self._count(call)
             return
@@ -189,8 +168,6 @@ class Replica(Runner):
         if call.mode == _abi.TRAIN:
             self._train(call)
             return
-        if self.graphs:
-            self.graphs.python_has_run = True
         if training:
             self._count(call)
         else:
@@ -211,17 +188,9 @@ class Replica(Runner):
         batch, position = self.batch(call.batch.contents), call.batch.contents.position
         if self.uploader is not None and self.tuning.notes:
             call.note(self.tuning.notes.pop())
-        if self.launches and (text := self.launches.begin_forward()):
-            call.note(text)
-        self.captured = self._find_graph(batch, call)
-        if self.graphs and self.captured:
-            self.seed(True, position)
-            loss = batch.counted(self.graphs.forward(self.captured, batch.data))
-            self.mean, self.captured = self.report_loss(loss, call), self.captured if loss.labels != 0 else None
-        else:
-            self.mean = self.report_loss(self._eager_loss(batch, position), call)
-            self.parameters.check_bound()
-            self.unsaved.check_written()
+        self.mean = self.report_loss(self._eager_loss(batch, position), call)
+        self.parameters.check_bound()
+        self.unsaved.check_written()
         self.state.report(call)
         self.keeps_gpu_seed = self.has_rnn_dropout
 
@@ -231,51 +200,20 @@ class Replica(Runner):
         dropout = any(isinstance(each, nn.RNNBase) and each.dropout for each in self.model.modules())
         return dropout and self.device.type == "cuda" and not self.settings.reproducible
 
-    def _find_graph(self, batch: Batch, call: _abi.Pass) -> _graphs.Captured | None:
-        def reset() -> None:
-            self.state.load(call.buffers)
-            self.seed(True, call.batch.contents.position)
-
-        if (graphs := self.graphs) is None:
-            return None
-        if call.bucket_count == 0 or call.parameters[0] != self.weights_address:  # a pass for timing, or on an EMA
-            graphs.python_has_run = True
-            return None
-        backward = Backward(self.parameters.gradient_views(call), bool(call.accumulate))
-        try:
-            known = len(graphs.captured)
-            captured = graphs.find(batch.data, backward, call.gradients[0], reset)
-            if known == 0 and captured:
-                call.note("forward and backward run as CUDA graphs, which agree with an eager pass")
-            return captured
-        except Exception as error:
-            call.note(f"running in eager mode, without CUDA graphs: {_graphs.reason_of(error)}")
-        self.graphs = graphs = None
-        gc.collect()
-        self.empty_cache()
-        reset()
-        return None
-
     def backward(self, call: _abi.Pass) -> None:
         mean, self.mean = self.mean, None
         reports = self.settings.overlap and self.settings.ranks > 1
         ready = functools.partial(call.ready, ctypes.addressof(call)) if reports else None
         backward = Backward(self.parameters.gradient_views(call), bool(call.accumulate), ready)
-        if self.graphs and self.captured:
-            whole = self.parameters.gradient_array(call)
-            self.graphs.backward(self.captured, self.scalar_at(call.scale), backward, whole)
-        else:
-            self.gradients.run(mean, self.scalar_at(call.scale), backward)
-            if self.gradients.order:
-                self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
+        self.gradients.run(mean, self.scalar_at(call.scale), backward)
+        if self.gradients.order:
+            self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
         if not all(backward.used):
             for i, used in enumerate(backward.used):
                 call.used[i] = used
-        if self.launches:
-            self.launches.end_backward()
 
     def release(self) -> None:
-        self.mean = self.captured = self.graphs = None
+        self.mean = None
         self.gradients.release()
         self.parameters.release()
         super().release()

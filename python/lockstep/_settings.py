@@ -17,7 +17,6 @@ class Settings:
     init_mismatch: str
     init_prefix: str
     compile: bool
-    graph: bool
     tune: bool  # device.cuda.tune
     names_precision: bool  # the config sets train.precision
     recompute: bool
@@ -28,4 +27,3 @@ class Settings:
     rule: str  # sync.name
     local_steps: bool  # replicas differ between synchronisations
     delayed: bool
-    asynchronous: bool

@@ -83,10 +83,6 @@ class State:
         self.own = self._array(buffers[0])
         self.own.copy_(torch.cat([self.floats, self.words]))
 
-    def tensors(self) -> list[torch.Tensor]:
-        """The current values of the variables that are tensors of the module."""
-        return [each.get() for each in self.variables if each.in_place]
-
     def _array(self, address: int) -> torch.Tensor:
         if address not in self.arrays:
             self.arrays[address] = _abi.tensor_at(address, [self.length], self.device)

@@ -81,8 +81,6 @@ void StepEngine::decide_recording() {
     why_not_recorded_ = "the device does not support graph capture";
   } else if (!site_.replica.spec().capturable) {
     why_not_recorded_ = "the module does not support capture";
-    // That is no news for the log, and would be wrong for a module that captures its own passes.
-    if (options_.record == StepOptions::Record::where_possible) return why_not_recorded_.clear();
   } else if (!site_.collectives.capturable()) {
     why_not_recorded_ = "communication is staged through host memory";
   } else if (!options_.sync.traits.capturable || (options_.sync.traits.bulk() && !compression().plain())) {
