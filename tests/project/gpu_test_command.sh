@@ -30,9 +30,9 @@ run() {
 
 run 1 'needs an NVIDIA GPU' GPUS='No devices found.'
 run 0 installing
-run 0 '0 tests failed out of 1'
+run 0 '100% tests passed.* out of 1'
 if grep installing log; then echo "a configured build must not need a network" && exit 1; fi
 run 8 'on_gpu (Failed)' CODE=1
 run 1 'PyTorch cannot use the GPU' CODE=77 OUTPUT='skipped: PyTorch cannot use the GPU'
 run 1 'were skipped' OUTPUT='peer_test.cpp:47: Skipped\nno GPU is visible'
-run 0 '0 tests failed' OUTPUT='transport_test.cpp:17: Skipped\nNCCL needs a GPU a rank, but there are 1'
+run 0 '100% tests passed' OUTPUT='transport_test.cpp:17: Skipped\nNCCL needs a GPU a rank, but there are 1'
