@@ -192,7 +192,7 @@ def test_compiled_blocks_overlap_communication(project):
         import functools, time
         def backend(graph, inputs):
             print("<compiled>")
-            return torch._dynamo.lookup_backend("aot_eager")(graph, inputs)
+            return torch._dynamo.backends.registry.lookup_backend("aot_eager")(graph, inputs)
         torch.compile = functools.partial(torch.compile, backend=backend)
         def loss(model, batch):
             hidden = model[0](batch[0])
