@@ -134,9 +134,9 @@ provide_cuda() {
     option=ON
     if [[ $LOCKSTEP_CUDA == 1[2-9]* && $LOCKSTEP_CUDA != "$(recorded request "$cuda_record")" ]]; then reset_builds; fi
   elif [ "${LOCKSTEP_CUDA,,}" = auto ]; then
-    echo "warning: this machine has a GPU, but CUDA cannot be installed. Continuing without it; see docs/install.md." >&2
+    echo "warning: this machine has a GPU, but CUDA cannot be installed. Continuing without it; see docs/guides/install.md." >&2
   else
-    echo "install-dependencies: cannot install CUDA. Load a CUDA module, see docs/install.md, or set LOCKSTEP_CUDA=off." >&2 && exit 1
+    echo "install-dependencies: cannot install CUDA. Load a CUDA module, see docs/guides/install.md, or set LOCKSTEP_CUDA=off." >&2 && exit 1
   fi
   mkdir -p build && printf '%s\n' "request $LOCKSTEP_CUDA" "option $option" >"$cuda_record"
 }
@@ -173,6 +173,6 @@ install-dependencies: cannot install the dependencies. Do one of the following, 
     directory), on a host that can reach conda-forge.
   - Load the modules that provide the missing dependencies, or add their prefixes to CMAKE_PREFIX_PATH.
   - On Debian 12, Ubuntu 24.04 or newer: sudo ./install-dependencies.sh --apt
-docs/install.md lists the dependencies, and also covers Spack and Apptainer.
+docs/guides/install.md lists the dependencies, and also covers Spack and Apptainer.
 END
 exit 1

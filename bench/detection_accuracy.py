@@ -3,7 +3,7 @@
 
   bench/detection_accuracy.py --program build/release/lockstep --folder DIR --cyclones DATA --blood-cells DATA
 
-Each DATA folder has train.h5 and validation.h5. docs/detection.md describes the method.
+Each DATA folder has train.h5 and validation.h5. docs/benchmarks/training.md describes the method.
 """
 import argparse
 import json

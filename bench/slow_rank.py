@@ -3,7 +3,7 @@
 
   bench/slow_rank.py --program build/release/lockstep --folder DIR build/data/fashion.h5
 
-The parts `throughput` and `target` need an idle machine. docs/benchmarks-communication.md describes the method.
+The parts `throughput` and `target` need an idle machine. docs/benchmarks/communication.md describes the method.
 """
 
 from sync_study import ASYNCHRONOUS, BATCH, RANKS, Run, Study, argument_parser, print_table, ratio, spread

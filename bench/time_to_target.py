@@ -4,7 +4,7 @@
   bench/time_to_target.py --program build/release/lockstep --folder DIR build/data/fashion.h5
 
 The part `target` needs an idle machine and what tests/cluster/slow_link.sh needs; the part `tune` needs neither.
-docs/benchmarks-communication.md describes the method.
+docs/benchmarks/communication.md describes the method.
 """
 
 from sync_study import ASYNCHRONOUS, RANKS, Study, argument_parser

@@ -224,8 +224,8 @@ class JobChecker {
     if (!build_supports(device) && (device == "cuda" || !trainer::is_torch_model(config)))
       reject(Fault::device, "this build of lockstep does not support device " + device,
              device == "cuda"
-                 ? "install the CUDA build with LOCKSTEP_CUDA=on (docs/install.md), or train on CPUs"
-                 : "choose another device, or submit with a build that has it (docs/install.md)");
+                 ? "install the CUDA build with LOCKSTEP_CUDA=on (docs/guides/install.md), or train on CPUs"
+                 : "choose another device, or submit with a build that has it (docs/guides/install.md)");
     if (allocation_.idle_gpus > 0)
       warn(std::to_string(allocation_.idle_gpus) + " GPU(s) would be idle, because each rank uses one GPU: " +
            "request as many ranks as GPUs (--ranks-per-node " + std::to_string(allocation_.gpus_per_node) +

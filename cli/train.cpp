@@ -27,7 +27,7 @@ cxxopts::Options train_usage() {
   cxxopts::Options options(
       "lockstep train",
       "Trains the model defined by a config file, in one process or under mpirun / srun.\n"
-      "See docs/settings.md for all settings.\n");
+      "See docs/reference/settings.md for all settings.\n");
   options.positional_help("CONFIG.yaml | MODEL.py").show_positional_help();
   options.add_options()  //
       ("config",

@@ -58,7 +58,7 @@ endif()
 if(missing_dependencies)
   list(JOIN missing_dependencies ", " missing_dependencies)
   # CMake does not wrap indented lines.
-  message(FATAL_ERROR " Missing dependencies: ${missing_dependencies}.\n Run ./install-dependencies.sh, or see docs/install.md.")
+  message(FATAL_ERROR " Missing dependencies: ${missing_dependencies}.\n Run ./install-dependencies.sh, or see docs/guides/install.md.")
 endif()
 
 # HDF5 2 exports the feature macros of its own build, such as _FILE_OFFSET_BITS. They would invalidate the precompiled headers.

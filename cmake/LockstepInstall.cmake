@@ -86,7 +86,7 @@ install(DIRECTORY "${PROJECT_SOURCE_DIR}/python" "${PROJECT_SOURCE_DIR}/examples
 set(manual "${PROJECT_BINARY_DIR}/lockstep.1")
 install(
   CODE "execute_process(
-    COMMAND \"${PROJECT_SOURCE_DIR}/packaging/manual.sh\" \"$<TARGET_FILE:lockstep>\" \"${PROJECT_VERSION}\" \"${PROJECT_SOURCE_DIR}/docs/run-files.md\"
+    COMMAND \"${PROJECT_SOURCE_DIR}/packaging/manual.sh\" \"$<TARGET_FILE:lockstep>\" \"${PROJECT_VERSION}\" \"${PROJECT_SOURCE_DIR}/docs/reference/run-files.md\"
     OUTPUT_FILE \"${manual}\" COMMAND_ERROR_IS_FATAL ANY)")
 install(FILES "${manual}" DESTINATION share/man/man1)
 

@@ -1,5 +1,5 @@
 # Detects red cells, white cells and platelets in the BCCD images at a quarter of their size. The files hold images [N, 3, 120, 160] and
-# boxes [N, rows, 5]. docs/detection.md describes the data and the results.
+# boxes [N, rows, 5]. docs/guides/scientific-data.md describes the data and the results.
 #   build/release/lockstep train configs/blood_cells.yaml
 model: {name: detector, detector: {channels: [16, 32, 48], blocks: [0, 1, 2]}}
 loss: detection

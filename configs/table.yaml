@@ -1,4 +1,4 @@
-# A multi-layer perceptron for your own tabular data (docs/tables.md).
+# A multi-layer perceptron for your own tabular data (docs/guides/importing-data.md).
 #   lockstep data import table --input own.csv --target COLUMN --output table.h5
 #   lockstep train configs/table.yaml        # for regression, add --set loss.name=mse
 # Training on a few thousand rows takes seconds.

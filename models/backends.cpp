@@ -97,9 +97,10 @@ bool lacks_cudnn() {
 }
 
 Error missing_cudnn() {
-  return {Fault::device, "this build has no cuDNN, which built-in convolutions and attention need on GPUs",
-          "install cuDNN 9 and its frontend and rebuild (docs/install.md), use a PyTorch model, or set "
-          "device=cpu"};
+  return {
+      Fault::device, "this build has no cuDNN, which built-in convolutions and attention need on GPUs",
+      "install cuDNN 9 and its frontend and rebuild (docs/guides/install.md), use a PyTorch model, or set "
+      "device=cpu"};
 }
 
 std::vector<std::string_view> backend_names() {

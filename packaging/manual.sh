@@ -1,5 +1,5 @@
 #!/bin/sh
-# manual.sh PROGRAM VERSION PAGE: prints lockstep(1), made from what the program says of itself and from the exit codes of docs/run-files.md.
+# manual.sh PROGRAM VERSION PAGE: prints lockstep(1), made from what the program says of itself and from the exit codes of docs/reference/run-files.md.
 set -eu
 program=$1 version=$2 page=$3
 

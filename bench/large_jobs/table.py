@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prints the peak memory and control messages of the worst rank, and the files written, for each phase of a job.
 
-See docs/large-jobs.md. Build the tests first; under Open MPI, source cmake/mpi_environment.sh.
+See docs/benchmarks/large-jobs.md. Build the tests first; under Open MPI, source cmake/mpi_environment.sh.
 """
 
 import argparse

@@ -12,10 +12,10 @@ namespace {
 // models.
 constexpr std::string_view kDefault = "halving_doubling";
 // CPU ranks of one node read each other's memory: the same bits in a half to a fifth of the time from 1 MiB
-// up (docs/benchmarks-communication.md). Reproducible mode keeps to messages, which every transport has.
+// up (docs/benchmarks/communication.md). Reproducible mode keeps to messages, which every transport has.
 constexpr std::string_view kOnOneNode = "shared";
 // NCCL's own, which also crosses nodes well. On two GPUs of one node `peer` is faster still
-// (docs/benchmarks-communication.md), but not all GPUs reach each other.
+// (docs/benchmarks/communication.md), but not all GPUs reach each other.
 constexpr std::string_view kOnGpus = "library";
 
 constexpr std::span<const Setting> kNoSettings{};

@@ -1,4 +1,4 @@
-// What schedules cost by their stated formulas, as a table for people and for docs/collectives.md.
+// What schedules cost by their stated formulas, as a table for people and for docs/reference/collectives.md.
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>

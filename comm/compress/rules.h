@@ -14,7 +14,7 @@
 namespace lockstep::comm {
 
 /// The default uncompressed warm-up is a fifth of the run. The authors of 1-bit Adam use 15-20 %, and
-/// docs/benchmarks-communication.md reports what fewer steps cost.
+/// docs/benchmarks/communication.md reports what fewer steps cost.
 inline constexpr std::int64_t kExactPart = 5;
 
 /// Whether `name` matches `pattern`, in which * stands for any letters and ? for one.

@@ -7,7 +7,7 @@
 // which, i bytes; all send these k values through the all-reduce: bytes do not grow with p. random_k: indices
 // drawn from a shared seed, one from each of k equal stretches; none are sent. With Adam it has no feedback
 // by default: what waits comes in bursts, which enter the second moment, and unbiased values of half the
-// elements lost less (docs/compression.md).
+// elements lost less (docs/reference/compression.md).
 #include <algorithm>
 #include <cmath>
 

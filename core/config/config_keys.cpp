@@ -119,7 +119,7 @@ Error KnownKeys::unknown(const YamlLeaf& leaf) const {
   }
   const std::string near = nearest_key(leaf.path);
   return {Fault::config, leaf.origin + ": unknown key '" + excerpt(leaf.path) + "'",
-          near.empty() ? "remove the key or check its spelling; docs/settings.md lists all settings"
+          near.empty() ? "remove the key or check its spelling; docs/reference/settings.md lists all settings"
                        : "did you mean '" + near + "'?"};
 }
 

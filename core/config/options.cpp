@@ -128,7 +128,7 @@ Error unknown_name(std::string_view kind, std::string_view name, const std::vect
 Error not_built(std::string_view kind, std::string_view name) {
   return {Fault::config, std::string(kind) + " '" + std::string(name) + "' is not in this build",
           "choose another " + std::string(kind) +
-              ", or install its dependencies and rebuild (see docs/install.md)"};
+              ", or install its dependencies and rebuild (see docs/guides/install.md)"};
 }
 
 }  // namespace lockstep

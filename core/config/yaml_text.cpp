@@ -22,7 +22,7 @@ constexpr int kDeepest = 16;
 /// file. Aliases of aliases grow without end.
 constexpr std::size_t kMostText = 4 << 20;
 
-constexpr const char* kSyntaxHint = "see docs/recipe.md for the config format";
+constexpr const char* kSyntaxHint = "see docs/guides/training.md for the config format";
 
 /// Where a document comes from: with its lines for files, without for --set.
 struct Source {

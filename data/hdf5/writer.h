@@ -1,6 +1,6 @@
-// Writes data sets as docs/data-format.md describes: a group per split, a dataset per tensor with one row per
-// sample, facts as attributes; one file, or many of a fixed number of samples. A set appears whole or not at
-// all: files are written aside and renamed at the end.
+// Writes data sets as docs/reference/data-format.md describes: a group per split, a dataset per tensor with
+// one row per sample, facts as attributes; one file, or many of a fixed number of samples. A set appears
+// whole or not at all: files are written aside and renamed at the end.
 #pragma once
 
 #include <cstddef>

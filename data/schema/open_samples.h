@@ -52,9 +52,9 @@ struct ReadingOptions {
   std::string import_output = {};  ///< set by importers, which read in order: see SequentialReading
 };
 
-/// The same as people mean it (docs/data-format.md): channels first, one class number a label whatever its
-/// form, other datasets left out; Dataset::notes() tells what was changed or assumed. Labels are checked.
-/// Throws like open_hdf5(), and Fault::config with a question where a form may mean two things.
+/// The same as people mean it (docs/reference/data-format.md): channels first, one class number a label
+/// whatever its form, other datasets left out; Dataset::notes() tells what was changed or assumed. Labels are
+/// checked. Throws like open_hdf5(), and Fault::config with a question where a form may mean two things.
 [[nodiscard]] std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files,
                                                     const std::string& split, const ReadingOptions& how);
 

@@ -213,8 +213,9 @@ auto within(const std::string& where, const Action& action) {
   try {
     return action();
   } catch (const Error& error) {
-    throw Error(error.fault(), where + ": " + error.what(),
-                error.hint().empty() ? "see docs/recipe.md for the settings of each layer" : error.hint());
+    throw Error(
+        error.fault(), where + ": " + error.what(),
+        error.hint().empty() ? "see docs/guides/training.md for the settings of each layer" : error.hint());
   }
 }
 
@@ -272,7 +273,7 @@ class Layers final : public Model {
     for (const std::string& line : options.texts("list")) layers_.push_back(read_layer(line, layers_.size()));
     if (layers_.empty())
       throw Error(Fault::config, fmt::format("{} has no layers", options.where("list")),
-                  "list at least one layer; see docs/recipe.md for an example");
+                  "list at least one layer; see docs/guides/training.md for an example");
   }
 
   void build(GraphBuilder& builder, const Task& task) const override {

@@ -1,4 +1,4 @@
-"""Data-parallel training of PyTorch models over MPI. These functions are for your own loop: see docs/own-loop.md."""
+"""Data-parallel training of PyTorch models over MPI. These functions are for your own loop: see docs/guides/own-loop.md."""
 
 import importlib
 from typing import TYPE_CHECKING

@@ -90,7 +90,7 @@ def reject_unsupported(model: nn.Module) -> None:
     for name, parameter in model.named_parameters():
         if parameter.requires_grad and (parameter.dtype not in TRAINABLE_DTYPES or parameter.layout != torch.strided):
             kind = parameter.dtype if parameter.layout == torch.strided else parameter.layout
-            hint = "use dense float32, bfloat16, float16 or complex64 parameters, or your own loop (docs/own-loop.md)"
+            hint = "use dense float32, bfloat16, float16 or complex64 parameters, or your own loop (docs/guides/own-loop.md)"
             raise LockstepError(f"training a {kind} parameter ('{name}') is not supported", hint)
 
 

@@ -239,5 +239,5 @@ def shifted(first: torch.Tensor, second: torch.Tensor, axis: int) -> bool:
 
 
 def backward_in_loss() -> LockstepError:
-    hint = "return the loss instead; for several optimizers, as in a GAN, write your own loop (docs/own-loop.md)"
+    hint = "return the loss instead; for several optimizers, as in a GAN, write your own loop (docs/guides/own-loop.md)"
     return LockstepError("calling backward() inside loss() or the model is not supported", hint)

@@ -79,7 +79,7 @@ class Script:
                 hint = f"rename the variable, and use it in `def {name}({parameters}):`"
                 raise LockstepError(f"'{name}' must be a function, but in '{file}' it is a module", hint)
         if not self.defines("model"):
-            hint = "add `def model(task):`, which returns a torch.nn.Module (docs/pytorch.md)"
+            hint = "add `def model(task):`, which returns a torch.nn.Module (docs/guides/pytorch.md)"
             raise LockstepError(f"'{file}' defines no function model(task)", hint)
 
     def _choose_source(self, copy: Path | None, run_copy: bool) -> Path:

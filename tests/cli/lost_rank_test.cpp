@@ -1,5 +1,5 @@
 // A rank that is killed or stands still under any rule of synchronisation: the job ends soon, with the exit
-// code that docs/run-files.md gives, and says which rank it was.
+// code that docs/reference/run-files.md gives, and says which rank it was.
 #include <gtest/gtest.h>
 
 #include <fstream>

@@ -1,4 +1,4 @@
-// docs/settings.md lists every key that a recipe may hold, made from the tables themselves. With
+// docs/reference/settings.md lists every key that a recipe may hold, made from the tables themselves. With
 // LOCKSTEP_WRITE_DOCS=1 the test writes the page anew instead of comparing.
 #include <gtest/gtest.h>
 #include <spdlog/fmt/fmt.h>
@@ -13,7 +13,7 @@
 namespace lockstep::trainer::settings_page_test {
 namespace {
 
-constexpr auto kPage = LOCKSTEP_SOURCE "/docs/settings.md";
+constexpr auto kPage = LOCKSTEP_SOURCE "/docs/reference/settings.md";
 constexpr auto kOpening =
     "# Settings\n\nEvery setting that a config (a YAML file) or `--set` accepts. This page is generated from "
     "the program's schema.\nSelect a component with `kind.name`, or `kind: name` for short, and configure it "

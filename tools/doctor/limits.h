@@ -1,4 +1,4 @@
-// All thresholds of `lockstep doctor`. They are also listed in docs/doctor.md.
+// All thresholds of `lockstep doctor`. They are also listed in docs/guides/clusters.md.
 #pragma once
 
 #include <cstdint>

@@ -175,7 +175,8 @@ Finding assess_links(const std::vector<Link>& links, const Places& places) {
   found.state = State::note;
   found.limit = fmt::format("{:.0f} MB/s", kLinkMbPerS);
   found.cure =
-      "choose a faster network (OMPI_MCA_btl_tcp_if_include), or compress gradients: docs/compression.md";
+      "choose a faster network (OMPI_MCA_btl_tcp_if_include), or compress gradients: "
+      "docs/reference/compression.md";
   return found;
 }
 

@@ -1,5 +1,5 @@
-// Reads evaluation.json from a run directory (docs/run-files.md): the confusion matrix and a few samples with
-// their predictions.
+// Reads evaluation.json from a run directory (docs/reference/run-files.md): the confusion matrix and a few
+// samples with their predictions.
 #pragma once
 
 #include <optional>

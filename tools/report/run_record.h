@@ -1,5 +1,5 @@
-// Reads the data for a report from a run directory (docs/run-files.md). Tolerates missing files, as after a
-// killed run, and skips unrecognised lines.
+// Reads the data for a report from a run directory (docs/reference/run-files.md). Tolerates missing files, as
+// after a killed run, and skips unrecognised lines.
 #pragma once
 
 #include <map>

@@ -1,4 +1,5 @@
-// evaluation.json in the run directory: details of the last evaluation, for reports (docs/run-files.md).
+// evaluation.json in the run directory: details of the last evaluation, for reports
+// (docs/reference/run-files.md).
 #pragma once
 
 #include <string>

@@ -1,4 +1,5 @@
-// Builds the records of metrics.jsonl (docs/run-files.md), so that all log formats report the same values.
+// Builds the records of metrics.jsonl (docs/reference/run-files.md), so that all log formats report the same
+// values.
 #pragma once
 
 #include "core/json_text.h"

@@ -152,9 +152,9 @@ std::vector<std::string> compression_notes(const Config& config, const comm::Com
   if (!compression.options().momentum.second_moment || compression.momentum() != comm::MomentumKind::none)
     return notes;
   for (const std::string& name : compression.bursting())
-    notes.push_back(
-        "compression: " + name + " works poorly with " + config.part_name("optimizer") +
-        ": its delayed, bursty updates distort the second moment; see docs/compression.md for alternatives");
+    notes.push_back("compression: " + name + " works poorly with " + config.part_name("optimizer") +
+                    ": its delayed, bursty updates distort the second moment; see "
+                    "docs/reference/compression.md for alternatives");
   return notes;
 }
 

@@ -44,7 +44,7 @@ std::string missing_gpu_hint() {
   return is_built(DeviceKind::cuda)
              ? "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu"
              : "install the CUDA build with `LOCKSTEP_CUDA=on ./quickstart.sh` or `LOCKSTEP_CUDA=on pip "
-               "install .` (docs/install.md), or set device: cpu";
+               "install .` (docs/guides/install.md), or set device: cpu";
 }
 
 /// The device of local rank `rank` of `ranks`.

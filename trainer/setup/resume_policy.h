@@ -1,4 +1,4 @@
-// The effect of changing each setting on resume. The source for docs/settings.md and for log notes.
+// The effect of changing each setting on resume. The source for docs/reference/settings.md and for log notes.
 #pragma once
 
 #include <span>

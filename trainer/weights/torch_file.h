@@ -12,7 +12,8 @@ namespace lockstep::trainer {
 [[nodiscard]] bool looks_like_torch_file(const std::string& path);
 
 /// The tensors of the file, with nested keys joined by dots. Values are read on demand; F16, BF16 and F64 are
-/// converted. Throws Fault::checkpoint naming the file if it is damaged or exceeds a limit (docs/limits.md).
+/// converted. Throws Fault::checkpoint naming the file if it is damaged or exceeds a limit
+/// (docs/reference/limits.md).
 [[nodiscard]] WeightFile open_torch_file(const std::string& path);
 
 }  // namespace lockstep::trainer

@@ -22,7 +22,7 @@ constexpr const char* kChooseModel =
     "use the model and settings (depth, shortcut, layers) that the file was saved with";
 constexpr const char* kUseTorch =
     "; for an architecture that is not built in, define it in PyTorch and use model.name=torch "
-    "(docs/pytorch.md)";
+    "(docs/guides/pytorch.md)";
 
 std::vector<float> transposed(const std::vector<float>& values, std::int64_t rows, std::int64_t cols) {
   std::vector<float> result(values.size());

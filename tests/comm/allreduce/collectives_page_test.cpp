@@ -1,5 +1,5 @@
-// docs/collectives.md holds the table of costs that the formulas give. With LOCKSTEP_WRITE_DOCS=1 the test
-// writes it anew instead of comparing.
+// docs/reference/collectives.md holds the table of costs that the formulas give. With LOCKSTEP_WRITE_DOCS=1
+// the test writes it anew instead of comparing.
 #include <gtest/gtest.h>
 
 #include <cstdlib>
@@ -11,7 +11,7 @@
 namespace lockstep::comm::collectives_page_test {
 namespace {
 
-constexpr auto kPage = LOCKSTEP_SOURCE "/docs/collectives.md";
+constexpr auto kPage = LOCKSTEP_SOURCE "/docs/reference/collectives.md";
 const std::string kBegin = "<!-- costs -->\n";
 const std::string kEnd = "<!-- end of costs -->";
 

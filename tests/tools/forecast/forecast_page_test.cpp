@@ -1,5 +1,5 @@
-// docs/forecast.md holds what the forecast says of trainings that were published. With LOCKSTEP_WRITE_DOCS=1
-// the test writes the table anew instead of comparing.
+// docs/benchmarks/large-jobs.md holds what the forecast says of trainings that were published. With
+// LOCKSTEP_WRITE_DOCS=1 the test writes the table anew instead of comparing.
 #include <gtest/gtest.h>
 #include <spdlog/fmt/fmt.h>
 
@@ -15,7 +15,7 @@
 namespace lockstep::trainer::forecast_page_test {
 namespace {
 
-constexpr auto kPage = LOCKSTEP_SOURCE "/docs/forecast.md";
+constexpr auto kPage = LOCKSTEP_SOURCE "/docs/benchmarks/large-jobs.md";
 const std::string kBegin = "<!-- published -->\n";
 const std::string kEnd = "<!-- end of published -->";
 

@@ -1,5 +1,5 @@
 // The mathematics of compression under relaxed rules, and the table of supported combinations. With
-// LOCKSTEP_WRITE_DOCS=1 the last test rewrites that table in docs/compression.md.
+// LOCKSTEP_WRITE_DOCS=1 the last test rewrites that table in docs/reference/compression.md.
 #include <gtest/gtest.h>
 #include <spdlog/fmt/fmt.h>
 
@@ -216,7 +216,7 @@ std::string support_table() {
 }
 
 TEST(CompressedRules, documented_table_is_what_the_planner_accepts) {
-  constexpr auto kPage = LOCKSTEP_SOURCE "/docs/compression.md";
+  constexpr auto kPage = LOCKSTEP_SOURCE "/docs/reference/compression.md";
   std::ifstream file(kPage);
   std::string page{std::istreambuf_iterator<char>(file), {}};
   const std::size_t begin = page.find("<!-- generated"), end = page.find("<!-- end");

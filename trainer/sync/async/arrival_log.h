@@ -1,4 +1,5 @@
-// arrivals.jsonl: everything about an asynchronous run that depends on timing (docs/asynchronous.md).
+// arrivals.jsonl: everything about an asynchronous run that depends on timing
+// (docs/reference/synchronisation.md).
 #pragma once
 
 #include <fstream>
