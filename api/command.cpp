@@ -7,5 +7,5 @@
 extern "C" int lockstep_private_main(int argc, char** argv,
                                      const lockstep::trainer::PythonFrontend* frontend) {
   lockstep::trainer::python_frontend() = frontend;
-  return lockstep::programs::dispatch(argc, argv);
+  return lockstep::cli::dispatch(argc, argv);
 }

@@ -3,7 +3,7 @@
 
 #include "api/call.h"
 #include "trainer/external/abi.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::api {
 
@@ -11,7 +11,7 @@ int guarded(const std::function<void()>& body) noexcept {
   try {
     body();
     return LOCKSTEP_OK;
-  } catch (const trainer::SharedError& error) {
+  } catch (const comm::SharedError& error) {
     return lockstep_fail(error.exit_code(), (error.origin() + ": " + error.what()).c_str(),
                          error.hint().c_str());
   } catch (const Error& error) {

@@ -62,11 +62,11 @@ Config training_config(const lockstep_train_options& options) {
                 "either pass a lockstep_model, or name a built-in model in the config");
   if (model == "torch")
     throw Error(Fault::config, "lockstep_train() does not support model.name torch", "run `lockstep train`");
-  if (!programs::threads_unset(config)) return config;
+  if (!cli::threads_unset(config)) return config;
   const int threads =
       config.section("train").boolean("reproducible") ? 1 : std::min(reserved_cores(), usable_cores());
   return config.with(
-      {programs::threads_key(config) + "=" + std::to_string(threads) + " # " + kAutomaticOrigin});
+      {cli::threads_key(config) + "=" + std::to_string(threads) + " # " + kAutomaticOrigin});
 }
 
 /// The logger and the signal handlers belong to the process, so only one instance can exist.

@@ -29,7 +29,7 @@
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/placement.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -337,4 +337,4 @@ void write_json(const std::string& file, const std::string& text) {
 
 const Command kBench{"bench", "benchmark all-reduce, gradient compression or a training step", run_bench};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

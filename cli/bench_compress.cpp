@@ -8,7 +8,7 @@
 #include "cli/bench_compress.h"
 #include "cli/config_file.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -73,4 +73,4 @@ int bench_compress(Context& context) {
   return 0;
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

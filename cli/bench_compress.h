@@ -8,7 +8,7 @@
 
 #include "cli/command.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 int bench_compress(Context& context);
 
@@ -28,4 +28,4 @@ int bench_compress(Context& context);
 /// Writes `text` to `file`, unless that is empty. Throws Fault::config when it cannot.
 void write_json(const std::string& file, const std::string& text);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

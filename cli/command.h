@@ -12,7 +12,7 @@
 #include "comm/worlds.h"
 #include "core/system/launcher.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// What a command is given: the words after its name, and MPI when it asks for it.
 class Context {
@@ -54,4 +54,4 @@ extern const Command kBench, kData, kDoctor, kEval, kExport, kForecast, kGenerat
 /// Runs a command line and returns its exit code. An error ends the process.
 int dispatch(int argc, char** argv);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -13,7 +13,7 @@
 #include "trainer/external/torch_model.h"
 #include "trainer/setup/placement.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -121,4 +121,4 @@ Config load_config(const cxxopts::ParseResult& words, const std::vector<std::str
   return load_config(config_source(words), overrides);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

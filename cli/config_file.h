@@ -8,7 +8,7 @@
 #include "cli/config_source.h"
 #include "core/config/options.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// Parses the words. Empty when --help was asked for (then it is printed). Throws Fault::config for words
 /// that do not fit.
@@ -35,4 +35,4 @@ namespace lockstep::programs {
 [[nodiscard]] Config load_config(const cxxopts::ParseResult& words,
                                  const std::vector<std::string>& more = {});
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -13,7 +13,7 @@
 #include "trainer/builtin/generated_data.h"
 #include "trainer/setup/input_paths.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 namespace {
 
 /// A command may read its config twice, and again after it restarts under Python. If `file` is an inherited
@@ -92,4 +92,4 @@ bool threads_unset(const Config& config) {
          device.where("threads").ends_with(std::string(" (") + kAutomaticOrigin + ")");
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

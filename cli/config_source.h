@@ -6,7 +6,7 @@
 
 #include "core/config/options.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 class ConfigSource {
  public:
@@ -37,4 +37,4 @@ class ConfigSource {
 /// Whether the device has a thread count that the user did not set.
 [[nodiscard]] bool threads_unset(const Config& config);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

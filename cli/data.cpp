@@ -9,7 +9,7 @@
 #include "data/import/info.h"
 #include "data/import/tools.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -169,4 +169,4 @@ int run_data(Context& context) {
 
 const Command kData{"data", "import, generate or inspect HDF5 datasets", run_data};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

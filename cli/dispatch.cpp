@@ -24,9 +24,9 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 comm::World& Context::world() {
   if (!world_) world_ = comm::make_mpi_world(&argc_, &argv_);
@@ -130,7 +130,7 @@ int run(const Command& command, Context& context) {
     const int code = command.run(context);
     context.finish();
     return code;
-  } catch (const trainer::SharedError& error) {
+  } catch (const comm::SharedError& error) {
     std::fflush(stdout);
     if (context.rank() == 0)
       print_error(fault_name(error.fault()), error.origin(), error.what(), error.hint());
@@ -175,4 +175,4 @@ int dispatch(int argc, char** argv) {
   return static_cast<int>(Fault::config);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

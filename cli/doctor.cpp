@@ -18,7 +18,7 @@
 #include "tools/doctor/watchdog.h"
 #include "trainer/builtin/config_schema.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -228,4 +228,4 @@ int run_doctor(Context& context) {
 const Command kDoctor{"doctor", "check nodes, network, disks and data before a job (exit code 77 on failure)",
                       run_doctor};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

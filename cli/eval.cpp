@@ -18,7 +18,7 @@
 #include "trainer/report/evaluation_file.h"
 #include "trainer/setup/config_change.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -127,4 +127,4 @@ int run_eval(Context& context) {
 
 const Command kEval{"eval", "evaluate a checkpoint, a safetensors file or an HDF5 state dict", run_eval};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

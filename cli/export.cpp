@@ -7,7 +7,7 @@
 #include "cli/trained_model.h"
 #include "trainer/inference/exported_model.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -99,4 +99,4 @@ int run_export(Context& context) {
 const Command kExport{"export", "export a checkpoint's weights as safetensors or an HDF5 state dict",
                       run_export};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

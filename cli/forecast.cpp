@@ -21,7 +21,7 @@
 #include "tools/forecast/report.h"
 #include "trainer/setup/config_change.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -223,4 +223,4 @@ int run_forecast(Context& context) {
 const Command kForecast{"forecast", "predict step time and scaling efficiency at any number of ranks",
                         run_forecast};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -8,7 +8,7 @@
 #include "cli/config_file.h"
 #include "trainer/builtin/config_schema.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -101,4 +101,4 @@ std::optional<std::int64_t> forecast_batch(const ForecastSource& source) {
   return trainer::scaled_batch(point, source.measured_config, source.scaling);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -9,7 +9,7 @@
 #include "tools/forecast/forecast.h"
 #include "tools/forecast/measurements.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 struct ForecastSource {
   Config measured_config;
@@ -28,4 +28,4 @@ struct ForecastSource {
 /// StepLoad::batch: as measured, unless --set changes it. None: that of the config's load.
 [[nodiscard]] std::optional<std::int64_t> forecast_batch(const ForecastSource& source);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

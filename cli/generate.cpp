@@ -7,7 +7,7 @@
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/evaluation_run.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -76,4 +76,4 @@ int run_generate(Context& context) {
 
 const Command kGenerate{"generate", "generate text with a trained language model", run_generate};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

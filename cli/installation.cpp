@@ -12,7 +12,7 @@
 #include "trainer/run/signals.h"
 #include "trainer/setup/placement.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -65,4 +65,4 @@ void load_python_model(const Context& context, const Config& config, const train
   trainer::open_torch_model(config, use);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -7,7 +7,7 @@
 #include "cli/command.h"
 #include "trainer/external/torch_model.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// The `lockstep` executable, even if the process is Python.
 [[nodiscard]] std::filesystem::path program_path();
@@ -19,4 +19,4 @@ namespace lockstep::programs {
 /// from the start; there, this call opens the model's file. Call it before MPI starts and before any output.
 void load_python_model(const Context& context, const Config& config, const trainer::TorchUse& use = {});
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -1,4 +1,4 @@
 // The `lockstep` executable.
 #include "cli/command.h"
 
-int main(int argc, char** argv) { return lockstep::programs::dispatch(argc, argv); }
+int main(int argc, char** argv) { return lockstep::cli::dispatch(argc, argv); }

@@ -13,7 +13,7 @@
 #include "trainer/inference/prediction_writer.h"
 #include "trainer/inference/torch_inference.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -116,4 +116,4 @@ int run_predict(Context& context) {
 
 const Command kPredict{"predict", "run inference with a trained model on new samples", run_predict};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

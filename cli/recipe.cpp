@@ -8,7 +8,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -51,4 +51,4 @@ Recipe find_recipe(const std::string& word) {
               did_you_mean(word, names));
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

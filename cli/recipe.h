@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// The names of the bundled recipes, sorted.
 [[nodiscard]] std::vector<std::string> recipe_names();
@@ -20,4 +20,4 @@ struct Recipe {
 /// current directory, else the bundled recipe. Throws Fault::config, suggesting the closest name.
 [[nodiscard]] Recipe find_recipe(const std::string& word);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

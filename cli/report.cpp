@@ -16,7 +16,7 @@
 #include "tools/report/runs_text.h"
 #include "tools/scaling/study_report.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -175,4 +175,4 @@ int run_report(Context& context) {
 
 const Command kReport{"report", "write an HTML report for runs, a sweep or a scaling study", run_report};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

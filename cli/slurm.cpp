@@ -21,7 +21,7 @@
 #include "slurm/site.h"
 #include "slurm/sweep.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -134,4 +134,4 @@ int run_slurm(Context& context) {
 
 const Command kSlurm{"slurm", "write or submit a Slurm batch script", run_slurm};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -7,7 +7,7 @@
 #include "slurm/shell_text.h"
 #include "trainer/builtin/config_schema.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 std::span<const Setting> slurm_settings() {
   static const Schema kSchema = trainer::config_schema();
@@ -117,4 +117,4 @@ std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
   return parse_words(std::move(options), Context(static_cast<int>(pointers.size()), pointers.data()));
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -11,7 +11,7 @@
 #include "cli/command.h"
 #include "core/config/options.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// The settings of the slurm: config section.
 [[nodiscard]] std::span<const Setting> slurm_settings();
@@ -29,4 +29,4 @@ struct SlurmArguments {
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
                                                                   std::vector<std::string> arguments);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -27,7 +27,7 @@
 #include "trainer/setup/input_paths.h"
 #include "trainer/weights/weight_file.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 namespace {
 
 bool build_supports(const std::string& device) {
@@ -294,4 +294,4 @@ JobFindings check_job(const SlurmRequest& request) {
   return checker.findings();
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -7,7 +7,7 @@
 #include "cli/slurm_request.h"
 #include "core/error.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// Each finding appears once, however many members of a sweep share it.
 struct JobFindings {
@@ -19,4 +19,4 @@ struct JobFindings {
 /// Throws Fault::config for settings that training would reject on any machine.
 [[nodiscard]] JobFindings check_job(const SlurmRequest& request);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

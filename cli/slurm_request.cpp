@@ -20,7 +20,7 @@
 #include "trainer/external/torch_model.h"
 #include "trainer/setup/input_paths.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 namespace {
 
 namespace fs = std::filesystem;
@@ -375,4 +375,4 @@ SlurmRequest read_request(const cxxopts::ParseResult& words, const std::vector<s
   return RequestReader(words).read(sbatch);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

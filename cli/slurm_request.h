@@ -9,7 +9,7 @@
 #include "core/config/options.h"
 #include "slurm/job.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// One training run of a job; a sweep has several.
 struct RequestedRun {
@@ -29,4 +29,4 @@ struct SlurmRequest {
 [[nodiscard]] SlurmRequest read_request(const cxxopts::ParseResult& words,
                                         const std::vector<std::string>& sbatch);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -6,7 +6,7 @@
 #include "cli/slurm_checks.h"
 #include "cli/slurm_request.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 void print_warning(const std::string& text);
 
@@ -23,4 +23,4 @@ void leave_out_bad_nodes(Job& job);
 /// Throws Fault::config if the file cannot be written.
 void write_script(const std::string& file, const std::string& script);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -19,7 +19,7 @@
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -131,4 +131,4 @@ int run_train(Context& context) {
 
 const Command kTrain{"train", "train a model, in one process or under mpirun / srun", run_train};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

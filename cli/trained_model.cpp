@@ -10,7 +10,7 @@
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -95,4 +95,4 @@ TrainedModel find_trained_model(const Context& context, const cxxopts::ParseResu
   return model;
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

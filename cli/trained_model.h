@@ -7,7 +7,7 @@
 #include "cli/installation.h"
 #include "core/config/options.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 struct TrainedModel {
   Config config;
@@ -30,4 +30,4 @@ struct TrainedModel {
 /// Describes the checkpoint that a path resolves to: "runs/a/checkpoints/step-500, the newest".
 [[nodiscard]] std::string checkpoint_text(const std::string& path);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

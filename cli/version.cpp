@@ -10,7 +10,7 @@
 #include "models/ops/cpu/backend.h"
 #include "models/versions.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -46,4 +46,4 @@ std::string version_text() {
                      libraries, comm::nccl_version(), compiler());
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

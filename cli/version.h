@@ -3,9 +3,9 @@
 
 #include <string>
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// The version, then a line for each library that the program runs with, and for the compiler.
 [[nodiscard]] std::string version_text();
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

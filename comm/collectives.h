@@ -7,6 +7,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <type_traits>
@@ -14,6 +15,7 @@
 
 #include "comm/allreduce/schedule.h"
 #include "comm/chunks.h"
+#include "comm/shared_error.h"
 #include "comm/transport.h"
 
 namespace lockstep::comm {
@@ -67,11 +69,16 @@ class Collectives {
 [[nodiscard]] std::unique_ptr<Collectives> make_collectives(std::unique_ptr<Transport> transport,
                                                             std::shared_ptr<const Schedule> schedule);
 
+/// The all-reduce algorithm for arrays so small that only latency matters.
+[[nodiscard]] std::shared_ptr<const Schedule> low_latency_schedule();
+
 /// Blocking conveniences for control: a Collectives with a stream of its own. Collective. On p ranks, a call
 /// sends O(log p) messages and needs a few words of memory per rank in addition to its result.
 class Control {
  public:
   explicit Control(std::unique_ptr<Collectives> collectives);
+  /// With low_latency_schedule(), such as Control(world.transport(deadline_s)).
+  explicit Control(std::unique_ptr<Transport> transport);
   [[nodiscard]] int rank() const noexcept { return collectives_->rank(); }
   [[nodiscard]] int size() const noexcept { return collectives_->size(); }
   void barrier();
@@ -79,6 +86,8 @@ class Control {
   void sum(std::span<double> values);
   [[nodiscard]] double sum(double value);
   [[nodiscard]] double maximum(double value);
+  /// Whether `condition` holds on at least one rank.
+  [[nodiscard]] bool any(bool condition) { return maximum(condition ? 1 : 0) > 0; }
   /// Replaces each element with combine(combine(rank 0's, rank 1's), rank 2's) and so on. The order is fixed,
   /// so `combine` need not be associative.
   template <class T, class Combine>
@@ -99,6 +108,13 @@ class Control {
   [[nodiscard]] std::vector<int> ranks_where(bool condition);
   /// Root's text on every rank.
   [[nodiscard]] std::string broadcast(const std::string& text, int root = 0);
+
+  /// The error of the lowest rank that has one.
+  [[nodiscard]] std::optional<SharedError> first_error(const std::optional<Error>& own);
+  /// Runs `work`, which must not use this Control, and returns the first_error() of what it throws.
+  [[nodiscard]] std::optional<SharedError> try_on_all(const std::function<void()>& work);
+  /// The same, but all ranks throw that error.
+  void run_on_all(const std::function<void()>& work);
 
  private:
   void reduce_bytes(std::span<std::byte> values, std::size_t element_bytes,

@@ -3,10 +3,13 @@
 #include <algorithm>
 #include <cstdint>
 #include <functional>
+#include <new>
+#include <stdexcept>
 #include <utility>
 
 #include "comm/collectives.h"
 #include "core/error.h"
+#include "core/system/host_name.h"
 
 namespace lockstep::comm {
 
@@ -63,9 +66,29 @@ std::vector<std::uint8_t> transposed_chunks(Collectives& collectives, Stream& st
 
 }  // namespace
 
+std::shared_ptr<const Schedule> low_latency_schedule() { return schedule_called("recursive_doubling"); }
+
+Error current_error() {
+  constexpr auto kMemoryHint = "use a smaller file, batch or model, or raise the memory limit (ulimit -v, Slurm's --mem)";
+  try {
+    throw;
+  } catch (const Error& error) {
+    return error;
+  } catch (const std::bad_alloc&) {
+    return {Fault::device, "out of memory", kMemoryHint};
+  } catch (const std::length_error&) {  // a container that no memory could hold
+    return {Fault::device, "out of memory", kMemoryHint};
+  } catch (const std::exception& error) {
+    return {Fault::internal, error.what(), "this is a bug in Lockstep: please report it"};
+  }
+}
+
 Control::Control(std::unique_ptr<Collectives> collectives)
     : collectives_(std::move(collectives)),
       stream_(make_stream(Device{}, {.name = "control", .threads = 1})) {}
+
+Control::Control(std::unique_ptr<Transport> transport)
+    : Control(make_collectives(std::move(transport), low_latency_schedule())) {}
 
 void Control::barrier() {
   collectives_->barrier(*stream_);
@@ -156,6 +179,29 @@ std::string Control::broadcast(const std::string& text, int root) {
   collectives_->broadcast(flat(bytes_of(everyones)), root, *stream_);
   stream_->synchronize();
   return everyones;
+}
+
+std::optional<SharedError> Control::first_error(const std::optional<Error>& own) {
+  const int first = -static_cast<int>(maximum(own ? -rank() : -size()));
+  if (first == size()) return std::nullopt;
+  const Error sent = own.value_or(Error(Fault::internal, ""));
+  const auto fault = static_cast<Fault>(std::stoi(broadcast(std::to_string(sent.exit_code()), first)));
+  const std::string what = broadcast(sent.what(), first), hint = broadcast(sent.hint(), first);
+  return SharedError({fault, what, hint}, first, broadcast(this_host(), first));
+}
+
+std::optional<SharedError> Control::try_on_all(const std::function<void()>& work) {
+  std::optional<Error> own;
+  try {
+    work();
+  } catch (const std::exception&) {
+    own = current_error();
+  }
+  return first_error(own);
+}
+
+void Control::run_on_all(const std::function<void()>& work) {
+  if (const auto error = try_on_all(work)) throw SharedError(*error);
 }
 
 }  // namespace lockstep::comm

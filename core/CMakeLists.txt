@@ -23,7 +23,9 @@ lockstep_library(
           system/output.cpp
           system/path_text.cpp
           system/slurm_queue.cpp
+          system/subprocess.cpp
           system/threads.cpp
+          system/watchdog.cpp
   HOT dtype.cpp
       hash.cpp
       json_text.cpp

@@ -121,7 +121,6 @@ lockstep_library(
           step/moving_average.cpp
           step/replica.cpp
           step/shard_plan.cpp
-          step/shared_error.cpp
           step/split_planner.cpp
           step/step_reduction.cpp
           sync/async/arrival_log.cpp

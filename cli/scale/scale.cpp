@@ -28,7 +28,7 @@
 #include "trainer/metric/target.h"
 #include "trainer/setup/compression.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -208,4 +208,4 @@ int run_scale(Context& context) {
 
 const Command kScale{"scale", "measure strong and weak scaling and find the bottlenecks", run_scale};
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -14,7 +14,7 @@
 #include "slurm/sweep.h"
 #include "trainer/setup/synchronisation.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -224,4 +224,4 @@ scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& confi
   return wanted;
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -10,7 +10,7 @@
 #include "core/config/options.h"
 #include "tools/scaling/plan.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 [[nodiscard]] cxxopts::Options scale_usage();
 
@@ -30,4 +30,4 @@ void keep_threads_equal(const cxxopts::ParseResult& words);
 /// The study points requested by the config and the command line.
 [[nodiscard]] scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -16,7 +16,7 @@
 #include "trainer/builtin/workload.h"
 #include "trainer/report/progress.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -155,4 +155,4 @@ bool calibrate(const Rounds& rounds, const trainer::SignalWatch& signals, const 
   return !launches.interrupted();
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -15,7 +15,7 @@
 #include "tools/scaling/study_report.h"
 #include "trainer/builtin/config_schema.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -102,4 +102,4 @@ void publish_report(const scaling::Study& study, const std::string& folder) {
   std::fflush(stdout);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

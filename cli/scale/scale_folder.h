@@ -8,7 +8,7 @@
 #include "tools/scaling/study.h"
 #include "trainer/files/run_lock.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// Creates the directory. Throws Fault::config if it holds anything other than a study.
 void open_study_folder(const std::string& folder);
@@ -25,4 +25,4 @@ void take_earlier(const std::string& folder, bool queued, scaling::Study& study)
 /// Writes the report, tables and figures, and prints the results.
 void publish_report(const scaling::Study& study, const std::string& folder);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

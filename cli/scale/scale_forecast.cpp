@@ -9,7 +9,7 @@
 #include "cli/scale/scale_arguments.h"
 #include "comm/forecast/link_text.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -194,4 +194,4 @@ scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling:
   return outlook;
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

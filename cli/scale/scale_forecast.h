@@ -9,7 +9,7 @@
 #include "tools/forecast/fit.h"
 #include "tools/scaling/study.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 void add_forecast_options(cxxopts::Options& options);
 
@@ -29,4 +29,4 @@ struct ForecastRequest {
 /// Runs the same config checks before anything is measured.
 void check_forecast(const ForecastRequest& request, const Config& config);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

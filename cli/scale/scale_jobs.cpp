@@ -25,7 +25,7 @@
 #include "tools/scaling/study_report.h"
 #include "tools/scaling/tables.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -293,4 +293,4 @@ void mark_job_complete(const Rounds& rounds) {
   fs::remove(job_record(rounds.folder, rounds.only_ranks), absent);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

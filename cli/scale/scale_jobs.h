@@ -9,7 +9,7 @@
 
 #include "cli/scale/scale_nodes.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// Prints the jobs that `planned` still needs and their cost, and submits them if --submit was given. Returns
 /// the exit code, or nothing if the study is complete and only its report is to be rewritten.
@@ -20,4 +20,4 @@ namespace lockstep::programs {
 /// Called by a job that has measured everything for `rounds.only_ranks`.
 void mark_job_complete(const Rounds& rounds);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

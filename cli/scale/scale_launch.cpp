@@ -19,7 +19,7 @@
 #include "core/excerpt.h"
 #include "tools/scaling/study.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -127,4 +127,4 @@ void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::s
   if (code != 0 && signals.name().empty()) throw error_of(code, ranks, log);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -8,7 +8,7 @@
 #include "slurm/launcher.h"
 #include "trainer/run/signals.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// The launcher, "mpirun" or "srun", and its arguments other than the rank count.
 struct RankLauncher {
@@ -30,4 +30,4 @@ struct RankLauncher {
 void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::string>& words,
                 const std::string& log, const trainer::SignalWatch& signals);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

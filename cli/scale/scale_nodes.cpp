@@ -14,7 +14,7 @@
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -230,4 +230,4 @@ void place_on_nodes(const ScaleRequest& request, Rounds& rounds) {
   if (words.count("minutes") == 0) rounds.minutes = kNoBudgetMinutes;
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

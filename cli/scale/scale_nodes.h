@@ -12,7 +12,7 @@
 #include "cli/slurm_arguments.h"
 #include "cli/slurm_request.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 struct ScaleRequest {
   cxxopts::ParseResult words;  ///< of scale_usage(); with --nodes, --ranks and --launcher are filled in
@@ -37,4 +37,4 @@ struct ScaleRequest {
 /// Makes the launches of `rounds` fill whole nodes. Does nothing without --nodes.
 void place_on_nodes(const ScaleRequest& request, Rounds& rounds);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -19,7 +19,7 @@
 #include "tools/scaling/run_times.h"
 #include "trainer/report/progress.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -270,4 +270,4 @@ bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& s
   return signals.name().empty();
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -8,7 +8,7 @@
 #include "core/config/options.h"
 #include "tools/scaling/study.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 struct Rounds {
   RankLauncher starter;
@@ -48,4 +48,4 @@ void record_failure(const Error& error, const Rounds& rounds, scaling::Point& po
 /// Replaces scaling.json atomically. Throws Fault::config when it cannot be written.
 void save_study(const scaling::Study& study, const std::string& folder);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -11,7 +11,7 @@
 #include "tools/scaling/tables.h"
 #include "trainer/builtin/workload.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 namespace {
 
@@ -104,4 +104,4 @@ bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals, 
   return true;
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -5,7 +5,7 @@
 
 #include "cli/scale/scale_rounds.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 /// In the directory of a study: one run directory per training.
 inline constexpr const char* kTrainingsDirectory = "trainings";
@@ -21,4 +21,4 @@ void check_trainings(const Rounds& rounds, const Config& training, const scaling
 [[nodiscard]] bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals,
                                    scaling::Study& study, std::vector<Error>& failures);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

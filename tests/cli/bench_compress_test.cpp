@@ -4,7 +4,7 @@
 #include "comm/compress/compressor.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::bench_compress_test {
+namespace lockstep::cli::bench_compress_test {
 namespace {
 
 class BenchCompress : public ProgramTest {};
@@ -72,4 +72,4 @@ TEST_F(BenchCompress, codecs_alone_are_timed_down_to_one_value) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::bench_compress_test
+}  // namespace lockstep::cli::bench_compress_test

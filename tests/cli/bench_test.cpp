@@ -6,7 +6,7 @@
 #include "comm/bench/bench_allreduce.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::bench_test {
+namespace lockstep::cli::bench_test {
 namespace {
 
 std::set<std::string> schedule_names() {
@@ -228,4 +228,4 @@ TEST_F(Bench, what_cannot_end_well_is_refused_before_it_is_measured) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::bench_test
+}  // namespace lockstep::cli::bench_test

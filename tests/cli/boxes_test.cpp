@@ -2,7 +2,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::boxes_test {
+namespace lockstep::cli::boxes_test {
 namespace {
 
 class Boxes : public ProgramTest {
@@ -71,4 +71,4 @@ TEST_F(Boxes, a_bad_detection_is_rejected_with_its_row) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::boxes_test
+}  // namespace lockstep::cli::boxes_test

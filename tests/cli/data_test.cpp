@@ -7,7 +7,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::data_test {
+namespace lockstep::cli::data_test {
 namespace {
 
 std::string big_endian(std::uint32_t value) {
@@ -245,4 +245,4 @@ TEST_F(Data, a_disk_that_is_full_is_named_in_the_systems_words) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::data_test
+}  // namespace lockstep::cli::data_test

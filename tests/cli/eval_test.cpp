@@ -6,7 +6,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::eval_test {
+namespace lockstep::cli::eval_test {
 namespace {
 
 /// The figures of an evaluation line, without its seconds.
@@ -258,4 +258,4 @@ TEST_F(Eval, another_text_counts_in_the_tokens_of_the_training_only) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::eval_test
+}  // namespace lockstep::cli::eval_test

@@ -8,7 +8,7 @@
 #include "trainer/weights/state_dict.h"
 #include "trainer/weights/weights.h"
 
-namespace lockstep::programs::export_test {
+namespace lockstep::cli::export_test {
 namespace {
 
 class Export : public ProgramTest {
@@ -214,4 +214,4 @@ TEST_F(Export, the_name_of_the_file_tells_the_format_unless_an_option_does) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::export_test
+}  // namespace lockstep::cli::export_test

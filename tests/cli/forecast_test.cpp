@@ -2,7 +2,7 @@
 // cure.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::forecast_test {
+namespace lockstep::cli::forecast_test {
 namespace {
 
 class ForecastCommand : public ProgramTest {
@@ -119,4 +119,4 @@ TEST_F(ForecastCommand, impossible_words_are_refused) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::forecast_test
+}  // namespace lockstep::cli::forecast_test

@@ -3,7 +3,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::generate_test {
+namespace lockstep::cli::generate_test {
 namespace {
 
 class Generate : public ProgramTest {
@@ -121,4 +121,4 @@ TEST_F(Generate, weights_must_be_given_and_fit) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::generate_test
+}  // namespace lockstep::cli::generate_test

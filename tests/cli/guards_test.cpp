@@ -6,7 +6,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::guards_test {
+namespace lockstep::cli::guards_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -109,4 +109,4 @@ TEST_F(Guards, an_import_that_the_disk_has_no_room_for_fails_and_leaves_nothing)
 }
 
 }  // namespace
-}  // namespace lockstep::programs::guards_test
+}  // namespace lockstep::cli::guards_test

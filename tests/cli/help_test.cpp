@@ -1,7 +1,7 @@
 // What the command says about itself, and what it answers to words it does not know.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::help_test {
+namespace lockstep::cli::help_test {
 namespace {
 
 struct Page {
@@ -152,4 +152,4 @@ TEST(Slips, data_without_a_verb_shows_the_overview_and_fails) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::help_test
+}  // namespace lockstep::cli::help_test

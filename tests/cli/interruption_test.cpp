@@ -8,7 +8,7 @@
 #include "tests/support/shell.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::programs::interruption_test {
+namespace lockstep::cli::interruption_test {
 namespace {
 
 class Interruption : public testing::Test {
@@ -98,4 +98,4 @@ TEST_F(Interruption, term_to_one_rank_stops_all_resumably) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::interruption_test
+}  // namespace lockstep::cli::interruption_test

@@ -1,7 +1,7 @@
 // How long `lockstep train` trains: as the recipe says, for a trial, or until it gets no better.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::length_test {
+namespace lockstep::cli::length_test {
 namespace {
 
 class Length : public ProgramTest {
@@ -67,4 +67,4 @@ TEST_F(Length, target_ends_a_training_and_a_resumed_one_says_so) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::length_test
+}  // namespace lockstep::cli::length_test

@@ -4,7 +4,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::long_names_test {
+namespace lockstep::cli::long_names_test {
 namespace {
 
 struct Place {
@@ -59,4 +59,4 @@ INSTANTIATE_TEST_SUITE_P(
     [](const auto& each) { return std::string(each.param.name); });
 
 }  // namespace
-}  // namespace lockstep::programs::long_names_test
+}  // namespace lockstep::cli::long_names_test

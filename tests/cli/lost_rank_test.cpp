@@ -10,7 +10,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/sync/registry.h"
 
-namespace lockstep::programs::lost_rank_test {
+namespace lockstep::cli::lost_rank_test {
 namespace {
 
 class LostRank : public testing::TestWithParam<std::string> {
@@ -75,4 +75,4 @@ INSTANTIATE_TEST_SUITE_P(Asynchronous, LostRank,
                          [](const auto&) { return "server"; });
 
 }  // namespace
-}  // namespace lockstep::programs::lost_rank_test
+}  // namespace lockstep::cli::lost_rank_test

@@ -8,7 +8,7 @@
 
 #include <zlib.h>
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 inline std::string four_bytes(std::uint64_t value) {
   std::string bytes;
@@ -39,4 +39,4 @@ inline std::string png_text(int side, const std::array<std::uint8_t, 3>& colour)
          png_chunk("IDAT", packed) + png_chunk("IEND", "");
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

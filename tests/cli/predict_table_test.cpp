@@ -4,7 +4,7 @@
 #include "core/random.h"
 #include "tests/cli/predict_test.h"
 
-namespace lockstep::programs::predict_table_test {
+namespace lockstep::cli::predict_table_test {
 namespace {
 
 /// A table like public ones: numbers, a category, gaps, an id; whether a flat is dear follows from them.
@@ -89,4 +89,4 @@ TEST_F(Flats, what_does_not_fit_the_first_table_is_refused_or_told) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::predict_table_test
+}  // namespace lockstep::cli::predict_table_test

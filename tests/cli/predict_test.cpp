@@ -8,7 +8,7 @@
 #include "tests/cli/png_text.h"
 #include "tests/cli/predict_test.h"
 
-namespace lockstep::programs::predict_test {
+namespace lockstep::cli::predict_test {
 namespace {
 
 TEST_F(Predict, answers_are_those_of_an_evaluation_in_every_format) {
@@ -158,4 +158,4 @@ TEST_F(Predict, other_samples_and_places_are_refused_by_name) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::predict_test
+}  // namespace lockstep::cli::predict_test

@@ -7,7 +7,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 inline constexpr const char* kDevice = " --set device=" LOCKSTEP_TEST_DEVICE;
 
@@ -33,4 +33,4 @@ class Predict : public ProgramTest {
   }
 };
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -12,7 +12,7 @@
 #include "tests/support/shell.h"
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 using Json = nlohmann::json;
 
@@ -91,4 +91,4 @@ class ProgramTest : public testing::Test {
   ScratchDirectory scratch_;
 };
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -1,7 +1,7 @@
 // Ready recipes by name, and what completion offers: both in any folder, from wherever the program lies.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::recipe_test {
+namespace lockstep::cli::recipe_test {
 namespace {
 
 /// A small data set where the quickstart looks for its own, which takes seconds to make.
@@ -109,4 +109,4 @@ TEST(Completion, offers_commands_options_and_recipes) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::recipe_test
+}  // namespace lockstep::cli::recipe_test

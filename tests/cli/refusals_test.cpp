@@ -4,7 +4,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::refusals_test {
+namespace lockstep::cli::refusals_test {
 namespace {
 
 class Refusal : public testing::Test {
@@ -251,4 +251,4 @@ TEST_F(Refusal, an_error_before_mpi_starts_is_printed_once) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::refusals_test
+}  // namespace lockstep::cli::refusals_test

@@ -1,7 +1,7 @@
 // `lockstep report`: one page about runs, with everything in it, and nothing of theirs taken for markup.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::report_test {
+namespace lockstep::cli::report_test {
 namespace {
 
 class ReportCommand : public ProgramTest {
@@ -103,4 +103,4 @@ TEST_F(ReportCommand, says_what_is_no_run) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::report_test
+}  // namespace lockstep::cli::report_test

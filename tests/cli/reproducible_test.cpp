@@ -3,7 +3,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::reproducible_test {
+namespace lockstep::cli::reproducible_test {
 namespace {
 
 struct Subject {
@@ -81,4 +81,4 @@ INSTANTIATE_TEST_SUITE_P(Models, ReproducibleRanks,
                          [](const auto& each) { return std::string(each.param.name); });
 
 }  // namespace
-}  // namespace lockstep::programs::reproducible_test
+}  // namespace lockstep::cli::reproducible_test

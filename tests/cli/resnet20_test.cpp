@@ -6,7 +6,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::resnet20_test {
+namespace lockstep::cli::resnet20_test {
 namespace {
 
 const std::string kData = LOCKSTEP_SHARED_DATA;
@@ -55,4 +55,4 @@ TEST_F(PublishedResNet20, another_normalisation_or_shortcut_does_not_pass) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::resnet20_test
+}  // namespace lockstep::cli::resnet20_test

@@ -3,7 +3,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::scale_jobs_test {
+namespace lockstep::cli::scale_jobs_test {
 namespace {
 
 /// sbatch stores script N as the file N. A job is pending while the file queued-N exists.
@@ -94,4 +94,4 @@ TEST_F(ScaleJobs, rejects_what_could_not_run_as_asked) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::scale_jobs_test
+}  // namespace lockstep::cli::scale_jobs_test

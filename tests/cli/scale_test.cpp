@@ -5,7 +5,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::scale_test {
+namespace lockstep::cli::scale_test {
 namespace {
 
 class ScaleCommand : public ProgramTest {
@@ -204,4 +204,4 @@ TEST_F(ScaleCommand, stops_when_asked_and_keeps_what_it_has) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::scale_test
+}  // namespace lockstep::cli::scale_test

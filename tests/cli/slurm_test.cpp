@@ -2,7 +2,7 @@
 // becomes of the jobs is tested on a real Slurm in tests/cluster.
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::slurm_test {
+namespace lockstep::cli::slurm_test {
 namespace {
 
 class SlurmCommand : public ProgramTest {
@@ -153,4 +153,4 @@ TEST_F(SlurmCommand, training_takes_no_notice_of_the_section) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::slurm_test
+}  // namespace lockstep::cli::slurm_test

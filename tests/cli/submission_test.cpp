@@ -6,7 +6,7 @@
 #include "core/system/usable_cores.h"
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::submission_test {
+namespace lockstep::cli::submission_test {
 namespace {
 
 class Submission : public ProgramTest {
@@ -232,4 +232,4 @@ TEST_F(Submission, a_run_resumes_without_its_recipe_from_any_directory_and_after
 }
 
 }  // namespace
-}  // namespace lockstep::programs::submission_test
+}  // namespace lockstep::cli::submission_test

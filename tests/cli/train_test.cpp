@@ -7,7 +7,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::train_test {
+namespace lockstep::cli::train_test {
 namespace {
 
 const char* const kCnn = "{name: cnn, cnn: {channels: [4], dropout: 0.25}}";
@@ -273,4 +273,4 @@ TEST_F(Train, bytes_of_the_library_all_reduce_are_nominal) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::train_test
+}  // namespace lockstep::cli::train_test

@@ -9,7 +9,7 @@
 
 #include "tests/support/tiny_run.h"
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 Ran shell(const std::string& command, int limit_s) {
   const ScratchDirectory scratch, sessions;  // the command sees only its own files
@@ -43,4 +43,4 @@ std::string hash_in(const std::string& output) {
   return at == std::string::npos ? "" : output.substr(at + mark.size(), 16);
 }
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

@@ -3,7 +3,7 @@
 
 #include <string>
 
-namespace lockstep::programs {
+namespace lockstep::cli {
 
 struct Ran {
   int code = -1;       ///< exit code of the shell
@@ -18,4 +18,4 @@ struct Ran {
 /// The 16 digits after "parameters " in the closing lines, or empty.
 [[nodiscard]] std::string hash_in(const std::string& output);
 
-}  // namespace lockstep::programs
+}  // namespace lockstep::cli

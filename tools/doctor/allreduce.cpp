@@ -7,7 +7,7 @@
 #include "comm/device_transport.h"
 #include "core/device/memory.h"
 #include "tools/doctor/gpus.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::doctor {
 
@@ -43,7 +43,7 @@ Finding check_allreduce(Job& job) {
                                                comm::schedules().create("recursive_doubling", Options())));
   Finding found{.limit = fmt::format("an exact result within {:.0f} s", deadline_s)};
   try {
-    trainer::run_on_all_ranks(control, [&] {
+    control.run_on_all([&] {
       const std::string name = job.config.part_name("transport");
       const Options options = job.config.part("transport");
       found.value =
@@ -53,7 +53,7 @@ Finding check_allreduce(Job& job) {
       auto transport = comm::connect(name, options, *schedule, job.world, {device, deadline_s});
       verify_allreduce(*comm::make_collectives(std::move(transport), std::move(schedule)), device);
     });
-  } catch (const trainer::SharedError& error) {
+  } catch (const comm::SharedError& error) {
     ++timed_out_calls;  // a thread may still be in NCCL
     found.state = State::bad;
     found.value = error.origin() + ": " + error.what();

@@ -8,7 +8,6 @@
 #include <utility>
 #include <vector>
 
-#include "comm/collectives.h"
 #include "core/random.h"
 #include "core/system/log.h"
 #include "data/text/tokenizer.h"
@@ -21,7 +20,7 @@
 #include "trainer/inference/torch_inference.h"
 #include "trainer/inference/trained_replica.h"
 #include "trainer/setup/placement.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -86,7 +85,7 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
                          const std::string& predictions, const data::Dataset* known) {
   comm::Control control(host_collectives(config, world));
   std::unique_ptr<data::DataSource> own;
-  if (is_torch_model(config)) run_on_all_ranks(control, [&] { own = torch_source(config, false); });
+  if (is_torch_model(config)) control.run_on_all([&] { own = torch_source(config, false); });
   if (own && !predictions.empty()) throw no_predictions();
   if (own) return evaluate_torch(config, file, *own, world, control);
   const auto dataset = open_evaluated(config, file, known);
@@ -99,7 +98,7 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   const TrainedWeights weights{file, [&](const std::string& note) { notes.push_back(note); }};
   const models::ModuleOptions wanted = module_options(config, device_of(config, world), microbatch, false);
   std::unique_ptr<Replica> loaded;
-  run_on_all_ranks(control, [&] {
+  control.run_on_all([&] {
     loaded = std::make_unique<Replica>(trained_replica(config, weights, spec, wanted, &source));
   });
   Replica& replica = *loaded;

@@ -8,7 +8,7 @@
 #include "trainer/inference/prediction_writer.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 #include "trainer/weights/state_dict.h"
 
 namespace lockstep::trainer {
@@ -19,7 +19,7 @@ Evaluation evaluate_torch(const Config& config, const std::string& weights, cons
       module_options(config, device_of(config, world), evaluation_microbatch(config), false);
   const auto compute = compute_stream(config, options.backend_options.device);
   std::unique_ptr<Replica> replica;
-  run_on_all_ranks(control, [&] {
+  control.run_on_all([&] {
     replica =
         std::make_unique<Replica>(make_torch_module(config, {.source = &source}, options, weights), options);
   });

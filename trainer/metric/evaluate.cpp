@@ -12,7 +12,7 @@
 #include "trainer/metric/confusion.h"
 #include "trainer/metric/head_evaluation.h"
 #include "trainer/metric/test_time_augmentation.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -223,7 +223,7 @@ Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& s
     if (!options.show && replica.module().failure()) break;  // show() may be collective
   }
   if (replica.spec().defers_failures)
-    if (const auto error = first_error(replica.module().failure(), control)) throw SharedError(*error);
+    if (const auto error = control.first_error(replica.module().failure())) throw comm::SharedError(*error);
   if (control.maximum(done < shard.count ? 1 : 0) > 0) return {};
 
   Evaluation evaluation = evaluator.results(&control);

@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "core/hash.h"
 #include "core/random.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -128,13 +128,12 @@ void check_replicas_agree(const ParameterStore& store, std::int64_t step, comm::
   for (std::size_t rank = 0; rank < hashes.size(); ++rank) {
     if (hashes[rank] == hashes[0]) continue;
     // A shared error leads to no rescue checkpoint, which could be that of the wrong replica.
-    throw SharedError(
+    throw comm::SharedError(
         Error(Fault::communication,
               "rank " + std::to_string(rank) + " has different parameters (" +
                   hash_text(static_cast<std::uint64_t>(hashes[rank])) + ") than rank 0 (" +
                   hash_text(static_cast<std::uint64_t>(hashes[0])) + ") at step " + std::to_string(step),
-              "all ranks must run the same program on the same kind of processor and read the same files"),
-        "");
+              "all ranks must run the same program on the same kind of processor and read the same files"));
   }
 }
 

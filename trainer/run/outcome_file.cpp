@@ -13,7 +13,7 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -65,8 +65,8 @@ std::pair<int, std::string> current_failure() {
 std::string host_of_current_failure() {
   try {
     throw;
-  } catch (const SharedError& error) {
-    return error.origin().substr(error.origin().rfind(' ') + 1);
+  } catch (const comm::SharedError& error) {
+    return error.host();
   } catch (const Error&) {
     return this_host();
   }

@@ -10,7 +10,7 @@
 #include "trainer/run/signals.h"
 #include "trainer/setup/balancing.h"
 #include "trainer/setup/parts.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -132,7 +132,7 @@ void TrainingLoop::refit_average() {
   copy_to_host(ema.state(), before.data());
   refit_statistics(ema, run_.replica, run_.loader, run_.plan, at_.done, run_.control, run_.compute);
   balancer_.loader_moved();
-  if (run_.replica.spec().defers_failures && first_error(run_.replica.module().failure(), run_.control)) {
+  if (run_.replica.spec().defers_failures && run_.control.first_error(run_.replica.module().failure())) {
     copy_from_host(before.data(), ema.state());  // the failed rank's statistics are incomplete
     end_if_module_failed(at_.done - 1);
   }
@@ -267,7 +267,7 @@ void TrainingLoop::count_skips(std::int64_t skips, std::int64_t step, std::int64
 /// moved on, so the steps since the failure count as skipped.
 void TrainingLoop::end_if_module_failed(std::int64_t step) {
   if (!run_.replica.spec().defers_failures) return;
-  const auto error = first_error(run_.replica.module().failure(), run_.control);
+  const auto error = run_.control.first_error(run_.replica.module().failure());
   if (!error) return;
   if (urgent_saver_) urgent_saver_->end();
   unsent_.end(run_.engine);
@@ -278,7 +278,7 @@ void TrainingLoop::end_if_module_failed(std::int64_t step) {
     run_.engine.average_replicas();
   }
   saver_.save_and_wait(SaveReason::guard);
-  throw SharedError(*error);
+  throw comm::SharedError(*error);
 }
 
 void TrainingLoop::skip_through(std::int64_t step) {

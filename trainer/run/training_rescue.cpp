@@ -4,7 +4,7 @@
 
 #include "core/system/log.h"
 #include "trainer/run/training_loop.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -36,10 +36,10 @@ Outcome TrainingLoop::run() {
     if (run_.control.rank() == 0) token_.withdraw();
     report_progress();
     return outcome;
-  } catch (const SharedError& error) {
+  } catch (const comm::SharedError& error) {
     if (run_.control.rank() == 0) token_.withdraw();
     report_progress();
-    throw SharedError(with_checkpoint(error), error.origin());
+    throw comm::SharedError(with_checkpoint(error), error.rank(), error.host());
   } catch (const Error& error) {
     rescue(error.fault());
     throw with_checkpoint(error);

@@ -6,7 +6,7 @@
 
 #include "tests/cli/program_test.h"
 
-namespace lockstep::programs::run_test {
+namespace lockstep::cli::run_test {
 namespace {
 
 class Doctor : public ProgramTest {
@@ -102,4 +102,4 @@ TEST_F(Doctor, words_that_make_no_sense_are_errors_of_the_command_line) {
 }
 
 }  // namespace
-}  // namespace lockstep::programs::run_test
+}  // namespace lockstep::cli::run_test

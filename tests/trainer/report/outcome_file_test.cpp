@@ -11,7 +11,7 @@
 #include "core/error.h"
 #include "core/json_text.h"
 #include "tests/support/scratch_directory.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 
 namespace lockstep::trainer::outcome_file_test {
 namespace {
@@ -80,7 +80,7 @@ TEST_F(OutcomeFile, names_the_host_of_a_hardware_fault) {
   fail_with(Error(Fault::unfit, "ECC"));
   EXPECT_EQ(now().at("failed_host"), now().at("host"));
   open_outcome(directory());
-  fail_with(SharedError({Fault::unfit, "ECC"}, "rank 9 on node07"));
+  fail_with(comm::SharedError({Fault::unfit, "ECC"}, 9, "node07"));
   EXPECT_EQ(now().at("failed_host"), "node07");
   EXPECT_EQ(now().at("exit_code"), 77);
 }

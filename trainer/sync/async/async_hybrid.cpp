@@ -11,7 +11,7 @@
 #include "core/system/host_clock.h"
 #include "core/system/path_text.h"
 #include "core/vector/vector.h"
-#include "trainer/step/shared_error.h"
+#include "comm/collectives.h"
 #include "trainer/sync/async/async_plan.h"
 #include "trainer/sync/async/server_client.h"
 #include "trainer/sync/async/service_thread.h"
@@ -111,7 +111,7 @@ AsyncHybrid::AsyncHybrid(const SyncContext& site)
 AsyncBarrier AsyncHybrid::run(const AsyncLoop& loop) {
   if (local_steps_ < 0) local_steps_ = loop.from;
   averaged_ = false;
-  run_on_all_ranks(all_, [&] {
+  all_.run_on_all([&] {
     if (all_.rank() != 0) return;
     if (!coordinator_)
       coordinator_ = std::make_unique<Coordinator>(
