@@ -2,7 +2,8 @@
 
 # Test code is not optimised: it takes longer to compile than to run. For the same reason AddressSanitizer builds omit some checks of the
 # tests' own pointers and locals. The libraries under test keep all of them.
-set(test_options -O0)
+# Assertions contain __FILE__, which must be the same in every checkout for a compiler cache to share the objects.
+set(test_options -O0 "-fmacro-prefix-map=${PROJECT_SOURCE_DIR}/=")
 if(LOCKSTEP_SANITIZE STREQUAL "address")
   list(APPEND test_options -fno-sanitize=null,alignment,vptr,pointer-overflow,object-size,nonnull-attribute -fno-sanitize-address-use-after-scope)
 endif()
@@ -10,12 +11,18 @@ set(CMAKE_POSITION_INDEPENDENT_CODE OFF) # so that programs and libraries can sh
 lockstep_profile(test OPTIONS ${test_options} LINKS GTest::gtest nlohmann_json::nlohmann_json HEADERS <random> <gtest/gtest.h> <nlohmann/json.hpp>)
 target_compile_definitions(
   lockstep_test_options
-  INTERFACE LOCKSTEP_SOURCE="${PROJECT_SOURCE_DIR}"
-            LOCKSTEP_SHARED_DATA="${PROJECT_SOURCE_DIR}/../shared/data"
-            LOCKSTEP_MPIEXEC="${MPIEXEC_EXECUTABLE}"
-            LOCKSTEP_TEST_CPU=$<BOOL:${dnnl_FOUND}>
+  INTERFACE LOCKSTEP_TEST_CPU=$<BOOL:${dnnl_FOUND}>
             LOCKSTEP_TEST_SANITIZED=$<BOOL:${LOCKSTEP_SANITIZE}>
             LOCKSTEP_TEST_DEVICE="$<IF:$<BOOL:${dnnl_FOUND}>,cpu,reference>")
+
+set(LOCKSTEP_REFERENCE_DATA "../shared/data" CACHE STRING "Directory of the tests' reference data, absolute or relative to the source tree")
+cmake_path(ABSOLUTE_PATH LOCKSTEP_REFERENCE_DATA BASE_DIRECTORY "${PROJECT_SOURCE_DIR}" OUTPUT_VARIABLE reference_data)
+add_library(lockstep_test_paths STATIC "${PROJECT_SOURCE_DIR}/tests/support/paths.cpp")
+target_link_libraries(lockstep_test_paths PRIVATE lockstep_compile)
+target_compile_definitions(
+  lockstep_test_paths PRIVATE LOCKSTEP_SOURCE_DIR="${PROJECT_SOURCE_DIR}" LOCKSTEP_BUILD_DIR="${PROJECT_BINARY_DIR}"
+                              LOCKSTEP_REFERENCE_DATA="${reference_data}" LOCKSTEP_MPIEXEC="${MPIEXEC_EXECUTABLE}")
+target_link_libraries(lockstep_test_options INTERFACE lockstep_test_paths)
 
 # Makes target `group` build `program`.
 function(lockstep_add_to_group group program)

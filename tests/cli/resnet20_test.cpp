@@ -5,18 +5,17 @@
 
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/program_test.h"
+#include "tests/support/paths.h"
 
 namespace lockstep::programs::resnet20_test {
 namespace {
 
-const std::string kData = LOCKSTEP_SHARED_DATA;
-
 class PublishedResNet20 : public ProgramTest {
  protected:
   void SetUp() override {
-    const std::string records = kData + "/cifar10/dev_test.bin.xz";
-    if (!std::filesystem::exists(records) || !std::filesystem::exists(weights()))
-      GTEST_SKIP() << "cifar10 or resnet-cifar-weights is not here";
+    const std::string records = reference_data("cifar10/dev_test.bin.xz");
+    LOCKSTEP_NEEDS_DATA(records);
+    LOCKSTEP_NEEDS_DATA(weights());
     if (std::string(LOCKSTEP_TEST_DEVICE) != "cpu") GTEST_SKIP() << "the reference would take minutes";
     write_text(file("one.bin"), std::string(3073, '\0'));  // only the test records matter here
     const std::string output = run("$L data import cifar --train " + file("one.bin") + " --test " + records +
@@ -24,7 +23,7 @@ class PublishedResNet20 : public ProgramTest {
     EXPECT_PRED2(holds, output, "test         4000 samples");
     write_config("mean: [0.485, 0.456, 0.406], deviation: [0.229, 0.224, 0.225]");
   }
-  static std::string weights() { return kData + "/resnet-cifar-weights/resnet20_dev.h5"; }
+  static std::string weights() { return reference_data("resnet-cifar-weights/resnet20_dev.h5"); }
   void write_config(const std::string& normalisation) const {
     write_text(file("c.yaml"), "model: {name: resnet, resnet: {depth: 20}}\ndata: {files: [" +
                                    file("cifar.h5") + "], " + normalisation +

@@ -8,7 +8,6 @@ lockstep_test(
 add_executable(test_ending_ranks ending_ranks.cpp)
 lockstep_use_profile(test_ending_ranks test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(test_ending_ranks PRIVATE lockstep::comm)
-target_compile_definitions(test_comm PRIVATE LOCKSTEP_ENDING_RANKS="$<TARGET_FILE:test_ending_ranks>")
 add_dependencies(test_comm test_ending_ranks)
 
 add_subdirectory(allreduce)

@@ -16,9 +16,11 @@ namespace {
 
 using lockstep::testing::Ending;
 
+const std::string kEndingRanks = lockstep::build_path("tests/comm/test_ending_ranks");
+
 /// `more`: a schedule, and a folder for flight records.
 Ending run(int ranks, const std::string& how, const std::string& deadline_s, const std::string& more = "") {
-  return lockstep::testing::run_ranks(LOCKSTEP_ENDING_RANKS, ranks, how + " " + deadline_s + " " + more);
+  return lockstep::testing::run_ranks(kEndingRanks, ranks, how + " " + deadline_s + " " + more);
 }
 
 constexpr double kSeconds =
@@ -38,8 +40,8 @@ TEST(JobEnd, killed_rank_ends_the_job_and_is_named) {
 }
 
 /// Hides the end of a rank from Hydra, which would kill the others before they can report it.
-constexpr const char* kHiddenFromHydra =
-    R"(sh -c '[ -n "$MPI_LOCALNRANKS" ] || exec "$@"; "$@"; sleep 50' sh )" LOCKSTEP_ENDING_RANKS;
+const std::string kHiddenFromHydra =
+    R"(sh -c '[ -n "$MPI_LOCALNRANKS" ] || exec "$@"; "$@"; sleep 50' sh )" + kEndingRanks;
 
 /// srun leaves the others alone when a rank dies; so does an mpirun that is told to.
 TEST(JobEnd, others_miss_a_killed_rank_where_the_launcher_leaves_them_alone) {

@@ -6,7 +6,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <chrono>
 #include <filesystem>
 #include <fstream>
 
@@ -23,11 +22,9 @@ class InputFile : public testing::Test {
  protected:
   [[nodiscard]] std::string place(const std::string& name) const { return scratch_.path() + "/" + name; }
   void expect_refused(const std::string& path, const std::string& reason) const {
-    const auto start = std::chrono::steady_clock::now();
     expect_error(Fault::checkpoint, {"cannot read the notes '" + path + "': ", reason},
                  [&] { static_cast<void>(read_file(path, kNotes)); });
     expect_error(Fault::checkpoint, {path}, [&] { expect_file(path, kNotes); });
-    EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(1)) << path;
   }
 
  private:

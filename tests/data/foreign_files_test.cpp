@@ -11,15 +11,16 @@
 
 #include "data/import/info.h"
 #include "hdf5_raw.h"
+#include "tests/support/paths.h"
 
 namespace lockstep::data::foreign_files_test {
 namespace {
 
+const std::string kForeignFiles = reference_data("hdf5-files/pyfive");
+
 std::vector<std::filesystem::path> foreign_files() {
   std::vector<std::filesystem::path> files;
-  std::error_code absent;
-  for (const auto& entry : std::filesystem::directory_iterator(
-           std::string(LOCKSTEP_SHARED_DATA) + "/hdf5-files/pyfive", absent)) {
+  for (const auto& entry : std::filesystem::directory_iterator(kForeignFiles)) {
     files.push_back(entry.path());
   }
   std::ranges::sort(files);
@@ -78,8 +79,8 @@ void look_below(const Hdf5File& file, const std::string& group, int depth, Found
 }
 
 TEST(EighteenFiles, each_dataset_reads_alike_both_ways_or_is_refused_by_name) {
-  const std::filesystem::path root = std::string(LOCKSTEP_SHARED_DATA) + "/hdf5-files/pyfive";
-  if (!std::filesystem::exists(root)) GTEST_SKIP() << "no shared hdf5-files";
+  const std::filesystem::path root = kForeignFiles;
+  LOCKSTEP_NEEDS_DATA(kForeignFiles);
   const std::map<std::string, Found> expected = {
       {"attr_datatypes.hdf5", {0, 0}},
       {"chunked.hdf5", {1, 0}},
@@ -115,8 +116,8 @@ TEST(EighteenFiles, each_dataset_reads_alike_both_ways_or_is_refused_by_name) {
 }
 
 TEST(ForeignHdf5Files, each_of_the_18_is_described_and_its_numbers_are_read) {
+  LOCKSTEP_NEEDS_DATA(kForeignFiles);
   const auto files = foreign_files();
-  if (files.empty()) GTEST_SKIP() << "no shared hdf5-files";
   EXPECT_EQ(files.size(), 18U);
   testing::internal::CaptureStderr();
   for (const auto& path : files) {
@@ -128,8 +129,8 @@ TEST(ForeignHdf5Files, each_of_the_18_is_described_and_its_numbers_are_read) {
 }
 
 TEST(ForeignHdf5Files, cut_short_they_are_refused_or_read_but_never_crash) {
+  LOCKSTEP_NEEDS_DATA(kForeignFiles);
   const auto files = foreign_files();
-  if (files.empty()) GTEST_SKIP() << "no shared hdf5-files";
   const TemporaryFolder folder;
   for (const auto& path : files) {
     const auto whole = bytes_of_file(path);
@@ -142,8 +143,8 @@ TEST(ForeignHdf5Files, cut_short_they_are_refused_or_read_but_never_crash) {
 }
 
 TEST(ForeignHdf5Files, known_values_come_out_of_odd_types_layouts_and_filters) {
-  const auto root = std::string(LOCKSTEP_SHARED_DATA) + "/hdf5-files/pyfive/";
-  if (foreign_files().empty()) GTEST_SKIP() << "no shared hdf5-files";
+  const auto root = kForeignFiles + "/";
+  LOCKSTEP_NEEDS_DATA(kForeignFiles);
   const auto types = Hdf5File::open(root + "dataset_datatypes.hdf5");
   for (const auto& name : types.datasets()) {
     const double sign = name.starts_with("int") ? -1 : 1;  // the signed ones hold 0, -1, -2, -3
@@ -167,8 +168,8 @@ TEST(ForeignHdf5Files, known_values_come_out_of_odd_types_layouts_and_filters) {
 }
 
 TEST(ForeignHdf5Files, elements_that_are_not_numbers_are_refused_as_tensors_by_name) {
-  const auto path = std::string(LOCKSTEP_SHARED_DATA) + "/hdf5-files/pyfive/references.hdf5";
-  if (foreign_files().empty()) GTEST_SKIP() << "no shared hdf5-files";
+  const auto path = kForeignFiles + "/references.hdf5";
+  LOCKSTEP_NEEDS_DATA(kForeignFiles);
   const auto error = error_of([&] { (void)open_hdf5({path}, "/"); });
   EXPECT_EQ(error.fault(), Fault::data);
   EXPECT_TRUE(mentions(error, "references.hdf5") && mentions(error, "cannot be read as samples"))

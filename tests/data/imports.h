@@ -49,11 +49,6 @@ inline std::string list_of(const std::string& text) {
   return list += ']';
 }
 
-inline std::string shared(const std::string& name) { return std::string(LOCKSTEP_SHARED_DATA) + "/" + name; }
-
-#define SKIP_WITHOUT(path) \
-  if (!std::filesystem::exists(path)) GTEST_SKIP() << "no " << (path)
-
 inline std::string big_endian(std::int64_t value) {
   std::string bytes;
   for (int shift = 24; shift >= 0; shift -= 8) bytes += static_cast<char>(value >> shift & 0xff);

@@ -15,6 +15,7 @@
 #include "core/random.h"
 #include "data/io/utf8.h"
 #include "data/text/bpe.h"
+#include "tests/support/paths.h"
 
 namespace lockstep::data::tokenizer_test {
 namespace {
@@ -26,7 +27,6 @@ std::string contents(const std::string& path) {
   std::ifstream file(path, std::ios::binary);
   return {std::istreambuf_iterator<char>(file), {}};
 }
-std::string shared(const std::string& file) { return std::string(LOCKSTEP_SHARED_DATA) + "/" + file; }
 
 std::string random_bytes(std::size_t count, std::uint64_t seed) {
   const RandomSource random(seed, "bytes", 0);
@@ -120,8 +120,8 @@ TEST(CharacterTokenizer, unknown_or_damaged_text_is_refused_with_its_position) {
 }
 
 TEST(CharacterTokenizer, tinyshakespeare_has_65_characters) {
-  const std::string text = contents(shared("tinyshakespeare/input.txt"));
-  if (text.empty()) GTEST_SKIP() << "tinyshakespeare is not here";
+  const std::string text = contents(reference_data("tinyshakespeare/input.txt"));
+  LOCKSTEP_NEEDS_DATA(reference_data("tinyshakespeare"));
   const auto tokenizer = character_tokenizer(text);
   EXPECT_EQ(tokenizer->vocabulary_size(), 65);
   EXPECT_EQ(tokenizer->decode(tokenizer->encode(text)), text);
@@ -192,15 +192,16 @@ TEST(Gpt2Tokenizer, missing_file_is_named) {
 class Gpt2 : public testing::Test {
  protected:
   void SetUp() override {
-    if (!std::filesystem::exists(shared("gpt2-bpe/encoder.json"))) GTEST_SKIP() << "gpt2-bpe is not here";
-    static const auto once = gpt2_tokenizer(shared("gpt2-bpe/encoder.json"), shared("gpt2-bpe/vocab.bpe"));
+    LOCKSTEP_NEEDS_DATA(reference_data("gpt2-bpe"));
+    static const auto once =
+        gpt2_tokenizer(reference_data("gpt2-bpe/encoder.json"), reference_data("gpt2-bpe/vocab.bpe"));
     tokenizer_ = once.get();
   }
   Tokenizer* tokenizer_ = nullptr;
 };
 
 TEST_F(Gpt2, published_vectors_encode_exactly_and_decode_back) {
-  const auto vectors = json::parse(contents(shared("gpt2-bpe/gpt2_bpe_vectors_dev.json")));
+  const auto vectors = json::parse(contents(reference_data("gpt2-bpe/gpt2_bpe_vectors_dev.json")));
   ASSERT_EQ(vectors.size(), 36u);
   for (const auto& vector : vectors) {
     const auto text = vector["text"].get<std::string>();
@@ -212,10 +213,10 @@ TEST_F(Gpt2, published_vectors_encode_exactly_and_decode_back) {
 }
 
 TEST_F(Gpt2, tinyshakespeare_encodes_to_the_stored_tokens_within_seconds) {
-  const std::string text = contents(shared("tinyshakespeare/input.txt"));
-  std::string stored = contents(shared("tinyshakespeare/train_gpt2_u16.bin"));
-  stored += contents(shared("tinyshakespeare/val_gpt2_u16.bin"));
-  if (stored.empty()) GTEST_SKIP() << "tinyshakespeare is not here";
+  const std::string text = contents(reference_data("tinyshakespeare/input.txt"));
+  std::string stored = contents(reference_data("tinyshakespeare/train_gpt2_u16.bin"));
+  stored += contents(reference_data("tinyshakespeare/val_gpt2_u16.bin"));
+  LOCKSTEP_NEEDS_DATA(reference_data("tinyshakespeare"));
   // The 90/10 split was made on characters and each part encoded alone.
   const auto cut = static_cast<std::size_t>(0.9 * static_cast<double>(text.size()));
   const auto began = std::chrono::steady_clock::now();

@@ -9,6 +9,7 @@
 #include "models/graph/executor.h"
 #include "models/graph/fusion.h"
 #include "models/ops/reference/backend.h"
+#include "tests/models/needs_cpu_backend.h"
 
 namespace lockstep::models::fusion_patterns_test {
 namespace {
@@ -167,12 +168,8 @@ TEST(Fusion, sum_of_a_value_with_itself_stays_alone) {
 
 /// What the CPU backend runs as one kernel: everything else runs node by node.
 TEST(CpuFusion, takes_activations_and_residuals_into_products_and_norms) {
-  std::unique_ptr<Backend> backend;
-  try {
-    backend = make_backend("cpu", {});
-  } catch (const Error& error) {
-    GTEST_SKIP() << error.what();
-  }
+  LOCKSTEP_NEEDS_CPU_BACKEND();
+  const auto backend = make_backend("cpu", {});
   const std::set<std::string> taken{
       "batch_norm+add+relu", "batch_norm+relu",     "batch_norm+add",
       "conv2d+relu",         "conv2d+leaky_relu",   "conv_transpose2d+relu",
@@ -188,12 +185,8 @@ TEST(CpuFusion, takes_activations_and_residuals_into_products_and_norms) {
 }
 
 TEST(CpuFusion, leaky_relu_that_loses_the_sign_stays_alone) {
-  std::unique_ptr<Backend> backend;
-  try {
-    backend = make_backend("cpu", {});
-  } catch (const Error& error) {
-    GTEST_SKIP() << error.what();
-  }
+  LOCKSTEP_NEEDS_CPU_BACKEND();
+  const auto backend = make_backend("cpu", {});
   GraphBuilder b(2);
   const int x = b.linear(b.input({4}, Dtype::f32), "fc", {.out_features = 4}, {});
   b.predict(b.apply(LeakyRelu{-0.5f}, {x}, "leaky"));

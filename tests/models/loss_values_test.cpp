@@ -9,6 +9,7 @@
 #include "core/error.h"
 #include "core/random.h"
 #include "models/graph/executor.h"
+#include "tests/models/needs_cpu_backend.h"
 
 namespace lockstep::models::loss_values_test {
 namespace {
@@ -24,11 +25,10 @@ struct Losses {
 class OnBackend : public ::testing::TestWithParam<const char*> {
  protected:
   void SetUp() override {
-    try {
-      backend_ = make_backend(GetParam(), {});
-    } catch (const Error& error) {
-      GTEST_SKIP() << error.what();
+    if (std::string_view(GetParam()) == "cpu") {
+      LOCKSTEP_NEEDS_CPU_BACKEND();
     }
+    backend_ = make_backend(GetParam(), {});
   }
 
   /// `prediction` is of [rows, width]; `counted` is Pass::rows, `mode` Pass::mode.

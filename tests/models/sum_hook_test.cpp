@@ -9,6 +9,7 @@
 #include "core/error.h"
 #include "core/random.h"
 #include "models/graph/executor.h"
+#include "tests/models/needs_cpu_backend.h"
 
 namespace lockstep::models::sum_hook_test {
 namespace {
@@ -34,10 +35,8 @@ struct Result {
 class SumHookOf : public ::testing::TestWithParam<const char*> {
  protected:
   void SetUp() override {
-    try {
-      static_cast<void>(make_backend(GetParam(), {}));
-    } catch (const Error& error) {
-      GTEST_SKIP() << error.what();
+    if (std::string_view(GetParam()) == "cpu") {
+      LOCKSTEP_NEEDS_CPU_BACKEND();
     }
   }
 

@@ -8,6 +8,7 @@
 #include <sstream>
 
 #include "slurm/sweep.h"
+#include "tests/support/paths.h"
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
@@ -107,7 +108,7 @@ TEST(Templates, are_what_the_command_writes) {
   mpirun.launcher.kind = JobLauncher::Kind::open_mpi;
   for (const auto& [file, each] :
        {std::pair{"train.sbatch", job}, {"train-mpirun.sbatch", mpirun}, {"sweep.sbatch", sweep}}) {
-    const std::string path = std::string(LOCKSTEP_SOURCE "/slurm/") + file;
+    const std::string path = source_path("slurm/") + file;
     if (std::getenv("LOCKSTEP_WRITE_DOCS") != nullptr) std::ofstream(path) << batch_script(each);
     std::ifstream in(path);
     EXPECT_EQ(std::string(std::istreambuf_iterator<char>(in), {}), batch_script(each))

@@ -7,7 +7,6 @@ endif()
 add_library(lockstep_test_support STATIC ${sources})
 lockstep_use_profile(lockstep_test_support test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(lockstep_test_support PUBLIC lockstep::trainer)
-target_compile_definitions(lockstep_test_support PRIVATE LOCKSTEP_PROGRAM="${PROJECT_BINARY_DIR}/lockstep")
 
 add_library(lockstep_mpi_main OBJECT EXCLUDE_FROM_ALL mpi_main.cpp)
 lockstep_use_profile(lockstep_mpi_main test ${LOCKSTEP_JOIN_TESTS})

@@ -7,6 +7,7 @@
 #include <cstdlib>
 #include <fstream>
 
+#include "tests/support/paths.h"
 #include "tests/support/tiny_run.h"
 
 namespace lockstep::programs {
@@ -17,9 +18,9 @@ Ran shell(const std::string& command, int limit_s) {
   // The ranks share this machine: of network interfaces, Open MPI 5 would only warn among what is compared,
   // and to look for fabrics takes half of each start.
   std::ofstream(script)
-      << "export L=" LOCKSTEP_PROGRAM "\n"
-      << "export MPI='" LOCKSTEP_MPIEXEC " --bind-to none'\n"
-      << "source '" LOCKSTEP_SOURCE "/cmake/mpi_environment.sh'\n"
+      << "export L=" << build_path("lockstep") << "\n"
+      << "export MPI='" << mpiexec_path() << " --bind-to none'\n"
+      << "source '" << source_path("cmake/mpi_environment.sh") << "'\n"
       << "ranks_of() { for p in $(pgrep -P $1); do\n"
       << "  [ /proc/$p/exe -ef $L ] && echo $p || ranks_of $p; done; }\n"
       << "export OMPI_MCA_pml=ob1 OMPI_MCA_osc=sm OMPI_MCA_btl=^tcp,ofi,openib,uct OMPI_MCA_orte_tmpdir_base="

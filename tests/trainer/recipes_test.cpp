@@ -2,6 +2,7 @@
 // runs it.
 #include <gtest/gtest.h>
 
+#include "tests/support/paths.h"
 #include "trainer/builtin/config_schema.h"
 
 #include <filesystem>
@@ -13,7 +14,7 @@ namespace {
 
 std::vector<std::filesystem::path> recipes() {
   std::vector<std::filesystem::path> files;
-  for (const auto& entry : std::filesystem::directory_iterator(LOCKSTEP_SOURCE "/configs"))
+  for (const auto& entry : std::filesystem::directory_iterator(source_path("configs")))
     files.push_back(entry.path());
   return files;
 }

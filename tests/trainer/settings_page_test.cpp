@@ -7,13 +7,14 @@
 #include <fstream>
 #include <iterator>
 
+#include "tests/support/paths.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/setup/resume_policy.h"
 
 namespace lockstep::trainer::settings_page_test {
 namespace {
 
-constexpr auto kPage = LOCKSTEP_SOURCE "/docs/reference/settings.md";
+const std::string kPage = source_path("docs/reference/settings.md");
 constexpr auto kOpening =
     "# Settings\n\nEvery setting that a config (a YAML file) or `--set` accepts. This page is generated from "
     "the program's schema.\nSelect a component with `kind.name`, or `kind: name` for short, and configure it "

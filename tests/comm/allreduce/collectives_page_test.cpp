@@ -7,11 +7,12 @@
 #include <iterator>
 
 #include "comm/bench/bench_allreduce.h"
+#include "tests/support/paths.h"
 
 namespace lockstep::comm::collectives_page_test {
 namespace {
 
-constexpr auto kPage = LOCKSTEP_SOURCE "/docs/reference/collectives.md";
+const std::string kPage = source_path("docs/reference/collectives.md");
 const std::string kBegin = "<!-- costs -->\n";
 const std::string kEnd = "<!-- end of costs -->";
 

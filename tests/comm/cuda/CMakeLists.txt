@@ -6,7 +6,6 @@ lockstep_test(
 add_executable(test_peer_ending_ranks ending_ranks.cpp)
 lockstep_use_profile(test_peer_ending_ranks test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(test_peer_ending_ranks PRIVATE lockstep::comm lockstep_cuda_runtime)
-target_compile_definitions(test_comm_cuda PRIVATE LOCKSTEP_ENDING_RANKS="$<TARGET_FILE:test_peer_ending_ranks>")
 add_dependencies(test_comm_cuda test_peer_ending_ranks)
 
 add_subdirectory(fake_nccl)

@@ -20,7 +20,8 @@ class PeerJobEnd : public ::testing::TestWithParam<std::string> {
     if (cudaGetDeviceCount(&gpus) != cudaSuccess || gpus == 0) GTEST_SKIP() << "no GPU is visible";
   }
   static Ending run(const std::string& how) {
-    return lockstep::testing::run_ranks(LOCKSTEP_ENDING_RANKS, 2, how + " 3 " + GetParam());
+    return lockstep::testing::run_ranks(lockstep::build_path("tests/comm/cuda/test_peer_ending_ranks"), 2,
+                                        how + " 3 " + GetParam());
   }
 };
 

@@ -11,8 +11,10 @@
 namespace lockstep::data::damaged_files_test {
 namespace {
 
-/// The largest memory that this process had, in MiB.
+/// The largest memory that this process had, in MiB. Not measured under AddressSanitizer, which keeps freed
+/// memory in quarantine.
 long peak_memory() {
+  if (LOCKSTEP_TEST_SANITIZED != 0) return 0;
   rusage usage{};
   getrusage(RUSAGE_SELF, &usage);
   return usage.ru_maxrss / 1024;

@@ -1,7 +1,5 @@
 // What a file stores is what training sees: ink, deep samples, palettes and transparency become plain
 // colours, gamma curves stay out, and damage that leaves an image whole is no error.
-#include <chrono>
-
 #include <gtest/gtest.h>
 
 #include "data/codec/codec.h"
@@ -85,20 +83,35 @@ TEST(ImageCodec, missing_pixels_are_an_error) {
   EXPECT_EQ(decode(png.substr(0, png.size() - 12)).pixels, noise);  // only the end chunk is missing
 }
 
+/// Stops a decoder that invents rows for which the file has no data.
+class FewRows final : public RowReceiver {
+ public:
+  void begin(std::int64_t /*height*/, std::int64_t /*width*/) override {}
+  void row(const std::uint8_t* /*pixels*/) override {
+    if (++rows_ > 64) throw Error(Fault::internal, "too many rows");
+  }
+
+ private:
+  int rows_ = 0;
+};
+
+Error early_refusal(const std::string& file) {
+  FewRows rows;
+  return error_of([&] { (void)decode_rows(std::as_bytes(std::span(file)), "x", 0, rows); });
+}
+
 TEST(ImageCodec, sizes_beyond_what_the_file_can_hold_are_refused_at_once) {
-  const auto start = std::chrono::steady_clock::now();
   for (const bool progressive : {false, true}) {
     std::string jpeg = jpeg_file(8, 8, flat_pixels(64, {1, 2, 3}), {.progressive = progressive});
     const std::size_t frame = jpeg.find(progressive ? "\xff\xc2" : "\xff\xc0");
     jpeg.replace(frame + 5, 4, "\xff\xdc\xff\xdc");
-    EXPECT_TRUE(mentions(refusal(jpeg), "corrupt JPEG"));
+    EXPECT_TRUE(mentions(early_refusal(jpeg), "corrupt JPEG"));
   }
   for (const bool interlaced : {false, true}) {
     std::string png = png_file(8, 8, flat_pixels(64, {1, 2, 3}), {.interlaced = interlaced});
     png.replace(16, 8, std::string("\0\0\x90\0\0\0\x90\0", 8));
-    EXPECT_TRUE(mentions(refusal(png), "corrupt PNG"));
+    EXPECT_TRUE(mentions(early_refusal(png), "corrupt PNG"));
   }
-  EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(1));
   EXPECT_NO_THROW(expect_room("x", 1, 1, kMostImageBytes));
   EXPECT_TRUE(mentions(error_of([] { expect_room("x", 7, 9, kMostImageBytes + 1); }), "9 x 7"));
 }

@@ -8,16 +8,17 @@
 
 #include "data/text/tokenizer.h"
 #include "tests/data/imports.h"
+#include "tests/support/paths.h"
 
 namespace lockstep::data::import_test {
 namespace {
 
 TEST(FashionMnist, official_files_give_60000_and_10000_with_known_sums) {
-  SKIP_WITHOUT(shared("fashion-mnist"));
+  LOCKSTEP_NEEDS_DATA(reference_data("fashion-mnist"));
   const TemporaryFolder folder;
   const auto out = folder.file("fashion.h5");
   const auto written =
-      run("idx", {{"input", shared("fashion-mnist")}, {"output", out}, {"compression", "1"}});
+      run("idx", {{"input", reference_data("fashion-mnist")}, {"output", out}, {"compression", "1"}});
   EXPECT_EQ(written.splits,
             (std::vector<std::pair<std::string, std::int64_t>>{{"train", 60000}, {"test", 10000}}));
   const auto set = open_hdf5({out}, "train");
@@ -34,12 +35,12 @@ TEST(FashionMnist, official_files_give_60000_and_10000_with_known_sums) {
 }
 
 TEST(Cifar, shared_test_records_have_the_published_shape) {
-  SKIP_WITHOUT(shared("cifar10"));
+  LOCKSTEP_NEEDS_DATA(reference_data("cifar10"));
   const TemporaryFolder folder;
-  const auto test = list_of(shared("cifar10/dev_test.bin.xz"));
+  const auto test = list_of(reference_data("cifar10/dev_test.bin.xz"));
   const auto written = run("cifar", {{"train", test},
                                      {"test", test},
-                                     {"class_names", shared("cifar10/classes.txt")},
+                                     {"class_names", reference_data("cifar10/classes.txt")},
                                      {"compression", "0"},
                                      {"output", folder.file("c.h5")}});
   EXPECT_EQ(written.splits.front().second, 4000);
@@ -53,22 +54,23 @@ TEST(Cifar, shared_test_records_have_the_published_shape) {
 }
 
 TEST(Text, tinyshakespeare_has_65_characters_and_the_known_bpe_tokens) {
-  SKIP_WITHOUT(shared("tinyshakespeare"));
+  LOCKSTEP_NEEDS_DATA(reference_data("tinyshakespeare"));
+  LOCKSTEP_NEEDS_DATA(reference_data("gpt2-bpe"));
   const TemporaryFolder folder;
-  const auto input = list_of(shared("tinyshakespeare/input.txt"));
+  const auto input = list_of(reference_data("tinyshakespeare/input.txt"));
   (void)run("text", {{"input", input}, {"output", folder.file("c.h5")}});
   const auto characters = open_hdf5({folder.file("c.h5")}, "train");
   EXPECT_EQ(characters->classes(), 65);
   EXPECT_EQ(characters->size(), 1003854);
   const auto bpe = run("text", {{"input", input},
                                 {"tokenizer", "gpt2"},
-                                {"encoder", shared("gpt2-bpe/encoder.json")},
-                                {"vocabulary", shared("gpt2-bpe/vocab.bpe")},
+                                {"encoder", reference_data("gpt2-bpe/encoder.json")},
+                                {"vocabulary", reference_data("gpt2-bpe/vocab.bpe")},
                                 {"output", folder.file("b.h5")}});
   EXPECT_EQ(bpe.splits,
             (std::vector<std::pair<std::string, std::int64_t>>{{"train", 301966}, {"validation", 36059}}));
-  const auto raw = run("tokens", {{"train", list_of(shared("tinyshakespeare/train_gpt2_u16.bin"))},
-                                  {"validation", list_of(shared("tinyshakespeare/val_gpt2_u16.bin"))},
+  const auto raw = run("tokens", {{"train", list_of(reference_data("tinyshakespeare/train_gpt2_u16.bin"))},
+                                  {"validation", list_of(reference_data("tinyshakespeare/val_gpt2_u16.bin"))},
                                   {"output", folder.file("r.h5")}});
   EXPECT_EQ(raw.splits, bpe.splits);
   const auto ours = open_hdf5({folder.file("b.h5")}, "train");
@@ -85,9 +87,9 @@ TEST(Text, tinyshakespeare_has_65_characters_and_the_known_bpe_tokens) {
 }
 
 TEST(Climate, temperatures_become_pairs_for_super_resolution) {
-  SKIP_WITHOUT(shared("climate/trefht_dev.h5"));
+  LOCKSTEP_NEEDS_DATA(reference_data("climate/trefht_dev.h5"));
   const TemporaryFolder folder;
-  const auto written = run("hdf5", {{"input", shared("climate/trefht_dev.h5")},
+  const auto written = run("hdf5", {{"input", reference_data("climate/trefht_dev.h5")},
                                     {"tensors", "[field=/trefht]"},
                                     {"sample_axes", "2"},
                                     {"held_back", "[3]"},

@@ -5,19 +5,16 @@
 
 #include <string>
 
+#include "core/device/backends.h"
 #include "core/error.h"
 #include "models/ops/kernel.h"
 
 namespace lockstep::models::testing {
 
-/// Empty when a GPU can be used, else what stands against it.
+/// Empty if a GPU is visible. The backend is not asked: an error in it must fail the test.
 inline std::string why_no_gpu() {
-  try {
-    (void)make_backend("cuda", {.sum = {}});
-    return {};
-  } catch (const Error& error) {
-    return error.what();
-  }
+  std::string why;
+  return visible_devices(DeviceKind::cuda, why) == 0 ? why : "";
 }
 
 }  // namespace lockstep::models::testing

@@ -9,6 +9,7 @@
 #include <set>
 
 #include "tests/models/onnx/onnx_runner.h"
+#include "tests/support/paths.h"
 
 namespace lockstep::models::testing {
 
@@ -16,7 +17,7 @@ void PrintTo(const OnnxCase& each, std::ostream* out) { *out << each.name; }
 
 namespace {
 
-const std::string kFile = std::string(LOCKSTEP_SHARED_DATA) + "/onnx-node-vectors/onnx_node_vectors_dev.h5";
+const std::string kFile = reference_data("onnx-node-vectors/onnx_node_vectors_dev.h5");
 
 /// Empty, when the file is not there.
 const std::vector<OnnxCase>& all_cases() {
@@ -66,7 +67,7 @@ const std::map<std::string, int> kNotApplicable{
     {"Sigmoid", 1},       {"Softplus", 1},  {"Transpose", 5}};
 
 TEST(OnnxVectors, every_case_runs_or_is_known_not_to_apply) {
-  if (all_cases().empty()) GTEST_SKIP() << "no " << kFile;
+  LOCKSTEP_NEEDS_DATA(kFile);
   std::map<std::string, int> left_out;
   for (const OnnxCase& each : all_cases()) {
     const std::string why = why_not_applicable(each);
@@ -79,7 +80,7 @@ TEST(OnnxVectors, every_case_runs_or_is_known_not_to_apply) {
 }
 
 TEST(OnnxVectors, a_wrong_attribute_is_noticed) {
-  if (all_cases().empty()) GTEST_SKIP() << "no " << kFile;
+  LOCKSTEP_NEEDS_DATA(kFile);
   const std::map<std::string, std::string> wrong{
       {"test_conv_with_strides_padding",
        R"({"pads": [1, 1, 1, 1], "strides": [2, 2], "dilations": [1, 1], "group": 1})"},

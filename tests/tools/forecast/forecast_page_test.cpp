@@ -9,13 +9,14 @@
 #include <iterator>
 
 #include "comm/forecast/link_text.h"
+#include "tests/support/paths.h"
 #include "tools/forecast/forecast.h"
 #include "trainer/builtin/config_schema.h"
 
 namespace lockstep::trainer::forecast_page_test {
 namespace {
 
-constexpr auto kPage = LOCKSTEP_SOURCE "/docs/benchmarks/large-jobs.md";
+const std::string kPage = source_path("docs/benchmarks/large-jobs.md");
 const std::string kBegin = "<!-- published -->\n";
 const std::string kEnd = "<!-- end of published -->";
 

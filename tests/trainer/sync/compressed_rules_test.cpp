@@ -11,6 +11,7 @@
 
 #include "comm/compress/compression.h"
 #include "core/random.h"
+#include "tests/support/paths.h"
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/setup/run_plan.h"
@@ -216,14 +217,14 @@ std::string support_table() {
 }
 
 TEST(CompressedRules, documented_table_is_what_the_planner_accepts) {
-  constexpr auto kPage = LOCKSTEP_SOURCE "/docs/reference/compression.md";
-  std::ifstream file(kPage);
+  const std::string path = source_path("docs/reference/compression.md");
+  std::ifstream file(path);
   std::string page{std::istreambuf_iterator<char>(file), {}};
   const std::size_t begin = page.find("<!-- generated"), end = page.find("<!-- end");
   ASSERT_TRUE(begin < end && end != std::string::npos);
   const std::size_t first = page.find('\n', begin) + 1;
   if (std::getenv("LOCKSTEP_WRITE_DOCS") != nullptr) {
-    std::ofstream(kPage) << page.replace(first, end - first, support_table());
+    std::ofstream(path) << page.replace(first, end - first, support_table());
     return;
   }
   EXPECT_EQ(page.substr(first, end - first), support_table())

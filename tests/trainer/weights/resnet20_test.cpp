@@ -15,6 +15,8 @@
 #include "data/hdf5/hdf5_file.h"
 #include "models/graph/executor.h"
 #include "tests/models/model_support.h"
+#include "tests/models/needs_cpu_backend.h"
+#include "tests/support/paths.h"
 #include "trainer/weights/weights.h"
 
 namespace lockstep::trainer::resnet20_test {
@@ -25,9 +27,8 @@ constexpr std::size_t kPixels = 3 * 32 * 32;
 constexpr std::size_t kRecordBytes = 1 + kPixels;
 constexpr std::int64_t kClasses = 10;
 
-std::string shared(const std::string& file) { return std::string(LOCKSTEP_SHARED_DATA) + "/" + file; }
-const std::string kWeights = shared("resnet-cifar-weights/resnet20_dev.h5");
-const std::string kTest = shared("cifar10/dev_test.bin.xz");
+const std::string kWeights = reference_data("resnet-cifar-weights/resnet20_dev.h5");
+const std::string kTest = reference_data("cifar10/dev_test.bin.xz");
 
 std::vector<std::uint8_t> unpacked(const std::string& path, std::size_t bytes) {
   std::ifstream file(path, std::ios::binary);
@@ -106,9 +107,8 @@ void expect_near_published(const std::vector<float>& logits) {
 class ResNet20 : public testing::Test {
  protected:
   void SetUp() override {
-    if (!std::filesystem::exists(kWeights) || !std::filesystem::exists(kTest)) {
-      GTEST_SKIP() << "cifar10 or resnet-cifar-weights is not here";
-    }
+    LOCKSTEP_NEEDS_DATA(kWeights);
+    LOCKSTEP_NEEDS_DATA(kTest);
     data_ = unpacked(kTest, kRecords * kRecordBytes);
   }
   std::vector<std::uint8_t> data_;
@@ -120,14 +120,10 @@ TEST_F(ResNet20, reference_backend_gives_the_published_logits) {
 }
 
 TEST_F(ResNet20, cpu_backend_gets_3688_of_4000_right_with_the_published_logits) {
-  std::unique_ptr<models::Backend> backend;
-  try {
-    models::BackendOptions options;
-    options.threads = 2;
-    backend = models::make_backend("cpu", options);
-  } catch (const Error& error) {
-    GTEST_SKIP() << error.what();
-  }
+  LOCKSTEP_NEEDS_CPU_BACKEND();
+  models::BackendOptions options;
+  options.threads = 2;
+  const auto backend = models::make_backend("cpu", options);
   const auto logits = logits_of(*backend, data_, kRecords, 100);
   EXPECT_EQ(correct(logits, data_), 3688);
   expect_near_published(logits);

@@ -11,6 +11,7 @@
 #include "comm/collectives.h"
 #include "comm/worlds.h"
 #include "core/error.h"
+#include "tests/support/paths.h"
 #include "tests/trainer/weights/weights_subject.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/state_file.h"
@@ -230,8 +231,8 @@ TEST(Weights, foreign_and_missing_files_are_refused_by_name) {
 }
 
 TEST(Weights, published_resnet20_state_dict_loads) {
-  const std::string path = std::string(LOCKSTEP_SHARED_DATA) + "/resnet-cifar-weights/resnet20_dev.h5";
-  if (!std::filesystem::exists(path)) GTEST_SKIP() << "resnet-cifar-weights is not here";
+  const std::string path = reference_data("resnet-cifar-weights/resnet20_dev.h5");
+  LOCKSTEP_NEEDS_DATA(path);
   Subject subject = resnet();
   load_weights(path, *subject.model, subject.store);
   const NamedTensors file = read_state_dict(path);
