@@ -2,8 +2,8 @@
 #include <new>
 
 #include "api/call.h"
-#include "trainer/external/abi.h"
 #include "comm/collectives.h"
+#include "trainer/external/abi.h"
 
 namespace lockstep::api {
 

@@ -65,8 +65,7 @@ Config training_config(const lockstep_train_options& options) {
   if (!cli::threads_unset(config)) return config;
   const int threads =
       config.section("train").boolean("reproducible") ? 1 : std::min(reserved_cores(), usable_cores());
-  return config.with(
-      {cli::threads_key(config) + "=" + std::to_string(threads) + " # " + kAutomaticOrigin});
+  return config.with({cli::threads_key(config) + "=" + std::to_string(threads) + " # " + kAutomaticOrigin});
 }
 
 /// The logger and the signal handlers belong to the process, so only one instance can exist.

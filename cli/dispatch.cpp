@@ -18,13 +18,13 @@
 #include "cli/command.h"
 #include "cli/recipe.h"
 #include "cli/version.h"
+#include "comm/collectives.h"
 #include "comm/transport/rank_loss.h"
 #include "comm/worlds.h"
 #include "core/device/memory.h"
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
-#include "comm/collectives.h"
 
 namespace lockstep::cli {
 

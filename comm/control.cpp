@@ -69,7 +69,8 @@ std::vector<std::uint8_t> transposed_chunks(Collectives& collectives, Stream& st
 std::shared_ptr<const Schedule> low_latency_schedule() { return schedule_called("recursive_doubling"); }
 
 Error current_error() {
-  constexpr auto kMemoryHint = "use a smaller file, batch or model, or raise the memory limit (ulimit -v, Slurm's --mem)";
+  constexpr auto kMemoryHint =
+      "use a smaller file, batch or model, or raise the memory limit (ulimit -v, Slurm's --mem)";
   try {
     throw;
   } catch (const Error& error) {

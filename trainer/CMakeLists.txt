@@ -76,27 +76,27 @@ lockstep_library(
           report/step_statistics.cpp
           report/stragglers.cpp
           report/tensorboard.cpp
+          run/async_steps.cpp
           run/checkpointer.cpp
           run/diagnose.cpp
           run/early_stopping.cpp
-          run/emergency_checkpoint.cpp
-          run/energy_use.cpp
           run/no_sync_steps.cpp
           run/outcome_file.cpp
           run/refit_statistics.cpp
+          run/rescue.cpp
           run/resume.cpp
+          run/run_context.cpp
           run/run_facts.cpp
           run/signals.cpp
           run/state_kinds.cpp
           run/step_engine.cpp
+          run/step_observers.cpp
+          run/stop_request.cpp
           run/straggler.cpp
           run/time_limit.cpp
           run/trace_window.cpp
           run/training.cpp
-          run/training_async.cpp
           run/training_job.cpp
-          run/training_loop.cpp
-          run/training_rescue.cpp
           run/workload.cpp
           setup/balancing.cpp
           setup/batch_plan.cpp

@@ -42,10 +42,10 @@ std::optional<CommandOutput> command_output(const std::vector<std::string>& word
       Clock::now() + std::chrono::duration_cast<Clock::duration>(std::chrono::duration<double>(patience_s));
   std::array<int, 2> pipe{};
   if (::pipe2(pipe.data(), O_CLOEXEC) != 0) return std::nullopt;
-  Subprocess child(
-      words,
-      {.redirects = {{STDIN_FILENO, Subprocess::kDevNull}, {STDOUT_FILENO, pipe[1]}, {STDERR_FILENO, pipe[1]}},
-       .own_group = true});
+  Subprocess child(words, {.redirects = {{STDIN_FILENO, Subprocess::kDevNull},
+                                         {STDOUT_FILENO, pipe[1]},
+                                         {STDERR_FILENO, pipe[1]}},
+                           .own_group = true});
   ::close(pipe[1]);
   CommandOutput output;
   const bool whole = child.start_error() == 0 && read_all(pipe[0], deadline, output.text);

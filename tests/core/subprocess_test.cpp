@@ -28,9 +28,9 @@ TEST(Subprocess, missing_program_has_a_start_error_and_no_process_to_signal) {
 TEST(Subprocess, descriptors_are_copied_emptied_and_closed) {
   std::array<int, 2> pipe{};
   ASSERT_EQ(::pipe(pipe.data()), 0);
-  Subprocess child({"sh", "-c", "cat; printf a; printf b >&2 || printf c"},
-                   {.redirects = {{0, Subprocess::kDevNull}, {1, pipe[1]}, {2, Subprocess::kClosed}},
-                    .own_group = false});
+  Subprocess child(
+      {"sh", "-c", "cat; printf a; printf b >&2 || printf c"},
+      {.redirects = {{0, Subprocess::kDevNull}, {1, pipe[1]}, {2, Subprocess::kClosed}}, .own_group = false});
   EXPECT_EQ(child.wait(), 0);
   ::close(pipe[1]);
   std::array<char, 8> text{};

@@ -4,10 +4,10 @@
 
 #include <utility>
 
+#include "comm/collectives.h"
 #include "comm/device_transport.h"
 #include "core/device/memory.h"
 #include "tools/doctor/gpus.h"
-#include "comm/collectives.h"
 
 namespace lockstep::doctor {
 

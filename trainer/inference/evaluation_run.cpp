@@ -8,6 +8,7 @@
 #include <utility>
 #include <vector>
 
+#include "comm/collectives.h"
 #include "core/random.h"
 #include "core/system/log.h"
 #include "data/text/tokenizer.h"
@@ -20,7 +21,6 @@
 #include "trainer/inference/torch_inference.h"
 #include "trainer/inference/trained_replica.h"
 #include "trainer/setup/placement.h"
-#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -98,9 +98,8 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   const TrainedWeights weights{file, [&](const std::string& note) { notes.push_back(note); }};
   const models::ModuleOptions wanted = module_options(config, device_of(config, world), microbatch, false);
   std::unique_ptr<Replica> loaded;
-  control.run_on_all([&] {
-    loaded = std::make_unique<Replica>(trained_replica(config, weights, spec, wanted, &source));
-  });
+  control.run_on_all(
+      [&] { loaded = std::make_unique<Replica>(trained_replica(config, weights, spec, wanted, &source)); });
   Replica& replica = *loaded;
   if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
     notes.push_back(std::move(other));

@@ -3,12 +3,12 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 
+#include "comm/collectives.h"
 #include "trainer/external/python.h"
 #include "trainer/external/torch_model.h"
 #include "trainer/inference/prediction_writer.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "comm/collectives.h"
 #include "trainer/weights/state_dict.h"
 
 namespace lockstep::trainer {

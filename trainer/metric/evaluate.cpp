@@ -8,11 +8,11 @@
 #include <optional>
 #include <utility>
 
+#include "comm/collectives.h"
 #include "core/system/log.h"
 #include "trainer/metric/confusion.h"
 #include "trainer/metric/head_evaluation.h"
 #include "trainer/metric/test_time_augmentation.h"
-#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 

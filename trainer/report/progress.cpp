@@ -8,8 +8,8 @@
 namespace lockstep::trainer {
 
 bool Progress::note_evaluation(double value, bool larger_is_better) {
-  const bool repeated = judged == done;
-  judged = done;
+  const bool repeated = evaluated == done;
+  evaluated = done;
   const bool better = !std::isnan(value) &&  // nothing would ever be better than that
                       (!best || (larger_is_better ? value > *best : value < *best));
   if (better) {
@@ -34,7 +34,7 @@ constexpr std::pair<const char*, double SpentTime::*> kSpent[] = {{"start", &Spe
 
 void Progress::save(StateWriter& writer) const {
   writer.integer("skips", skips);
-  writer.integer("judged", judged);
+  writer.integer("judged", evaluated);
   if (global_batch > 0) writer.integer("global_batch", global_batch);
   if (more_samples != 0) writer.integer("more_samples", more_samples);
   if (wire_bytes > 0) writer.integer("wire_bytes", wire_bytes);
@@ -44,7 +44,7 @@ void Progress::save(StateWriter& writer) const {
     if (spent.total() > 0) seconds.real(name, spent.*part);
   if (!reached.empty()) writer.text("reached", reached);
   writer.integer("worse", worse);  // also 0: later.h5 hides the count from before the evaluation
-  if (!judged_by.empty()) writer.text("judged_by", judged_by);
+  if (!criterion.empty()) writer.text("judged_by", criterion);
   if (best) writer.real("best", *best);
   if (best_step) writer.integer("best_step", *best_step);
 }
@@ -58,7 +58,7 @@ void Progress::load(const StateReader& reader, std::int64_t step) {
   if (reader.has("split")) split = reader.integers("split");
   if (reader.has("reached")) reached = reader.text("reached");
   if (reader.has("best_step")) best_step = reader.integer("best_step");
-  if (!reader.has("judged_by") || judged_by.empty() || reader.text("judged_by") == judged_by) {
+  if (!reader.has("judged_by") || criterion.empty() || reader.text("judged_by") == criterion) {
     if (reader.has("best")) best = reader.real("best");
     if (reader.has("worse")) worse = reader.integer("worse");
   }
@@ -67,7 +67,7 @@ void Progress::load(const StateReader& reader, std::int64_t step) {
   if (global_batch > 0 && reader.has("global_batch"))
     more_samples += step * (reader.integer("global_batch") - global_batch);
   first = next = done = saved = step;
-  judged = reader.has("judged") ? reader.integer("judged") : step;
+  evaluated = reader.has("judged") ? reader.integer("judged") : step;
 }
 
 std::string duration_text(double seconds) {

@@ -21,16 +21,16 @@ struct SpentTime {
 };
 
 struct Progress {
-  std::int64_t first = 0;      ///< step at which this process began
-  std::int64_t next = 0;       ///< step to enqueue
-  std::int64_t done = 0;       ///< updates done
-  std::int64_t skips = 0;      ///< steps left out because they were not finite
-  std::int64_t saved = -1;     ///< step of the newest checkpoint
-  std::int64_t judged = -1;    ///< step of the newest evaluation
-  std::optional<double> best;  ///< best value of the metric so far
+  std::int64_t first = 0;       ///< step at which this process began
+  std::int64_t next = 0;        ///< step to enqueue
+  std::int64_t done = 0;        ///< updates done
+  std::int64_t skips = 0;       ///< steps left out because they were not finite
+  std::int64_t saved = -1;      ///< step of the newest checkpoint
+  std::int64_t evaluated = -1;  ///< step of the newest evaluation
+  std::optional<double> best;   ///< best value of the metric so far
   std::optional<std::int64_t> best_step;
   std::int64_t worse = 0;  ///< evaluations in a row that were no better
-  std::string judged_by;   ///< metric and split: values of others are not compared; empty: unknown
+  std::string criterion;   ///< metric and split: values of others are not compared; empty: unknown
   std::string reached;     ///< the target (Target::text()) that the newest evaluation reached; empty: none
   SpentTime spent;         ///< also by processes before this one; where there is a target
   std::int64_t global_batch = 0;  ///< samples of a step over all ranks; 0: unknown
@@ -52,12 +52,12 @@ struct Progress {
 
   /// True when the best evaluation lies `patience` (> 0) evaluations back.
   [[nodiscard]] bool out_of_patience(std::int64_t patience) const {
-    return patience > 0 && judged == done && worse >= patience;
+    return patience > 0 && evaluated == done && worse >= patience;
   }
 
   void save(StateWriter& writer) const;
   /// Continues after `step`, the one that the checkpoint was written at, with steps of `global_batch` and
-  /// evaluations `judged_by`. Where those were others, the next one is the best.
+  /// evaluations `criterion`. Where those were others, the next one is the best.
   void load(const StateReader& reader, std::int64_t step);
 };
 

@@ -14,11 +14,10 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// How much the thread that writes is nicer than those that train: on a full machine it gets a tenth of what
-/// they get.
-constexpr int kPoliteness = 10;
+/// Added to the writer thread's nice value: on a busy machine it gets a tenth of a training thread's time.
+constexpr int kWriterNiceness = 10;
 
-/// Lets updates happen again when the model was copied, or could not be.
+/// Lets optimizer updates continue once the model has been copied, or the copy has failed.
 class Held {
  public:
   explicit Held(StepEngine& engine) : engine_(engine) {}
@@ -34,7 +33,7 @@ double seconds_since(std::chrono::steady_clock::time_point start) {
   return std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
 }
 
-/// How long ago a checkpoint was written, also by a process before this one.
+/// How long ago a checkpoint was written, possibly by an earlier process.
 std::string age_text(const std::string& place) {
   std::error_code unknown;
   const auto written = std::filesystem::last_write_time(place + "/manifest.json", unknown);
@@ -52,10 +51,10 @@ double checkpoint_interval_s(double every_s, double save_s, bool adaptive) {
   return std::max(every_s, save_s / kMostShare);
 }
 
-Checkpointer::Checkpointer(const Subject& run)
+Checkpointer::Checkpointer(RunContext& run)
     : run_(run),
       every_s_(60 * run.config.section("checkpoint").real("every_minutes")),
-      adaptive_(run.control.size() > 1 && !run.survivors_save &&
+      adaptive_(run.control.size() > 1 && !run.survivors_save() &&
                 !run.config.section("checkpoint").given("every_minutes")),
       background_(run.config.section("checkpoint").boolean("background")) {}
 
@@ -67,27 +66,29 @@ bool Checkpointer::due() const {
 /// An optimizer keeps up to two moments per parameter, and shared disks write 100 MB/s.
 double Checkpointer::expected_save_s() const noexcept {
   constexpr double kBytes = 12, kBytesPerSecond = 100e6;
-  return save_s_ > 0 ? save_s_ : static_cast<double>(run_.parameters) * kBytes / kBytesPerSecond;
+  if (save_s_ > 0) return save_s_;
+  const auto parameters = static_cast<double>(run_.replica.store().all_parameters().canonical_count());
+  return parameters * kBytes / kBytesPerSecond;
 }
 
-KeepRule Checkpointer::rule(const Progress& at) const {
+KeepRule Checkpointer::keep_rule(const Progress& at) const {
   const Options& settings = run_.config.section("checkpoint");
   KeepRule keep{settings.integer("keep"), std::nullopt};
   if (settings.boolean("best")) keep.best = at.best_step;
   return keep;
 }
 
-Checkpoint Checkpointer::gather(const Progress& at, bool guard, bool alone, StateMap shared_map) const {
+Checkpoint Checkpointer::gather(const Progress& at, bool periodic, bool alone, StateMap shared_map) const {
   Checkpoint checkpoint;
   checkpoint.shared = std::move(shared_map);
   checkpoint.step = at.done;
   checkpoint.fingerprint = hash_text(run_.config.fingerprint());
-  checkpoint.guard = guard;
+  checkpoint.guard = periodic;
   StateWriter own(checkpoint.mine);
-  run_.engine.save_own(own);
+  run_.engine->save_own(own);
   if (!alone && run_.control.rank() != 0) return checkpoint;
   StateWriter shared(checkpoint.shared);
-  run_.engine.save(shared);
+  run_.engine->save(shared);
   shared.all_of(run_.constants);
   StateWriter progress = shared.scope("progress");
   at.save(progress);
@@ -97,37 +98,38 @@ Checkpoint Checkpointer::gather(const Progress& at, bool guard, bool alone, Stat
 
 double Checkpointer::write(const Progress& at, const Checkpoint& checkpoint) const {
   const auto start = Clock::now();
-  static_cast<void>(save_checkpoint(run_.directory, checkpoint, rule(at), run_.control));
+  static_cast<void>(
+      save_checkpoint(run_.options.run_directory, checkpoint, keep_rule(at), run_.checkpoint_control));
   return seconds_since(start);
 }
 
-/// Where all that differs per rank is what updates change, the copy can be made while the next step runs.
-void Checkpointer::begin(bool guard, bool waits) {
+/// Without per-rank state, only the update changes what is saved, so the copy can overlap the next step.
+void Checkpointer::start_writing(bool periodic, bool waits) {
   const bool held =
-      !waits && run_.control.rank() == 0 && run_.engine.saves_alone() && run_.engine.hold_updates();
+      !waits && run_.control.rank() == 0 && run_.engine->saves_alone() && run_.engine->hold_updates();
   Checkpoint checkpoint;
   if (!held)
-    checkpoint = gather(run_.at, guard, false,
+    checkpoint = gather(run_.progress, periodic, false,
                         waits ? StateMap{.borrows = true} : StateMap{.spare = std::move(spare_)});
-  auto work = [this, at = run_.at, guard, held, checkpoint = std::move(checkpoint)]() mutable {
+  auto work = [this, at = run_.progress, periodic, held, checkpoint = std::move(checkpoint)]() mutable {
     if (held) {
-      const Held until_copied(run_.engine);
-      checkpoint = gather(at, guard, false, {.spare = std::move(spare_)});
+      const Held until_copied(*run_.engine);
+      checkpoint = gather(at, periodic, false, {.spare = std::move(spare_)});
     }
-    ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kPoliteness);  // of this thread alone
+    ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kWriterNiceness);  // of this thread alone
     const double seconds = write(at, checkpoint);
     if (!checkpoint.shared.borrows) spare_ = std::move(checkpoint.shared.entries);
     return seconds;
   };
-  const std::lock_guard guard_writing(lock_);
-  writing_ = {run_.at.done, std::async(std::launch::async, std::move(work)).share()};
+  const std::lock_guard lock(mutex_);
+  writing_ = {run_.progress.done, std::async(std::launch::async, std::move(work)).share()};
 }
 
-void Checkpointer::close(std::int64_t step, double seconds) {
-  run_.at.saved = step;
+void Checkpointer::record_saved(std::int64_t step, double seconds) {
+  run_.progress.saved = step;
   save_s_ = std::max(save_s_, seconds);
-  run_.log.checkpoint(step, checkpoint_name(step), seconds);
-  const std::lock_guard guard(lock_);
+  run_.log->checkpoint(step, checkpoint_name(step), seconds);
+  const std::lock_guard lock(mutex_);
   newest_ = step;
 }
 
@@ -141,90 +143,92 @@ void Checkpointer::await_writing() {
   if (!writing_) return;
   const Writing written = *writing_;
   try {
-    close(written.step, written.seconds.get());
+    record_saved(written.step, written.seconds.get());
   } catch (const Error& error) {
     if (error.fault() != Fault::checkpoint) throw;
-    run_.log.note("cannot save the checkpoint of step " + std::to_string(written.step) +
-                  ", training continues: " + error.what() + "; " + kept_text());
+    run_.log->note("cannot save the checkpoint of step " + std::to_string(written.step) +
+                   ", training continues: " + error.what() + "; " + newest_text());
   }
-  const std::lock_guard guard(lock_);
+  const std::lock_guard lock(mutex_);
   writing_.reset();
   last_ = Clock::now();
 }
 
-void Checkpointer::look() {
+void Checkpointer::poll() {
   if (writing_ && writing_->seconds.wait_for(std::chrono::seconds(0)) == std::future_status::ready)
     finish_writing();
 }
 
-void Checkpointer::save_timed(SaveReason occasion, bool waits) {
+void Checkpointer::save_timed(SaveReason reason, bool waits) {
   const auto start = Clock::now();
-  save_now(occasion, waits);
+  save_now(reason, waits);
   blocked_s_ += seconds_since(start);
 }
 
-void Checkpointer::save_now(SaveReason occasion, bool waits) {
+void Checkpointer::save_now(SaveReason reason, bool waits) {
   await_writing();
-  if (run_.at.done == 0) return;  // what a new run begins with
-  if (run_.at.saved == run_.at.done) {
-    if (occasion != SaveReason::guard && run_.control.rank() == 0)
-      keep_checkpoint(run_.directory, run_.at.done, rule(run_.at));
+  if (run_.progress.done == 0) return;  // the initial weights need no checkpoint
+  if (run_.progress.saved == run_.progress.done) {
+    if (reason != SaveReason::periodic && run_.control.rank() == 0)
+      keep_checkpoint(run_.options.run_directory, run_.progress.done, keep_rule(run_.progress));
     return;
   }
-  run_.compute.synchronize();
-  if (occasion == SaveReason::last)
-    return close(run_.at.done, write(run_.at, gather(run_.at, false, false, {.borrows = true})));
-  begin(occasion == SaveReason::guard, waits);
+  run_.compute->synchronize();
+  if (reason == SaveReason::last)
+    return record_saved(run_.progress.done,
+                        write(run_.progress, gather(run_.progress, false, false, {.borrows = true})));
+  start_writing(reason == SaveReason::periodic, waits);
   if (waits) await_writing();
 }
 
 void Checkpointer::add_evaluation() {
-  if (run_.at.saved != run_.at.done || run_.control.rank() != 0) return;
+  if (run_.progress.saved != run_.progress.done || run_.control.rank() != 0) return;
   StateMap later;
   StateWriter progress = StateWriter(later).scope("progress");
-  run_.at.save(progress);
+  run_.progress.save(progress);
   try {
-    add_to_checkpoint(run_.directory, run_.at.saved, later);
-  } catch (const std::exception& error) {  // a run that goes on from there evaluates again
+    add_to_checkpoint(run_.options.run_directory, run_.progress.saved, later);
+  } catch (const std::exception& error) {  // a run that resumes from it evaluates again
     log::warn("{}", error.what());
   }
 }
 
 void Checkpointer::write_alone(const Progress& at, const Checkpoint& checkpoint) const {
-  static_cast<void>(
-      save_checkpoint_alone(run_.directory, checkpoint, rule(at), run_.control.rank(), run_.control.size()));
+  static_cast<void>(save_checkpoint_alone(run_.options.run_directory, checkpoint, keep_rule(at),
+                                          run_.control.rank(), run_.control.size()));
 }
 
 bool Checkpointer::save_alone() noexcept {
-  if (run_.at.saved == run_.at.done || run_.at.done == 0) return true;
+  if (run_.progress.saved == run_.progress.done || run_.progress.done == 0) return true;
   try {
-    write_alone(run_.at, gather(run_.at, true, true, {.borrows = true}));
-    run_.at.saved = run_.at.done;
+    write_alone(run_.progress, gather(run_.progress, true, true, {.borrows = true}));
+    run_.progress.saved = run_.progress.done;
   } catch (const std::exception& error) {
-    log::warn("cannot save the checkpoint of step {}: {}", run_.at.done, error.what());
+    log::warn("cannot save the checkpoint of step {}: {}", run_.progress.done, error.what());
   }
-  return run_.at.saved == run_.at.done;
+  return run_.progress.saved == run_.progress.done;
 }
 
 void Checkpointer::find_rescued() noexcept {
   try {
-    run_.at.saved = newest_step(checkpoints_of(run_.directory)).value_or(run_.at.saved);
-    run_.at.done = std::max(run_.at.done, run_.at.saved);
+    run_.progress.saved =
+        newest_step(checkpoints_of(run_.options.run_directory)).value_or(run_.progress.saved);
+    run_.progress.done = std::max(run_.progress.done, run_.progress.saved);
   } catch (const std::exception& error) {
     log::warn("cannot find the latest checkpoint: {}", error.what());
   }
 }
 
-/// Blocks until what save() began has ended: the step of the newest checkpoint then.
+/// Waits for a write in progress, and returns the step of the newest checkpoint.
 std::int64_t Checkpointer::newest() const {
-  std::unique_lock guard(lock_);
+  std::unique_lock lock(mutex_);
   const std::optional<Writing> begun = writing_;
   const std::int64_t before = newest_;
-  guard.unlock();
+  lock.unlock();
   try {
     if (begun) static_cast<void>(begun->seconds.get());
     return begun ? begun->step : before;
-  } catch (const std::exception&) {  // finish_writing() tells
+  } catch (const std::exception&) {  // finish_writing() reports it
     return before;
   }
 }
@@ -235,7 +239,7 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
     at.saved = std::max(at.saved, newest());
     Checkpoint checkpoint;
     const bool newer =
-        run_.engine.saves_alone() && run_.engine.between_updates(kPatience, [&](std::int64_t done) {
+        run_.engine->saves_alone() && run_.engine->between_updates(kPatience, [&](std::int64_t done) {
           at.done = done;
           if (done > at.saved) checkpoint = gather(at, true, true);
         });
@@ -246,15 +250,15 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
   } catch (const std::exception& error) {
     log::warn("cannot save the checkpoint of step {}: {}", at.done, error.what());
   }
-  return kept_text(at);
+  return newest_text(at);
 }
 
-std::string Checkpointer::kept_text(const Progress& at) const {
+std::string Checkpointer::newest_text(const Progress& at) const {
   // Between the barriers of asynchronous groups, only rank 0 counts steps.
-  const bool counted = !run_.engine.traits().asynchronous || at.next == at.done;
+  const bool counted = !run_.engine->traits().asynchronous || at.next == at.done;
   if (counted && at.done == 0) return "no step was completed: --resume starts from the beginning";
   if (at.saved < 0) return "no checkpoint was written yet";
-  const std::string place = run_.directory + "/" + checkpoint_name(at.saved);
+  const std::string place = run_.options.run_directory + "/" + checkpoint_name(at.saved);
   const std::string how = ": continue from it with --resume";
   if (!counted) return "the newest checkpoint is " + place + ", " + age_text(place) + how;
   if (at.saved == at.done) {

@@ -7,17 +7,17 @@
 #include <string_view>
 #include <vector>
 
+#include "comm/collectives.h"
 #include "core/device/memory.h"
 #include "core/error.h"
 #include "core/hash.h"
 #include "core/random.h"
-#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-/// Samples and ranks named at most, so that the sentence stays readable.
+/// The most samples or ranks that a message lists.
 constexpr std::size_t kNamed = 8;
 
 std::string sample_list(const Microbatch& batch) {
@@ -28,7 +28,7 @@ std::string sample_list(const Microbatch& batch) {
   return batch.indices.size() > kNamed ? list + ", ..." : list;
 }
 
-/// The first slot, in the order backward completes them, that holds a non-finite number.
+/// The first parameter, in the order of the backward pass, whose gradient has NaN or Inf.
 std::string first_bad_slot(const ParameterStore& store) {
   for (const Slot& slot : store.layout().slots()) {
     const std::vector<float> gradient = read_slot(slot, store.gradients());
@@ -59,8 +59,7 @@ std::string examine(Replica& replica, const Microbatch& batch, FlatSpan statisti
          sample_list(batch);
 }
 
-}  // namespace
-
+/// Collective. The same text on every rank.
 std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, std::int64_t microbatches,
                                comm::Control& control, Stream& compute) {
   const FlatArray statistics = make_array(replica.device(), Dtype::f32, replica.store().state().count);
@@ -79,12 +78,24 @@ std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, std::int6
                      : all;
 }
 
-Error diverged(std::int64_t step, const std::string& culprit, bool skips) {
-  return {Fault::diverged, "step " + std::to_string(step) + " produced NaN or Inf: " + culprit,
-          skips ? "more than train.max_skips steps were skipped: lower the learning rate or clip gradients"
-                : "lower the learning rate, clip gradients (train.clip_norm), or set "
-                  "train.on_nonfinite=skip; check the data for NaN with `lockstep data info`, and set "
-                  "data.missing=mask to replace missing values with the mean"};
+}  // namespace
+
+void count_skipped_steps(RunContext& run, const SkippedSteps& skipped) {
+  const auto first =
+      static_cast<std::int64_t>(-run.control.maximum(-static_cast<double>(skipped.first_step)));
+  const std::string cause =
+      diagnose_nonfinite(run.replica, *run.loader, skipped.microbatches, run.control, *run.compute);
+  const Options settings = run.config.section("train");
+  const bool may_skip = settings.text("on_nonfinite") != "stop";
+  run.progress.skips += skipped.count;
+  if (may_skip && run.progress.skips <= settings.integer("max_skips"))
+    return run.note("skipped step " + std::to_string(first) + ": " + cause);
+  throw Error(Fault::diverged, "step " + std::to_string(first) + " produced NaN or Inf: " + cause,
+              may_skip
+                  ? "more than train.max_skips steps were skipped: lower the learning rate or clip gradients"
+                  : "lower the learning rate, clip gradients (train.clip_norm), or set "
+                    "train.on_nonfinite=skip; check the data for NaN with `lockstep data info`, and set "
+                    "data.missing=mask to replace missing values with the mean");
 }
 
 void require_same_settings(const Config& config, comm::Control& control) {

@@ -1,37 +1,29 @@
-// Finds out who made a step non-finite: repeats this rank's microbatches of the step one by one without an
-// exchange and looks at losses and gradients slot by slot. And finds replicas that drifted apart.
+// Finds the cause of a non-finite step, and checks that the ranks agree on settings, layout and parameters.
 #pragma once
 
 #include <cstdint>
-#include <string>
 
-#include "comm/collectives.h"
-#include "core/config/options.h"
-#include "core/device/stream.h"
-#include "core/error.h"
-#include "data/source.h"
-#include "trainer/step/replica.h"
+#include "trainer/run/run_context.h"
 
 namespace lockstep::trainer {
 
-/// Collective. Looks at the loader's next `microbatches`, with the current parameters. Names
-/// rank, slot and samples, the same text on every rank. Leaves the loader anywhere and the gradients
-/// undefined.
-[[nodiscard]] std::string diagnose_nonfinite(Replica& replica, data::Loader& loader,
-                                             std::int64_t microbatches, comm::Control& control,
-                                             Stream& compute);
+struct SkippedSteps {
+  std::int64_t count = 0;         ///< over all ranks
+  std::int64_t first_step = 0;    ///< that this rank skipped
+  std::int64_t microbatches = 0;  ///< the suspects are this many of the loader's next microbatches
+};
 
-/// What ends a run at a step that `culprit` made non-finite. `skips`: such steps are skipped, but too many
-/// were.
-[[nodiscard]] Error diverged(std::int64_t step, const std::string& culprit, bool skips);
+/// Collective. Recomputes the suspects one by one, without all-reduce, to name the rank, parameter and
+/// samples that gave NaN or Inf. Logs them if train.on_nonfinite and train.max_skips allow the skips, and
+/// otherwise throws Fault::diverged. Leaves the loader's position and the gradients undefined.
+void count_skipped_steps(RunContext& run, const SkippedSteps& skipped);
 
-/// Collective, first of all: ranks that differ in what their collectives follow from would wait for each
-/// other in vain. Throws Fault::config on a rank whose settings are not those of rank 0, naming a key and
-/// both values. Paths, devices and what a rank writes are its own affair.
+/// Collective; call first, because ranks with different settings would deadlock. Throws Fault::config, with a
+/// key and both values, on a rank whose settings differ from rank 0's. Paths, devices and output may differ.
 void require_same_settings(const Config& config, comm::Control& control);
 
-/// Collective, before anything is summed over ranks. Throws Fault::device naming the first rank that stores a
-/// slot's elements in another order than rank 0: sums would mix them.
+/// Collective; call before the first all-reduce, which would otherwise add unrelated elements. Throws
+/// Fault::device for the first rank that stores a parameter in a different memory layout than rank 0.
 void require_same_storage(const SlotLayout& layout, comm::Control& control);
 
 /// Collective. Throws Fault::communication naming the first rank whose parameters differ from rank 0's: such

@@ -20,7 +20,7 @@ EarlyStopping::EarlyStopping(const Config& config, const Progress& at, Clock::ti
   before_.start += passed_s(began);
 }
 
-/// Steps take what nothing else took.
+/// The time of the steps is what remains after the other categories.
 void EarlyStopping::spend(Progress& at, double data_s, double saving_s) const {
   if (target_.text().empty()) return;
   const double rest = passed_s(began_) - data_s - evaluation_s_ - saving_s;
@@ -31,20 +31,20 @@ void EarlyStopping::spend(Progress& at, double data_s, double saving_s) const {
   at.spent.saving += saving_s;
 }
 
-void EarlyStopping::step(Progress& at, double data_s, double saving_s) const {
+void EarlyStopping::after_step(Progress& at, double data_s, double saving_s) const {
   at.reached.clear();
   spend(at, data_s, saving_s);
 }
 
-void EarlyStopping::judge(Progress& at, const Evaluation& found, double data_s, double saving_s) {
-  if (reached(at)) return;  // by a process before this one, which told the time
-  evaluation_s_ += found.seconds;
-  at.reached = target_.reached(found.values) ? target_.text() : "";
+void EarlyStopping::after_evaluation(Progress& at, const Evaluation& result, double data_s, double saving_s) {
+  if (reached(at)) return;  // by an earlier process, which recorded the time
+  evaluation_s_ += result.seconds;
+  at.reached = target_.reached(result.values) ? target_.text() : "";
   spend(at, data_s, saving_s);
 }
 
 bool EarlyStopping::reached(const Progress& at) const {
-  return at.judged == at.done && !at.reached.empty() && at.reached == target_.text();
+  return at.evaluated == at.done && !at.reached.empty() && at.reached == target_.text();
 }
 
 std::string EarlyStopping::reason(const Progress& at) const {

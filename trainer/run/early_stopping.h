@@ -19,9 +19,9 @@ class EarlyStopping {
   EarlyStopping(const Config& config, const Progress& at, Clock::time_point began);
 
   /// Call after each step. `data_s`, `saving_s`: this process's total waits for data and for checkpoints.
-  void step(Progress& at, double data_s, double saving_s) const;
-  /// Like step(), after an evaluation that is already recorded in `at`.
-  void judge(Progress& at, const Evaluation& found, double data_s, double saving_s);
+  void after_step(Progress& at, double data_s, double saving_s) const;
+  /// The same, after an evaluation that is already recorded in `at`.
+  void after_evaluation(Progress& at, const Evaluation& result, double data_s, double saving_s);
 
   /// The reason to stop after the latest evaluation; empty to continue. The same on every rank.
   [[nodiscard]] std::string reason(const Progress& at) const;

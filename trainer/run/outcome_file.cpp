@@ -6,6 +6,7 @@
 #include <system_error>
 #include <utility>
 
+#include "comm/collectives.h"
 #include "core/error.h"
 #include "core/json_text.h"
 #include "core/system/host_name.h"
@@ -13,7 +14,6 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "comm/collectives.h"
 
 namespace lockstep::trainer {
 
@@ -33,7 +33,7 @@ void write(const std::string& directory, Json outcome) {
 }
 
 /// What an earlier process left.
-Standing kept_in(const std::string& directory) {
+RunStatus kept_in(const std::string& directory) {
   const auto step = newest_step(checkpoints_of(directory));
   if (!step) return {};
   return {*step, checkpoint_name(*step)};
@@ -41,7 +41,7 @@ Standing kept_in(const std::string& directory) {
 
 /// `at` is empty where this process did no step.
 Json outcome_json(const std::string& directory, const std::string& status, const Json& exit_code,
-                  const std::string& reason, Standing at) {
+                  const std::string& reason, RunStatus at) {
   if (at.step == 0) at = kept_in(directory);
   return {{"status", status}, {"exit_code", exit_code},      {"reason", reason},
           {"step", at.step},  {"checkpoint", at.checkpoint}, {"save_s", at.save_s}};
@@ -80,11 +80,11 @@ void open_outcome(const std::string& directory, const std::string& launch) {
   write(directory, outcome);
 }
 
-void write_outcome(const std::string& directory, const Outcome& outcome, const Standing& at) {
+void write_outcome(const std::string& directory, const Outcome& outcome, const RunStatus& at) {
   write(directory, outcome_json(directory, outcome.end.status, outcome.exit_code, outcome.reason, at));
 }
 
-bool write_failure(const std::string& directory, const Standing& at, const std::string& launch,
+bool write_failure(const std::string& directory, const RunStatus& at, const std::string& launch,
                    const std::string& lost_host) noexcept {
   if (directory.empty()) return true;
   try {

@@ -13,11 +13,11 @@ namespace lockstep::trainer {
 /// `launch` distinguishes the ranks of this launch from those of earlier ones that are still alive.
 void open_outcome(const std::string& directory, const std::string& launch = "");
 /// Called on rank 0 after the run has ended.
-void write_outcome(const std::string& directory, const Outcome& outcome, const Standing& at);
+void write_outcome(const std::string& directory, const Outcome& outcome, const RunStatus& at);
 /// Called from a catch clause on every rank that sees an error. Only the first failure is recorded, as later
 /// ones are its consequences. `at` is empty if no step was started; `directory` is empty if none was locked.
 /// Returns false if a failure is already recorded; then only a newer checkpoint is added.
-bool write_failure(const std::string& directory, const Standing& at, const std::string& launch = "",
+bool write_failure(const std::string& directory, const RunStatus& at, const std::string& launch = "",
                    const std::string& lost_host = "") noexcept;
 
 }  // namespace lockstep::trainer

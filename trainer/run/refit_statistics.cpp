@@ -14,8 +14,22 @@ constexpr std::int64_t kRefitSteps = 20, kRefitSamples = 4096;
 
 }  // namespace
 
-void refit_statistics(const MovingAverage& ema, Replica& replica, data::Loader& loader, const BatchPlan& plan,
-                      std::int64_t done, comm::Control& control, Stream& compute) {
+bool EmaRefit::due(bool stopping) const {
+  constexpr std::int64_t kRarely = 100;  // steps; a refit costs at most about seven
+  const Progress& progress = run_.progress;
+  if (run_.engine->ema().state().count == 0) return false;
+  if (refitted_ == progress.done && run_.engine->keeps_one_model()) return false;
+  const bool evaluated =
+      progress.done >= run_.plan.steps || progress.due(run_.config.section("eval").integer("every_steps"));
+  return evaluated || (!stopping && progress.done - refitted_ >= kRarely);
+}
+
+bool EmaRefit::run() {
+  const MovingAverage& ema = run_.engine->ema();
+  Replica& replica = run_.replica;
+  Stream& compute = *run_.compute;
+  const BatchPlan& plan = run_.plan;
+  const std::int64_t done = run_.progress.done;
   const std::int64_t steps = std::min({done, kRefitSteps, (kRefitSamples + plan.global - 1) / plan.global});
   const FlatArray measured = make_array(replica.device(), Dtype::f32, ema.state().count);
   models::Pass pass = replica.pass(models::Mode::train, ema.values());
@@ -24,9 +38,9 @@ void refit_statistics(const MovingAverage& ema, Replica& replica, data::Loader& 
   std::vector<float> values(static_cast<std::size_t>(measured.span.count));
   std::vector<double> sums(values.size() + 1);  // the last one counts microbatches
   replica.refresh_working(ema.values(), compute);
-  loader.seek(done - steps);
+  run_.loader->seek(done - steps);
   for (std::int64_t j = 0; j < steps * plan.shard.count; ++j) {
-    const Microbatch& batch = loader.next();
+    const Microbatch& batch = run_.loader->next();
     pass.first_sample = batch.first_position;
     replica.module().feed(batch, compute);
     replica.module().forward(pass, compute);
@@ -37,10 +51,16 @@ void refit_statistics(const MovingAverage& ema, Replica& replica, data::Loader& 
     ++sums.back();
   }
   replica.refresh_working(replica.store().values(), compute);
-  control.sum(sums);
-  if (sums.back() == 0) return;
-  for (std::size_t i = 0; i < values.size(); ++i) values[i] = static_cast<float>(sums[i] / sums.back());
-  copy_from_host(values.data(), ema.state());
+  run_.control.sum(sums);
+  if (replica.spec().defers_failures && run_.control.first_error(replica.module().failure())) return false;
+  if (sums.back() > 0) {
+    for (std::size_t i = 0; i < values.size(); ++i) values[i] = static_cast<float>(sums[i] / sums.back());
+    copy_from_host(values.data(), ema.state());
+  }
+  refitted_ = done;
+  // Replace a rescue checkpoint of this step by one with these statistics.
+  if (run_.progress.rescued && run_.progress.saved == done) run_.progress.saved = -1;
+  return true;
 }
 
 }  // namespace lockstep::trainer

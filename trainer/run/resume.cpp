@@ -156,7 +156,7 @@ std::string read_optimizer_state(Checkpoint& checkpoint, const Optimizer& optimi
   // All ranks decide together, because the ranks of a replica must apply the same update.
   const StateReader replica(checkpoint.mine, kReplicaScope);
   const bool fits = !replica.any() || has_pieces(replica.scope("optimizer"), checkpoint, optimizer.pieces());
-  if (control.maximum(fits ? 0 : 1) == 0) return "";
+  if (!control.any(!fits)) return "";
   const std::string own = kReplicaScope + std::string("/optimizer/");
   std::erase_if(checkpoint.mine.entries, [&](const auto& entry) { return entry.first.starts_with(own); });
   return "every replica resumes from the averaged optimizer state, because the optimizer's shards changed";
@@ -166,7 +166,7 @@ std::string load_residuals(const Checkpoint& checkpoint, comm::Compression& comp
                            comm::Control& control) {
   constexpr auto kScope = "compression";
   const bool fits = compression.load(StateReader(checkpoint.mine).scope(kScope));
-  const bool all_fit = control.maximum(fits ? 0 : 1) == 0;
+  const bool all_fit = !control.any(!fits);
   if (compression.options().point_to_point && StateReader(checkpoint.mine).scope(kScope).any())
     return "compression residuals start at zero: the saved ones belong to an all-reduce";
   if (all_fit) return "";

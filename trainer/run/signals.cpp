@@ -35,7 +35,7 @@ extern "C" void on_signal(int number) {
   const std::int64_t now = time.tv_sec * 1'000'000'000LL + time.tv_nsec;
   std::int64_t first = 0;
   if (interrupted_ns.compare_exchange_strong(first, now) || now - first < kOnePress) return;
-  // Asked again by hand: give up at once. The newest whole checkpoint stays valid.
+  // A second Ctrl-C: exit at once. The newest complete checkpoint stays valid.
   std::signal(number, SIG_DFL);
   std::raise(number);
 }
@@ -87,11 +87,6 @@ void hand_over_signals() {
   if (sigaction(SIGTERM, nullptr, &action) != 0 || action.sa_handler != on_signal) return;
   mask_stop_signals(SIG_BLOCK);
   if (received_signal != 0) std::raise(received_signal);
-}
-
-std::string agreed_reason(const std::string& reason, comm::Control& control) {
-  const std::vector<int> asked = control.ranks_where(!reason.empty());
-  return asked.empty() ? "" : control.broadcast(reason, asked.front());
 }
 
 }  // namespace lockstep::trainer

@@ -17,10 +17,10 @@ static_assert(sizeof(StepScalars) <= kBeforeNorm);
 
 }  // namespace
 
-/// What the streams fill in while a step is on its way.
+/// What the streams fill in while a step is in flight.
 struct StepEngine::Record {
   StepResult result;
-  Memory scalars;  ///< where the device's StepScalars are copied to, and behind them what LocalNorm measured
+  Memory scalars;  ///< where the device's StepScalars are copied to, followed by what LocalNorm measured
   [[nodiscard]] void* own_norm() const { return static_cast<std::byte*>(scalars.data()) + kBeforeNorm; }
   bool finished = false;
 };
@@ -32,11 +32,11 @@ struct StepEngine::Flight {
 
 namespace {
 
-/// Added to the key of a recording that sends nothing.
+/// Distinguishes the CUDA graph of a step without all-reduce.
 constexpr std::int64_t kUnsent = std::int64_t{1} << 40;
 
-/// The optimizer, without the momentum that compressors make in its place.
-Optimizer& beside(const comm::Compression& compression, Optimizer& optimizer) {
+/// Some compressors apply momentum before the all-reduce, so the optimizer must not apply it again.
+Optimizer& without_compressor_momentum(const comm::Compression& compression, Optimizer& optimizer) {
   using comm::MomentumKind;
   const MomentumKind kind = compression.momentum();
   if (kind != MomentumKind::none) {
@@ -50,18 +50,18 @@ Optimizer& beside(const comm::Compression& compression, Optimizer& optimizer) {
 
 StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives& collectives,
                        const StepOptions& options, Stream& compute)
-    : site_{replica, collectives, compute, *device_kernels(replica.device()).step},
+    : context_{replica, collectives, compute, *device_kernels(replica.device()).step},
       options_(options),
       exchange_(replica.store().layout(), collectives, options.exchange),
-      agreement_(site_, options.rule),
-      model_(site_, beside(exchange_.compression(), optimizer), agreement_, options),
-      synchroniser_(make_synchroniser(options_, site_, exchange_, agreement_, model_)),
-      labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(site_, options_, *synchroniser_)
+      reduction_(context_, options.rule),
+      model_(context_, without_compressor_momentum(exchange_.compression(), optimizer), reduction_, options),
+      synchroniser_(make_synchroniser(options_, context_, exchange_, reduction_, model_)),
+      labels_(options.mask.host != nullptr ? std::make_unique<LabelCounts>(context_, options_, *synchroniser_)
                                            : nullptr),
-      own_norm_(options.own_norm ? std::make_unique<LocalNorm>(site_) : nullptr),
-      microbatches_(site_, agreement_, own_norm_.get(), labels_.get(), options_),
-      recordings_(site_) {
-  decide_recording();  // before anything is enqueued: it may refuse
+      own_norm_(options.own_norm ? std::make_unique<LocalNorm>(context_) : nullptr),
+      microbatches_(context_, reduction_, own_norm_.get(), labels_.get(), options_),
+      graphs_(context_) {
+  choose_graph_mode();  // before anything is enqueued: it may throw
   std::vector<int> bucket_ends;
   for (const comm::Bucket& bucket : buckets()) bucket_ends.push_back(bucket.last_slot);
   replica.module().set_bucket_ends(bucket_ends);
@@ -70,18 +70,18 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
 
 StepEngine::~StepEngine() {
   try {
-    site_.compute.synchronize();
-  } catch (const Error&) {  // told to whoever collects a step
+    context_.compute.synchronize();
+  } catch (const Error&) {  // collect() reports it
   }
 }
 
-void StepEngine::decide_recording() {
+void StepEngine::choose_graph_mode() {
   if (options_.record == StepOptions::Record::never) return;
-  if (!can_record(site_.replica.device())) {
+  if (!can_record(context_.replica.device())) {
     why_not_recorded_ = "the device does not support graph capture";
-  } else if (!site_.replica.spec().capturable) {
+  } else if (!context_.replica.spec().capturable) {
     why_not_recorded_ = "the module does not support capture";
-  } else if (!site_.collectives.capturable()) {
+  } else if (!context_.collectives.capturable()) {
     why_not_recorded_ = "communication is staged through host memory";
   } else if (!options_.sync.traits.capturable || (options_.sync.traits.bulk() && !compression().plain())) {
     why_not_recorded_ = "compression or synchronisation needs values from the host in each step";
@@ -90,11 +90,11 @@ void StepEngine::decide_recording() {
     throw Error(Fault::config, "device.cuda.graph is on, but " + why_not_recorded_,
                 "set device.cuda.graph to auto");
   }
-  records_ = why_not_recorded_.empty();
+  uses_graphs_ = why_not_recorded_.empty();
 }
 
 std::shared_ptr<StepEngine::Record> StepEngine::open_record(const StepOpening& opening,
-                                                            const StepRequests& asks) {
+                                                            const StepRequests& requests) {
   auto record = std::make_shared<Record>();
   record->result.step = opening.step;
   record->result.rate = opening.rate;
@@ -102,44 +102,44 @@ std::shared_ptr<StepEngine::Record> StepEngine::open_record(const StepOpening& o
   record->result.sent = exchange_.sends();
   if (staging_.empty())
     staging_.push_back(
-        allocate_staging(site_.replica.device(), kBeforeNorm + (own_norm_ ? own_norm_->bytes() : 0)));
+        allocate_staging(context_.replica.device(), kBeforeNorm + (own_norm_ ? own_norm_->bytes() : 0)));
   record->scalars = std::move(staging_.back());
   staging_.pop_back();
-  agreement_.open(opening, asks.stop);
+  reduction_.open(opening, requests.stop);
   return record;
 }
 
 void StepEngine::close_record(const std::shared_ptr<Record>& record) {
   record->result.reported = record->result.step - synchroniser_->reports_age();
   record->result.staleness = synchroniser_->staleness();
-  agreement_.read(static_cast<StepScalars*>(record->scalars.data()));
+  reduction_.read(static_cast<StepScalars*>(record->scalars.data()));
   if (own_norm_) own_norm_->read(record->own_norm());
-  site_.kernels.note(site_.compute, [this, record, delayed = synchroniser_->delayed_reports()] {
+  context_.kernels.note(context_.compute, [this, record, delayed = synchroniser_->delayed_reports()] {
     StepResult& result = record->result;
     const std::int64_t sent = sent_bytes();
     result.wire_bytes = sent - std::exchange(counted_bytes_, sent);
     if (result.agreed) result.compressed = delayed ? *delayed : exchange_.report().compressed;
     record->finished = true;
   });
-  flights_.push_back({record, site_.compute.record()});
+  flights_.push_back({record, context_.compute.record()});
 }
 
-void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& asks) {
-  // A launcher that ends a job leaves a second: what is asked while the step runs must not wait for the next.
-  const bool asks_late = site_.replica.device() == Device{};
-  const bool stop = !asks_late && asks.stop && asks.stop();
+void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& requests) {
+  // A launcher leaves a second to stop, so on the CPU the request is polled just before the all-reduce.
+  const bool polls_late = context_.replica.device() == Device{};
+  const bool stop = !polls_late && requests.stop && requests.stop();
   const std::int64_t not_taken = asynchronous() != nullptr ? step - asynchronous()->local_steps() : 0;
   const StepOpening opening{.step = step,
                             .rate = rate,
                             .mean = 1.0f / static_cast<float>(synchroniser_->averaged_microbatches()),
-                            .asks = (stop ? kAskStop : 0) + (asks.save ? kAskSave : 0),
+                            .asks = (stop ? kAskStop : 0) + (requests.save ? kAskSave : 0),
                             .idle_steps = model_.idle_steps() + not_taken};
-  if (site_.trace != nullptr) site_.trace->enter(step);
-  if (enqueued_ == 0)  // what began the run belongs to no step
-    site_.kernels.note(site_.compute, [this] { counted_bytes_ = sent_bytes(); });
-  const auto record = open_record(opening, asks_late ? asks : StepRequests{});
+  if (context_.trace != nullptr) context_.trace->enter(step);
+  if (enqueued_ == 0)  // bytes sent during start-up belong to no step
+    context_.kernels.note(context_.compute, [this] { counted_bytes_ = sent_bytes(); });
+  const auto record = open_record(opening, polls_late ? requests : StepRequests{});
   const std::vector<LossWeight> weights =
-      labels_ && !labels_->late() ? labels_->weights(step, loader, agreement_) : std::vector<LossWeight>();
+      labels_ && !labels_->late() ? labels_->weights(step, loader, reduction_) : std::vector<LossWeight>();
   const std::size_t per_microbatch = weights.size() / static_cast<std::size_t>(options_.microbatches);
   for (std::int64_t j = 0; j < options_.microbatches; ++j) {
     microbatches_.feed(loader, step, model_.ema().values());
@@ -156,24 +156,24 @@ void StepEngine::set_share(const StepShare& share) {
   options_.replica_microbatches = share.replica;
   if (labels_) labels_->expect(share.own);
   if (!share.recapture) return;
-  recordings_.clear();
+  graphs_.clear();
   eager_step_ = enqueued_;
 }
 
 void StepEngine::microbatch(std::int64_t j, const StepOpening& opening) {
   const auto work = [&] { microbatches_.run(j, opening, *synchroniser_); };
-  // In the first step libraries prepare and scratch memory grows.
+  // The first step cannot be captured: libraries initialise and scratch memory grows.
   const bool first = enqueued_ == eager_step_;
-  if (!records_ || site_.trace != nullptr || first || !synchroniser_->recordable_in(opening.step))
+  if (!uses_graphs_ || context_.trace != nullptr || first || !synchroniser_->recordable_in(opening.step))
     return work();
   const std::int64_t key = microbatches_.recording_key(j) + (exchange_.sends() ? 0 : kUnsent);
-  if (!recordings_.run(key, work)) return;
+  if (!graphs_.run(key, work)) return;
   exchange_.replayed();
   synchroniser_->replayed();
 }
 
 std::int64_t StepEngine::sent_bytes() const {
-  return site_.collectives.traffic().bytes + synchroniser_->sent_bytes() + recordings_.sent_bytes();
+  return context_.collectives.traffic().bytes + synchroniser_->sent_bytes() + graphs_.sent_bytes();
 }
 
 StepResult StepEngine::collect() {
@@ -186,7 +186,7 @@ StepResult StepEngine::collect() {
   const auto failure = flight.done.state()->failure();
   const bool intact = !failure || (saves_alone() && failure->fault() == Fault::communication);
   if (!flight.record->finished || !intact || scalars.step != result.step || scalars.skip == kSkipFailed) {
-    site_.compute.synchronize();
+    context_.compute.synchronize();
     throw Error(Fault::communication, "step " + std::to_string(result.step) + " failed on another rank",
                 "check the other ranks' logs for a failed rank or network link");
   }
@@ -210,12 +210,12 @@ StepResult StepEngine::collect() {
 int StepEngine::in_flight() const noexcept { return static_cast<int>(flights_.size()); }
 
 void StepEngine::set_trace(Trace* trace) noexcept {
-  site_.trace = trace;
+  context_.trace = trace;
   exchange_.set_trace(trace);
 }
 
 void StepEngine::acknowledge() {
-  agreement_.acknowledge();
+  reduction_.acknowledge();
   synchroniser_->skipped();
 }
 
@@ -227,7 +227,7 @@ void StepEngine::average_replicas() {
   exchange_.stream().synchronize();
   const std::int64_t of_steps = sent_bytes();
   synchroniser_->average_replicas();
-  site_.compute.synchronize();
+  context_.compute.synchronize();
   counted_bytes_ += sent_bytes() - of_steps;
 }
 
@@ -247,28 +247,28 @@ std::int64_t StepEngine::drain() {
 void StepEngine::save(StateWriter& writer) const {
   save_replica(writer);
   StateWriter model = writer.scope("model");
-  site_.replica.store().save_frozen(model);
+  context_.replica.store().save_frozen(model);
 }
 
 void StepEngine::load(const StateReader& reader) {
-  site_.compute.synchronize();
-  site_.replica.store().load_frozen(reader.scope("model"));
+  context_.compute.synchronize();
+  context_.replica.store().load_frozen(reader.scope("model"));
   load_replica(reader);
 }
 
 void StepEngine::save_replica(StateWriter& writer) const {
   model_.save(writer);
-  agreement_.save(writer);
+  reduction_.save(writer);
   StateWriter rule = writer.scope("sync");
   synchroniser_->save(rule);
 }
 
 void StepEngine::load_replica(const StateReader& reader) {
-  site_.compute.synchronize();  // what the constructor enqueued would overwrite what is loaded
-  agreement_.load(reader);
+  context_.compute.synchronize();  // what the constructor enqueued would overwrite what is loaded
+  reduction_.load(reader);
   model_.load(reader);
   synchroniser_->load(reader.scope("sync"));
-  site_.compute.synchronize();
+  context_.compute.synchronize();
 }
 
 bool StepEngine::load_own(const StateReader& reader) {

@@ -38,7 +38,7 @@ class StepEngine {
 
   /// Enqueues step number `step` with learning rate `rate`, taking its microbatches from the loader. Blocks
   /// only for data and for buffers in use.
-  void enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& asks = {});
+  void enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& requests = {});
   /// Load balancing: sets the microbatch counts of the next step.
   void set_share(const StepShare& share);
   [[nodiscard]] const SyncTraits& traits() const noexcept { return options_.sync.traits; }
@@ -52,8 +52,8 @@ class StepEngine {
   void set_sending(bool sends) noexcept { exchange_.set_sending(sends); }
   /// See ModelUpdate::between(), hold() and release().
   bool between_updates(std::chrono::milliseconds patience,
-                       const std::function<void(std::int64_t done)>& look) {
-    return model_.between(patience, look);
+                       const std::function<void(std::int64_t done)>& inspect) {
+    return model_.between(patience, inspect);
   }
   [[nodiscard]] bool hold_updates() { return model_.hold(); }
   void release_updates() noexcept { model_.release(); }
@@ -110,12 +110,12 @@ class StepEngine {
  private:
   struct Record;
   struct Flight;
-  void decide_recording();
+  void choose_graph_mode();
   /// Saves all state that steps modify.
   void save_replica(StateWriter& writer) const;
   void load_replica(const StateReader& reader);
   /// Enqueues the start of a step.
-  std::shared_ptr<Record> open_record(const StepOpening& opening, const StepRequests& asks);
+  std::shared_ptr<Record> open_record(const StepOpening& opening, const StepRequests& requests);
   /// Enqueues reading back the step's results.
   void close_record(const std::shared_ptr<Record>& record);
   /// Enqueues microbatch j, or replays its CUDA graph.
@@ -123,17 +123,17 @@ class StepEngine {
   /// Bytes sent by this rank since construction.
   [[nodiscard]] std::int64_t sent_bytes() const;
 
-  StepContext site_;
+  StepContext context_;
   StepOptions options_;
   comm::BucketExchange exchange_;
-  StepReduction agreement_;
+  StepReduction reduction_;
   ModelUpdate model_;
   std::unique_ptr<Synchroniser> synchroniser_;
   std::unique_ptr<LabelCounts> labels_;  ///< null if no labels are masked
   std::unique_ptr<LocalNorm> own_norm_;
   Microbatches microbatches_;
-  CudaGraphs recordings_;
-  bool records_ = false;
+  CudaGraphs graphs_;
+  bool uses_graphs_ = false;
   std::string why_not_recorded_;
   StateMap own_model_;              ///< the local replica, for restore_local(); may be empty
   std::int64_t enqueued_ = 0;       ///< steps

@@ -12,21 +12,21 @@ namespace {
 
 using Clock = TimeLimit::Clock;
 
-/// Two steps are on their way when the time comes, and one has just begun.
+/// When the reserve is reached, two steps are in flight and one more may just have started.
 constexpr double kReservedSteps = 3;
 /// The last save waits for one that is being written.
 constexpr double kSaves = 2;
 /// For closing the logs, for ending MPI, and for batch systems that count from before the program started.
 constexpr double kReserve_s = 10;
-/// What an estimate rests on: so many steps, and so large a part of the time that was left.
-constexpr std::int64_t kTellingSteps = 10;
-constexpr double kTellingShare = 0.02;
+/// An ETA needs at least this many steps, and this fraction of the remaining time.
+constexpr std::int64_t kEstimateSteps = 10;
+constexpr double kEstimateShare = 0.02;
 
 Clock::duration seconds(double count) {
   return std::chrono::duration_cast<Clock::duration>(std::chrono::duration<double>(count));
 }
 
-/// Wall-clock seconds since 1970 on the clock that nobody sets.
+/// Converts Unix time to the steady clock.
 Clock::time_point at_wall_clock(std::int64_t second) {
   const auto left = std::chrono::system_clock::from_time_t(second) - std::chrono::system_clock::now();
   return Clock::now() + std::chrono::duration_cast<Clock::duration>(left);
@@ -50,17 +50,17 @@ std::string TimeLimit::reached() const {
 }
 
 std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
-  if (told_ || std::isinf(left_s())) return {};
+  if (warned_ || std::isinf(left_s())) return {};
   if (counted_from_ < 0) {
     counted_from_ = at.done;
     began_ = Clock::now();
   }
   const std::int64_t counted = at.done - counted_from_;
   const double elapsed = std::chrono::duration<double>(Clock::now() - began_).count();
-  if (counted < kTellingSteps || elapsed < kTellingShare * left_s()) return {};
+  if (counted < kEstimateSteps || elapsed < kEstimateShare * left_s()) return {};
   const double wanted = seconds_left(elapsed, counted_from_, at.done, steps), usable = left_s() - needed_s_;
   if (wanted <= usable) return {};
-  told_ = true;
+  warned_ = true;
   const auto reachable = static_cast<std::int64_t>(usable / elapsed * static_cast<double>(counted));
   return "training will not finish within the time limit: ETA " + duration_text(wanted) + ", time limit in " +
          duration_text(left_s()) + "; the run will save a checkpoint and stop after about step " +
@@ -73,11 +73,12 @@ Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job
   const std::string limit = run.text("time_limit");
   if (!limit.empty()) end = Clock::now() + seconds(duration_s(limit, run.where("time_limit")));
   if (!job) return end;
-  std::optional<std::int64_t> told = job->end;
-  if (!told || at_wall_clock(*told) <= Clock::now()) {  // a limit may have been raised since the job began
-    if (const auto record = query_slurm_job(job->id)) told = record->end;
+  std::optional<std::int64_t> reported = job->end;
+  if (!reported ||
+      at_wall_clock(*reported) <= Clock::now()) {  // a limit may have been raised since the job began
+    if (const auto record = query_slurm_job(job->id)) reported = record->end;
   }
-  return told ? std::min(end, at_wall_clock(*told)) : end;
+  return reported ? std::min(end, at_wall_clock(*reported)) : end;
 }
 
 }  // namespace lockstep::trainer

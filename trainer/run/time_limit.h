@@ -40,7 +40,7 @@ class TimeLimit {
   Clock::time_point began_ = {};    ///< when `counted_from_` was done
   std::int64_t counted_from_ = -1;  ///< the first step of a process is warmup and is not timed
   std::atomic<double> needed_s_{0};
-  bool told_ = false;
+  bool warned_ = false;
 };
 
 /// The job's end time; call on rank 0 before MPI starts. It is the earlier of now + `run.time_limit` and

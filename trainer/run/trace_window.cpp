@@ -4,7 +4,7 @@
 #include <filesystem>
 #include <fstream>
 #include <nlohmann/json.hpp>
-#include <vector>
+#include <optional>
 
 namespace lockstep::trainer {
 
@@ -29,13 +29,50 @@ Json span_event(const TracedSpan& span, int rank, std::size_t track) {
           {"args", arguments}};
 }
 
-/// False when it could not be written.
-bool write_trace(const std::filesystem::path& file, const std::string& text) {
-  std::error_code error;
-  std::filesystem::create_directories(file.parent_path(), error);
-  return static_cast<bool>(
-      std::ofstream(file).write(text.data(), static_cast<std::streamsize>(text.size())).flush());
-}
+class TraceWindow final : public StepObserver {
+ public:
+  explicit TraceWindow(RunContext& run) : run_(run), from_(run.config.section("run").integer("trace_from")) {
+    const std::int64_t traced = run.config.section("run").integer("trace_steps"), steps = run.plan.steps;
+    if (from_ >= steps) from_ = std::max<std::int64_t>(0, steps - traced);
+    to_ = std::min(steps, from_ + traced);
+  }
+
+  void before_step(std::int64_t step, double /*load*/) override {
+    if (trace_ && step >= to_) {
+      run_.engine->set_trace(nullptr);
+      if (run_.engine->in_flight() == 0) write();
+    } else if (!trace_ && step >= from_ && step < to_) {
+      run_.compute->synchronize();
+      if (run_.engine->asynchronous() == nullptr) run_.control.barrier();  // aligns the ranks' timelines
+      run_.engine->set_trace(&trace_.emplace(*run_.compute));
+    }
+  }
+  void after_step(const StepResult& /*result*/, double /*seconds*/) override {
+    if (run_.progress.done >= to_) write();
+  }
+  void finish(RunEnd& /*end*/) override { write(); }
+
+ private:
+  void write() {
+    if (!trace_) return;
+    run_.engine->set_trace(nullptr);
+    const int rank = run_.world.rank();
+    const std::filesystem::path file = std::filesystem::path(run_.options.run_directory) / "trace" /
+                                       ("rank-" + std::to_string(rank) + ".json");
+    std::error_code ignored;
+    std::filesystem::create_directories(file.parent_path(), ignored);
+    if ((std::ofstream(file) << trace_text(trace_->spans(), rank)).flush())
+      run_.note("trace written: open " + file.string() + " in https://ui.perfetto.dev or chrome://tracing");
+    else
+      run_.note("the trace could not be written to '" + file.string() + "'");
+    trace_.reset();
+    from_ = to_;  // an asynchronous rule may repeat step numbers
+  }
+
+  RunContext& run_;
+  std::int64_t from_, to_;
+  std::optional<Trace> trace_;
+};
 
 }  // namespace
 
@@ -54,35 +91,8 @@ std::string trace_text(const std::vector<TracedSpan>& spans, int rank) {
   return Json{{"traceEvents", events}, {"displayTimeUnit", "ms"}}.dump();
 }
 
-TraceWindow::TraceWindow(const Options& run, std::int64_t steps) : from_(run.integer("trace_from")) {
-  const std::int64_t traced = run.integer("trace_steps");
-  if (from_ >= steps) from_ = std::max<std::int64_t>(0, steps - traced);
-  to_ = std::min(steps, from_ + traced);
-}
-
-void TraceWindow::before(std::int64_t step, StepEngine& engine, Stream& compute, comm::Control& control) {
-  if (trace_ && step >= to_) engine.set_trace(nullptr);
-  if (trace_ || step < from_ || step >= to_) return;
-  compute.synchronize();
-  if (engine.asynchronous() == nullptr) control.barrier();
-  engine.set_trace(&trace_.emplace(compute));
-}
-
-std::string TraceWindow::after(std::int64_t done, StepEngine& engine, const std::string& directory,
-                               int rank) {
-  return done < to_ ? "" : close(engine, directory, rank);
-}
-
-std::string TraceWindow::close(StepEngine& engine, const std::string& directory, int rank) {
-  if (!trace_) return "";
-  engine.set_trace(nullptr);
-  const std::string text = trace_text(trace_->spans(), rank);
-  trace_.reset();
-  from_ = to_;  // once
-  const std::filesystem::path file =
-      std::filesystem::path(directory) / "trace" / ("rank-" + std::to_string(rank) + ".json");
-  if (!write_trace(file, text)) return "the trace could not be written to '" + file.string() + "'";
-  return "trace written: open " + file.string() + " in https://ui.perfetto.dev or chrome://tracing";
+std::unique_ptr<StepObserver> make_trace_window(RunContext& run) {
+  return std::make_unique<TraceWindow>(run);
 }
 
 }  // namespace lockstep::trainer

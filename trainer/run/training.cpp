@@ -1,320 +1,309 @@
+// A training run from start to end. Every rank executes the same sequence:
+//
+//   set up                  RunContext(): data, model, optimizer, collectives
+//   restore                 RunContext::start(): the newest checkpoint, or the initial weights
+//   until the last step:
+//     run_steps()           up to a boundary; StepEngine does forward, backward, all-reduce and update
+//     run_periodic_tasks()  evaluation and checkpoint, while no step is in flight
+//   evaluate, save, report
+//
+// All ranks must take the same branches, or their collectives would not match. So the loop acts on a stop
+// request, the checkpoint timer or a NaN only once a step's all-reduce has carried it to every rank.
+//
+// Measurements do not belong here: add a StepObserver in step_observers.cpp.
 #include "trainer/run/training.h"
 
-#include <cstdlib>
+#include <algorithm>
 #include <optional>
 #include <utility>
 
-#include "trainer/metric/target.h"
-#include "trainer/optim/parameter_rates.h"
-#include "trainer/report/progress.h"
+#include "core/system/host_clock.h"
+#include "core/system/log.h"
+#include "trainer/run/async_steps.h"
 #include "trainer/run/diagnose.h"
-#include "trainer/run/resume.h"
-#include "trainer/run/run_facts.h"
-#include "trainer/run/state_kinds.h"
-#include "trainer/run/training_loop.h"
-#include "trainer/setup/compression.h"
-#include "trainer/setup/parts.h"
-#include "trainer/setup/placement.h"
-#include "trainer/setup/run_plan.h"
-#include "trainer/setup/synchronisation.h"
-#include "trainer/setup/tune.h"
-#include "trainer/weights/weights.h"
+#include "trainer/run/early_stopping.h"
+#include "trainer/run/no_sync_steps.h"
+#include "trainer/run/refit_statistics.h"
+#include "trainer/run/rescue.h"
+#include "trainer/run/signals.h"
+#include "trainer/step/clock.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-std::unique_ptr<Workload> opened(std::unique_ptr<Workload> workload, comm::World& world, Device device) {
-  workload->open(world, device);
-  check_sources(*workload);
-  return workload;
-}
+class TrainingLoop {
+  /// The body of run(), which adds the handling of errors.
+  Outcome train() {
+    stop_.poll();  // set-up takes time, and a request that arrived meanwhile should not wait for a step
+    // A resumed run may have been interrupted between its checkpoint and the evaluation of the same step.
+    if (!stop_.agreed() && progress_.evaluated != progress_.done) run_periodic_tasks();
 
-class Training final : public PreparedRun {
- public:
-  Training(const Config& config, comm::World& world, std::unique_ptr<Workload> workload, Device device,
-           const std::string& resumed)
-      : config_(config),
-        world_(world),
-        control_(host_collectives(config, world)),
-        saved_(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control_)),
-        run_plan_(require_plan(config, {world.size(), device.kind, on_one_node(world), saved_.point},
-                               workload->traits())),
-        workload_(opened(std::move(workload), world, device)),
-        data_(workload_->training_data()),
-        plan_(plan_of(config, data_, world.rank(), world.size(), run_plan_.batch)),
-        device_(device),
-        saving_(host_collectives(config, world)),
-        replica_(make_replica()),
-        label_counts_(counts_labels() ? host_collectives(config, world) : nullptr),
-        balancing_(run_plan_.balanced ? host_collectives(config, world) : nullptr),
-        loader_(open_training_loader(
-            config, data_, plan_, device_,
-            label_counts_ ? LabelCounts::lookahead(most_microbatches(), run_plan_.sync.traits) : 0)),
-        compute_(compute_stream(config, replica_.device())),
-        rate_(make_rate(config, plan_.global, plan_.steps)) {
-    const ParameterStore& store = replica_.store();
-    require_none(model_conflicts(config, run_plan_, store.all_parameters(), world.size()));
-    const data::SourceSpec& evaluated = workload_->evaluation_data().spec();
-    const EvaluationPlan evaluation =
-        plan_evaluation(replica_, evaluated, evaluation_options(config, plan_.microbatch));
-    Target(config.section("train.until")).expect_from(evaluation.results);
-    criterion_ = evaluation.criterion + " of " + evaluated.name;
-    require_same_storage(replica_.store().layout(), control_);
-    workload_->initialise(replica_.store(), control_);
-    if (resumed.empty()) load_weights();
-    optimizer_ = make_optimizer(config, store.all_parameters(), store.layout(), replica_.device());
-    // Two communicators then run at once, on different streams, which NCCL allows only with this. It needs
-    // the same launch order on all ranks, which holds because one thread enqueues the whole step.
-    if (synchronises_norm() && device_.kind == DeviceKind::cuda)
-      ::setenv("NCCL_LAUNCH_ORDER_IMPLICIT", "1", 0);
-    if (!chooses_schedule(config)) join(run_plan_.all_reduce);
+    while (progress_.done < run_.plan.steps && !stop_.agreed() && early_stopping_.reason(progress_).empty()) {
+      const std::int64_t boundary = next_boundary();
+      run_steps(boundary);
+      if (stop_.agreed()) break;
+      if (timer_expired_) save_periodic_checkpoint();
+      if (progress_.done == boundary) run_periodic_tasks();
+    }
+
+    average_replicas();
+    if (const std::string reason = early_stopping_.reason(progress_); !reason.empty())
+      run_.note("early stopping after " + std::to_string(progress_.done) + " steps: " + reason);
+    if (!stop_.agreed() && (progress_.evaluated != progress_.done || evaluation_.values.empty())) evaluate();
+    checkpointer_.save(SaveReason::last);
+    return finish();
   }
 
-  [[nodiscard]] const BatchPlan& plan() const noexcept override { return plan_; }
-  Outcome run(RunLog& log, const TrainingOptions& options) override;
+  /// Runs steps up to `boundary`, or until the ranks have agreed to stop or to save.
+  void run_steps(std::int64_t boundary) {
+    // The host prepares the next step while one runs, unless the module computes on the calling thread.
+    const int most_in_flight = run_.replica.spec().synchronous ? 1 : 2;
+    const auto may_start = [&] { return progress_.next < boundary && !stop_.agreed() && !timer_expired_; };
+    clock_.restart(now_s());
+    stop_.begin_steps();
+    if (engine_.asynchronous() != nullptr) {
+      run_asynchronous_steps(boundary);
+    } else {
+      while (may_start() || engine_.in_flight() > 0) {
+        if (may_start() && engine_.in_flight() < most_in_flight)
+          start_step(progress_.next);
+        else
+          finish_step(engine_.collect());
+      }
+    }
+    stop_.end_steps();
+    no_sync_steps_.end(engine_);
+  }
+
+  void start_step(std::int64_t step) {
+    if (balancer_.active()) {
+      const StepShare share = balancer_.deal(step);
+      engine_.set_share(share);
+      progress_.split = balancer_.split(step);
+      run_.note(share.note);
+    }
+    for (const auto& observer : observers_) observer->before_step(step, balancer_.load(step));
+    no_sync_steps_.before(step, engine_, *run_.compute);
+    // These two requests travel with the step's all-reduce, and return in its result on every rank.
+    const StepRequests requests{.save = checkpointer_.due(), .stop = stop_.poller()};
+    engine_.enqueue(step, run_.rate.at(step), *run_.loader, requests);
+    ++progress_.next;
+  }
+
+  void finish_step(const StepResult& result) {
+    progress_.wire_bytes += result.wire_bytes;
+    // Count the step before anything can throw, because a rescue saves the weights under this number.
+    if (!result.skipped || !result.agreed) progress_.done = result.step + 1;
+    // A delayed rule may still deliver a request that the last periodic checkpoint has served.
+    if (result.save && result.reported >= last_periodic_save_) timer_expired_ = true;
+    if (result.stop) stop_.agree();
+    if (result.skipped && !first_nonfinite_) first_nonfinite_ = result.reported;
+    if (result.skipped && result.agreed) return recover_from_nonfinite(result.step);
+    if (result.overflowed) run_.note(overflow_text(result));
+    for (const std::string& note : run_.replica.module().take_notes()) run_.note(note);
+
+    const double seconds = clock_.took(result.ended_s, now_s());
+    last_loss_ = result.loss;
+    checkpointer_.poll();
+    stop_.after_step(seconds);
+    balancer_.took(result.step, seconds - result.exposed_comm_s);
+    run_.log->step({result, seconds, run_.take_data_wait_s(), stop_.time_left_s()});
+    early_stopping_.after_step(progress_, run_.loader->waited_s(), checkpointer_.blocked_s());
+    for (const auto& observer : observers_) observer->after_step(result, seconds);
+  }
+
+  /// The next step after which an evaluation or a checkpoint is scheduled, or else the last step.
+  [[nodiscard]] std::int64_t next_boundary() const {
+    std::int64_t boundary = run_.plan.steps;
+    for (const std::int64_t every : {evaluate_every_, save_every_})
+      if (every > 0) boundary = std::min(boundary, progress_.next_multiple(every));
+    return boundary;
+  }
+
+  void run_periodic_tasks() {
+    if (progress_.done == 0) return;
+    average_replicas();
+    check_replicas_agree(run_.replica.store(), progress_.done, run_.control);
+    for (const auto& observer : observers_) observer->between_steps();
+    if (progress_.due(save_every_)) checkpointer_.save(SaveReason::scheduled);
+    if (progress_.done < run_.plan.steps && progress_.due(evaluate_every_)) evaluate();
+    engine_.restore_local();
+  }
+
+  void save_periodic_checkpoint() {
+    const double began_s = now_s();
+    average_replicas();
+    checkpointer_.prepared_in(now_s() - began_s);
+    checkpointer_.save(SaveReason::periodic);
+    engine_.restore_local();
+    timer_expired_ = false;
+    last_periodic_save_ = progress_.done;
+    for (const auto& observer : observers_) observer->between_steps();
+  }
+
+  void evaluate() {
+    checkpointer_.save_and_wait(SaveReason::periodic);  // an evaluation can be long, or fail
+    const Evaluation result = run_.evaluate(stop_.poller());
+    if (result.values.empty()) return stop_.poll();  // interrupted; the resumed run repeats it
+    evaluation_ = result;
+    const bool best = progress_.note_evaluation(result.values.front().second, result.larger_is_better);
+    early_stopping_.after_evaluation(progress_, result, run_.loader->waited_s(), checkpointer_.blocked_s());
+    run_.log->evaluation(progress_.done, result, best);
+    checkpointer_.add_evaluation();
+    if (best && run_.config.section("checkpoint").boolean("best")) checkpointer_.save(SaveReason::scheduled);
+  }
+
+  /// Produces the one model that is evaluated and saved. Under a rule with local steps the replicas differ,
+  /// and engine_.restore_local() lets each continue from its own weights afterwards.
+  void average_replicas() {
+    progress_.wire_bytes += engine_.drain();
+    throw_if_module_failed(progress_.done - 1);
+    if (engine_.out_of_sync()) {
+      // A rank may have seen a NaN since the ranks last communicated.
+      if (run_.control.any(first_nonfinite_.has_value())) recover_from_nonfinite(progress_.done - 1);
+      engine_.average_replicas();
+    }
+    if (!ema_refit_.due(stop_.agreed())) return;
+    checkpointer_.finish_writing();
+    const bool refitted = ema_refit_.run();
+    balancer_.loader_moved();
+    if (!refitted) throw_if_module_failed(progress_.done - 1);
+  }
+
+  Outcome finish() {
+    if (stop_.agreed()) run_.note(checkpointer_.newest_text());
+    RunEnd end{.status = stop_.agreed() ? "stopped" : "done",
+               .steps = progress_.done,
+               .parameter_hash = run_.replica.store().parameter_hash(),
+               .state_hash = run_.replica.store().state_hash(),
+               .checkpoint = checkpoint_name(progress_.saved),
+               .wire_bytes = progress_.wire_bytes,
+               .target = early_stopping_.target(progress_),
+               .split = progress_.split};
+    if (const AsynchronousRule* rule = engine_.asynchronous()) end.staleness = rule->staleness_histogram();
+    for (const auto& observer : observers_) observer->finish(end);
+    run_.log->finish(end);
+    run_.control.barrier();  // no rank may exit before the summary is written
+    return {stop_.agreed() ? kStoppedExitCode : 0, stop_.reason(), end, last_loss_, evaluation_};
+  }
+
+  /// An asynchronous rule decides which step runs next, so it drives the steps until all ranks reach a
+  /// barrier. The barrier carries the requests that a synchronous step's all-reduce would.
+  void run_asynchronous_steps(std::int64_t boundary) {
+    AsyncSteps steps(run_, observers_, checkpointer_, stop_);
+    const AsyncBarrier barrier = steps.run_until(boundary);
+    last_loss_ = barrier.loss;
+    early_stopping_.after_step(progress_, run_.loader->waited_s(), checkpointer_.blocked_s());
+    timer_expired_ = (barrier.flags & kWantsSave) != 0;
+    if ((barrier.flags & kWantsStop) != 0) stop_.agree();
+    if ((barrier.flags & kSawNonfinite) == 0) return;
+    throw_if_module_failed(progress_.done - 1);
+    steps.report_skipped_steps();
+  }
+
+  /// Called on all ranks after `step`. A rank that saw NaN or Inf has skipped every update since, so it still
+  /// has its last valid weights. Finds the cause, then skips the steps or throws Fault::diverged.
+  void recover_from_nonfinite(std::int64_t step) {
+    while (engine_.in_flight() > 0) progress_.wire_bytes += engine_.collect().wire_bytes;
+    throw_if_module_failed(step);
+    const std::int64_t first = first_nonfinite_.value_or(step);
+    const std::int64_t suspects = balancer_.rewind(std::max<std::int64_t>(0, first - engine_.delay()), first);
+    count_skipped_steps(run_, {.count = 1, .first_step = first, .microbatches = suspects});
+    continue_after(step);
+  }
+
+  void continue_after(std::int64_t step) {
+    engine_.acknowledge();
+    first_nonfinite_.reset();
+    progress_.done = progress_.next = step + 1;
+    run_.loader->seek(progress_.next);
+    balancer_.loader_moved();
+    clock_.restart(now_s());
+  }
+
+  /// Collective, with no step in flight; `step` is the last that ran. A module that fails, as by a Python
+  /// exception, reports NaN so that no rank is left waiting. Here all ranks save and throw its error.
+  void throw_if_module_failed(std::int64_t step) {
+    if (!run_.replica.spec().defers_failures) return;
+    const auto error = run_.control.first_error(run_.replica.module().failure());
+    if (!error) return;
+    stop_.end_steps();
+    no_sync_steps_.end(engine_);
+    if (!engine_.keeps_one_model() || engine_.delay() > 0) {  // the other ranks have moved on
+      run_.note("the gradients from the failure up to step " + std::to_string(step + 1) + " are skipped");
+      continue_after(step);
+      progress_.wire_bytes += engine_.drain();
+      engine_.average_replicas();
+    }
+    checkpointer_.save_and_wait(SaveReason::periodic);
+    throw comm::SharedError(*error);
+  }
+
+ public:
+  /// Collective.
+  explicit TrainingLoop(RunContext& run) : run_(run) {
+    progress_.split = balancer_.split(progress_.next);
+    if (balancer_.active()) engine_.set_share(balancer_.share(progress_.next));
+  }
+
+  Outcome run() {
+    const auto with_checkpoint = [this](const Error& error) {
+      return Error(error.fault(), error.what(),
+                   error.hint() + (error.hint().empty() ? "" : "; ") + checkpointer_.newest_text());
+    };
+    try {
+      Outcome outcome = train();
+      rescue_.not_needed();
+      return outcome;
+    } catch (const comm::SharedError& error) {  // all ranks are here, and have saved what they could
+      rescue_.not_needed();
+      throw comm::SharedError(with_checkpoint(error), error.rank(), error.host());
+    } catch (const Error& error) {
+      rescue_.after(error.fault(), !no_sync_steps_.replicas_differ());
+      throw with_checkpoint(error);
+    } catch (const std::exception&) {
+      rescue_.after(Fault::internal, !no_sync_steps_.replicas_differ());
+      log::warn("{}", checkpointer_.newest_text());
+      throw;
+    }
+  }
 
  private:
-  /// Collective. Whether the microbatches of a step may differ in how many labels count.
-  bool counts_labels() {
-    const bool may_differ = data_.spec().may_mask || replica_.spec().counts_in_forward;
-    return plan_.shard.per_step > 1 && control_.maximum(may_differ ? 1 : 0) > 0;
-  }
-  [[nodiscard]] bool synchronises_norm() const { return !workload_->traits().synchronised_norm.empty(); }
-  [[nodiscard]] std::int64_t most_microbatches() const {
-    return run_plan_.balanced ? largest_share(plan_.shard.per_step, plan_.shard.ranks) : plan_.shard.count;
-  }
-  [[nodiscard]] StateKinds kinds() const {
-    return state_kinds(config_, run_plan_.sync, replica_.store().frozen_layout());
-  }
-  [[nodiscard]] StateMap constants() const;
-  Replica make_replica() {
-    models::ModuleOptions options = module_options(config_, device_, plan_.microbatch, true);
-    options.backend_options.ranks = world_.size();
-    options.backend_options.sum = [this](FlatSpan data, Stream& stream) {
-      if (!batch_norm_sum_ && collectives_) batch_norm_sum_ = collectives_->duplicate();
-      if (!batch_norm_sum_)
-        throw Error(Fault::config, "the module all-reduces without having declared it",
-                    "set WorkloadTraits::synchronised_norm");
-      batch_norm_sum_->sum(data, stream);
-    };
-    return {workload_->make_module(options), options};
-  }
-  void tell(const std::string& note) {
-    if (!note.empty()) log_->note(note);
-  }
-  void load_weights();
-  [[nodiscard]] Progress resume();
-  void join(std::shared_ptr<const comm::Schedule> schedule);
-  void choose_then_join(const StateReader& saved, StepOptions& options);
-  void make_engine(const StateReader& saved, std::int64_t step);
-  void introduce(const Progress& from);
+  RunContext& run_;
+  StepEngine& engine_ = *run_.engine;
+  Progress& progress_ = run_.progress;
+  const std::int64_t evaluate_every_ = run_.config.section("eval").integer("every_steps");
+  const std::int64_t save_every_ = run_.config.section("checkpoint").integer("every_steps");
 
-  const Config& config_;
-  comm::World& world_;
-  RunLog* log_ = nullptr;
-  TrainingOptions options_;
-  comm::Control control_;
-  SavedRun saved_;
-  RunPlan run_plan_;
-  std::unique_ptr<Workload> workload_;
-  const data::DataSource& data_;
-  BatchPlan plan_;
-  Device device_;
-  comm::Control saving_;
-  std::unique_ptr<comm::Collectives> collectives_;     ///< of gradients
-  std::unique_ptr<comm::Collectives> batch_norm_sum_;  ///< a duplicate; null until a layer needs it
-  Replica replica_;
-  std::unique_ptr<comm::Collectives> label_counts_;  ///< null: all labels count
-  std::unique_ptr<comm::Collectives> balancing_;     ///< null: no load balancing
-  std::unique_ptr<data::Loader> loader_;
-  std::unique_ptr<Stream> compute_;
-  RateSchedule rate_;
-  std::unique_ptr<Optimizer> optimizer_;
-  std::unique_ptr<StepEngine> engine_;
-  comm::CompressorChoice choice_;  ///< the compressor in use
-  std::string schedule_choice_;    ///< of `allreduce.name: auto`
-  std::string criterion_;          ///< what selects the best checkpoint
-  int saved_ranks_ = 0;            ///< that wrote the checkpoint; 0: there is none
-  /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update.
-  bool peers_write_gradients_ = false;
-  bool nominal_bytes_ = false;  ///< see RunFacts
-  /// What was made of init.weights; none while that waits for the search for a checkpoint.
-  std::optional<std::vector<std::string>> weight_notes_;
+  Checkpointer checkpointer_{run_};
+  StopRequest stop_{run_, checkpointer_};
+  Rescue rescue_{run_, checkpointer_, stop_};
+  LoadBalancer balancer_{run_.balance_options(), *run_.loader};
+  EarlyStopping early_stopping_{run_.config, progress_, run_.options.began};
+  EmaRefit ema_refit_{run_};
+  NoSyncSteps no_sync_steps_{run_.config.section("debug")};
+  StepObservers observers_ = make_step_observers(run_);
+  StepClock clock_;
+
+  bool timer_expired_ = false;  ///< all ranks know that rank 0's checkpoint timer has expired
+  std::int64_t last_periodic_save_ = 0;
+  std::optional<std::int64_t> first_nonfinite_;  ///< the first step that this rank skipped for NaN or Inf
+  float last_loss_ = 0;
+  Evaluation evaluation_;
 };
-
-/// Connects the ranks. The gradients move to the memory that the collectives lend, where they do.
-void Training::join(std::shared_ptr<const comm::Schedule> schedule) {
-  peers_write_gradients_ = schedule->name().starts_with("peer");
-  nominal_bytes_ = schedule->library() && world_.size() > 1;
-  collectives_ = connect(config_, world_, device_, std::move(schedule));
-  if (synchronises_norm()) batch_norm_sum_ = collectives_->duplicate();
-  ParameterStore& store = replica_.store();
-  if (Memory lent = collectives_->shared_memory(store.gradients().bytes()); lent.data() != nullptr)
-    store.move_gradients(std::move(lent));
-}
-
-/// Backward is timed before ranks are connected: only norms that sum over them need a connection for it.
-void Training::choose_then_join(const StateReader& saved, StepOptions& options) {
-  if (synchronises_norm())
-    batch_norm_sum_ = connect(config_, world_, device_, comm::schedules().create("recursive_doubling", {}));
-  const bool records =
-      options.record != StepOptions::Record::never && can_record(device_) && replica_.spec().capturable;
-  const auto ranks_per_node = static_cast<int>(control_.maximum(world_.local_size()));
-  const TuneRun run{config_,  world_,   control_,  *log_,   options_.run_directory, options_.resume,
-                    replica_, *loader_, *compute_, records, ranks_per_node,         saved_ranks_};
-  const comm::Choice choice = choose_schedule(run, saved, options.exchange.first_bucket_bytes);
-  options.exchange.bucket_bytes = choice.bucket_bytes;
-  schedule_choice_ = choice_text(choice, run);
-  join(comm::schedule_called(choice.schedule));
-}
-
-/// What was chosen by measurement stays chosen in a resumed run.
-void Training::make_engine(const StateReader& saved, std::int64_t step) {
-  StepOptions options = step_options(config_, plan_, device_, saved_.point.has_value());
-  options.mask.host = label_counts_.get();
-  options.ema.first_step = step;
-  options.sync.world = &world_;
-  if (chooses_schedule(config_)) choose_then_join(saved, options);
-  fit_buckets(options, replica_.store().layout());
-  choice_ = choose_compressor(saved, options.exchange, replica_.store().layout(), *collectives_, control_);
-  tell(choice_.why);
-  adopt(choice_.compressor, saved, options.exchange.compression);
-  const std::int64_t updates = step - ModelUpdate::idle_steps(saved);
-  if (const int fresh = step > 0 ? optimizer_->restore_step_counts(saved.scope("optimizer"), updates) : 0;
-      fresh > 0) {
-    log_->note("the optimizer state of " + std::to_string(fresh) + " parameter tensor(s) starts at zero");
-    options.exchange.compression.exact_from = step;
-  }
-  engine_ = std::make_unique<StepEngine>(replica_, *optimizer_, *collectives_, options, *compute_);
-  for (const std::string& note :
-       compression_notes(config_, engine_->compression(), replica_.store().layout()))
-    log_->note(note);
-  const std::string undelayed = warmup_text(options.sync, plan_.steps);
-  tell(undelayed.empty() ? engine_->sync_text() : undelayed);
-  if (world_.size() > 1) tell(period_text(options.sync, plan_.steps));
-  if (world_.size() == 1 && engine_->compression().any())
-    log_->note(
-        "compression: a single rank sends nothing, but gradients are still compressed as in a multi-rank "
-        "run; set compress.name=none for the uncompressed baseline");
-  tell(rates_text(*optimizer_, replica_.store().all_parameters()));
-  if (options.shard)
-    tell(coarsest_shards(replica_.store().layout(), options, world_.size())
-             .text(optimizer_->state_bytes_per_parameter()));
-}
-
-void Training::load_weights() {
-  weight_notes_.emplace();
-  if (!replica_.spec().loads_weights)
-    weight_notes_ = load_initial_weights(config_, replica_.module().weight_conventions(), replica_.store());
-  const std::string weights = config_.section("init").text("weights");
-  if (weights.empty()) return;
-  for (const std::string& note : workload_->check_weights(weights)) weight_notes_->push_back(note);
-}
-
-/// Where the run goes on.
-Progress Training::resume() {
-  if (saved_.failure) std::rethrow_exception(saved_.failure);
-  std::optional<Checkpoint> found = std::exchange(saved_.checkpoint, std::nullopt);
-  for (const std::string& note : saved_.notes) tell(note);
-  if (options_.resume && !found) tell("no checkpoint to resume from: starting at step 0");
-  for (const std::string& note : run_plan_.notes) tell(note);
-  if (found) {
-    for (const std::string& note : workload_->check_resume(options_.run_directory, control_)) tell(note);
-    tell(samples_text(*found, data_.spec().samples));
-    for (const std::string& note : drop_other_kinds(*found, kinds())) tell(note);
-    if (!replica_.store().frozen_layout().slots().empty())
-      tell(migrate_frozen_rule(*found, run_plan_.sync.traits, control_));
-    saved_ranks_ = found->ranks;
-  }
-  if (!found && !weight_notes_) load_weights();
-  const StateMap nothing;
-  const StateReader shared(found ? found->shared : nothing);
-  make_engine(shared, found ? found->step : 0);
-  Progress at;
-  at.global_batch = plan_.global;
-  at.judged_by = criterion_;
-  if (found) tell(read_optimizer_state(*found, *optimizer_, control_));
-  if (found) engine_->load(shared);
-  check_replicas_agree(replica_.store(), found ? found->step : 0, control_);
-  if (!found) {
-    for (const std::string& note : *weight_notes_) tell(note);
-    return at;
-  }
-  tell(load_residuals(*found, engine_->compression(), control_));
-  tell(load_replicas(*found, *engine_, world_.size()));
-  at.load(shared.scope("progress"), found->step);
-  tell(longer_text(config_, options_.run_directory, plan_, at.done));
-  return at;
-}
-
-/// Tells the log what the run is.
-void Training::introduce(const Progress& from) {
-  RunFacts facts = facts_of(config_, world_, plan_, data_.spec(), device_);
-  facts.model = replica_.spec().name;
-  facts.parameters = replica_.spec().parameter_count();
-  facts.first_step = from.first;
-  facts.more_samples = from.more_samples;
-  facts.buckets = static_cast<std::int64_t>(engine_->buckets().size());
-  facts.nominal_bytes = nominal_bytes_;
-  facts.compressor = compression_text(config_, choice_.compressor);
-  facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options_.began).count();
-  log_->start(facts);
-  tell(rate_.note());
-  tell(engine_->ema().warning(plan_.steps));
-  for (const std::string& note : workload_->start(options_.run_directory, world_.rank())) tell(note);
-  tell(loader_->tail_note());
-  if (!engine_->why_not_recorded().empty())
-    log_->note("running in eager mode, without a CUDA graph: " + engine_->why_not_recorded());
-}
-
-StateMap Training::constants() const {
-  StateMap state;
-  StateWriter shared(state);
-  save_kinds(shared, kinds());
-  save_batching(shared, config_, plan_, data_.spec().samples);
-  save_start(shared, choice_.compressor, engine_->compression());
-  save_choice(shared, schedule_choice_);
-  return state;
-}
-
-Outcome Training::run(RunLog& log, const TrainingOptions& options) {
-  log_ = &log;
-  options_ = options;
-  const Progress from = resume();
-  loader_->seek(from.next);
-  introduce(from);
-  const StateMap stated = constants();
-  return TrainingLoop({.config = config_,
-                       .options = options_,
-                       .log = log,
-                       .plan = plan_,
-                       .loader = *loader_,
-                       .workload = *workload_,
-                       .control = control_,
-                       .saving = saving_,
-                       .balancing = balancing_.get(),
-                       .replica = replica_,
-                       .engine = *engine_,
-                       .compute = *compute_,
-                       .rate = rate_,
-                       .constants = stated,
-                       .survivors_save = engine_->saves_alone() && !peers_write_gradients_},
-                      from)
-      .run();
-}
 
 }  // namespace
 
-std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world,
-                                         std::unique_ptr<Workload> workload, const std::string& resumed) {
-  return std::make_unique<Training>(config, world, std::move(workload), device_of(config, world), resumed);
+Outcome train(RunContext& run, RunLog& log, const TrainingOptions& options) {
+  run.start(log, options);
+  return TrainingLoop(run).run();
 }
 
 Outcome train(const Config& config, comm::World& world, std::unique_ptr<Workload> workload, RunLog& log,
               const TrainingOptions& options) {
-  return prepare_run(config, world, std::move(workload), options.resume ? options.run_directory : "")
-      ->run(log, options);
+  RunContext run(config, world, std::move(workload), options.resume ? options.run_directory : "");
+  return train(run, log, options);
 }
 
 }  // namespace lockstep::trainer

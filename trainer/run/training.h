@@ -1,5 +1,4 @@
-// A whole training run of one rank: builds the parts that the config names, runs the loop, evaluates, saves,
-// and reports. What can be refused is refused before anything is written.
+// Trains a workload on the ranks of a job. training.cpp shows a run from start to end.
 #pragma once
 
 #include <chrono>
@@ -12,15 +11,14 @@
 #include "core/config/options.h"
 #include "trainer/report/run_log.h"
 #include "trainer/run/workload.h"
-#include "trainer/setup/batch_plan.h"
 
 namespace lockstep::trainer {
 
-/// What is done and kept of a run.
-struct Standing {
-  std::int64_t step = 0;   ///< updates done
+/// How much of a run is complete and saved.
+struct RunStatus {
+  std::int64_t step = 0;   ///< completed updates
   std::string checkpoint;  ///< the newest, relative to the run directory; empty: none
-  double save_s = 0;       ///< what the longest save took
+  double save_s = 0;       ///< duration of the longest save
 };
 
 /// How the loop reaches the job when a rank fails. Each may be null.
@@ -33,50 +31,36 @@ struct FailureHooks {
 struct TrainingOptions {
   std::string run_directory;  ///< exists; the same on every rank
   bool resume = false;
-  /// Asked once a step, by any thread: the name of the signal that wants the run to stop, or empty. Null:
-  /// never. Any rank may answer; all stop in the same step.
+  /// Polled in every step, from any thread. Returns the reason to stop, such as a signal's name, or an empty
+  /// string. One rank's request stops all ranks after the same step. May be null.
   std::function<std::string()> asked_to_stop;
-  /// Who asks to stop may kill the ranks soon after: when a step takes longer than that, rank 0 saves what
-  /// was done before it, and says so.
+  /// The ranks may be killed soon after a stop request, so rank 0 does not wait for a slow step to save.
   bool save_urgently = false;
-  /// For rank 0: when the job ends. The run stops before that, in time for its last checkpoint.
+  /// On rank 0: when the job ends. The run stops early enough to write its final checkpoint.
   std::chrono::steady_clock::time_point job_end = std::chrono::steady_clock::time_point::max();
-  /// When this process began: what the time to a target counts from.
+  /// When this process started; the time to reach a target includes its start-up.
   std::chrono::steady_clock::time_point began = std::chrono::steady_clock::now();
-  /// Where to put how the run stands when its steps end, also by an error. Null: nowhere.
-  Standing* standing = nullptr;
+  /// Filled in when the loop ends, also by an error. May be null.
+  RunStatus* status = nullptr;
   FailureHooks failure = {};
 };
 
-/// How a run ended, the same on every rank.
+/// How a run ended; the same on every rank.
 struct Outcome {
-  int exit_code = 0;   ///< 0 done, 75 stopped early and resumable
+  int exit_code = 0;   ///< 0: done; 75: stopped early and resumable
   std::string reason;  ///< why it stopped early
   RunEnd end;
   float last_loss = 0;
-  Evaluation evaluation;  ///< the last one; no values when there was none
+  Evaluation evaluation;  ///< the last one; no values if there was none
 };
 
-/// A run whose parts are built from a config and whose input was found good. Nothing is written yet.
-class PreparedRun {
- public:
-  virtual ~PreparedRun() = default;
-  /// Steps of the whole training, and their samples.
-  [[nodiscard]] virtual const BatchPlan& plan() const noexcept = 0;
-  /// Collective, once. Trains from the config's start or the newest checkpoint to its end. Throws Error; a
-  /// diverged run throws Fault::diverged naming rank, slot and samples.
-  [[nodiscard]] virtual Outcome run(RunLog& log, const TrainingOptions& options) = 0;
-};
-
-/// Collective. Throws Error for a config, data, weights or device that cannot be trained with. Lends `config`
-/// and `world`, which must outlive the run. `resumed`: the run directory to resume, if any; the file of
-/// `init.weights` is read only where that has no checkpoint.
-[[nodiscard]] std::unique_ptr<PreparedRun> prepare_run(const Config& config, comm::World& world,
-                                                       std::unique_ptr<Workload> workload,
-                                                       const std::string& resumed = "");
-
-/// Collective. prepare_run() and run() at once, in a directory that exists.
+/// Collective. Trains from the initial weights, or from the newest checkpoint, to the end or a stop request.
+/// If an error leaves the weights intact, saves them, and adds the newest checkpoint to the error's hint.
 [[nodiscard]] Outcome train(const Config& config, comm::World& world, std::unique_ptr<Workload> workload,
                             RunLog& log, const TrainingOptions& options);
+
+class RunContext;
+/// The same, once per context, for a caller that creates the run directory only if the setup has succeeded.
+[[nodiscard]] Outcome train(RunContext& run, RunLog& log, const TrainingOptions& options);
 
 }  // namespace lockstep::trainer

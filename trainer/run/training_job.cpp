@@ -13,7 +13,7 @@
 #include "trainer/report/sinks.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/outcome_file.h"
-#include "trainer/run/resume.h"
+#include "trainer/run/run_context.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 
@@ -61,7 +61,7 @@ TrainingJob::TrainingJob(JobOptions options)
         options_.on_lock_loss();
       }}) {
   TrainingOptions& training = options_.training;
-  training.standing = &standing_;
+  training.status = &status_;
   // A stop request would write a checkpoint.
   training.asked_to_stop = [this, asked = training.asked_to_stop] {
     return asked && !lock_lost_ ? asked() : std::string();
@@ -141,24 +141,24 @@ Outcome TrainingJob::run(const Config& config, comm::World& world, std::unique_p
   if (world.size() > 1) options_.training.failure = failure_hooks(world);
   if (options_.training.resume) options_.training.run_directory = lock_existing(control);
   const auto data_opened = std::chrono::system_clock::now();
-  const auto prepared = prepare_run(config, world, std::move(workload), directory());
+  RunContext context(config, world, std::move(workload), directory());
   options_.after_setup();
   if (lock_lost_) throw Error(Fault::busy, "another job has taken over the run directory");
   if (!directory().empty()) {
-    const std::int64_t own = world.rank() == 0 ? finished_after(config, prepared->plan()) : -1;
+    const std::int64_t own = world.rank() == 0 ? finished_after(config, context.plan) : -1;
     const auto steps = static_cast<std::int64_t>(control.maximum(static_cast<double>(own)));
     if (steps >= 0) return {.end = {.status = "done", .steps = steps}};
   }
   options_.training.run_directory = create_directory(config, control);
   JobLog log(open_log(config, world.rank(), data_opened), options_, lock_lost_);
   for (const std::string& note : config.notes()) log.note(note);
-  const Outcome outcome = prepared->run(log, options_.training);
-  if (world.rank() == 0) write_outcome(directory(), outcome, standing_);
+  const Outcome outcome = train(context, log, options_.training);
+  if (world.rank() == 0) write_outcome(directory(), outcome, status_);
   return outcome;
 }
 
 bool TrainingJob::record_failure(comm::World& world) noexcept {
-  if (lock_lost_ || write_failure(directory(), standing_, launch_, comm::lost_host(world)))
+  if (lock_lost_ || write_failure(directory(), status_, launch_, comm::lost_host(world)))
     failed_first_ = true;
   return failed_first_;
 }

@@ -11,13 +11,14 @@
 #include "comm/collectives.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/run/training.h"
+#include "trainer/setup/batch_plan.h"
 
 namespace lockstep::trainer {
 
 struct JobOptions {
   std::string directory;  ///< empty: runs/<name>-<number>
   std::string name;
-  TrainingOptions training;  ///< the job sets `run_directory` and `standing`
+  TrainingOptions training;  ///< the job sets `run_directory` and `status`
   bool quiet = false;        ///< nothing is printed
   std::function<void()> after_setup = [] {};
   /// Called on every rank with the number of finished steps.
@@ -50,7 +51,7 @@ class TrainingJob {
                                                  std::chrono::system_clock::time_point data_opened) const;
 
   JobOptions options_;
-  Standing standing_;
+  RunStatus status_;
   std::string launch_;  ///< random, and the same on all ranks
   bool failed_first_ = false;
   std::atomic<bool> lock_lost_{false};

@@ -8,10 +8,10 @@
 #include <fstream>
 #include <new>
 
+#include "comm/collectives.h"
 #include "core/error.h"
 #include "core/json_text.h"
 #include "tests/support/scratch_directory.h"
-#include "comm/collectives.h"
 
 namespace lockstep::trainer::outcome_file_test {
 namespace {
@@ -24,7 +24,7 @@ class OutcomeFile : public testing::Test {
     return parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
   }
   template <class Thrown>
-  void fail_with(const Thrown& thrown, const Standing& at = {}) const {
+  void fail_with(const Thrown& thrown, const RunStatus& at = {}) const {
     try {
       std::rethrow_exception(std::make_exception_ptr(thrown));
     } catch (...) {

@@ -7,11 +7,11 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "comm/collectives.h"
 #include "core/hash.h"
 #include "core/system/host_clock.h"
 #include "core/system/path_text.h"
 #include "core/vector/vector.h"
-#include "comm/collectives.h"
 #include "trainer/sync/async/async_plan.h"
 #include "trainer/sync/async/server_client.h"
 #include "trainer/sync/async/service_thread.h"

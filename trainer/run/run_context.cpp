@@ -1,0 +1,258 @@
+#include "trainer/run/run_context.h"
+
+#include <cstdlib>
+#include <utility>
+
+#include "trainer/metric/target.h"
+#include "trainer/optim/parameter_rates.h"
+#include "trainer/run/diagnose.h"
+#include "trainer/run/run_facts.h"
+#include "trainer/run/state_kinds.h"
+#include "trainer/setup/compression.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/placement.h"
+#include "trainer/setup/synchronisation.h"
+#include "trainer/setup/tune.h"
+#include "trainer/weights/weights.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+std::unique_ptr<Workload> opened(std::unique_ptr<Workload> workload, comm::World& world, Device device) {
+  workload->open(world, device);
+  check_sources(*workload);
+  return workload;
+}
+
+// The next three may be called during construction, once the members that they read exist.
+
+/// Collective. Whether the microbatches of a step may differ in how many of their labels count.
+bool counts_labels(RunContext& run) {
+  const bool may_differ =
+      run.workload->training_data().spec().may_mask || run.replica.spec().counts_in_forward;
+  return run.plan.shard.per_step > 1 && run.control.any(may_differ);
+}
+
+/// Label counts are all-reduced ahead of their step, so the loader must read that far ahead.
+std::int64_t label_lookahead(const RunContext& run) {
+  if (!run.label_counts) return 0;
+  const data::Shard& shard = run.plan.shard;
+  const std::int64_t most = run.run_plan.balanced ? largest_share(shard.per_step, shard.ranks) : shard.count;
+  return LabelCounts::lookahead(most, run.run_plan.sync.traits);
+}
+
+bool synchronises_norm(const RunContext& run) { return !run.workload->traits().synchronised_norm.empty(); }
+
+StateKinds kinds_of(const RunContext& run) {
+  return state_kinds(run.config, run.run_plan.sync, run.replica.store().frozen_layout());
+}
+
+}  // namespace
+
+RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique_ptr<Workload> unopened,
+                       const std::string& resumed)
+    : config(run_config),
+      world(ranks),
+      device(device_of(config, world)),
+      control(host_collectives(config, world)),
+      saved(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control)),
+      run_plan(require_plan(config, {world.size(), device.kind, on_one_node(world), saved.point},
+                            unopened->traits())),
+      workload(opened(std::move(unopened), world, device)),
+      plan(plan_of(config, workload->training_data(), world.rank(), world.size(), run_plan.batch)),
+      checkpoint_control(host_collectives(config, world)),
+      replica(make_replica()),
+      label_counts(counts_labels(*this) ? host_collectives(config, world) : nullptr),
+      balancing(run_plan.balanced ? host_collectives(config, world) : nullptr),
+      loader(open_training_loader(config, workload->training_data(), plan, device, label_lookahead(*this))),
+      compute(compute_stream(config, replica.device())),
+      rate(make_rate(config, plan.global, plan.steps)) {
+  const ParameterStore& store = replica.store();
+  require_none(model_conflicts(config, run_plan, store.all_parameters(), world.size()));
+  const data::SourceSpec& evaluated = workload->evaluation_data().spec();
+  const EvaluationPlan evaluation =
+      plan_evaluation(replica, evaluated, evaluation_options(config, plan.microbatch));
+  Target(config.section("train.until")).expect_from(evaluation.results);
+  progress.criterion = evaluation.criterion + " of " + evaluated.name;
+  progress.global_batch = plan.global;
+  require_same_storage(store.layout(), control);
+  workload->initialise(replica.store(), control);
+  if (resumed.empty()) load_weights();
+  optimizer = make_optimizer(config, store.all_parameters(), store.layout(), replica.device());
+  // Two communicators then run at once, on different streams, which NCCL allows only with this. It needs
+  // the same launch order on all ranks, which holds because one thread enqueues the whole step.
+  if (synchronises_norm(*this) && device.kind == DeviceKind::cuda)
+    ::setenv("NCCL_LAUNCH_ORDER_IMPLICIT", "1", 0);
+  // Autotuning keeps its results in the run directory, so it has to wait for start().
+  if (!chooses_schedule(config)) connect_ranks(run_plan.all_reduce);
+}
+
+Replica RunContext::make_replica() {
+  models::ModuleOptions module = module_options(config, device, plan.microbatch, true);
+  module.backend_options.ranks = world.size();
+  module.backend_options.sum = [this](FlatSpan data, Stream& stream) {
+    if (!norm_statistics && gradients) norm_statistics = gradients->duplicate();
+    if (!norm_statistics)
+      throw Error(Fault::config, "the module all-reduces without having declared it",
+                  "set WorkloadTraits::synchronised_norm");
+    norm_statistics->sum(data, stream);
+  };
+  return {workload->make_module(module), module};
+}
+
+void RunContext::load_weights() {
+  weight_notes_.emplace();
+  if (!replica.spec().loads_weights)
+    weight_notes_ = load_initial_weights(config, replica.module().weight_conventions(), replica.store());
+  const std::string weights = config.section("init").text("weights");
+  if (weights.empty()) return;
+  for (const std::string& text : workload->check_weights(weights)) weight_notes_->push_back(text);
+}
+
+void RunContext::connect_ranks(std::shared_ptr<const comm::Schedule> schedule) {
+  peers_write_gradients_ = schedule->name().starts_with("peer");
+  nominal_bytes_ = schedule->library() && world.size() > 1;
+  gradients = connect(config, world, device, std::move(schedule));
+  if (synchronises_norm(*this)) norm_statistics = gradients->duplicate();
+  // Gradients in the transport's own memory, such as a shared window, are all-reduced without a copy.
+  ParameterStore& store = replica.store();
+  if (Memory shared = gradients->shared_memory(store.gradients().bytes()); shared.data() != nullptr)
+    store.move_gradients(std::move(shared));
+}
+
+void RunContext::autotune_and_connect(const StateReader& state, StepOptions& step) {
+  // Autotuning times a backward pass, in which synchronised batch norm already communicates.
+  if (synchronises_norm(*this))
+    norm_statistics = connect(config, world, device, comm::low_latency_schedule());
+  const bool graphs =
+      step.record != StepOptions::Record::never && can_record(device) && replica.spec().capturable;
+  const auto ranks_per_node = static_cast<int>(control.maximum(world.local_size()));
+  const TuneRun run{config,  world,   control,  *log,   options.run_directory, options.resume,
+                    replica, *loader, *compute, graphs, ranks_per_node,        saved_ranks_};
+  const comm::Choice choice = choose_schedule(run, state, step.exchange.first_bucket_bytes);
+  step.exchange.bucket_bytes = choice.bucket_bytes;
+  autotuned_ = choice_text(choice, run);
+  connect_ranks(comm::schedule_called(choice.schedule));
+}
+
+/// A resumed run takes from `state` what was chosen by timing, so that it repeats the original bit for bit.
+void RunContext::make_engine(const StateReader& state, std::int64_t first_step) {
+  const SlotLayout& layout = replica.store().layout();
+  StepOptions step = step_options(config, plan, device, saved.point.has_value());
+  step.mask.host = label_counts.get();
+  step.ema.first_step = first_step;
+  step.sync.world = &world;
+  if (chooses_schedule(config)) autotune_and_connect(state, step);
+  fit_buckets(step, layout);
+  compressor_ = choose_compressor(state, step.exchange, layout, *gradients, control);
+  note(compressor_.why);
+  adopt(compressor_.compressor, state, step.exchange.compression);
+  const std::int64_t updates = first_step - ModelUpdate::idle_steps(state);
+  const int fresh = first_step > 0 ? optimizer->restore_step_counts(state.scope("optimizer"), updates) : 0;
+  if (fresh > 0) {
+    note("the optimizer state of " + std::to_string(fresh) + " parameter tensor(s) starts at zero");
+    step.exchange.compression.exact_from = first_step;
+  }
+  engine = std::make_unique<StepEngine>(replica, *optimizer, *gradients, step, *compute);
+
+  for (const std::string& text : compression_notes(config, engine->compression(), layout)) note(text);
+  const std::string warmup = warmup_text(step.sync, plan.steps);
+  note(warmup.empty() ? engine->sync_text() : warmup);
+  if (world.size() > 1) note(period_text(step.sync, plan.steps));
+  if (world.size() == 1 && engine->compression().any())
+    note(
+        "compression: a single rank sends nothing, but gradients are still compressed as in a multi-rank "
+        "run; set compress.name=none for the uncompressed baseline");
+  note(rates_text(*optimizer, replica.store().all_parameters()));
+  if (step.shard)
+    note(coarsest_shards(layout, step, world.size()).text(optimizer->state_bytes_per_parameter()));
+}
+
+void RunContext::restore() {
+  if (saved.failure) std::rethrow_exception(saved.failure);
+  for (const std::string& text : saved.notes) note(text);
+  if (options.resume && !saved.checkpoint) note("no checkpoint to resume from: starting at step 0");
+  for (const std::string& text : run_plan.notes) note(text);
+  if (!saved.checkpoint) {
+    if (!weight_notes_) load_weights();
+    const StateMap nothing;
+    make_engine(StateReader(nothing), 0);
+    check_replicas_agree(replica.store(), 0, control);
+    for (const std::string& text : *weight_notes_) note(text);
+    return;
+  }
+
+  Checkpoint found = *std::exchange(saved.checkpoint, std::nullopt);  // as large as the model: free it soon
+  for (const std::string& text : workload->check_resume(options.run_directory, control)) note(text);
+  note(samples_text(found, workload->training_data().spec().samples));
+  for (const std::string& text : drop_other_kinds(found, kinds_of(*this))) note(text);
+  if (!replica.store().frozen_layout().slots().empty())
+    note(migrate_frozen_rule(found, run_plan.sync.traits, control));
+  saved_ranks_ = found.ranks;
+  const StateReader shared(found.shared);
+  make_engine(shared, found.step);
+  note(read_optimizer_state(found, *optimizer, control));
+  engine->load(shared);
+  check_replicas_agree(replica.store(), found.step, control);
+  note(load_residuals(found, engine->compression(), control));
+  note(load_replicas(found, *engine, world.size()));
+  progress.load(shared.scope("progress"), found.step);
+  note(longer_text(config, options.run_directory, plan, progress.done));
+}
+
+void RunContext::log_start() {
+  RunFacts facts = facts_of(config, world, plan, workload->training_data().spec(), device);
+  facts.model = replica.spec().name;
+  facts.parameters = replica.spec().parameter_count();
+  facts.first_step = progress.first;
+  facts.more_samples = progress.more_samples;
+  facts.buckets = static_cast<std::int64_t>(engine->buckets().size());
+  facts.nominal_bytes = nominal_bytes_;
+  facts.compressor = compression_text(config, compressor_.compressor);
+  facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options.began).count();
+  log->start(facts);
+  note(rate.note());
+  note(engine->ema().warning(plan.steps));
+  for (const std::string& text : workload->start(options.run_directory, world.rank())) note(text);
+  note(loader->tail_note());
+  if (!engine->why_not_recorded().empty())
+    note("running in eager mode, without a CUDA graph: " + engine->why_not_recorded());
+}
+
+void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
+  log = &run_log;
+  options = run_options;
+  restore();
+  loader->seek(progress.next);
+  log_start();
+  StateWriter writer(constants);
+  save_kinds(writer, kinds_of(*this));
+  save_batching(writer, config, plan, workload->training_data().spec().samples);
+  save_start(writer, compressor_.compressor, engine->compression());
+  save_choice(writer, autotuned_);
+}
+
+Evaluation RunContext::evaluate(const std::function<bool()>& interrupted) {
+  const MovingAverage& ema = engine->ema();
+  EvaluationOptions how = evaluation_options(config, plan.microbatch);
+  how.examples = [this](std::int64_t microbatches) { return workload->observe_examples(microbatches); };
+  how.give_up = [&] { return interrupted() || (options.failure.peer_lost && options.failure.peer_lost()); };
+  how.state = ema.state();
+  const FlatSpan values = ema.values().count > 0 ? ema.values() : replica.store().values();
+  Evaluation result = trainer::evaluate(replica, values, workload->evaluation_data(), how, control, *compute);
+  replica.refresh_working(replica.store().values(), *compute);
+  return result;
+}
+
+double RunContext::take_data_wait_s() {
+  const double total_s = loader->waited_s();
+  return total_s - std::exchange(data_waited_s_, total_s);
+}
+
+BalanceOptions RunContext::balance_options() const {
+  return {balancing.get(),        plan.shard,    engine->traits(),
+          engine->agrees_every(), progress.next, progress.split};
+}
+
+}  // namespace lockstep::trainer

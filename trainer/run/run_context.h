@@ -1,0 +1,92 @@
+// The components of one rank's training run, and their set-up. Whatever can be rejected is rejected by the
+// constructor, before anything is written.
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "comm/compress/trial.h"
+#include "trainer/optim/rate_schedule.h"
+#include "trainer/run/resume.h"
+#include "trainer/run/step_engine.h"
+#include "trainer/run/training.h"
+
+namespace lockstep::trainer {
+
+class RunContext {
+ public:
+  /// Collective. Throws Error for a config, data, weights or device that cannot be trained with. The config
+  /// and the world must outlive it. `resumed` is the run directory to resume, or empty; `init.weights` is
+  /// read only if that has no checkpoint.
+  RunContext(const Config& run_config, comm::World& ranks, std::unique_ptr<Workload> unopened,
+             const std::string& resumed);
+  RunContext(const RunContext&) = delete;
+  RunContext& operator=(const RunContext&) = delete;
+
+  /// Collective; call once. Restores the checkpoint or the initial weights, creates the engine, positions the
+  /// loader at the first step, and logs what the run is.
+  void start(RunLog& run_log, const TrainingOptions& run_options);
+  /// Collective. Evaluates the EMA weights if there are any, otherwise the model. The result has no values if
+  /// `interrupted` returned true on some rank, or a rank was lost.
+  [[nodiscard]] Evaluation evaluate(const std::function<bool()>& interrupted);
+
+  /// Logs `text` unless it is empty.
+  void note(const std::string& text) const {
+    if (!text.empty()) log->note(text);
+  }
+  /// The time for which steps have waited for data since the previous call.
+  [[nodiscard]] double take_data_wait_s();
+  [[nodiscard]] BalanceOptions balance_options() const;
+  /// Whether each replica is a complete and valid checkpoint after a failed all-reduce.
+  [[nodiscard]] bool survivors_save() const { return engine->saves_alone() && !peers_write_gradients_; }
+
+  // Members are constructed in this order, collectively, and each may use those above it until it is
+  // destroyed. Those without a value from the constructor are set by start().
+  const Config& config;
+  comm::World& world;
+  RunLog* log = nullptr;
+  TrainingOptions options;
+  const Device device;
+  comm::Control control;  ///< for the training thread
+  SavedRun saved;
+  const RunPlan run_plan;
+  const std::unique_ptr<Workload> workload;
+  const BatchPlan plan;
+  comm::Control checkpoint_control;                    ///< for the thread that writes a checkpoint
+  std::unique_ptr<comm::Collectives> gradients;        ///< all-reduces gradients
+  std::unique_ptr<comm::Collectives> norm_statistics;  ///< for synchronised batch norm; may be null
+  Replica replica;
+  const std::unique_ptr<comm::Collectives> label_counts;  ///< null: all labels count
+  const std::unique_ptr<comm::Collectives> balancing;     ///< null: no load balancing
+  const std::unique_ptr<data::Loader> loader;
+  const std::unique_ptr<Stream> compute;
+  const RateSchedule rate;
+  std::unique_ptr<Optimizer> optimizer;
+  std::unique_ptr<StepEngine> engine;
+  StateMap constants;  ///< stored in every checkpoint of this run
+  Progress progress;
+
+ private:
+  [[nodiscard]] Replica make_replica();
+  void load_weights();
+  void connect_ranks(std::shared_ptr<const comm::Schedule> schedule);
+  void autotune_and_connect(const StateReader& state, StepOptions& step);
+  void make_engine(const StateReader& state, std::int64_t first_step);
+  void restore();
+  void log_start();
+
+  comm::CompressorChoice compressor_;
+  std::string autotuned_;  ///< the result of `allreduce.name: auto`
+  int saved_ranks_ = 0;    ///< that wrote the checkpoint; 0: there is none
+  /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update.
+  bool peers_write_gradients_ = false;
+  bool nominal_bytes_ = false;  ///< see RunFacts
+  /// From loading init.weights; none until it is known that no checkpoint replaces them.
+  std::optional<std::vector<std::string>> weight_notes_;
+  double data_waited_s_ = 0;
+};
+
+}  // namespace lockstep::trainer

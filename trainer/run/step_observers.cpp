@@ -1,0 +1,145 @@
+// To add a per-step statistic, derive from StepObserver and list it in make_step_observers() below. Report it
+// with run.note(), or through RunLog and RunEnd (trainer/report/run_log.h) to store it in the run directory.
+#include "trainer/run/step_observers.h"
+
+#include <algorithm>
+#include <string>
+
+#include "core/device/backends.h"
+#include "core/random.h"
+#include "core/system/host_clock.h"
+#include "core/system/host_name.h"
+#include "trainer/report/exchange_cost.h"
+#include "trainer/run/straggler.h"
+#include "trainer/run/trace_window.h"
+#include "trainer/setup/balancing.h"
+
+namespace lockstep::trainer {
+
+namespace {
+
+/// Estimates the gradient noise scale (run.noise_scale).
+class NoiseScaleObserver final : public StepObserver {
+ public:
+  explicit NoiseScaleObserver(RunContext& run) : run_(run), meter_(run.plan.microbatch, run.plan.global) {}
+
+  void after_step(const StepResult& result, double /*seconds*/) override {
+    if (result.overflowed || !result.sent) return;  // these have no valid mean gradient
+    meter_.note(result.own_square, static_cast<double>(result.gradient_norm));
+    report(false);
+  }
+  void finish(RunEnd& /*end*/) override { report(true); }
+
+ private:
+  void report(bool last) {
+    if (const auto scale = meter_.estimate(run_.control, last)) run_.log->noise(run_.progress.done, *scale);
+  }
+
+  RunContext& run_;
+  NoiseMeter meter_;
+};
+
+/// Suggests a period for a rule with local steps, from the cost of its first exchanges.
+class ExchangeCostObserver final : public StepObserver {
+ public:
+  explicit ExchangeCostObserver(RunContext& run) : run_(run), meter_(run.engine->exchange_interval()) {}
+
+  void after_step(const StepResult& result, double seconds) override {
+    run_.note(meter_.note({result.agreed, seconds, result.exposed_comm_s}, run_.control));
+  }
+
+ private:
+  RunContext& run_;
+  ExchangeMeter meter_;
+};
+
+/// Reports a rank that the others keep waiting for.
+class StragglerObserver final : public StepObserver {
+ public:
+  explicit StragglerObserver(RunContext& run)
+      : run_(run), detector_(balancing_advice(run.config, run.workload->traits(), run.engine->traits())) {}
+
+  void after_step(const StepResult& result, double seconds) override {
+    detector_.note({static_cast<float>(seconds), static_cast<float>(result.exposed_comm_s)}, result.agreed);
+  }
+  void between_steps() override { run_.note(detector_.compare(run_.control)); }
+  void finish(RunEnd& end) override {
+    between_steps();
+    end.late = detector_.so_far();
+  }
+
+ private:
+  RunContext& run_;
+  StragglerDetector detector_;
+};
+
+/// Adds the delays of the section `debug`, for experiments with slow ranks.
+class SimulatedDelay final : public StepObserver {
+ public:
+  explicit SimulatedDelay(RunContext& run)
+      : compute_(*run.compute),
+        straggler_(
+            run.config.section("debug"), run.world.rank(), run.world.size(),
+            static_cast<double>(run.plan.global) / (run.world.size() - run.engine->traits().server_ranks)) {}
+
+  void before_step(std::int64_t step, double load) override { straggler_.delay(step, compute_, load); }
+  void after_step(const StepResult& result, double seconds) override {
+    straggler_.took(result.step, seconds, result.exposed_comm_s);
+  }
+
+ private:
+  Stream& compute_;
+  Straggler straggler_;
+};
+
+/// Totals the energy that all devices use, if each has an energy counter.
+class EnergyObserver final : public StepObserver {
+ public:
+  explicit EnergyObserver(RunContext& run) : control_(run.control), device_(run.replica.device()) {
+    // Of the ranks that share a device, only the first reads its counter.
+    const auto own =
+        static_cast<std::int64_t>(name_hash(this_host() + " " + backend_of(device_).identity(device_)));
+    const std::vector<std::int64_t> devices = control_.gather(own);
+    reads_ = std::ranges::find(devices, own) - devices.begin() == control_.rank();
+    if (reads_) first_j_ = read();
+  }
+
+  void after_step(const StepResult& /*result*/, double /*seconds*/) override {
+    constexpr double kReadEvery_s = 20;  // a counter can wrap around within minutes
+    if (first_j_ >= 0 && now_s() - read_at_s_ >= kReadEvery_s) read();
+  }
+  void finish(RunEnd& end) override {
+    const double last_j = first_j_ >= 0 ? read() : -1;
+    const double total_j = control_.sum(last_j >= 0 ? last_j - first_j_ : 0);
+    if (!control_.any(reads_ && last_j < 0)) end.energy_j = total_j;
+  }
+
+ private:
+  /// Negative if the device has no counter.
+  double read() {
+    read_at_s_ = now_s();
+    return backend_of(device_).energy_j(device_);
+  }
+
+  comm::Control& control_;
+  Device device_;
+  bool reads_ = false;
+  double first_j_ = -1, read_at_s_ = 0;
+};
+
+}  // namespace
+
+StepObservers make_step_observers(RunContext& run) {
+  StepObservers observers;
+  observers.push_back(make_trace_window(run));  // first, so that a trace includes the simulated delay
+  observers.push_back(std::make_unique<SimulatedDelay>(run));
+  observers.push_back(std::make_unique<EnergyObserver>(run));
+  if (run.engine->asynchronous() != nullptr) return observers;  // the others compare ranks step by step
+  observers.push_back(std::make_unique<ExchangeCostObserver>(run));
+  observers.push_back(std::make_unique<StragglerObserver>(run));
+  if (run.config.section("run").boolean("noise_scale"))
+    observers.push_back(std::make_unique<NoiseScaleObserver>(run));
+  return observers;
+}
+
+}  // namespace lockstep::trainer
