@@ -2,17 +2,19 @@
 lockstep_library(
   trainer
   SOURCES builtin/config_schema.cpp
+          builtin/configured_workload.cpp
           builtin/data_sets.cpp
           builtin/data_weights.cpp
-          builtin/describe.cpp
           builtin/example_boxes.cpp
           builtin/example_images.cpp
           builtin/examples.cpp
+          builtin/exported_model.cpp
           builtin/generated_data.cpp
           builtin/graph_replica.cpp
           builtin/mean_teacher.cpp
           builtin/saved_schema.cpp
           builtin/stage_in.cpp
+          builtin/transformers_folder.cpp
           builtin/workload.cpp
           checkpoint/checkpoint.cpp
           checkpoint/checkpoint_folder.cpp
@@ -38,16 +40,7 @@ lockstep_library(
           files/scratch_files.cpp
           inference/detection_file.cpp
           inference/evaluation_run.cpp
-          inference/exported_model.cpp
           inference/next_token_model.cpp
-          inference/prediction_writer.cpp
-          inference/torch_inference.cpp
-          inference/trained_replica.cpp
-          inference/transformers_folder.cpp
-          inference/write_boxes.cpp
-          inference/write_hdf5.cpp
-          inference/write_lines.cpp
-          inference/write_terminal.cpp
           metric/evaluate.cpp
           metric/perplexity.cpp
           metric/target.cpp
@@ -62,6 +55,12 @@ lockstep_library(
           optim/registry.cpp
           optim/sgd.cpp
           optim/state_range.cpp
+          predictions/prediction_writer.cpp
+          predictions/write_boxes.cpp
+          predictions/write_hdf5.cpp
+          predictions/write_lines.cpp
+          predictions/write_terminal.cpp
+          recipe/describe.cpp
           report/evaluation_file.cpp
           report/exchange_cost.cpp
           report/goodput.cpp

@@ -42,16 +42,16 @@ requeue() {
 
 # Sets `code` to 0 if the active nodes pass. Exits if other nodes would not help.
 check_nodes() {
-  local report=$run/doctor.json known=${#unfit[@]} node
-  rm -f -- "$report"
-  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" --time-limit 300 "${settings[@]}"
-  if [ ! -s "$report" ]; then
+  local report=$run/doctor.json verdict=$run/.doctor known=${#unfit[@]} node
+  rm -f -- "$report" "$verdict"
+  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" --verdict "$verdict" --time-limit 300 "${settings[@]}"
+  if [ ! -s "$verdict" ]; then
     ((code != 0)) || code=4
-  elif grep -q '^  "fit": true' "$report"; then
+  elif grep -qx fit=true "$verdict"; then
     code=0
   else
     code=77
-    while read -r node; do unfit+=("$node"); done < <(sed -n '/^  "exclude": \[$/,/]/s/^    "\(.*\)".*/\1/p' "$report")
+    while read -r node; do unfit+=("$node"); done < <(sed -n 's/^exclude=//p' "$verdict")
     ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup ||
       { say "exited with code 77: lockstep doctor found a problem that other nodes would not fix; see above, or $report" && exit 77; }
   fi
@@ -65,7 +65,7 @@ train() {
 
 # An error that destroys the CUDA context is either a passing hardware fault, or a wrong kernel that fails again at the same step.
 retries_device_error() {
-  [ "$(outcome status)" = failed ] && grep -qF '(the CUDA context is lost)' "$run/outcome.json" || return 1
+  [ "$(outcome context_lost)" = true ] || return 1
   local previous=${context_lost_at:-}
   context_lost_at=$(newest || echo start)
   [ "$context_lost_at" != "$previous" ]

@@ -2,10 +2,9 @@
 # shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
 # ---- One launch. The launcher keeps running after a failure, and may hang on a dead node, so this script decides when it is over.
-outcome_time() { stat -c '%i %y' - 2>/dev/null <"$run/outcome.json"; } # opens the file, because NFS caches attributes
-outcome() { # prints a field of outcome.json, if this launch has written the file
-  [ "$(outcome_time)" = "$old_outcome" ] || sed -n "s/^[ {]*\"$1\": *\"\?\([^\",}]*\).*/\1/p" "$run/outcome.json"
-}
+# The ranks write .outcome, which has the main fields of outcome.json as KEY=VALUE lines.
+outcome_time() { stat -c '%i %y' - 2>/dev/null <"$run/.outcome"; } # opens the file, because NFS caches attributes
+outcome() { [ "$(outcome_time)" = "$old_outcome" ] || sed -n "s/^$1=//p" "$run/.outcome"; } # empty until this launch has written it
 
 # Wraps each rank and records the first non-zero exit code, which a launcher that tolerates failures does not report.
 # It hides a clean stop (75), after which Open MPI would hang. SIGPIPE from the socket of a dead peer must not kill a rank.

@@ -16,7 +16,7 @@ PACED = f"{REPRODUCIBLE} --set debug.step_ms=300"
 # Stands in for the program on one node, and reports a GPU fault as the trainer does. The fourth argument is the run directory.
 BROKEN_GPU = r"""#!/bin/sh
 [ "$(uname -n)" = n1 ] || exec ./lockstep "$@"
-printf '{\n  "status": "failed",\n  "exit_code": 77,\n  "failed_host": "n1"\n}\n' >"$4/outcome.json"
+printf 'status=failed\nexit_code=77\nfailed_host=n1\n' >"$4/.outcome"
 exit 77
 """
 

@@ -30,7 +30,7 @@ if [ "$1" = --job-name=probe ]; then
   for node in ${nodes//,/ }; do echo "$node $node.example"; done
   exit 0
 fi
-record() { printf '{\n  "status": "%s",\n  "exit_code": %s,\n  "failed_host": "%s"\n}\n' "$@" >new; mv new runs/q-7/outcome.json; }
+record() { printf 'status=%s\nexit_code=%s\nfailed_host=%s\n' "$@" >new; mv new runs/q-7/.outcome; }
 save() { mkdir -p runs/q-7/checkpoints/step-$LOCKSTEP_RELAUNCH; }
 printf '%s\0' "$@" >../words; eval "$MEANWHILE"; exit $CODE)sh");
     tool("mpirun", R"sh([ "$1" != --version ] || exec echo "mpirun (Open MPI) ${VERSION:-4.1.4}"
@@ -54,14 +54,17 @@ esac)sh");
   /// Runs the script in the directory `work`, and returns its exit code.
   [[nodiscard]] int run(const Job& job, const std::string& variables,
                         const std::string& meanwhile = "") const {
-    std::ofstream(place("job.sh"), std::ios::binary) << batch_script(job);
+    return run_text(batch_script(job), job.nodes + job.spare_nodes, variables, meanwhile);
+  }
+  [[nodiscard]] int run_text(const std::string& script, int nodes, const std::string& variables,
+                             const std::string& meanwhile) const {
+    std::ofstream(place("job.sh"), std::ios::binary) << script;
     const std::string line = "cd " + place("work") + " && PATH=" + place("bin") +
                              ":$PATH SLURMD_NODENAME=n1 XDG_STATE_HOME=.. LOCKSTEP_PROBE_S=30 SLURM_JOB_ID=7 "
                              "SLURM_JOB_NODELIST=n1 "
                              "SLURM_NTASKS_PER_NODE=1 SLURM_JOB_NUM_NODES=" +
-                             std::to_string(job.nodes + job.spare_nodes) +
-                             " MEANWHILE=" + shell_quote(meanwhile) + " " + variables +
-                             " bash -u ../job.sh >../log 2>&1";
+                             std::to_string(nodes) + " MEANWHILE=" + shell_quote(meanwhile) + " " +
+                             variables + " bash -u ../job.sh >../log 2>&1";
     return command_output({"bash", "-c", line}, 60).value().exit_code;
   }
   /// The requeue requests since the last call.
@@ -75,13 +78,13 @@ esac)sh");
     const std::string all = read_all(place(file));
     return testing::AssertionResult(all.find(text) != std::string::npos) << all;
   }
-
- private:
   void tool(const std::string& name, const std::string& text) const {
     std::filesystem::create_directories(place("bin"));
     std::ofstream(place("bin/" + name)) << "#!/bin/bash\n" << text << "\n";
     std::filesystem::permissions(place("bin/" + name), std::filesystem::perms::owner_all);
   }
+
+ private:
   ScratchDirectory scratch_;
 };
 

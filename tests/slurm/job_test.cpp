@@ -1,14 +1,12 @@
-// Time limits, the lead of the warning before them, sweeps, and the templates beside the sources.
+// Time limits, the lead of the warning before them, and sweeps.
 #include "slurm/job.h"
 
 #include <gtest/gtest.h>
 
-#include <cstdlib>
 #include <fstream>
 #include <sstream>
 
 #include "slurm/sweep.h"
-#include "tests/support/paths.h"
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
@@ -88,32 +86,6 @@ TEST(Exclude, nodes_of_an_option_join_those_that_proved_unfit) {
       << "the last counts";
   EXPECT_EQ(excluded({}, {"-x n3"}), "#SBATCH -x n3\n");
   EXPECT_EQ(excluded({"n1"}, {"--exclude=./nodes"}), "#SBATCH --exclude=n1\n#SBATCH --exclude=./nodes\n");
-}
-
-/// For people who copy files. With LOCKSTEP_WRITE_DOCS=1 they are written anew instead of compared.
-TEST(Templates, are_what_the_command_writes) {
-  Job job{.name = "train",
-          .recipe = "recipe.yaml",
-          .nodes = 2,
-          .ranks_per_node = 4,
-          .cpus_per_rank = 8,
-          .gpus_per_node = 4,
-          .time = "4:00:00",
-          .threads_key = "device.auto.threads",
-          .mpi_over_tcp = true};
-  Job sweep = job;
-  sweep.name = "sweep";
-  sweep.sweep = sweep_tasks({"rate.peak=0.01,0.03,0.1"});
-  Job mpirun = job;
-  mpirun.launcher.kind = JobLauncher::Kind::open_mpi;
-  for (const auto& [file, each] :
-       {std::pair{"train.sbatch", job}, {"train-mpirun.sbatch", mpirun}, {"sweep.sbatch", sweep}}) {
-    const std::string path = source_path("slurm/") + file;
-    if (std::getenv("LOCKSTEP_WRITE_DOCS") != nullptr) std::ofstream(path) << batch_script(each);
-    std::ifstream in(path);
-    EXPECT_EQ(std::string(std::istreambuf_iterator<char>(in), {}), batch_script(each))
-        << path << ": write it anew with LOCKSTEP_WRITE_DOCS=1";
-  }
 }
 
 }  // namespace

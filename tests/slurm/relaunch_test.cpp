@@ -51,7 +51,7 @@ TEST_F(Relaunch, only_a_gpu_fault_retires_a_node_that_responds) {
 }
 
 TEST_F(Relaunch, a_lost_cuda_context_is_retried_once_per_checkpoint) {
-  const std::string lost = "record failed 5; echo '(the CUDA context is lost)' >>runs/q-7/outcome.json";
+  const std::string lost = "record failed 5; echo context_lost=true >>runs/q-7/.outcome";
   EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({lost, lost})), 5);
   EXPECT_TRUE(has("log", "relaunch 1 on n1:"));
   EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({":"})), 5) << "the outcome is that of the last job";
@@ -75,10 +75,10 @@ TEST_F(Relaunch, a_rank_reports_its_exit_code_past_the_launcher) {
 TEST_F(Relaunch, doctor_replaces_unfit_nodes_and_ends_the_job_for_other_problems) {
   const Job job{.name = "q", .nodes = 2, .spare_nodes = 1, .doctor = true};
   const std::string doctor = R"(case $* in
-    *n2*doctor*) printf '  "fit": false,\n  "exclude": [%b],\n' "$BAD" >runs/q-7/doctor.json;;
-    *doctor*) echo '  "fit": true,' >runs/q-7/doctor.json;;
+    *n2*doctor*) printf 'fit=false\n%s\n' "$BAD" >runs/q-7/.doctor;;
+    *doctor*) echo fit=true >runs/q-7/.doctor;;
     *) record done 0;; esac)";
-  EXPECT_EQ(run(job, R"(CODE=0 BAD='\n    "n2"\n  ')", doctor), 0);
+  EXPECT_EQ(run(job, "CODE=0 BAD=exclude=n2", doctor), 0);
   EXPECT_TRUE(has("words", "--nodelist=n1,n3"));
   EXPECT_EQ(run(job, "CODE=0", doctor), 77);
   EXPECT_TRUE(has("log", "exited with code 77: lockstep doctor"));

@@ -130,8 +130,7 @@ TEST_F(BatchScript, a_task_of_an_array_is_requeued_alone) {
 }
 
 TEST_F(BatchScript, the_run_directory_knows_better_than_the_launcher) {
-  const std::string run_ends =
-      "MEANWHILE='mkdir -p runs/q-7; echo \"{\\\"exit_code\\\": 3}\" >runs/q-7/outcome.json' ";
+  const std::string run_ends = "MEANWHILE='mkdir -p runs/q-7; echo exit_code=3 >runs/q-7/.outcome' ";
   EXPECT_EQ(run(kPlain, run_ends + "CODE=143"), 3);
   EXPECT_EQ(calls(), "");
   EXPECT_EQ(run(kPlain, "CODE=143"), 78) << "that outcome is of another start";

@@ -6,11 +6,33 @@
 #include "core/system/path_text.h"
 #include "data/loader/loader.h"
 #include "models/zoo/model.h"
-#include "trainer/external/torch_model.h"
 
 namespace lockstep::trainer {
 
 namespace {
+
+constexpr Setting kTorchSettings[] = {
+    {"file", SettingType::text, "net.py",
+     "Python file that defines model(task), and optionally dataset, collate, loss and metrics", kPath},
+    {"args",
+     SettingType::texts,
+     "[]",
+     "arguments that the file receives as task.args: a mapping such as {width: 64}; override one with --set "
+     "model.torch.args.width=128",
+     {},
+     true},
+    {"python", SettingType::text, "python3",
+     "Python interpreter that has PyTorch: a path, or a name on PATH"},
+    {"workers", SettingType::integer, "0",
+     "data loading processes per rank for dataset(), like num_workers of DataLoader; 0: load in the training "
+     "process",
+     "[0,256]"},
+    {"compile", SettingType::boolean, "false",
+     "apply torch.compile to the model and the loss; block by block if communication overlaps backward"},
+    {"buffers", SettingType::texts, "[]",
+     "how buffers that change in training are synchronised, as \"pattern=mean\" (average over the step's "
+     "microbatches) or \"pattern=first\" (take rank 0's first); by default this is detected"},
+};
 
 constexpr Setting kModel[] = {
     {"recompute", SettingType::text, "none",
@@ -74,7 +96,7 @@ Schema config_schema() {
   schema.kinds.insert(schema.kinds.begin(),
                       {models::models().schema(""), models::losses().schema("softmax_cross_entropy")});
   schema.kinds.front().rows.push_back(
-      {"torch", "any PyTorch module, defined in a Python file", torch_settings()});
+      {"torch", "any PyTorch module, defined in a Python file", kTorchSettings});
   schema.kinds.front().rows.push_back(
       {"external", "a model that a C or C++ program passes to liblockstep", {}});
   return schema;

@@ -235,8 +235,7 @@ Config with_normalisation_of(const Config& config, const std::string& weights, c
   const bool chosen = !settings.boolean("normalise") || !settings.reals("mean").empty() ||
                       !settings.reals("deviation").empty();
   if (weights.empty() || chosen || source == "data") return config;
-  const bool own_dataset = settings.texts("files").empty() && config.part_name("model") == "torch";
-  if (own_dataset) return config;
+  if (settings.texts("files").empty()) return config;  // a model with its own dataset normalises it itself
   const bool required = source == "weights";
   const auto learned = learned_scale(weights);
   if (!learned && required)

@@ -10,7 +10,6 @@
 #include "trainer/builtin/mean_teacher.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/stage_in.h"
-#include "trainer/external/torch_model.h"
 
 namespace lockstep::trainer {
 
@@ -24,41 +23,42 @@ std::string evaluation_name(const Options& eval) {
   return name;
 }
 
-class BuiltinWorkload final : public Workload {
+class BuiltinWorkload final : public ConfiguredWorkload {
  public:
-  explicit BuiltinWorkload(const Config& config) : config_(config), settings_(config.section("data")) {}
+  explicit BuiltinWorkload(const Config& config)
+      : ConfiguredWorkload(config), settings_(config.section("data")) {}
 
   [[nodiscard]] WorkloadTraits traits() const override {
     constexpr std::string_view kKey = "synchronised_norm";
-    const std::string model = config_.part_name("model");
-    const Options settings = config_.part("model");
+    const std::string model = config().part_name("model");
+    const Options settings = config().part("model");
     const bool declared = std::ranges::any_of(models::models().rows(), [&](const auto& row) {
       return row.name == model && std::ranges::count(row.settings, kKey, &Setting::key) > 0;
     });
     return {.synchronised_norm =
                 declared && settings.boolean(kKey) ? "model." + model + "." + std::string(kKey) : "",
             .rank_dependent_order = settings_.text("sharding") == "files" ? "data.sharding=files" : "",
-            .check = [&config = config_] {
-              static_cast<void>(configured_model(config));
-              static_cast<void>(uses_pseudo_labels(config));
+            .check = [&recipe = config()] {
+              static_cast<void>(configured_model(recipe));
+              static_cast<void>(uses_pseudo_labels(recipe));
             }};
   }
 
   void open(comm::World& world, Device device) override {
     device_ = device;
-    stage_in_.emplace(config_, world);
+    stage_in_.emplace(config(), world);
     train_set_ = open_dataset(stage_in_->config());
     eval_set_ = open_evaluation_set(stage_in_->config(), *train_set_);
-    training_.emplace(training_source(config_, *train_set_)).keep_images_on(device);
+    training_.emplace(training_source(config(), *train_set_)).keep_images_on(device);
     evaluation_.emplace(*eval_set_, settings_,
-                        data::DatasetSource::Use{.name = evaluation_name(config_.section("eval"))});
+                        data::DatasetSource::Use{.name = evaluation_name(config().section("eval"))});
   }
 
   [[nodiscard]] const data::DataSource& training_data() const override { return *training_; }
   [[nodiscard]] const data::DataSource& evaluation_data() const override { return *evaluation_; }
 
   std::unique_ptr<models::Module> make_module(const models::ModuleOptions& options) override {
-    auto made = make_graph_module(config_, training_->samples(), options);
+    auto made = make_graph_module(config(), training_->samples(), options);
     graph_ = &made->executor().graph();
     return made;
   }
@@ -96,7 +96,7 @@ class BuiltinWorkload final : public Workload {
     Messages messages = data_notes(*train_set_, *eval_set_);
     messages.insert(messages.begin(), stage_in_->text());
     if (const std::string& note = training_->samples().augment_note; !note.empty()) messages.push_back(note);
-    messages.push_back(pseudo_label_warning(config_, *train_set_));
+    messages.push_back(pseudo_label_warning(config(), *train_set_));
     return messages;
   }
 
@@ -105,7 +105,6 @@ class BuiltinWorkload final : public Workload {
   }
 
  private:
-  const Config& config_;
   Options settings_;
   Device device_;
   std::optional<StageIn> stage_in_;
@@ -116,33 +115,8 @@ class BuiltinWorkload final : public Workload {
 
 }  // namespace
 
-std::unique_ptr<Workload> builtin_workload(const Config& config) {
-  return is_torch_model(config) ? torch_workload(config) : hdf5_workload(config);
-}
-
-std::unique_ptr<Workload> hdf5_workload(const Config& config) {
+std::unique_ptr<ConfiguredWorkload> builtin_workload(const Config& config) {
   return std::make_unique<BuiltinWorkload>(config);
-}
-
-RunPlan plan_run(const Config& config, const RunSite& site) {
-  return plan_run(config, site, builtin_workload(config)->traits());
-}
-
-RunPlan require_plan(const Config& config, const RunSite& site) {
-  return require_plan(config, site, builtin_workload(config)->traits());
-}
-
-Outcome train(const Config& config, comm::World& world, RunLog& log, const TrainingOptions& options) {
-  return train(config, world, builtin_workload(config), log, options);
-}
-
-std::vector<Error> model_conflicts(const Config& config, const RunPlan& plan, int ranks) {
-  const auto dataset = open_dataset(config);
-  static_cast<void>(open_evaluation_set(config, *dataset));
-  const data::DatasetSource source = training_source(config, *dataset);
-  const BatchPlan batches = plan_of(config, source, 0, ranks, plan.batch);
-  return model_conflicts(
-      config, plan, plan_model(config, source.samples(), batches.microbatch, ranks).spec().parameters, ranks);
 }
 
 }  // namespace lockstep::trainer

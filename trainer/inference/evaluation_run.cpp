@@ -18,8 +18,6 @@
 #include "trainer/external/torch_model.h"
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_file.h"
-#include "trainer/inference/torch_inference.h"
-#include "trainer/inference/trained_replica.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::trainer {
@@ -74,50 +72,51 @@ std::unique_ptr<data::Dataset> open_evaluated(const Config& config, const std::s
 
 }  // namespace
 
-std::int64_t evaluation_microbatch(const Config& config) {
-  const Options batch = config.section("batch");
-  if (batch.integer("microbatch") > 0) return batch.integer("microbatch");
-  const std::int64_t given = std::max(batch.integer("per_rank"), batch.integer("global"));
-  return std::clamp<std::int64_t>(given, 1, 256);
-}
-
 Evaluation evaluate_file(const Config& config, const std::string& file, comm::World& world,
                          const std::string& predictions, const data::Dataset* known) {
   comm::Control control(host_collectives(config, world));
+  const auto workload = workload_of(config);
   std::unique_ptr<data::DataSource> own;
-  if (is_torch_model(config)) control.run_on_all([&] { own = torch_source(config, false); });
+  control.run_on_all([&] { own = workload->own_source(false); });
   if (own && !predictions.empty()) throw no_predictions();
-  if (own) return evaluate_torch(config, file, *own, world, control);
-  const auto dataset = open_evaluated(config, file, known);
-  if (world.rank() == 0)
-    for (const std::string& note : dataset->notes()) log::warn("{}", note);
+  const auto dataset = own ? nullptr : open_evaluated(config, file, known);
+  std::optional<data::DatasetSource> hdf5;
+  if (dataset) {
+    if (world.rank() == 0)
+      for (const std::string& note : dataset->notes()) log::warn("{}", note);
+    hdf5.emplace(*dataset, config.section("data"), data::DatasetSource::Use{});
+  }
+  const ModelInputs inputs{hdf5 ? &hdf5->samples() : nullptr, hdf5 ? &*hdf5 : own.get()};
   const std::int64_t microbatch = evaluation_microbatch(config);
-  const data::DatasetSource source(*dataset, config.section("data"), {});
-  const data::LoaderSpec& spec = source.samples();
   std::vector<std::string> notes;
   const TrainedWeights weights{file, [&](const std::string& note) { notes.push_back(note); }};
   const models::ModuleOptions wanted = module_options(config, device_of(config, world), microbatch, false);
   std::unique_ptr<Replica> loaded;
   control.run_on_all(
-      [&] { loaded = std::make_unique<Replica>(trained_replica(config, weights, spec, wanted, &source)); });
+      [&] { loaded = std::make_unique<Replica>(workload->make_replica(inputs, wanted, weights)); });
   Replica& replica = *loaded;
-  if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
-    notes.push_back(std::move(other));
   const auto compute = compute_stream(config, replica.device());
   EvaluationOptions options = evaluation_options(config, microbatch);
-  options.refuse_nan = true;
-  options.examples = [&](std::int64_t microbatches) {
-    return std::make_unique<ExampleCollector>(*dataset, spec, config.section("data"), microbatches);
-  };
+  if (dataset) {
+    if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
+      notes.push_back(std::move(other));
+    options.refuse_nan = true;
+    options.examples = [&](std::int64_t microbatches) {
+      return std::make_unique<ExampleCollector>(*dataset, *inputs.samples, config.section("data"),
+                                                microbatches);
+    };
+  }
   std::optional<PredictionFile> kept;
   if (!predictions.empty()) {
     const models::Head& head = replica.spec().heads.front();
     if (head.metric.empty()) throw no_predictions();
-    kept.emplace(predictions, head.output, evaluated_samples(spec.samples, options), microbatch,
-                 host_collectives(config, world), spec);
+    kept.emplace(predictions, head.output, evaluated_samples(inputs.samples->samples, options), microbatch,
+                 host_collectives(config, world), *inputs.samples);
     options.show = [&](const Evaluated& batch) { kept->add(batch); };
   }
-  Evaluation evaluation = evaluate(replica, replica.store().values(), source, options, control, *compute);
+  Evaluation evaluation =
+      evaluate(replica, replica.store().values(), *inputs.source, options, control, *compute);
+  std::ranges::move(workload->take_notes(), std::back_inserter(notes));
   evaluation.notes = std::move(notes);
   if (kept) kept->finish();
   return evaluation;
@@ -125,7 +124,7 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
 
 void generate(const Config& config, const std::string& file, const GenerationOptions& options,
               const std::function<void(const std::string&)>& piece) {
-  if (is_torch_model(config) && torch_has_dataset())
+  if (workload_of(config)->has_own_data())
     throw Error(Fault::config,
                 "generate needs the tokenizer of an HDF5 dataset, but the model has its own dataset",
                 "define predict(model, batch) and run `lockstep predict`, or export the model");

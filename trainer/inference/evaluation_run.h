@@ -12,9 +12,6 @@
 
 namespace lockstep::trainer {
 
-/// Samples of a microbatch in evaluation, also when the config's batch says nothing that fits one rank.
-[[nodiscard]] std::int64_t evaluation_microbatch(const Config& config);
-
 /// Collective. Evaluates the weights in `file` (checkpoint, safetensors or HDF5 state dict) on the config's
 /// evaluation split. `predictions`, when not empty, names a file for what the model says to each sample
 /// (predictions.h). Classes and normalisation are those of `known`, what a run keeps of its

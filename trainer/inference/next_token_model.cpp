@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "trainer/external/torch_model.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
@@ -9,8 +10,8 @@ namespace lockstep::trainer {
 
 NextTokenModel::NextTokenModel(const Config& config, const std::string& file, const data::LoaderSpec& spec,
                                const std::function<void(const std::string&)>& note)
-    : replica_(
-          trained_replica(config, {file, note}, spec, module_options(config, lone_device(config), 1, false))),
+    : replica_(workload_of(config)->make_replica(
+          {&spec}, module_options(config, lone_device(config), 1, false), {file, note})),
       compute_(compute_stream(config, replica_.device())),
       context_(static_cast<std::size_t>(spec.input.count())),
       vocabulary_(static_cast<std::size_t>(spec.classes)),

@@ -10,7 +10,7 @@
 
 #include "core/config/options.h"
 #include "data/loader/loader.h"
-#include "trainer/inference/trained_replica.h"
+#include "trainer/step/replica.h"
 
 namespace lockstep::trainer {
 

@@ -7,12 +7,12 @@
 #include "data/schema/tensor_access.h"
 #include "data/text/text_reader.h"
 #include "data/text/tokenizer.h"
+#include "trainer/external/torch_model.h"
 #include "trainer/inference/evaluation_run.h"
 #include "trainer/inference/next_token_model.h"
-#include "trainer/inference/prediction_writer.h"
-#include "trainer/inference/trained_replica.h"
-#include "trainer/inference/write_boxes.h"
 #include "trainer/metric/average_precision.h"
+#include "trainer/predictions/prediction_writer.h"
+#include "trainer/predictions/write_boxes.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
@@ -87,8 +87,8 @@ class Answerer {
   Answerer(const Config& config, const std::string& file, const data::LoaderSpec& spec,
            std::int64_t microbatch, const std::function<void(const std::string&)>& note)
       : spec_(spec),
-        replica_(trained_replica(config, {file, note}, spec,
-                                 module_options(config, lone_device(config), microbatch, false))),
+        replica_(workload_of(config)->make_replica(
+            {&spec}, module_options(config, lone_device(config), microbatch, false), {file, note})),
         compute_(compute_stream(config, replica_.device())) {
     replica_.refresh_working(replica_.store().values(), *compute_);
     const Shape& shape = replica_.spec().heads.front().output;

@@ -1,21 +1,13 @@
 // Inference on unlabelled samples.
 #pragma once
 
-#include <functional>
-#include <optional>
 #include <string>
 #include <vector>
 
-#include "core/config/options.h"
 #include "data/inference/sample_schema.h"
+#include "trainer/builtin/configured_workload.h"
 
 namespace lockstep::trainer {
-
-struct PredictionOptions {
-  std::string output;                                 ///< as make_prediction_writer(); empty: the terminal
-  std::function<void(const std::string&)> note = {};  ///< receives notes on loading the weights
-  std::optional<double> min_score = {};               ///< of detections; none: kShownScore
-};
 
 /// Single process. Runs the model with the weights in `file` on the inputs that were passed to samples.ask().
 /// Throws Fault::checkpoint for weights of a different model and Fault::data for an unreadable sample,

@@ -1,8 +1,6 @@
 #include "trainer/run/outcome_file.h"
 
 #include <fstream>
-#include <new>
-#include <stdexcept>
 #include <system_error>
 #include <utility>
 
@@ -21,18 +19,27 @@ namespace {
 
 using Json = nlohmann::ordered_json;
 
+/// Appended by core/cuda/check.cpp and by the Python package, whose errors cross the C API as text.
+constexpr auto kContextLostMark = "(the CUDA context is lost)";
+
 std::string place_of(const std::string& directory) { return directory + "/outcome.json"; }
 
-/// A full disk costs the file, not the run.
+/// A write error, such as a full disk, does not fail the run.
 void write(const std::string& directory, Json outcome) {
   const auto job = read_slurm_job();
   outcome.emplace("host", this_host());
   outcome["job"] = job ? job->id : "";
-  const std::error_code failure = replace_file(place_of(directory), outcome.dump(2) + "\n");
+  std::error_code failure = replace_file(place_of(directory), outcome.dump(2) + "\n");
+  // The batch script cannot parse JSON. It acts on this file, which must therefore be written second.
+  std::string lines;
+  for (const char* key : {"status", "exit_code", "failed_host", "context_lost"})
+    if (const Json value = outcome.value(key, Json()); !value.is_null())
+      lines += std::string(key) + "=" + (value.is_string() ? value.get<std::string>() : value.dump()) + "\n";
+  if (!failure) failure = replace_file(directory + "/.outcome", lines);
   if (failure) log::warn("cannot write {}: {}", place_of(directory), failure.message());
 }
 
-/// What an earlier process left.
+/// The status of the newest checkpoint on disk.
 RunStatus kept_in(const std::string& directory) {
   const auto step = newest_step(checkpoints_of(directory));
   if (!step) return {};
@@ -45,21 +52,6 @@ Json outcome_json(const std::string& directory, const std::string& status, const
   if (at.step == 0) at = kept_in(directory);
   return {{"status", status}, {"exit_code", exit_code},      {"reason", reason},
           {"step", at.step},  {"checkpoint", at.checkpoint}, {"save_s", at.save_s}};
-}
-
-/// The exit code that the program will end with, and why, by the error that is being handled.
-std::pair<int, std::string> current_failure() {
-  try {
-    throw;
-  } catch (const Error& error) {
-    return {error.exit_code(), std::string(fault_name(error.fault())) + " error: " + error.what()};
-  } catch (const std::bad_alloc&) {
-    return {static_cast<int>(Fault::device), "out of memory"};
-  } catch (const std::length_error&) {
-    return {static_cast<int>(Fault::device), "out of memory"};
-  } catch (const std::exception& error) {
-    return {static_cast<int>(Fault::internal), std::string("internal error: ") + error.what()};
-  }
 }
 
 std::string host_of_current_failure() {
@@ -88,7 +80,7 @@ bool write_failure(const std::string& directory, const RunStatus& at, const std:
                    const std::string& lost_host) noexcept {
   if (directory.empty()) return true;
   try {
-    const auto [code, reason] = current_failure();
+    const Error error = comm::current_error();
     std::ifstream file(place_of(directory));
     Json now = parse_json<Json>(std::string(std::istreambuf_iterator<char>(file), {}));
     if (!now.is_object() || now.value("launch", Json()) != launch) return true;
@@ -98,9 +90,15 @@ bool write_failure(const std::string& directory, const RunStatus& at, const std:
       write(directory, now);
       return false;
     }
-    Json outcome = outcome_json(directory, "failed", code, reason, at);
-    outcome["launch"] = launch;
-    outcome["failed_host"] = code == static_cast<int>(Fault::unfit) ? host_of_current_failure() : lost_host;
+    const std::string what = error.what();
+    const std::string reason =
+        what == "out of memory" ? what : std::string(fault_name(error.fault())) + " error: " + what;
+    Json outcome = outcome_json(directory, "failed", error.exit_code(), reason, at);
+    outcome.update({{"error", what},
+                    {"hint", error.hint()},
+                    {"launch", launch},
+                    {"failed_host", error.fault() == Fault::unfit ? host_of_current_failure() : lost_host},
+                    {"context_lost", what.find(kContextLostMark) != std::string::npos}});
     write(directory, outcome);
   } catch (const std::exception& error) {
     log::warn("cannot record the outcome of the run: {}", error.what());

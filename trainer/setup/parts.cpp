@@ -106,6 +106,13 @@ std::unique_ptr<data::Loader> open_training_loader(const Config& config, const d
        .allocate = [device](std::size_t bytes) { return allocate_staging(device, bytes); }});
 }
 
+std::int64_t evaluation_microbatch(const Config& config) {
+  const Options batch = config.section("batch");
+  if (batch.integer("microbatch") > 0) return batch.integer("microbatch");
+  const std::int64_t given = std::max(batch.integer("per_rank"), batch.integer("global"));
+  return std::clamp<std::int64_t>(given, 1, 256);
+}
+
 models::ModuleOptions planning_options(const Config& config, std::int64_t microbatch, int ranks) {
   models::ModuleOptions options = common_module_options(config, microbatch, true);
   options.backend = "reference";

@@ -60,4 +60,7 @@ namespace lockstep::trainer {
 /// Collective. Sums and messages of host memory, for control.
 [[nodiscard]] std::unique_ptr<comm::Collectives> host_collectives(const Config& config, comm::World& world);
 
+/// Samples of a microbatch in evaluation, also when the config's batch says nothing that fits one rank.
+[[nodiscard]] std::int64_t evaluation_microbatch(const Config& config);
+
 }  // namespace lockstep::trainer

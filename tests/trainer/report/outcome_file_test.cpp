@@ -54,7 +54,7 @@ TEST_F(OutcomeFile, says_running_until_the_run_ends) {
                                 {"job", ""}};
   for (const auto& [key, value] : expected.items()) EXPECT_EQ(now().at(key), value) << key;
   EXPECT_NE(now().at("host"), "");
-  EXPECT_EQ(std::distance(std::filesystem::directory_iterator(directory()), {}), 1) << "litter";
+  EXPECT_EQ(std::distance(std::filesystem::directory_iterator(directory()), {}), 2) << "and .outcome";
 }
 
 TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
@@ -73,6 +73,18 @@ TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
   open_outcome(directory());
   fail_with(std::runtime_error("a broken invariant"));
   EXPECT_EQ(now().at("exit_code"), 70);
+}
+
+TEST_F(OutcomeFile, repeats_its_main_fields_for_the_batch_script) {
+  const auto lines = [&] {
+    std::ifstream file(directory() + "/.outcome");
+    return std::string(std::istreambuf_iterator<char>(file), {});
+  };
+  open_outcome(directory());
+  EXPECT_EQ(lines(), "status=running\n");
+  fail_with(Error(Fault::device, "a kernel\nstatus=done (the CUDA context is lost)", "resume"));
+  EXPECT_EQ(lines(), "status=failed\nexit_code=5\nfailed_host=\ncontext_lost=true\n");
+  EXPECT_EQ(now().at("hint"), "resume");
 }
 
 TEST_F(OutcomeFile, names_the_host_of_a_hardware_fault) {

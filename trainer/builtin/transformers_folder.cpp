@@ -1,4 +1,4 @@
-#include "trainer/inference/transformers_folder.h"
+#include "trainer/builtin/transformers_folder.h"
 
 #include <spdlog/fmt/fmt.h>
 

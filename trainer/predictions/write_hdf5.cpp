@@ -10,7 +10,7 @@
 
 #include "core/error.h"
 #include "data/hdf5/hdf5_file.h"
-#include "trainer/inference/prediction_writer.h"
+#include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::trainer {
 

@@ -1,8 +1,9 @@
-#include "trainer/inference/exported_model.h"
+#include "trainer/builtin/exported_model.h"
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
+#include <filesystem>
 #include <map>
 #include <optional>
 
@@ -11,11 +12,9 @@
 #include "data/text/tokenizer.h"
 #include "models/zoo/model.h"
 #include "trainer/builtin/saved_schema.h"
+#include "trainer/builtin/transformers_folder.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/state_file.h"
-#include "trainer/external/torch_model.h"
-#include "trainer/inference/torch_inference.h"
-#include "trainer/inference/transformers_folder.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
 #include "trainer/weights/weights.h"
@@ -50,41 +49,48 @@ models::Graph graph_from_weights(const models::Model& model, const NamedTensors&
   return models::build_graph(model, task, 1, nullptr);
 }
 
-void check_format(const ExportOptions& options, const std::string& model) {
-  if (model == "torch" &&
-      (options.format == "transformers" || options.format == "peft" || options.format == "torch"))
-    return;  // Python checks the output
-  if (options.format == "transformers") {
-    if (model == "gpt2") return;
+}  // namespace
+
+std::string export_format(const ExportOptions& options) {
+  std::error_code unknown;
+  const std::filesystem::path path(options.out);
+  if (!options.format.empty()) return options.format;
+  if (options.out.ends_with('/') || std::filesystem::is_directory(path, unknown)) return "transformers";
+  return path.extension() == ".h5" || path.extension() == ".hdf5" ? "hdf5" : "safetensors";
+}
+
+void check_weight_file(const std::string& format, const std::string& out) {
+  if (format != "safetensors" && format != "hdf5")
+    throw Error(Fault::config, fmt::format("unknown export format '{}'", format),
+                "use safetensors, hdf5 or transformers; PyTorch models also have torch and peft");
+  data::check_extension(out, "weights as safetensors or HDF5", {".safetensors", ".h5", ".hdf5"});
+  data::check_output(out, Fault::checkpoint);
+}
+
+std::map<std::string, std::string> export_metadata(const Config& config, const std::string& run) {
+  const auto samples = read_saved_schema(run);
+  if (!samples) return {};
+  auto facts = facts_beside(*samples, config.section("data"));
+  if (config.section("init").text("normalisation") == "weights") facts["normalisation"] = "weights";
+  return facts;
+}
+
+std::size_t ConfiguredWorkload::export_weights(const ExportOptions& options) const {
+  const std::string format = export_format(options), name = config_.part_name("model");
+  if (format != "transformers")
+    check_weight_file(format, options.out);
+  else if (name != "gpt2")
     throw Error(
         Fault::config,
         fmt::format(
             "cannot export to the directory '{}': the transformers format does not support model '{}'",
-            options.out, model),
+            options.out, name),
         "use a file name that ends in .safetensors or .h5");
-  }
-  if (options.format != "safetensors" && options.format != "hdf5")
-    throw Error(Fault::config, fmt::format("unknown export format '{}'", options.format),
-                "use safetensors, hdf5 or transformers; PyTorch models also have torch and peft");
-  data::check_extension(options.out, "weights as safetensors or HDF5", {".safetensors", ".h5", ".hdf5"});
-  data::check_output(options.out, Fault::checkpoint);
-}
-
-}  // namespace
-
-std::size_t export_model(const Config& config, const ExportOptions& options) {
-  check_format(options, config.part_name("model"));
-  const auto samples = read_saved_schema(options.run);
-  auto facts =
-      samples ? facts_beside(*samples, config.section("data")) : std::map<std::string, std::string>();
-  if (samples && config.section("init").text("normalisation") == "weights")
-    facts["normalisation"] = "weights";
-  if (is_torch_model(config)) return export_torch(config, options, facts);
-  const std::string name = config.part_name("model");
-  const auto model = name == "external" ? nullptr : models::models().create(name, config.part("model"));
+  const auto model = name == "external" ? nullptr : models::models().create(name, config_.part("model"));
   NamedTensors slots = read_all(open_model_state(shared_state_file(options.checkpoint)));
-  if (options.format == "transformers") {
+  if (format == "transformers") {
     const models::Graph graph = graph_from_weights(*model, slots);
+    const auto samples = read_saved_schema(options.run);
     const std::string stored = samples ? samples->fact("tokenizer") : "";
     const auto tokenizer = stored.empty() ? nullptr : data::tokenizer_from_text(stored);
     const NamedTensors tensors = with_foreign_names(*model, std::move(slots));
@@ -92,8 +98,9 @@ std::size_t export_model(const Config& config, const ExportOptions& options) {
     return tensors.size();
   }
   const NamedTensors tensors = model ? with_foreign_names(*model, std::move(slots)) : std::move(slots);
-  options.format == "hdf5" ? write_state_dict(options.out, tensors, facts)
-                           : write_safetensors(options.out, tensors, facts);
+  const auto facts = export_metadata(config_, options.run);
+  format == "hdf5" ? write_state_dict(options.out, tensors, facts)
+                   : write_safetensors(options.out, tensors, facts);
   return tensors.size();
 }
 

@@ -1,6 +1,6 @@
 // Detections in every format of `lockstep predict`: a line per box on the terminal and in CSV, an object per
 // sample in JSON Lines, and in HDF5 `boxes` [samples, rows, 5] as in a dataset, with `score` [samples, rows].
-#include "trainer/inference/write_boxes.h"
+#include "trainer/predictions/write_boxes.h"
 
 #include <algorithm>
 #include <cstdio>

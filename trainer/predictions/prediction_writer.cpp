@@ -1,4 +1,4 @@
-#include "trainer/inference/prediction_writer.h"
+#include "trainer/predictions/prediction_writer.h"
 
 #include <algorithm>
 #include <array>

@@ -5,8 +5,8 @@
 #include <string>
 #include <vector>
 
-#include "trainer/inference/prediction_writer.h"
 #include "trainer/metric/detections.h"
+#include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::trainer {
 

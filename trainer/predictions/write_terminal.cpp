@@ -8,7 +8,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/excerpt.h"
-#include "trainer/inference/prediction_writer.h"
+#include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::trainer {
 

@@ -11,7 +11,7 @@
 #include "core/csv.h"
 #include "core/error.h"
 #include "core/system/output.h"
-#include "trainer/inference/prediction_writer.h"
+#include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::trainer {
 

@@ -6,12 +6,10 @@
 #include "comm/buckets.h"
 #include "comm/tree_accumulator.h"
 #include "data/loader/store_images.h"
-#include "trainer/builtin/data_sets.h"
-#include "trainer/builtin/graph_replica.h"
-#include "trainer/builtin/workload.h"
-#include "trainer/external/torch_data.h"
+#include "trainer/builtin/training_data.h"
 #include "trainer/metric/target.h"
 #include "trainer/optim/parameter_rates.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"
@@ -29,59 +27,20 @@ std::string format(const char* pattern, auto... values) {
   return line;
 }
 
-std::string memory_text(double bytes) {
-  const char* units[] = {"B", "KiB", "MiB", "GiB"};
-  int unit = 0;
-  while (bytes >= 1024 && unit < 3) {
-    bytes /= 1024;
-    ++unit;
-  }
-  return format(unit == 0 ? "%.0f %s" : "%.1f %s", bytes, units[unit]);
-}
-
-/// The part of a plan that depends on the kind of model.
 struct ModelPlan {
   models::ModuleSpec spec;
   BatchPlan batches;
-  std::string table, work;
-  double activation_bytes = 0, other_weight_bytes = 0;
-  std::int64_t image_bytes = 0;
+  ModelProfile profile;
+  std::int64_t image_bytes = 0;  ///< of both splits, in the memory of a GPU
   std::vector<std::string> notes;
 };
 
-std::string compute_line(double forward, double backward, std::int64_t microbatch) {
+std::string compute_lines(const ModelProfile& model, std::int64_t microbatch) {
   return format("compute      %.3f GFLOP forward, %.3f GFLOP backward per microbatch of %lld\n",
-                forward * 1e-9, backward * 1e-9, static_cast<long long>(microbatch)) +
+                model.forward_flops * 1e-9, model.backward_flops * 1e-9, static_cast<long long>(microbatch)) +
          format("per sample   %.5g FLOP forward and backward\n",
-                (forward + backward) / static_cast<double>(microbatch));
-}
-
-std::string operations_table(const models::Executor& executor) {
-  std::string table = format("%-34s %-26s %-20s %12s %10s %10s\n", "operation", "kind", "output",
-                             "parameters", "MFLOP fwd", "activation");
-  for (const models::NodeReport& node : executor.report()) {
-    table += format("%-34s %-26s %-20s %12lld %10.2f %10s\n", node.name.c_str(), node.op.c_str(),
-                    node.output.text().c_str(), static_cast<long long>(node.parameters),
-                    node.work.forward_flops * 1e-6,
-                    memory_text(static_cast<double>(node.activation_bytes)).c_str());
-  }
-  return table;
-}
-
-std::string work_lines(const models::Executor& executor, std::int64_t microbatch) {
-  double forward = 0, backward = 0, repeated = 0;
-  int kernels = 0;
-  for (const models::NodeReport& node : executor.report()) {
-    forward += node.work.forward_flops;
-    backward += node.work.backward_flops;
-    repeated += node.repeated ? node.work.forward_flops : 0;
-    kernels += node.repeated ? 1 : 0;
-  }
-  std::string lines = compute_line(forward, backward, microbatch);
-  if (kernels > 0)
-    lines += format("recomputed   %d of %d kernels, %.3f GFLOP extra (activation checkpointing)\n", kernels,
-                    executor.kernels(), repeated * 1e-9);
-  return lines;
+                (model.forward_flops + model.backward_flops) / static_cast<double>(microbatch)) +
+         model.recomputed;
 }
 
 std::string memory_lines(const ModelPlan& model, const Optimizer& optimizer, const Options& train,
@@ -98,7 +57,8 @@ std::string memory_lines(const ModelPlan& model, const Optimizer& optimizer, con
   const ShardPlan shards = coarsest_shards(layout, options, model.batches.shard.ranks);
   const double optimizer_bytes =
       static_cast<double>(shards.largest_shard()) * optimizer.state_bytes_per_parameter();
-  const double activations = model.activation_bytes, weights = array + model.other_weight_bytes;
+  const double activations = model.profile.activation_bytes,
+               weights = array + model.profile.other_weight_bytes;
   return "memory per rank\n" + format("  weights      %s\n", memory_text(weights).c_str()) +
          format("  gradients    %s (%d arrays)\n", memory_text(gradient_bytes).c_str(), gradient_arrays) +
          format("  optimizer    %s", memory_text(optimizer_bytes).c_str()) +
@@ -187,52 +147,27 @@ std::string weights_note(const Config& config) {
   }
 }
 
-/// Of both sets, in the memory of a GPU.
-std::int64_t image_bytes_of(const Config& config, const data::Dataset& trained,
-                            const data::Dataset& evaluated, Device device) {
-  const Options settings = config.section("data");
-  return data::stored_image_bytes(trained, settings, true, device) +
-         data::stored_image_bytes(evaluated, settings, false, device);
-}
-
-ModelPlan plan_graph(const Config& config, const BatchSize& size, const models::ModuleOptions& options) {
-  const auto dataset = open_dataset(config);
-  const auto evaluated = open_evaluation_set(config, *dataset);  // found missing now, not after training
-  const data::DatasetSource source = training_source(config, *dataset);
-  const BatchPlan plan = plan_of(config, source, 0, options.backend_options.ranks, size);
-  std::vector<std::string> notes = data_notes(*dataset, *evaluated);
-  notes.push_back(open_training_loader(config, source, plan, {})->tail_note());
-  const GraphReplica replica(config, source.samples(), options);
-  return {.spec = replica.spec(),
-          .batches = plan,
-          .table = operations_table(replica.executor()),
-          .work = work_lines(replica.executor(), plan.microbatch),
-          .activation_bytes = static_cast<double>(replica.executor().arena_bytes()),
-          .image_bytes = image_bytes_of(config, *dataset, *evaluated, replica.device()),
-          .notes = notes};
-}
-
-ModelPlan plan_torch(const Config& config, const BatchSize& size, const models::ModuleOptions& options) {
-  const TorchData data(config);
-  ModelPlan model{.batches = plan_of(config, data.source(), 0, options.backend_options.ranks, size)};
-  if (data.hdf5() != nullptr)
-    model.notes = data_notes(*data.hdf5(), *open_evaluation_set(config, *data.hdf5()));
-  const Replica replica(make_torch_module(config, data.task(), options), options);
+ModelPlan plan_of_model(const Config& config, const BatchSize& size, const models::ModuleOptions& options) {
+  const auto workload = workload_of(config);
+  const TrainingData data(config, *workload);
+  ModelPlan model;
+  if (const data::Dataset* trained = data.dataset()) {
+    const auto evaluated = open_evaluation_set(config, *trained);  // found missing now, not after training
+    model.notes = data_notes(*trained, *evaluated);
+    const Options settings = config.section("data");
+    const Device device = options.backend_options.device;
+    if (workload->needs().builtin_kernels)  // other models receive their batches on the host
+      model.image_bytes = data::stored_image_bytes(*trained, settings, true, device) +
+                          data::stored_image_bytes(*evaluated, settings, false, device);
+  }
+  model.batches = plan_of(config, data.source(), 0, options.backend_options.ranks, size);
+  const Replica replica = workload->make_replica(data.inputs(), options, {});
   Target(config.section("train.until"))
       .expect_from(plan_evaluation(replica, data.source().spec(), evaluation_options(config, size.microbatch))
                        .results);
-  const TorchProfile profile = torch_profile();
   model.spec = replica.spec();
-  model.table =
-      format("%-72s %-20s %12s\n", "trainable parameter, in the order of backward", "shape", "elements");
-  for (const Slot& slot : model.spec.parameters.slots())
-    if (slot.role == Role::trainable)
-      model.table += format("%-72.160s %-20s %12lld\n", slot.name.c_str(), slot.shape.text().c_str(),
-                            static_cast<long long>(slot.shape.count()));
-  model.work = compute_line(profile.forward_flops, profile.backward_flops, size.microbatch);
-  model.activation_bytes = profile.activation_bytes;
-  model.other_weight_bytes = profile.frozen_bytes;
-  std::ranges::move(take_torch_notes(), std::back_inserter(model.notes));
+  model.profile = workload->profile(replica);
+  std::ranges::move(workload->take_notes(), std::back_inserter(model.notes));
   model.notes.push_back(open_training_loader(config, data.source(), model.batches, {})->tail_note());
   return model;
 }
@@ -247,15 +182,16 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
   models::ModuleOptions options = module_options(config, device, run.batch.microbatch, true);
   options.plan_only = true;
   options.backend_options.ranks = ranks;
-  const ModelPlan model = (is_torch_model(config) ? plan_torch : plan_graph)(config, run.batch, options);
+  const ModelPlan model = plan_of_model(config, run.batch, options);
   const BatchPlan& plan = model.batches;
   const SlotLayout& layout = model.spec.parameters;
   require_none(model_conflicts(config, run, layout, ranks));
   const SlotLayout trainable = layout.trainable();
   const auto optimizer = make_optimizer(config, layout, trainable, device);
   const StepOptions step = step_options(config, plan, device, resumed.has_value());
-  return config.resolved() + "\n" + model.table + "\n" +
-         format("parameters   %lld\n", static_cast<long long>(model.spec.parameter_count())) + model.work +
+  return config.resolved() + "\n" + model.profile.table + "\n" +
+         format("parameters   %lld\n", static_cast<long long>(model.spec.parameter_count())) +
+         compute_lines(model.profile, plan.microbatch) +
          format(
              "batch        %lld samples per step in %lld microbatches, %lld of them on rank 0; %lld steps, "
              "%lld per epoch\n",
