@@ -1,12 +1,8 @@
-// The mathematics of compression under relaxed rules, and the table of supported combinations. With
-// LOCKSTEP_WRITE_DOCS=1 the last test rewrites that table in docs/reference/compression.md.
+// The mathematics of compression under relaxed rules, and which combinations are supported.
 #include <gtest/gtest.h>
-#include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
 #include <cmath>
-#include <cstdlib>
-#include <fstream>
 #include <numeric>
 
 #include "comm/compress/compression.h"
@@ -186,48 +182,22 @@ std::string rejection(const std::string& rule, const std::string& compressor) {
     if (conflicts.empty()) return "";
     if (reason.empty()) reason = conflicts.front().what();
   }
-  for (const auto& [name, word] : {std::pair{"compressor '" + compressor + "'", "The compressor"},
-                                   {"sync.name '" + rule + "'", "this rule"}})
-    if (const std::size_t at = reason.find(name); at != std::string::npos)
-      reason.replace(at, name.size(), word);
   return reason;
 }
 
-std::string support_table() {
-  std::string header = "| |", line = "|---|", rows;
+/// docs/reference/compression.md#with-relaxed-synchronisation states these exceptions.
+TEST(CompressedRules, only_dgc_and_onebit_adam_under_local_update_rules_are_rejected) {
   for (const auto& rule : synchronisers().rows()) {
-    header += fmt::format(" `{}` |", rule.name);
-    line += "---|";
-  }
-  std::vector<std::string> reasons;
-  for (const auto& compressor : comm::compressors().rows()) {
-    if (compressor.name == "none") continue;
-    rows += fmt::format("| `{}` |", compressor.name);
-    for (const auto& rule : synchronisers().rows()) {
+    const bool local = rule.name != "bulk" && rule.name != "delayed" && rule.name != "bounded_staleness";
+    for (const auto& compressor : comm::compressors().rows()) {
       const std::string reason = rejection(std::string(rule.name), std::string(compressor.name));
-      const auto index = std::ranges::find(reasons, reason) - reasons.begin();
-      if (!reason.empty() && index == std::ssize(reasons)) reasons.push_back(reason);
-      rows += reason.empty() ? " yes |" : fmt::format(" no ({}) |", index + 1);
+      if (local && (compressor.name == "dgc" || compressor.name == "onebit_adam"))
+        EXPECT_NE(reason.find("replaces the optimizer's momentum"), std::string::npos)
+            << rule.name << ", " << compressor.name << ": " << reason;
+      else
+        EXPECT_EQ(reason, "") << rule.name << ", " << compressor.name;
     }
-    rows += '\n';
   }
-  for (std::size_t i = 0; i < reasons.size(); ++i) rows += fmt::format("\n({}) {}.\n", i + 1, reasons[i]);
-  return fmt::format("\n{}\n{}\n{}\n", header, line, rows);
-}
-
-TEST(CompressedRules, documented_table_is_what_the_planner_accepts) {
-  constexpr auto kPage = LOCKSTEP_SOURCE "/docs/reference/compression.md";
-  std::ifstream file(kPage);
-  std::string page{std::istreambuf_iterator<char>(file), {}};
-  const std::size_t begin = page.find("<!-- generated"), end = page.find("<!-- end");
-  ASSERT_TRUE(begin < end && end != std::string::npos);
-  const std::size_t first = page.find('\n', begin) + 1;
-  if (std::getenv("LOCKSTEP_WRITE_DOCS") != nullptr) {
-    std::ofstream(kPage) << page.replace(first, end - first, support_table());
-    return;
-  }
-  EXPECT_EQ(page.substr(first, end - first), support_table())
-      << "run the test again with LOCKSTEP_WRITE_DOCS=1";
 }
 
 }  // namespace lockstep::trainer::compressed_rules_test
