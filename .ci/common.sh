@@ -38,10 +38,18 @@ configure() { locked "$1" cmake/configure.sh "$@" >/dev/null; }
 run_tests() {
   rm -f "$logs/$1.xml"
   cmake/run_tests.sh "$@" --output-junit "$logs/$1.xml" --test-output-size-passed 100000000 --test-output-size-failed 100000000
-  .ci/skips.py "$stage" "$logs/$1.xml"
+  check_skips "$stage" "$1" "$logs/$1.xml"
 }
 
-# The commit from which lines and files count as new: the first release, or the oldest commit of a clone that lacks it.
+# check_skips STAGE PRESET LOG...
+check_skips() {
+  LOCKSTEP_REFERENCE_DATA=$(sed -n 's/^LOCKSTEP_REFERENCE_DATA:[A-Z]*=//p' "build/$2/CMakeCache.txt") .ci/skips.py "$1" "${@:3}"
+}
+
+# The commit from which lines and files count as new: the first release, or the oldest commit of a history without it.
 first_release() {
   git rev-parse -q --verify 'bb44092475ab016a67a1646ab4e44dd8238c3fb5^{commit}' || git rev-list --max-parents=0 HEAD | tail -1
+}
+require_history() {
+  [ "$(git rev-parse --is-shallow-repository)" = false ] || { echo "a shallow clone cannot show what is new" >&2 && return 1; }
 }

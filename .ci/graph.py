@@ -52,7 +52,8 @@ def existing(names: Iterable[str], directory: str) -> set[str]:
 def includes(path: str) -> set[str]:
     if not path.endswith((".h", ".hpp", ".cpp", ".cxx", ".cu", ".cuh")):
         return set()
-    names = [os.path.relpath(name) if name[0] == "/" else name for name in re.findall(r'# *include "(.+?)"', text_of(path))]
+    quoted = re.findall(r'# *include "(.+?)"', text_of(path))
+    names = [os.path.relpath(name) if os.path.isabs(name) else name for name in quoted]  # as in unity sources
     return existing(names, os.path.dirname(path)) | existing(re.findall(r"<(lockstep/.+?)>", text_of(path)), "include")
 
 

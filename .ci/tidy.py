@@ -48,7 +48,8 @@ def added_lines(commit: str) -> Lines:
     added: Lines = {}
     name, number = "", 0
     paths = "*.cpp", "*.h", "*.hpp", "*.cu", "*.cuh", ":!include/*.h"  # those are C, which needs typedef and (void)
-    diff = output_of("git", "diff", "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix", commit, "--", *paths)
+    options = "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix"
+    diff = output_of("git", "diff", *options, commit, "--", *paths)
     for untracked in sorted(graph.git_files("--others", "--", *paths)):
         diff += f"\n+++ {untracked}\n@@ -0 +1\n+" + graph.text_of(untracked).replace("\n", "\n+")
     for line in diff.split("\n"):
@@ -122,9 +123,10 @@ def compiled_lines(unit: Unit, wanted: Lines) -> Lines:
     """Those that the preprocessor keeps. A translation has other line numbers, so it counts as a whole."""
     if not any(re.search(r"^\s*#\s*if", graph.text_of(name), re.MULTILINE) for name in wanted):
         return wanted
-    text = output_of(*unit.command, "-E", "-fdirectives-only", "-dI", unit.source, cwd=unit.directory)
+    options = "-E", "-fdirectives-only", "-dI", "-fno-openmp"  # OpenMP's pragmas would shift the line numbers
+    text = output_of(*unit.command, *options, unit.source, cwd=unit.directory)
     pieces = re.split(r'^# (\d+) "(.*)".*\n', text, flags=re.MULTILINE)
-    kept: Lines = {name: set() if file_read(unit, name) == os.path.abspath(name) else set(wanted[name]) for name in wanted}
+    kept = {name: set() if file_read(unit, name) == os.path.abspath(name) else set(wanted[name]) for name in wanted}
     for first, path, code in zip(pieces[1::3], pieces[2::3], pieces[3::3]):
         if (name := os.path.relpath(os.path.join(unit.directory, path))) in wanted:
             kept[name] |= {number for number, line in enumerate(code.split("\n"), int(first)) if line.strip()}

@@ -29,7 +29,7 @@ from sync_study import spread
 from torch import Tensor, nn
 
 
-class Detector(nn.Module):  # type: ignore[misc]
+class Detector(nn.Module):
     """The published size of Racah et al. The box loss is replaced by a cheaper one, which favours PyTorch."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ def unet_stage(inputs: int, width: int) -> nn.Module:
                          nn.Conv2d(width, width, 3, padding=1, bias=False), nn.BatchNorm2d(width), nn.ReLU(inplace=True))
 
 
-class UNet(nn.Module):  # type: ignore[misc]
+class UNet(nn.Module):
     """The network of the recipe deepcam."""
 
     def __init__(self) -> None:
@@ -75,7 +75,7 @@ class UNet(nn.Module):  # type: ignore[misc]
         return F.cross_entropy(self.head(x), labels)
 
 
-class CosmoFlow(nn.Module):  # type: ignore[misc]
+class CosmoFlow(nn.Module):
     """The network of the recipe cosmoflow."""
 
     def __init__(self) -> None:
@@ -92,7 +92,7 @@ class CosmoFlow(nn.Module):  # type: ignore[misc]
         return F.mse_loss(1.2 * torch.tanh(self.layers(x) / 1.2), y)
 
 
-class ResNet50(nn.Module):  # type: ignore[misc]
+class ResNet50(nn.Module):
     def __init__(self) -> None:
         super().__init__()
         self.net = torchvision.models.resnet50(num_classes=200)

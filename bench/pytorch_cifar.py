@@ -8,7 +8,7 @@ channels innermost, compiled. Prints each run's accuracy and its seconds from th
 import argparse
 import statistics
 import time
-from typing import Any
+from typing import Any, cast
 
 import torch
 import torch.nn.functional as F
@@ -33,7 +33,7 @@ def norm(channels: int) -> nn.BatchNorm2d:
     return layer
 
 
-class Network(nn.Module):  # type: ignore[misc]
+class Network(nn.Module):
     """Three groups of two convolutions behind whitened patches."""
 
     def __init__(self, images: torch.Tensor) -> None:
@@ -52,7 +52,7 @@ class Network(nn.Module):  # type: ignore[misc]
         filters = (vectors / torch.sqrt(values + 5e-4)).T.reshape(12, 3, 2, 2)
         self.whiten.weight.data = torch.cat([filters, -filters])
         self.whiten.weight.requires_grad = False
-        nn.init.zeros_(self.whiten.bias)
+        nn.init.zeros_(cast(torch.Tensor, self.whiten.bias))
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Scores of the classes."""
@@ -103,14 +103,14 @@ def orthogonal(x: torch.Tensor) -> torch.Tensor:
 compiled_orthogonal: Any = torch.compile(orthogonal)
 
 
-class Muon(torch.optim.Optimizer):  # type: ignore[misc]
+class Muon(torch.optim.Optimizer):
     """Momentum made orthogonal, for filters with fewer outputs than inputs; these keep their norm."""
 
-    def __init__(self, filters: list[torch.Tensor], rate: float, momentum: float) -> None:
+    def __init__(self, filters: list[nn.Parameter], rate: float, momentum: float) -> None:
         super().__init__(filters, {"lr": rate})
         self.momentum, self.memories = momentum, [torch.zeros_like(each) for each in filters]
 
-    def step(self, closure: None = None) -> None:
+    def step(self, closure: Any = None) -> Any:
         """Moves every filter."""
         group, = self.param_groups
         with torch.no_grad():
@@ -121,7 +121,7 @@ class Muon(torch.optim.Optimizer):  # type: ignore[misc]
                 each.add_(compiled_orthogonal(ahead.reshape(len(each), -1)).view(each.shape), alpha=-group["lr"])
 
 
-def optimizers(words: argparse.Namespace, network: nn.Module, steps: int) -> list[Any]:
+def optimizers(words: argparse.Namespace, network: Network, steps: int) -> list[Any]:
     """Optimizers and their schedules: for SGD as published, for Muon as tuned for the recipe."""
     biases = [each for name, each in network.named_parameters() if "groups" in name and each.ndim == 1 and each.requires_grad]
     filters = [each for name, each in network.named_parameters() if "groups" in name and each.ndim == 4]

@@ -8,6 +8,7 @@ innermost, the whole set in memory, DistributedDataParallel over Gloo. What comp
 import argparse
 import math
 import time
+from typing import Any
 
 import h5py
 import torch
@@ -39,7 +40,7 @@ def accuracy(model: nn.Module, images: torch.Tensor, labels: torch.Tensor) -> fl
     rank, ranks = dist.get_rank(), dist.get_world_size()
     model.eval()
     with torch.no_grad():
-        right = sum((model(x).argmax(1) == y).sum() for x, y in zip(images[rank::ranks].split(500), labels[rank::ranks].split(500)))
+        right: Any = sum((model(x).argmax(1) == y).sum() for x, y in zip(images[rank::ranks].split(500), labels[rank::ranks].split(500)))
     model.train()
     dist.all_reduce(right)
     return float(right) / len(labels)
@@ -77,8 +78,8 @@ def main() -> None:
         plain.compile()
     model = nn.parallel.DistributedDataParallel(plain) if ranks > 1 else plain
     decaying = [[p for p in plain.parameters() if (p.dim() > 1) == decays] for decays in (True, False)]
-    optimizer = torch.optim.SGD([{"params": decaying[0], "weight_decay": 5e-4}, {"params": decaying[1]}],
-                                lr=0, momentum=0.9, nesterov=True)
+    groups: list[dict[str, Any]] = [{"params": decaying[0], "weight_decay": 5e-4}, {"params": decaying[1]}]
+    optimizer = torch.optim.SGD(groups, lr=0, momentum=0.9, nesterov=True)
     own = BATCH // ranks
     for _ in range(3):
         step(model, optimizer, images[:own], labels[:own])  # compiles; at rate 0

@@ -48,7 +48,7 @@ def main() -> None:
     module = net.model(job)
     model = wrap(module, job.variant)
     if job.optimizer == "adamw":
-        optimizer = torch.optim.AdamW(module.parameters(), job.rate, fused=True)
+        optimizer: torch.optim.Optimizer = torch.optim.AdamW(module.parameters(), job.rate, fused=True)
     else:
         optimizer = torch.optim.SGD(module.parameters(), job.rate, momentum=0.9, fused=True)
     seconds, reached = 0.0, False

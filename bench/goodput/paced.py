@@ -32,8 +32,8 @@ def loss(model: nn.Module, batch: list[torch.Tensor]) -> torch.Tensor:
 
 def main(checkpoint: str, every: int) -> None:
     # torchrun's store outlives a restart, and Gloo would connect to the addresses of the previous workers.
-    store, rank, ranks = next(dist.rendezvous("env://"))
-    store = dist.PrefixStore(os.environ["TORCHELASTIC_RESTART_COUNT"], store)
+    store, rank, ranks = next(dist.rendezvous("env://"))  # type: ignore[attr-defined]
+    store = dist.PrefixStore(os.environ["TORCHELASTIC_RESTART_COUNT"], store)  # type: ignore[attr-defined]
     dist.init_process_group("gloo", store=store, rank=rank, world_size=ranks)
     data, module = dataset("train"), nn.parallel.DistributedDataParallel(model())
     optimizer, step = torch.optim.AdamW(module.parameters(), 1e-4, fused=True), 0

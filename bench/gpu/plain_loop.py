@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 from types import SimpleNamespace
+from typing import Any
 
 import torch
 import workloads
@@ -19,12 +20,12 @@ def main(name: str, batch_size: str, mode: str, workers: str, log_every: str, ti
     gpu = torch.cuda.is_available()
     device, task = torch.device("cuda" if gpu else "cpu"), SimpleNamespace(args={"name": name, "tiny": bool(tiny)})
     torch.backends.cudnn.benchmark = True
-    data = workloads.dataset("train", task)
+    data: Any = workloads.dataset("train", task)
     loader = torch.utils.data.DataLoader(data, int(batch_size), True, num_workers=int(workers), pin_memory=gpu)
     module = workloads.model(task).to(device).train()
     trained = [each for each in module.parameters() if each.requires_grad]
     optimizer = torch.optim.AdamW(trained, 1e-4, fused=True)
-    model = module if mode == "eager" else torch.compile(module, mode=mode)
+    model: Any = module if mode == "eager" else torch.compile(module, mode=mode)
     logged = None
     while True:
         for step, batch in enumerate(loader, 1):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 import torch
 
@@ -57,7 +58,7 @@ class Bucket:
             )
 
     def concatenate(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
-        sources = [*gradients, *self.padding]
+        sources: list[Any] = [*gradients, *self.padding]
         flat: torch.Tensor = torch._C._nn.flatten_dense_tensors([sources[at] for at in self.parts])
         return flat.clone() if len(self.parts) == 1 else flat  # a single tensor is not copied
 

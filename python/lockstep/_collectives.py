@@ -66,7 +66,7 @@ class Channel:
             job().call(function, byref(buffer), *arguments, tag.encode())
 
 
-class _Differentiable(torch.autograd.Function):  # type: ignore[misc, unused-ignore]
+class _Differentiable(torch.autograd.Function):
     @staticmethod
     def forward(context: Any, tensor: torch.Tensor, function: Callable[..., Any], adjoint: Callable[..., Any]) -> Any:
         context.adjoint = adjoint
@@ -75,6 +75,9 @@ class _Differentiable(torch.autograd.Function):  # type: ignore[misc, unused-ign
     @staticmethod
     def backward(context: Any, gradient: torch.Tensor) -> Any:
         return context.adjoint(gradient), None, None
+
+
+_differentiable: Callable[..., torch.Tensor] = _Differentiable.apply
 
 
 def _describe(tensor: torch.Tensor) -> str:
@@ -119,7 +122,7 @@ def allreduce(
     if average is not None and (op is not None or not isinstance(average, int)):
         raise LockstepError("average must be a bool, and cannot be combined with op", "pass only op=...")
     chosen = op if op is not None else Average if average is None or average else Sum
-    return _Differentiable.apply(tensor, lambda x: _reduce(x, chosen), lambda x: allreduce(x, op=chosen))
+    return _differentiable(tensor, lambda x: _reduce(x, chosen), lambda x: allreduce(x, op=chosen))
 
 
 def allreduce_(
@@ -146,7 +149,7 @@ def allgather(tensor: torch.Tensor, name: str | None = None) -> torch.Tensor:
         channel.call("allgather", _as_bytes(blocks[rank()]), c_void_p(blocks.data_ptr()), tag=tag)
         return torch.cat([block[:count] for block, count in zip(blocks, rows)]).to(mine.device)
 
-    return _Differentiable.apply(tensor, gather, lambda x: allreduce(x, op=Sum).split(rows)[rank()])
+    return _differentiable(tensor, gather, lambda x: allreduce(x, op=Sum).split(rows)[rank()])
 
 
 def _broadcast(tensor: torch.Tensor, root_rank: int, label: str = "") -> torch.Tensor:
@@ -161,7 +164,7 @@ def _broadcast(tensor: torch.Tensor, root_rank: int, label: str = "") -> torch.T
 
 def broadcast(tensor: torch.Tensor, root_rank: int = 0, name: str | None = None) -> torch.Tensor:
     """Returns a copy of the root's tensor. Differentiable."""
-    return _Differentiable.apply(
+    return _differentiable(
         tensor, lambda x: _broadcast(x, root_rank), lambda x: allreduce(x, op=Sum) * (rank() == root_rank)
     )
 

@@ -94,14 +94,14 @@ class Exchange:
     def finish(self, gradients: Mapping[str, torch.Tensor], divisor: int, rate: float) -> None:
         """Writes the results into `gradients`. With compression, NaN or Inf on any rank makes them all NaN."""
         self.call("finish")
-        finite = self.nonfinite == 0
+        finite: Any = self.nonfinite == 0
         factor: Any = 1 / divisor
         if self.compresses:
             factor = torch.where(finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan)
         if self.compresses and rate > 0:
             for name in [name for name in self.names if name not in gradients or name in self.deferred]:
                 released = self.views[name] * (0 if name in gradients else rate / job().size)
-                self.deferred[name] = torch.where(finite, released, self.deferred.get(name, 0))
+                self.deferred[name] = torch.where(finite, released, self.deferred[name] if name in self.deferred else 0)
         for bucket in self.buckets:
             bucket.unpack(gradients, factor)
 

@@ -6,6 +6,7 @@ import functools
 import itertools
 import os
 from collections.abc import Iterator
+from typing import Any
 
 import torch
 from torch import nn
@@ -108,7 +109,8 @@ def recompute_blocks(model: nn.Module) -> None:
     covered: set[nn.Module] = set()
     for module in model.modules():  # models of transformers must also turn off their cache
         if module not in covered and getattr(module, "supports_gradient_checkpointing", False):
-            enable = getattr(module, "activation_checkpointing_enable", None) or module.gradient_checkpointing_enable
+            owner: Any = module
+            enable = getattr(owner, "activation_checkpointing_enable", None) or owner.gradient_checkpointing_enable
             enable({"use_reentrant": False})
             covered.update(module.modules())
     blocks = [each for each in dict.fromkeys(repeated_blocks(model)) if covered.isdisjoint(each.modules())]
@@ -127,4 +129,4 @@ def hidden_matrices(model: nn.Module, ordered: list[nn.Parameter]) -> set[nn.Par
     tied_head = any(
         isinstance(each, nn.Linear) and each._parameters.get("weight") in embeddings for each in model.modules()
     )
-    return set(matrices[0 if tied_head else 1 : -1]) - embeddings
+    return set(matrices[0 if tied_head else 1 : -1]).difference(embeddings)

@@ -110,7 +110,7 @@ class Objective:
 
     def _label_weights(self, labels: torch.Tensor, weights: torch.Tensor | None) -> torch.Tensor:
         """What each class label adds to the denominator of the loss."""
-        counted = labels.long() != self.options["ignore_index"]
+        counted: torch.Tensor = labels.long() != self.options["ignore_index"]
         if weights is None:
             return counted
         weights = weights.to(labels.device, torch.float64)

@@ -34,7 +34,7 @@ def _component(kind: str, text: str | None) -> dict[str, object]:
     return {f"{kind}.name": name, **{f"{kind}.{name}.{key.strip()}": value for key, value in pairs}}
 
 
-class DistributedOptimizer(torch.optim.Optimizer):  # type: ignore[misc, unused-ignore]
+class DistributedOptimizer(torch.optim.Optimizer):
     """Extends `optimizer` in place and returns it, so that LR schedulers can be created before or afterwards.
 
     `backward_passes_per_step` and `gradient_predivide_factor` are accepted for Horovod scripts and have no effect:
@@ -48,10 +48,11 @@ class DistributedOptimizer(torch.optim.Optimizer):  # type: ignore[misc, unused-
         if not isinstance(optimizer, torch.optim.Optimizer) or isinstance(optimizer, DistributedOptimizer):
             raise LockstepError("expected a torch.optim.Optimizer that is not distributed yet")
         extended = type("Distributed" + type(optimizer).__name__, (cls, type(optimizer)), {"__init__": _initialised})
-        cls.__init__(optimizer, optimizer, *arguments, **options)  # an error leaves the optimizer unchanged
+        self: Any = optimizer
+        cls.__init__(self, optimizer, *arguments, **options)  # an error leaves the optimizer unchanged
         optimizer.__class__ = extended
         if "step" in vars(optimizer):  # an LR scheduler's wrapper, which calls the original class
-            optimizer.step = functools.wraps(optimizer.step)(functools.partial(optimizer._run_step, optimizer.step))
+            self.step = functools.wraps(self.step)(functools.partial(self._run_step, self.step))
         return cast(DistributedOptimizer, optimizer)
 
     def __init__(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import fnmatch
 from collections.abc import Callable
+from typing import Any, cast
 
 import torch
 from torch import nn
@@ -150,7 +151,8 @@ class Probe:
         return Loss(loss.mean.detach(), loss.labels)
 
     def _warn_of_outsiders(self, loss: torch.Tensor) -> None:
-        pending, seen = [loss.grad_fn], {None}
+        pending: list[Any] = [loss.grad_fn]
+        seen = {None}
         while pending:
             if (node := pending.pop()) not in seen:
                 seen.add(node)
@@ -190,7 +192,7 @@ class Probe:
         rule, follows_data = self._rule_for(variable), not same(repeated, varied)
         moves = not same(first, repeated) or (follows_data and variable.persistent)
         if is_batch_norm(variable) and first.is_floating_point() and rule != "first":
-            self.plan.averaged[variable] = variable.module.momentum or 1
+            self.plan.averaged[variable] = cast(float, variable.module.momentum) or 1
         elif variable.in_place and (
             rule == "mean" or (moves and not rule and is_statistic(start, first, varied, follows_data))
         ):

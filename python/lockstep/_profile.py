@@ -13,7 +13,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from ._nested import map_leaves
 
 
-class FlopCounter(TorchDispatchMode):  # type: ignore[misc,unused-ignore]
+class FlopCounter(TorchDispatchMode):
     """Uses the formulas of FlopCounterMode without its module hooks, which break torch.autograd.grad."""
 
     def __init__(self) -> None:
@@ -21,7 +21,7 @@ class FlopCounter(TorchDispatchMode):  # type: ignore[misc,unused-ignore]
 
         super().__init__()
         self.takes_shapes = not hasattr(flop_counter, "flop_registry")  # PyTorch 2.1
-        self.formulas = flop_counter.flop_mapping if self.takes_shapes else flop_counter.flop_registry
+        self.formulas = getattr(flop_counter, "flop_mapping" if self.takes_shapes else "flop_registry")
         self.flops = 0
 
     def __torch_dispatch__(self, operator: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:

@@ -63,7 +63,7 @@ class Reducer:
         """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and types."""
         self.job.require_active()
         every = [each for group in self.optimizer.param_groups for each in group["params"]]
-        lazy = torch.nn.parameter.UninitializedTensorMixin  # has no shape yet
+        lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]  # has no shape yet
         description = [
             issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad) for p in every
         ]

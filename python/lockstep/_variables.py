@@ -7,7 +7,7 @@ import math
 import numbers
 import pickle
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import nn
@@ -31,7 +31,7 @@ class Variable:
         return self.key not in self.module._non_persistent_buffers_set
 
     def get(self) -> torch.Tensor:
-        return getattr(self.module, self.key)
+        return cast(torch.Tensor, getattr(self.module, self.key))
 
     def set(self, value: torch.Tensor) -> None:
         current = self.get()

@@ -1,59 +1,77 @@
 #!/usr/bin/env bash
-# ci_stages.sh STAGES: a long CI stage is skipped only while nothing that it covers has changed since it passed.
-set -euo pipefail
-command -v git >/dev/null || exit 77
-tree=$(mktemp -d)
-trap 'rm -rf "$tree"' EXIT
-mkdir -p "$tree"/{.ci,data,docs,core,new}
-cp "$1" "$tree/.ci/stages"
-cd "$tree"
-commit() { git add -A && git -c user.name=test -c user.email= -c commit.gpgsign=false commit -qm change; }
-# expect STAGES REASON
-expect() { [ "$(.ci/stages due | xargs)" = "$1" ] || { echo "$2: expected '$1', got '$(.ci/stages due | xargs)'" && exit 1; }; }
-pass_all() { .ci/stages list | xargs -n1 .ci/stages passed; }
-all=$(.ci/stages list | xargs)
+# A long CI stage is due when anything that it links has changed, and only then.
+# shellcheck source=tests/project/ci_tree.sh
+source "$(dirname "$0")/ci_tree.sh"
+pass() { for stage in "$@"; do .ci/stages passed "$stage" "$(.ci/stages fingerprint "$stage")"; done; }
+# change PATH STAGE...: the stages that become due.
+change() {
+  mkdir -p "$(dirname "$1")" && echo '# new' >>"$1"
+  due "${@:2}"
+  git checkout -q . && git clean -fdq
+}
 
-git init -q
-echo build >.gitignore
-echo text >data/a.cpp
+mkdir -p low/gpu high other python
+printf 'add_subdirectory(%s)\n' low high other >CMakeLists.txt
+printf '%s\n' 'lockstep_library(low)' 'if(LOCKSTEP_CUDA)' '  add_subdirectory(gpu)' 'endif()' >low/CMakeLists.txt
+echo 'lockstep_library(high LINKS lockstep::low)' >high/CMakeLists.txt
+echo '#include "other/a.h"' >high/a.cpp
+touch low/gpu/CMakeLists.txt low/a.cpp other/{CMakeLists.txt,a.h} python/a.py
+script .ci/stage/env '# contains: MPI_Init'
+script .ci/stage/gpu '# links: high/' '# options: LOCKSTEP_CUDA'
+script .ci/stage/py '# reads: python/' '# versions: library'
+script .ci/stage/unit '# parts: low high' '# links: {part}/'
 commit
-expect "$all" "no record"
-pass_all
+due env gpu py unit:low unit:high
+pass env gpu py unit:low unit:high
 .ci/stages record
-rm -r build
-touch docs/page.md
 commit
-expect "" "committed records and a change to the docs"
+git clone -q . ../clone
+cd ../clone
+due
 
-while read -r path stages; do
-  mkdir -p "$(dirname "$path")" && touch "$path"
-  expect "$stages" "untracked $path"
-  rm "$path"
-done <<END
-python/lockstep/a.py packages slurm torch-old
-include/lockstep/a.h asan:trainer tsan:trainer packages slurm torch-old
-cli/dispatch.cpp packages slurm chaos
-cli/scale/a.cpp slurm chaos
-tests/torch/a.py torch-old
-examples/cpp/a.cpp packages
-examples/lora/a.py
-environment.yml conda
-cmake/a.cmake $all
+change low/a.cpp gpu unit:low unit:high
+change high/a.cpp gpu unit:high
+change low/gpu/a.cu gpu
+change other/a.h gpu unit:high
+change other/b.h
+change python/b.py py
+change cmake/a.cmake gpu unit:low unit:high
+change unknown/a.cpp gpu py unit:low unit:high
+change .ci/stage/py py
+change .ci/common.sh env gpu py unit:low unit:high
+mkdir docs && touch docs/a.svg low/README.md && echo >>.ci/run
+change .ci/passed
+echo 'MPI_Init();' >>other/b.cpp
+change other/b.cpp env
+rm low/a.cpp
+change other/b.h gpu unit:low unit:high
+
+echo 2.0 >../version
+expect 0 'py is due: it has not run with library=2.0' .ci/stages status
+: >../version # not installed yet, like PyTorch in a fresh clone
+due
+
+before=$(.ci/stages fingerprint py)
+echo >>python/a.py
+expect 1 'inputs changed while it ran' .ci/stages passed py "$before"
+pass py
+expect 1 'commit python/a.py first' .ci/stages record
+
+# The real stages and link graph.
+mkdir ../real && cd ../real && git init -q
+(cd "$source" && tar -c --exclude=./{build,runs,.git} .) | tar -x
+set -f
+while read -r stage paths; do
+  .ci/stages inputs "$stage" >../inputs
+  for path in $paths; do
+    if [[ $path == -* ]]; then ! grep -q "^${path#-}" ../inputs; else grep -q "^$path" ../inputs; fi || fail "$stage: $path"
+  done
+done <<'END'
+cuda trainer/sync/hybrid trainer/optim/muon comm/exchange comm/message/ models/ops/cuda/ tests/trainer/cuda/ -python/
+slurm comm/diagnosis/pmix_keeper trainer/files/ python/ -models/.*[.]cu$ -docs/ -.ci/run
+tsan:trainer comm/collectives comm/mailbox -cli/
+chaos comm/collectives comm/mailbox
+asan:data tests/data/import/ core/ -trainer/
+asan:api api/ include/ trainer/
+conda cmake/ core/system/launcher comm/transport/mpi_world -models/
 END
-
-git mv data/a.cpp docs/
-pass_all
-expect "asan:data tsan:data" "a run with uncommitted changes"
-commit
-expect "asan:data tsan:data" "a file was moved away"
-.ci/stages passed asan:data
-expect "tsan:data" "one stage passed"
-
-for path in core/a.h new/a.cpp; do
-  touch $path
-  expect "${all% conda}" "untracked $path"
-  rm $path
-done
-rm -r build
-sed -i 's/ ......../ 00000000/' .ci/passed
-expect "$all" "unknown commits"
