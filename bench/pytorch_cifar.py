@@ -141,7 +141,7 @@ def optimizers(words: argparse.Namespace, network: Network, steps: int) -> list[
         sgd, lambda i: 0.2 + 0.8 * i / peak if i < peak else 1 - 0.93 * (i - peak) / (steps - peak))]
 
 
-def train(words: argparse.Namespace, network: nn.Module, images: torch.Tensor, labels: torch.Tensor) -> None:
+def train(words: argparse.Namespace, network: Network, images: torch.Tensor, labels: torch.Tensor) -> None:
     """All epochs."""
     steps_an_epoch = len(images) // words.batch
     moving = optimizers(words, network, steps_an_epoch * words.epochs)

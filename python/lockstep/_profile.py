@@ -19,7 +19,7 @@ class FlopCounter(TorchDispatchMode):
     def __init__(self) -> None:
         from torch.utils import flop_counter
 
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
         self.takes_shapes = not hasattr(flop_counter, "flop_registry")  # PyTorch 2.1
         self.formulas = getattr(flop_counter, "flop_mapping" if self.takes_shapes else "flop_registry")
         self.flops = 0
