@@ -17,7 +17,9 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 TEST = re.compile(r'\d+/\d+ Test: (\S+)|\s*<testcase name="(.*?)"')
-SKIPPED_TEST = re.compile(r'#\d+: (\S+) .*\*\*\*(?:Skipped|Not Run)|<testcase name="(.*?)".*status="(?:notrun|disabled)')
+SKIPPED_TEST = re.compile(
+    r'#\d+: (\S+) .*\*\*\*(?:Skipped|Not Run)|<testcase name="(.*?)".*status="(?:notrun|disabled)'
+)
 # GoogleTest prints the reason on the next line. The others are pytest's summary, our scripts and unittest.
 GOOGLE_TEST = re.compile(r":\d+: Skipped$")
 REASON = re.compile(r"(?:^|<system-out>)(?:SKIPPED \[\d+\] \S+|skipped:) (.*)|(?:\bSKIPPED:|\.\.\. skipped) (.*)")
