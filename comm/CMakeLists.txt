@@ -1,8 +1,7 @@
 # Floor 1: messages between ranks. Knows nothing of data and models.
 lockstep_library(
   comm
-  SOURCES backends.cpp
-          buckets.cpp
+  SOURCES buckets.cpp
           device_messages.cpp
           exchange_settings.cpp
           named.cpp
@@ -19,9 +18,13 @@ lockstep_library(
           compress/rules.cpp
           compress/trial.cpp
           diagnosis/lifeline.cpp
+          diagnosis/mpi_alarm.cpp
+          diagnosis/mpi_heartbeat.cpp
+          diagnosis/mpi_watch.cpp
           diagnosis/peer_loss.cpp
           diagnosis/pmix_keeper.cpp
           diagnosis/recorder.cpp
+          diagnosis/report.cpp
           diagnosis/stacks.cpp
           diagnosis/survey.cpp
           diagnosis/symbols.cpp
@@ -32,22 +35,20 @@ lockstep_library(
           mailbox.cpp
           message/message_codec.cpp
           message/tensor_codec.cpp
-          transport/mpi_alarm.cpp
+          transport/backends.cpp
           transport/mpi_baselines.cpp
-          transport/mpi_heartbeat.cpp
           transport/mpi_isolated.cpp
           transport/mpi_mailbox.cpp
-          transport/mpi_watch.cpp
           transport/mpi_watchpost.cpp
           transport/mpi_world.cpp
           transport/processors.cpp
-          transport/report.cpp
           transport/start_guard.cpp
   HOT chunks.cpp
-          collective_plans.cpp
+      collective_plans.cpp
       collectives.cpp
       control.cpp
       exchange.cpp
+      rank_group.cpp
       tree_accumulator.cpp
       allreduce/auto.cpp
       allreduce/bruck.cpp
@@ -107,7 +108,6 @@ lockstep_library(
       transport/host_transport.cpp
       transport/mpi.cpp
       transport/mpi_window.cpp
-      transport/rank_group.cpp
       transport/self.cpp
       transport/shared_counter.cpp
       transport/shared_exchange.cpp
@@ -117,7 +117,7 @@ lockstep_library(
   LINKS lockstep::core
   PRIVATE_LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json ${CMAKE_DL_LIBS})
 # GPU buffers over NCCL and over mapped memory, and compressed there.
-lockstep_backend_registry(backends.cpp compress/backends.cpp)
+lockstep_backend_registry(compress/backends.cpp transport/backends.cpp)
 if(LOCKSTEP_CUDA)
   add_subdirectory(compress/cuda)
   add_subdirectory(nccl)

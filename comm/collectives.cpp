@@ -9,7 +9,7 @@
 #include "comm/allreduce/runner.h"
 #include "comm/collective_plans.h"
 #include "comm/note.h"
-#include "comm/transport/rank_group.h"
+#include "comm/rank_group.h"
 #include "core/device/memory.h"
 #include "core/vector/vector.h"
 

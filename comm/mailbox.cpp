@@ -3,7 +3,8 @@
 #include <algorithm>
 #include <utility>
 
-#include "comm/transport/host_transport.h"
+#include "comm/patience.h"
+#include "core/error.h"
 
 namespace lockstep::comm {
 

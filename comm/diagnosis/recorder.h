@@ -8,8 +8,8 @@
 #include <string>
 #include <vector>
 
+#include "comm/diagnosis/report.h"
 #include "comm/diagnosis/stacks.h"
-#include "comm/transport/report.h"
 
 namespace lockstep::comm {
 

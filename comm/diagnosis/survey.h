@@ -12,7 +12,7 @@
 #include <string>
 #include <vector>
 
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
 
 namespace lockstep::comm {
 

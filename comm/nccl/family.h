@@ -8,8 +8,8 @@
 #include <mutex>
 #include <vector>
 
+#include "comm/diagnosis/report.h"
 #include "comm/nccl/communicator.h"
-#include "comm/transport/report.h"
 #include "core/cuda/failure.h"
 
 namespace lockstep::comm {

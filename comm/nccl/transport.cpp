@@ -15,7 +15,7 @@
 #include "comm/collectives.h"
 #include "comm/nccl/communicator.h"
 #include "comm/nccl/watch.h"
-#include "comm/transport/rank_group.h"
+#include "comm/rank_group.h"
 #include "comm/worlds.h"
 #include "core/cuda/cuda.h"
 #include "core/device/backends.h"

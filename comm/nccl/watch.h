@@ -14,8 +14,8 @@
 #include <thread>
 #include <vector>
 
+#include "comm/diagnosis/report.h"
 #include "comm/nccl/family.h"
-#include "comm/transport/report.h"
 #include "core/device/stream.h"
 
 namespace lockstep::comm {

@@ -8,8 +8,8 @@
 #include <mutex>
 #include <thread>
 
+#include "comm/diagnosis/report.h"
 #include "comm/peer/board.h"
-#include "comm/transport/report.h"
 #include "core/cuda/failure.h"
 #include "core/device/memory.h"
 #include "core/device/stream.h"

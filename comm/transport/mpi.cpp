@@ -10,8 +10,8 @@
 #include <optional>
 #include <utility>
 
+#include "comm/patience.h"
 #include "comm/transport/mpi_requests.h"
-#include "comm/transport/patience.h"
 
 namespace lockstep::comm {
 

@@ -7,8 +7,8 @@
 #include <utility>
 
 #include "comm/allreduce/schedule.h"
-#include "comm/transport/patience.h"
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
+#include "comm/patience.h"
 #include "core/error.h"
 
 namespace lockstep::comm {

@@ -1,8 +1,8 @@
 // Groups of ranks as collectives of their own, on ranks that are threads.
 #include <gtest/gtest.h>
 
-#include "comm/transport/rank_group.h"
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
+#include "comm/rank_group.h"
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/group_checks.h"

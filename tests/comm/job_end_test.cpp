@@ -7,7 +7,7 @@
 #include <sstream>
 #include <string>
 
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
 #include "core/system/host_name.h"
 #include "tests/comm/endings.h"
 

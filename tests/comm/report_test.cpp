@@ -1,5 +1,5 @@
 // The sentence that an expired deadline becomes.
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
 
 #include <gtest/gtest.h>
 #include <sched.h>
@@ -8,7 +8,7 @@
 #include <string>
 #include <thread>
 
-#include "comm/transport/patience.h"
+#include "comm/patience.h"
 #include "comm/transport/processors.h"
 
 namespace lockstep::comm::report_test {

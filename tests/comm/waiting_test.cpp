@@ -11,7 +11,7 @@
 #include <thread>
 #include <vector>
 
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "core/system/host_name.h"

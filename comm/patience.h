@@ -13,6 +13,27 @@
 
 namespace lockstep::comm {
 
+/// A point in time by which a wait must end.
+class Deadline {
+ public:
+  using Clock = std::chrono::steady_clock;
+  /// The clock cannot count to the end of much longer ones.
+  static constexpr double kForever_s = 1e9;
+  explicit Deadline(double seconds)
+      : begin_(Clock::now()),
+        end_(begin_ + std::chrono::duration_cast<Clock::duration>(
+                          std::chrono::duration<double>(std::min(seconds, kForever_s)))) {}
+  [[nodiscard]] bool expired() const { return Clock::now() >= end_; }
+  [[nodiscard]] Clock::time_point end() const noexcept { return end_; }
+  [[nodiscard]] double waited_s() const {
+    return std::chrono::duration<double>(Clock::now() - begin_).count();
+  }
+
+ private:
+  Clock::time_point begin_;
+  Clock::time_point end_;
+};
+
 class Patience {
  public:
   Patience() : Patience(kSpin, kYield) {}

@@ -1,4 +1,4 @@
-#include "comm/transport/rank_group.h"
+#include "comm/rank_group.h"
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>

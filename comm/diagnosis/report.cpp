@@ -1,4 +1,4 @@
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>

@@ -7,9 +7,9 @@
 #include <filesystem>
 #include <fstream>
 
+#include "comm/diagnosis/mpi_tags.h"
+#include "comm/diagnosis/mpi_watch.h"
 #include "comm/flight_records.h"
-#include "comm/transport/mpi_job.h"
-#include "comm/transport/mpi_tags.h"
 #include "core/system/threads.h"
 
 namespace lockstep::comm {

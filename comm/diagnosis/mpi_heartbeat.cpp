@@ -1,4 +1,4 @@
-#include "comm/transport/mpi_heartbeat.h"
+#include "comm/diagnosis/mpi_heartbeat.h"
 
 #include <algorithm>
 #include <charconv>
@@ -10,8 +10,8 @@
 #include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
-#include "comm/transport/mpi_job.h"
-#include "comm/transport/mpi_tags.h"
+#include "comm/diagnosis/mpi_tags.h"
+#include "comm/diagnosis/mpi_watch.h"
 #include "core/system/host_clock.h"
 #include "core/system/host_name.h"
 

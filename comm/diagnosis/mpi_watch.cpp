@@ -1,3 +1,5 @@
+#include "comm/diagnosis/mpi_watch.h"
+
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
@@ -5,10 +7,9 @@
 #include <chrono>
 #include <new>
 
+#include "comm/diagnosis/mpi_tags.h"
 #include "comm/flight_records.h"
-#include "comm/transport/mpi_job.h"
-#include "comm/transport/mpi_tags.h"
-#include "comm/transport/patience.h"
+#include "comm/patience.h"
 
 namespace lockstep::comm {
 
