@@ -42,7 +42,6 @@ lockstep_library(
           transport/mpi_watchpost.cpp
           transport/mpi_world.cpp
           transport/processors.cpp
-          transport/start_guard.cpp
   HOT chunks.cpp
       collective_plans.cpp
       collectives.cpp

@@ -7,20 +7,18 @@
 #include <utility>
 
 #include "core/error.h"
-#include "core/system/threads.h"
 
 namespace lockstep::api {
 
 LaunchOrder::LaunchOrder(Minimum minimum, double deadline_s)
-    : minimum_(std::move(minimum)), deadline_s_(deadline_s), thread_([this] { serve(); }) {}
+    : minimum_(std::move(minimum)),
+      deadline_s_(deadline_s),
+      thread_("launch order", [this](Watchdog&) { serve(); }) {}
 
 LaunchOrder::~LaunchOrder() {
-  {
-    const std::lock_guard lock(mutex_);
-    closing_ = true;
-  }
+  const std::lock_guard lock(mutex_);
+  closing_ = true;  // the thread waits for work, not in Watchdog::sleep(), so it needs its own signal
   changed_.notify_all();
-  thread_.join();
 }
 
 void LaunchOrder::add_queue(int queue) {
@@ -104,7 +102,6 @@ bool LaunchOrder::launch_agreed(std::span<const std::int64_t> counts, std::uniqu
 void LaunchOrder::serve() noexcept {
   std::unique_lock lock(mutex_);
   try {
-    name_this_thread("launch order");
     // After a round without a launch, a rank rests until it has more to offer. A rank in run() gets nothing
     // more, so it joins every round.
     std::vector<std::int64_t> declined;

@@ -14,8 +14,9 @@
 #include <map>
 #include <mutex>
 #include <span>
-#include <thread>
 #include <vector>
+
+#include "core/system/watchdog.h"
 
 namespace lockstep::api {
 
@@ -58,7 +59,7 @@ class LaunchOrder {
   Turn turn_ = Turn::none;
   bool closing_ = false;
   std::exception_ptr failure_;
-  std::thread thread_;  ///< last: it uses the members above
+  Watchdog thread_;  ///< last: it uses the members above
 };
 
 }  // namespace lockstep::api

@@ -10,7 +10,6 @@
 #include "comm/diagnosis/mpi_tags.h"
 #include "comm/diagnosis/mpi_watch.h"
 #include "comm/flight_records.h"
-#include "core/system/threads.h"
 
 namespace lockstep::comm {
 
@@ -34,10 +33,7 @@ void MpiWatch::guard(const Topology& topology, bool stack_traces) {
     loss_ = loss;
     lost_ = true;
   });
-  thread_ = std::thread([this] {
-    name_this_thread("watch");
-    serve();
-  });
+  watchdog_.emplace("watch", [this](Watchdog& self) { serve(self); });
 }
 
 void MpiWatch::announce_failure() {

@@ -6,6 +6,7 @@
 #include <array>
 #include <chrono>
 #include <new>
+#include <thread>
 
 #include "comm/diagnosis/mpi_tags.h"
 #include "comm/flight_records.h"
@@ -81,12 +82,7 @@ MpiWatch::~MpiWatch() {
 }
 
 void MpiWatch::stop(bool failed) {
-  {
-    const std::lock_guard lock(mutex_);
-    stop_ = true;
-  }
-  stopping_.notify_all();
-  if (thread_.joinable()) thread_.join();
+  if (watchdog_) watchdog_->stop();
   if (heartbeat_) heartbeat_->leave(failed);
 }
 
@@ -96,16 +92,15 @@ void MpiWatch::publish(int transport, const Position& position) {
   recorder_.note(transport, position);
 }
 
-void MpiWatch::serve() {
-  std::unique_lock lock(mutex_);
-  while (!stopping_.wait_for(lock, kLookEvery, [this] { return stop_; })) {
+void MpiWatch::serve(Watchdog& self) {
+  while (self.sleep(kLookEvery)) {
+    std::unique_lock lock(mutex_);
     answer_all();
     hear_comparisons();
     look_at_calls();
     if (curious_.empty()) continue;
     lock.unlock();
     answer_curious();
-    lock.lock();
   }
 }
 

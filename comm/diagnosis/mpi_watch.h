@@ -7,7 +7,6 @@
 
 #include <atomic>
 #include <chrono>
-#include <condition_variable>
 #include <cstdint>
 #include <functional>
 #include <list>
@@ -17,7 +16,6 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <thread>
 #include <vector>
 
 #include "comm/diagnosis/mpi_heartbeat.h"
@@ -25,6 +23,7 @@
 #include "comm/diagnosis/report.h"
 #include "comm/diagnosis/survey.h"
 #include "comm/patience.h"
+#include "core/system/watchdog.h"
 
 namespace lockstep::comm {
 
@@ -96,7 +95,7 @@ class MpiWatch {
     int from = 0;
   };
 
-  void serve();
+  void serve(Watchdog& self);
   // Under the lock:
   void answer_all();
   /// Starts to receive messages of any length with that tag, and removes the complete ones from `pending`.
@@ -118,8 +117,6 @@ class MpiWatch {
   std::mutex recording_;            // guards `doing_`, and is taken before mutex_
   std::optional<std::string> doing_;
   std::mutex mutex_;  // guards what follows
-  std::condition_variable stopping_;
-  bool stop_ = false;
   Recorder recorder_;
   std::chrono::steady_clock::time_point compared_;  // when calls were compared last
   std::optional<RankFailure> loss_;
@@ -127,7 +124,7 @@ class MpiWatch {
   std::unique_ptr<Survey> survey_;
   std::list<InFlight> outgoing_, survey_inbox_, doing_inbox_;  // MPI may still use their buffers
   std::optional<Heartbeat> heartbeat_;
-  std::thread thread_;
+  std::optional<Watchdog> watchdog_;  // empty until guard(), and with one rank
 };
 
 }  // namespace lockstep::comm

@@ -1,9 +1,9 @@
 #include "comm/diagnosis/pmix_keeper.h"
+#include "core/system/subprocess.h"
 
 #include <arpa/inet.h>
 #include <fcntl.h>
 #include <netinet/in.h>
-#include <spawn.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -53,18 +53,14 @@ void keep_pmix_connection() {
   if (connection == descriptors.end() || ::pipe2(input.data(), O_CLOEXEC) != 0) return;
 
   constexpr int kKept = 3;
-  posix_spawn_file_actions_t files;
-  posix_spawn_file_actions_init(&files);
-  posix_spawn_file_actions_adddup2(&files, input[0], STDIN_FILENO);
-  posix_spawn_file_actions_adddup2(&files, *connection, kKept);
-  for (const int output : {STDOUT_FILENO, STDERR_FILENO})
-    posix_spawn_file_actions_addopen(&files, output, "/dev/null", O_WRONLY, 0);
+  std::vector<Subprocess::Redirect> redirects{{STDIN_FILENO, input[0]},
+                                              {kKept, *connection},
+                                              {STDOUT_FILENO, Subprocess::kDevNull},
+                                              {STDERR_FILENO, Subprocess::kDevNull}};
   for (const int other : descriptors)  // peers must see this rank's other connections close
-    if (other > kKept) posix_spawn_file_actions_addclose(&files, other);
-  std::string shell = "/bin/sh", option = "-c", script = kKeeperScript;
-  const std::array<char*, 4> arguments{shell.data(), option.data(), script.data(), nullptr};
-  if (posix_spawn(nullptr, shell.c_str(), &files, nullptr, arguments.data(), environ) != 0) ::close(input[1]);
-  posix_spawn_file_actions_destroy(&files);
+    if (other > kKept) redirects.push_back({other, Subprocess::kClosed});
+  const Subprocess keeper({"/bin/sh", "-c", kKeeperScript}, {.redirects = redirects, .own_group = false});
+  if (keeper.start_error() != 0) ::close(input[1]);
   ::close(input[0]);
 }
 

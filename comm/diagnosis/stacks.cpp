@@ -124,7 +124,8 @@ bool ours(const ThreadStack& stack) {
 bool is_beside_work(const ThreadStack& stack) {
   return std::ranges::any_of(stack.frames, [](const std::string& name) {
     return name.ends_with("stacks_of_threads") || name.ends_with("Lifeline::serve") ||
-           name.ends_with("report_expired") || name.ends_with("HostStream::wait_for_work");
+           name.ends_with("report_expired") || name.ends_with("HostStream::wait_for_work") ||
+           name.ends_with("Watchdog::sleep");
   });
 }
 

@@ -30,18 +30,13 @@ NcclWatch::NcclWatch(std::shared_ptr<Communicator> communicator, std::shared_ptr
                      std::shared_ptr<Watchpost> post, int rank, const TransportSite& site)
     : family_(std::move(family)), post_(std::move(post)), rank_(rank), site_(site) {
   add(std::move(communicator));
-  thread_ = std::thread([this] { serve(); });
-  guard_ = std::thread([this] { guard(); });
+  poller_.emplace("nccl watch", [this](Watchdog& self) { serve(self); });
+  guard_.emplace("nccl deadline", [this](Watchdog& self) { guard(self); });
 }
 
 NcclWatch::~NcclWatch() {
-  {
-    const std::lock_guard lock(mutex_);
-    stop_ = true;
-  }
-  stopping_.notify_all();
-  thread_.join();
-  guard_.join();
+  poller_.reset();  // first, so that the deadline still applies if it is blocked in CUDA
+  guard_.reset();
   for (const auto& each : communicators_) family_->remove(each);
 }
 
@@ -65,15 +60,15 @@ ncclResult_t NcclWatch::asynchronous_error() const {
   return ncclSuccess;
 }
 
-void NcclWatch::serve() {
+void NcclWatch::serve(Watchdog& self) {
   try {
     // Without a device, destroying an event would open a context on GPU 0.
     if (site_.device.kind == DeviceKind::cuda) cuda::use(site_.device);
   } catch (const Error& error) {
     return family_->abort(error);
   }
-  std::unique_lock lock(mutex_);
-  while (!stopping_.wait_for(lock, kLookEvery, [this] { return stop_; })) {
+  while (self.sleep(kLookEvery)) {
+    std::unique_lock lock(mutex_);
     const ncclResult_t result = asynchronous_error();
     const bool late = look(lock);
     if (!late && (result == ncclSuccess || watched_.empty())) continue;
@@ -88,9 +83,9 @@ void NcclWatch::serve() {
   }
 }
 
-void NcclWatch::guard() {
-  std::unique_lock lock(mutex_);
-  while (!stopping_.wait_for(lock, std::chrono::duration<double>(kBlocked_s), [this] { return stop_; })) {
+void NcclWatch::guard(Watchdog& self) {
+  while (self.sleep(std::chrono::duration<double>(kBlocked_s))) {
+    std::unique_lock lock(mutex_);
     if (!in_cuda_since_ || seconds_since(*in_cuda_since_) < kBlocked_s || !expired(*in_cuda_since_)) continue;
     const Clock::time_point since = *in_cuda_since_;
     const Operation operation = watched_.front().operation;

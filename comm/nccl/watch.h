@@ -5,18 +5,17 @@
 #pragma once
 
 #include <chrono>
-#include <condition_variable>
 #include <deque>
 #include <functional>
 #include <memory>
 #include <mutex>
 #include <optional>
-#include <thread>
 #include <vector>
 
 #include "comm/diagnosis/report.h"
 #include "comm/nccl/family.h"
 #include "core/device/stream.h"
+#include "core/system/watchdog.h"
 
 namespace lockstep::comm {
 
@@ -45,8 +44,8 @@ class NcclWatch {
     bool running = false;
   };
 
-  void serve();
-  void guard();
+  void serve(Watchdog& self);
+  void guard(Watchdog& self);
   /// Runs `calls` without the lock and under the deadline. `watched_` must not be empty.
   void call_cuda(std::unique_lock<std::mutex>& lock, const std::function<void()>& calls);
   /// Removes the operations that have ended. True if the first of the others has expired.
@@ -62,11 +61,9 @@ class NcclWatch {
   TransportSite site_;
   std::mutex mutex_;  // guards what follows
   std::vector<std::shared_ptr<Communicator>> communicators_;
-  std::condition_variable stopping_;
-  bool stop_ = false;
   std::deque<Watched> watched_;  ///< only serve() removes entries or uses their events
   std::optional<Clock::time_point> in_cuda_since_;
-  std::thread thread_, guard_;
+  std::optional<Watchdog> poller_, guard_;  ///< started once the communicator belongs to the family
 };
 
 }  // namespace lockstep::comm

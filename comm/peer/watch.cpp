@@ -2,6 +2,7 @@
 
 #include <chrono>
 #include <cstring>
+#include <thread>
 #include <utility>
 
 #include "core/cuda/cuda.h"
@@ -27,30 +28,24 @@ Operation operation_of(const Notes& notes) {
   return {"peer all-reduce", notes.begun, notes.bucket, notes.bytes};
 }
 
+Memory zeroed_notes() {
+  Memory memory = cuda::allocate_pinned(sizeof(Notes));
+  std::memset(memory.data(), 0, sizeof(Notes));
+  return memory;
+}
+
 }  // namespace
 
 PeerWatch::PeerWatch(std::shared_ptr<Watchpost> post, int rank)
-    : memory_(cuda::allocate_pinned(sizeof(Notes))), post_(std::move(post)), rank_(rank) {
-  std::memset(memory_.data(), 0, sizeof(Notes));
-  thread_ = std::thread([this] { serve(); });
-}
-
-PeerWatch::~PeerWatch() {
-  {
-    const std::lock_guard lock(mutex_);
-    stop_ = true;
-  }
-  stopping_.notify_all();
-  thread_.join();
-}
+    : memory_(zeroed_notes()),
+      post_(std::move(post)),
+      rank_(rank),
+      watchdog_("peer watch", [this](Watchdog& self) {
+        while (self.sleep(kLookEvery)) look();
+      }) {}
 
 void PeerWatch::abort() noexcept {
   std::atomic_ref<std::uint32_t>(notes()->abort).store(1, std::memory_order_release);
-}
-
-void PeerWatch::serve() {
-  std::unique_lock lock(mutex_);
-  while (!stopping_.wait_for(lock, kLookEvery, [this] { return stop_; })) look();
 }
 
 void PeerWatch::look() {

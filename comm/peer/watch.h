@@ -3,16 +3,14 @@
 #pragma once
 
 #include <atomic>
-#include <condition_variable>
 #include <memory>
-#include <mutex>
-#include <thread>
 
 #include "comm/diagnosis/report.h"
 #include "comm/peer/board.h"
 #include "core/cuda/failure.h"
 #include "core/device/memory.h"
 #include "core/device/stream.h"
+#include "core/system/watchdog.h"
 
 namespace lockstep::comm {
 
@@ -20,9 +18,6 @@ class PeerWatch {
  public:
   /// `post` may be null.
   PeerWatch(std::shared_ptr<Watchpost> post, int rank);
-  PeerWatch(const PeerWatch&) = delete;
-  PeerWatch& operator=(const PeerWatch&) = delete;
-  ~PeerWatch();
 
   /// Where kernels write.
   [[nodiscard]] Notes* notes() const noexcept { return static_cast<Notes*>(memory_.data()); }
@@ -32,7 +27,6 @@ class PeerWatch {
   void abort() noexcept;
 
  private:
-  void serve();
   void look();
   [[nodiscard]] Error report(const Notes& notes);
 
@@ -41,10 +35,7 @@ class PeerWatch {
   int rank_;
   cuda::Failure failure_;
   std::uint32_t told_begun_ = 0, told_done_ = 0;
-  std::mutex mutex_;
-  std::condition_variable stopping_;
-  bool stop_ = false;
-  std::thread thread_;
+  Watchdog watchdog_;  ///< last: it uses the members above
 };
 
 }  // namespace lockstep::comm

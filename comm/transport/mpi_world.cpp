@@ -2,6 +2,7 @@
 #include <dlfcn.h>
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
 #include <array>
 #include <atomic>
 #include <chrono>
@@ -21,12 +22,12 @@
 #include "comm/transport/mpi_options.h"
 #include "comm/transport/processors.h"
 #include "comm/transport/rank_loss.h"
-#include "comm/transport/start_guard.h"
 #include "comm/worlds.h"
 #include "core/system/host_name.h"
 #include "core/system/hydra.h"
 #include "core/system/launcher.h"
 #include "core/system/log.h"
+#include "core/system/watchdog.h"
 
 namespace lockstep::comm {
 
@@ -54,6 +55,26 @@ MPI_Comm duplicate_communicator(MPI_Comm ranks) {
 /// An exit handler. If a rank exits with 0 without MPI_Finalize, Hydra kills the others and reports success.
 void abort_instead_of_success(int exit_code, void* /*unused*/) {
   if (exit_code == 0) abort_job(static_cast<int>(Fault::communication));
+}
+
+/// The start-up timeout: Open MPI hangs if ranks cannot reach each other, for example over a container
+/// network. After `limit_s` the process exits, because the main thread is stuck inside MPI.
+void limit_start_up(Watchdog& self, int rank, double limit_s) {
+  using Seconds = std::chrono::duration<double>;
+  constexpr double kWarnAfter_s = 30;     // a thousand ranks start in less
+  constexpr double kRankZeroFirst_s = 4;  // rank 0 reports for all, and the launcher then ends the others
+  const double warn_s = std::min(kWarnAfter_s, limit_s / 2);
+  if (!self.sleep(Seconds(warn_s))) return;
+  if (rank == 0) {
+    log::warn(
+        "MPI has not connected all ranks within {:.0f} s: a node is slow to start, or MPI uses a network "
+        "interface that cannot reach the other nodes; run `lockstep doctor` to find the right value for "
+        "OMPI_MCA_btl_tcp_if_include (with MPICH: UCX_NET_DEVICES or FI_TCP_IFACE)",
+        warn_s);
+  }
+  if (!self.sleep(Seconds(limit_s - warn_s + (rank == 0 ? 0 : kRankZeroFirst_s)))) return;
+  log::error("rank {}: the job did not start within {:.0f} s", rank, limit_s);
+  std::_Exit(static_cast<int>(Fault::communication));
 }
 
 class MpiWorld final : public World {
@@ -182,8 +203,9 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv) {
 
 std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions& options) {
   const Launch launch = read_launch();  // MPI_Init sets variables of its own
-  std::optional<StartGuard> guard;
-  if (options.start_s > 0) guard.emplace(launch.rank, options.start_s);
+  std::optional<Watchdog> timeout;
+  if (options.start_s > 0)
+    timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options.start_s); });
   ::setenv("MPICH_MAX_THREAD_SAFETY", "multiple", 0);  // Cray MPICH caps the thread level otherwise
   int provided = MPI_THREAD_SINGLE;
   check_mpi(MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, &provided), "MPI_Init_thread");

@@ -13,6 +13,7 @@
 #include <filesystem>
 #include <fstream>
 #include <optional>
+#include <thread>
 #include <tuple>
 
 #include "core/error.h"
@@ -186,7 +187,7 @@ void RunLock::replace() {
 }
 
 void RunLock::take(const std::string& directory) {
-  if (heart_.joinable()) return;
+  if (heartbeat_) return;
   if (::access(directory.c_str(), W_OK) != 0) return;  // reported by whoever tries to write there
   file_ = directory + "/.claim";
   const bool free = open();
@@ -211,31 +212,22 @@ void RunLock::take(const std::string& directory) {
               holder->text());
   }
   if (!stands()) throw in_use(file_, read_holder(file_));  // another was faster
-  heart_ = std::thread([this] { keep(); });
+  heartbeat_.emplace("run lock", [this](Watchdog& self) { keep(self); });
 }
 
-void RunLock::keep() {
-  std::unique_lock guard(lock_);
-  for (std::int64_t beat = 1;; ++beat) {
-    if (wake_.wait_for(guard, std::chrono::duration<double>(options_.beat_s), [this] { return over_; }))
-      return;
-    if (stands()) {
-      write(beat);
-    } else {
+void RunLock::keep(Watchdog& self) const {
+  for (std::int64_t beat = 1; self.sleep(std::chrono::duration<double>(options_.beat_s)); ++beat) {
+    if (!stands()) {
       if (options_.on_loss) options_.on_loss();
       return;
     }
+    write(beat);
   }
 }
 
 RunLock::~RunLock() {
-  {
-    const std::lock_guard guard(lock_);
-    over_ = true;
-  }
-  wake_.notify_all();
-  if (heart_.joinable()) {  // else the claim is another's
-    heart_.join();
+  if (heartbeat_) {      // else the claim is another's
+    heartbeat_->stop();  // before the file is emptied, or a late heartbeat would claim it again
     static_cast<void>(::ftruncate(descriptor_, 0));
   }
   if (descriptor_ >= 0) ::close(descriptor_);

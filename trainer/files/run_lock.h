@@ -7,12 +7,12 @@
 // this at its next heartbeat and exits.
 #pragma once
 
-#include <condition_variable>
+#include <cstdint>
 #include <functional>
-#include <memory>
-#include <mutex>
+#include <optional>
 #include <string>
-#include <thread>
+
+#include "core/system/watchdog.h"
 
 namespace lockstep::trainer {
 
@@ -43,16 +43,13 @@ class RunLock {
   [[nodiscard]] bool stands() const;
   void write(std::int64_t beat) const;
   void replace();
-  void keep();
+  void keep(Watchdog& self) const;
 
   RunLockOptions options_;
   std::string file_;
   int descriptor_ = -1;
-  bool writable_ = false;  ///< false for another user's file
-  std::mutex lock_;
-  std::condition_variable wake_;
-  bool over_ = false;
-  std::thread heart_;
+  bool writable_ = false;              ///< false for another user's file
+  std::optional<Watchdog> heartbeat_;  ///< only while this process holds the lock
 };
 
 }  // namespace lockstep::trainer
