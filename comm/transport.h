@@ -122,6 +122,7 @@ class Transport {
   [[nodiscard]] virtual MappedMemory* mapped_memory() noexcept { return nullptr; }
 };
 
+class FaultHandler;
 class Mailbox;
 class Watchpost;
 
@@ -148,6 +149,8 @@ class World {
   /// Collective. For transports that move bytes by other means than this world: where they say what they are
   /// in, so that the report of an expired wait can name who did not come. Null: this world has none.
   [[nodiscard]] virtual std::shared_ptr<Watchpost> watchpost() { return nullptr; }
+  /// Null if this world does not detect failed ranks. Lives as long as the world.
+  [[nodiscard]] virtual const FaultHandler* fault_handler() const noexcept { return nullptr; }
   /// True when a wait has failed and the others leave it to this rank to tell why.
   [[nodiscard]] virtual bool speaks() const noexcept { return false; }
   /// "self", "threads", "mpi (Open MPI 4.1.4, not CUDA-aware)".

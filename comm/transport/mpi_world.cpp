@@ -77,7 +77,7 @@ void limit_start_up(Watchdog& self, int rank, double limit_s) {
   std::_Exit(static_cast<int>(Fault::communication));
 }
 
-class MpiWorld final : public World {
+class MpiWorld final : public World, public FaultHandler {
  public:
   /// Takes ownership of `ranks`. For MPI_COMM_WORLD that means finalising MPI.
   MpiWorld(MpiOptions options, MPI_Comm ranks) : options_(options), job_(std::make_shared<MpiJob>(ranks)) {
@@ -122,7 +122,7 @@ class MpiWorld final : public World {
     release();
   }
 
-  void run_isolated(const IsolatedWork& work) {
+  void run_isolated(const IsolatedWork& work) const override {
     if (job_->failed || job_->watch.loss())
       throw Error(Fault::communication, "these ranks can no longer communicate", "see the earlier error");
     MPI_Comm results = duplicate_communicator(job_->world);
@@ -135,7 +135,17 @@ class MpiWorld final : public World {
     if (error) throw Error(*error);
   }
 
-  [[nodiscard]] MpiWatch& watch() const { return job_->watch; }
+  [[nodiscard]] std::string lost_host() const override {
+    const auto loss = job_->watch.loss();
+    return loss ? job_->watch.heartbeat().host_of(loss->rank) : "";
+  }
+  void announce_failure() const override { job_->watch.announce_failure(); }
+  [[nodiscard]] bool peer_has_failed() const override {
+    const auto loss = job_->watch.loss();
+    return loss && loss->kind == RankFailure::Kind::failed && loss->rank != rank_;
+  }
+
+  [[nodiscard]] const FaultHandler* fault_handler() const noexcept override { return this; }
   [[nodiscard]] int rank() const noexcept override { return rank_; }
   [[nodiscard]] int size() const noexcept override { return size_; }
   [[nodiscard]] int local_rank() const noexcept override { return local_rank_; }
@@ -233,24 +243,8 @@ std::unique_ptr<World> make_mpi_world(int communicator) {
 }
 
 void run_isolated(World& parent, const IsolatedWork& work) {
-  dynamic_cast<MpiWorld&>(parent).run_isolated(work);
-}
-
-std::string lost_host(World& world) {
-  const auto* mpi = dynamic_cast<MpiWorld*>(&world);
-  if (mpi == nullptr) return "";
-  const auto loss = mpi->watch().loss();
-  return loss ? mpi->watch().heartbeat().host_of(loss->rank) : "";
-}
-
-bool peer_has_failed(const World& world) {
-  const auto* mpi = dynamic_cast<const MpiWorld*>(&world);
-  const auto loss = mpi != nullptr ? mpi->watch().loss() : std::nullopt;
-  return loss && loss->kind == RankFailure::Kind::failed && loss->rank != world.rank();
-}
-
-void announce_failure(World& world) {
-  if (const auto* mpi = dynamic_cast<MpiWorld*>(&world)) mpi->watch().announce_failure();
+  if (parent.fault_handler() == nullptr) throw Error(Fault::internal, "run_isolated() needs an MPI world");
+  parent.fault_handler()->run_isolated(work);
 }
 
 std::string mpi_library() {

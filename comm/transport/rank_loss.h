@@ -1,19 +1,36 @@
-// What a trainer needs from the heartbeat. Worlds other than MPI have none.
+// Failed and lost ranks. Only the MPI world has a heartbeat; for the others these functions find nothing.
 #pragma once
 
 #include <string>
 
 #include "comm/transport.h"
+#include "comm/transport/isolated_world.h"
 
 namespace lockstep::comm {
 
+/// World::fault_handler(). Callers use the free functions of the same names.
+class FaultHandler {
+ public:
+  virtual ~FaultHandler() = default;
+  [[nodiscard]] virtual std::string lost_host() const = 0;
+  virtual void announce_failure() const = 0;
+  [[nodiscard]] virtual bool peer_has_failed() const = 0;
+  virtual void run_isolated(const IsolatedWork& work) const = 0;
+};
+
 /// The host of the rank that was lost; empty if none is known.
-[[nodiscard]] std::string lost_host(World& world);
+[[nodiscard]] inline std::string lost_host(const World& world) {
+  return world.fault_handler() != nullptr ? world.fault_handler()->lost_host() : "";
+}
 
 /// Makes the collectives of all ranks fail without ending their processes. Does not block.
-void announce_failure(World& world);
+inline void announce_failure(const World& world) {
+  if (world.fault_handler() != nullptr) world.fault_handler()->announce_failure();
+}
 
 /// Whether another rank has left the job with an error, which it reports itself.
-[[nodiscard]] bool peer_has_failed(const World& world);
+[[nodiscard]] inline bool peer_has_failed(const World& world) {
+  return world.fault_handler() != nullptr && world.fault_handler()->peer_has_failed();
+}
 
 }  // namespace lockstep::comm
