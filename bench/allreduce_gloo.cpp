@@ -43,8 +43,7 @@ void sum(const std::shared_ptr<gloo::Context>& context, gloo::AllreduceOptions::
 
 int run(comm::World& world, int argc, char** argv) {
   const auto number = [&](int at, long fallback) { return argc > at ? std::atol(argv[at]) : fallback; };
-  comm::Control control(comm::make_collectives(
-      world.transport(60), comm::schedules().create("recursive_doubling", lockstep::Options())));
+  comm::Control control(world.transport(60));
   const std::string directory = control.broadcast(
       (std::filesystem::temp_directory_path() / ("gloo-" + std::to_string(getpid()))).string());
   std::filesystem::create_directories(directory);

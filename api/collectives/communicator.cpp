@@ -63,7 +63,7 @@ Communicator::Communicator(comm::World& world, const char* const* settings)
     : world_(world),
       config_(with_loop_settings(default_loop_config(), settings)),
       deadline_s_(std::min(config_.section("run").real("deadline_s"), kYear_s)),
-      control_(comm::make_collectives(world.transport(kYear_s), comm::schedule_called("recursive_doubling"))),
+      control_(world.transport(kYear_s)),
       matcher_(make_stream(Device{}, {.name = "match calls"})) {
   compare(fmt::format("init with settings {:x}", config_.fingerprint()));
 }
@@ -114,8 +114,7 @@ std::shared_ptr<LaunchOrder> Communicator::launch_order(Device device) {
     return std::make_shared<LaunchOrder>([](std::span<std::int64_t>) {}, kYear_s);
   if (!gpu_order_) {
     // No timeout: a rank may offer a bucket long before the others. LaunchOrder::run() has the deadline.
-    const auto rounds = std::make_shared<comm::Control>(
-        comm::make_collectives(world_.transport(kYear_s), comm::schedule_called("recursive_doubling")));
+    const auto rounds = std::make_shared<comm::Control>(world_.transport(kYear_s));
     const auto minimum = [rounds](std::span<std::int64_t> counts) {
       rounds->reduce(counts, [](std::int64_t left, std::int64_t right) { return std::min(left, right); });
     };

@@ -24,7 +24,7 @@ class Communicator {
   /// Collective, blocks. Throws Fault::config on all ranks unless they pass the same text.
   void match(const std::string& call, Timeout timeout = Timeout::deadline);
   /// Collective, blocks; only after match().
-  [[nodiscard]] bool on_any_rank(bool condition) { return control_.maximum(condition ? 1 : 0) > 0; }
+  [[nodiscard]] bool on_any_rank(bool condition) { return control_.any(condition); }
   /// Collective; only after match(). A new connection. Ranks that share a GPU default to MPI.
   [[nodiscard]] std::unique_ptr<comm::Collectives> connect(const Config& config, Device device);
 

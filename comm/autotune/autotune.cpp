@@ -180,8 +180,7 @@ std::vector<std::string> tune_candidates(const TuneTask& task, bool reach) {
 Choice autotune(World& world, const TuneTask& task) {
   auto transport = world.transport(task.deadline_s);
   const Topology topology = transport->topology();
-  Control control(
-      make_collectives(std::move(transport), schedules().create("recursive_doubling", Options())));
+  Control control(std::move(transport));
   const std::string file = cache_file(control, topology, world, task);
   const std::string kept = control.broadcast(world.rank() == 0 ? kept_choice(file) : "");
   if (!kept.empty()) {

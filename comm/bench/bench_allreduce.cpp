@@ -35,8 +35,7 @@ class Bench {
     sum_ = [this](FlatSpan data) { collectives_->sum(data, *stream_); };
   }
   Bench(World& world, const AllreduceBench& options, const Baseline& beside)
-      : Bench(world, options, beside.name, schedules().create("recursive_doubling", Options()),
-              {.sums = beside.sums}) {
+      : Bench(world, options, beside.name, low_latency_schedule(), {.sums = beside.sums}) {
     sum_ = [this, beside](FlatSpan data) {
       if (beside.enqueue) return beside.enqueue(data, *stream_);
       stream_->host([run = beside.run, data] { run(data); });
@@ -82,8 +81,7 @@ class Bench {
       : options_(options),
         name_(std::move(name)),
         sums_(kind.sums),
-        control_(make_collectives(world.transport(options.deadline_s),
-                                  schedules().create("recursive_doubling", Options()))),
+        control_(world.transport(options.deadline_s)),
         collectives_(make_collectives(transport_of(world, options, *schedule), schedule)),
         stream_(make_stream(options.device, {.name = "bench"})),
         stopwatch_(make_stopwatch(options.device)),

@@ -285,8 +285,7 @@ std::unique_ptr<Transport> make_nccl_transport(const Options& options, World& wo
   cuda::use(site.device);
   std::unique_ptr<Transport> host = world.transport(site.deadline_s);
   const Topology topology = host->topology();
-  const auto& row = schedules().row(default_schedule({.host = false}));
-  Control control(make_collectives(std::move(host), schedules().create(row.name, Options::of(row.settings))));
+  Control control(std::move(host));
   const bool shared = ranks_share_gpu(world, site.device, control);
   if (shared) pose_as_separate_host(world);
   // NCCL has no symmetric all-reduce across hosts, so a window and its second communicator would be wasted.

@@ -30,8 +30,7 @@ class MappedCopies final : public NeighbourCopies {
 
 std::unique_ptr<NeighbourCopies> make_neighbour_copies(World& world, const TransportSite& site,
                                                        std::int64_t most_bytes) {
-  Control control(make_collectives(world.transport(site.deadline_s),
-                                   schedules().create("recursive_doubling", Options())));
+  Control control(world.transport(site.deadline_s));
   return std::make_unique<MappedCopies>(control, site.device, static_cast<std::size_t>(most_bytes));
 }
 

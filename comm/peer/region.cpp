@@ -4,6 +4,7 @@
 
 #include <cstring>
 #include <functional>
+#include <optional>
 #include <string>
 
 #include "core/cuda/cuda.h"
@@ -18,22 +19,20 @@ constexpr std::size_t kGranularity = std::size_t{2} << 20;
 
 std::size_t whole_allocation(std::size_t bytes) { return (bytes / kGranularity + 1) * kGranularity; }
 
-/// Runs `work` on every rank; when it throws on some, all throw what the first of them said.
+/// Collective. If `work` throws on any rank, all ranks throw Fault::device. A hardware fault is thrown only
+/// where it occurred, so that it names its host and a lower rank's error cannot hide it.
 void together(Control& control, const std::function<void()>& work) {
-  std::string trouble;
+  std::optional<Error> own;
   try {
     work();
-  } catch (const Error& error) {
-    if (error.fault() == Fault::unfit) throw;
-    trouble = error.what();
-  } catch (const std::exception& error) {
-    trouble = error.what();
+  } catch (const std::exception&) {
+    own = current_error();
+    if (own->fault() == Fault::unfit) throw;
   }
-  const std::vector<std::string> all = control.gather(trouble);
-  for (std::size_t rank = 0; rank < all.size(); ++rank) {
-    if (all[rank].empty()) continue;
+  if (const auto first = control.first_error(own)) {
     throw Error(
-        Fault::device, fmt::format("GPU memory cannot be shared between ranks: rank {}: {}", rank, all[rank]),
+        Fault::device,
+        fmt::format("GPU memory cannot be shared between ranks: rank {}: {}", first->rank(), first->what()),
         "set allreduce.name: library; 'allreduce.name: peer' needs all ranks on one node, with peer-to-peer "
         "access between the GPUs (nvidia-smi topo -p2p r) and every GPU visible to every rank");
   }

@@ -33,12 +33,6 @@ struct PeerNode {
   std::vector<std::weak_ptr<const Region>> lent;
 };
 
-std::unique_ptr<Collectives> host_collectives(World& world, double deadline_s) {
-  const auto& row = schedules().row(default_schedule({.host = false}));
-  return make_collectives(world.transport(deadline_s),
-                          schedules().create(row.name, Options::of(row.settings)));
-}
-
 class PeerTransport final : public Transport, private MappedMemory {
  public:
   PeerTransport(std::unique_ptr<Transport> messages, std::shared_ptr<PeerNode> node)
@@ -187,8 +181,8 @@ std::unique_ptr<Transport> make_peer_transport(std::unique_ptr<Transport> messag
                     std::to_string(world.local_size()) + " of them on this node",
                 "choose allreduce.name: library or hierarchical");
   }
-  auto node = std::make_shared<PeerNode>(
-      PeerNode{sums, world, site, Control(host_collectives(world, site.deadline_s)), {}});
+  auto node =
+      std::make_shared<PeerNode>(PeerNode{sums, world, site, Control(world.transport(site.deadline_s)), {}});
   return std::make_unique<PeerTransport>(std::move(messages), std::move(node));
 }
 

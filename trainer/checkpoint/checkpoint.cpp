@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <filesystem>
 #include <fstream>
+#include <functional>
 #include <span>
 #include <string_view>
 #include <system_error>
@@ -21,31 +22,11 @@ namespace {
 
 namespace fs = std::filesystem;
 
-struct Failure {
-  int rank = 0;
-  std::string text;  ///< empty: none
-};
-
-/// Runs `work` on this rank; afterwards every rank knows the first failure.
-template <class Work>
-Failure first_failure(comm::Control& control, Work&& work) {
-  std::string own;
-  try {
-    work();
-  } catch (const std::exception& error) {
-    own = error.what();
-  }
-  const std::vector<int> failed = control.ranks_where(!own.empty());
-  if (failed.empty()) return {};
-  return {failed.front(), control.broadcast(own, failed.front())};
-}
-
-/// The same; every rank throws the failure.
-template <class Work>
-void all_or_none(comm::Control& control, Work&& work) {
-  const Failure failure = first_failure(control, std::forward<Work>(work));
-  if (failure.text.empty()) return;
-  throw Error(Fault::checkpoint, "rank " + std::to_string(failure.rank) + ": " + failure.text,
+/// Collective. If `work` throws on any rank, all ranks throw Fault::checkpoint.
+void all_or_none(comm::Control& control, const std::function<void()>& work) {
+  const auto failure = control.try_on_all(work);
+  if (!failure) return;
+  throw Error(Fault::checkpoint, "rank " + std::to_string(failure->rank()) + ": " + failure->what(),
               "free some disk space or make the run directory writable; older checkpoints are still intact");
 }
 
@@ -143,15 +124,15 @@ std::string read_checkpoint(const fs::path& place, const StateFilter& wanted, Ch
                             comm::Control& control) {
   const int rank = control.rank();
   Manifest manifest;
-  Failure failure = first_failure(control, [&] {
+  auto failure = control.try_on_all([&] {
     if (rank == 0) manifest = complete_manifest(place);
   });
-  if (!failure.text.empty()) return failure.text;
+  if (failure) return failure->what();
   const std::vector<FileSum> sums = share_manifest(manifest, checkpoint, control);
   checkpoint.directory = fs::absolute(place).string();
   const auto writer_of = [&](int old) { return checkpoint.writers[static_cast<std::size_t>(old)]; };
   const bool same_ranks = checkpoint.ranks == control.size();
-  failure = first_failure(control, [&] {
+  failure = control.try_on_all([&] {
     if (rank == 0) {
       verify_file(place, manifest, kSharedFile);
       checkpoint.shared = read_later(place);  // its keys hide equal ones
@@ -162,7 +143,7 @@ std::string read_checkpoint(const fs::path& place, const StateFilter& wanted, Ch
     if (same_ranks && writer_of(rank) == rank)
       checkpoint.mine = read_state_file(file_of_rank(checkpoint, rank), wanted);
   });
-  if (!failure.text.empty()) return failure.text;
+  if (failure) return failure->what();
   checkpoint.shared = broadcast_state(std::move(checkpoint.shared), 0, control);
   const int common = static_cast<int>(control.maximum(manifest.default_rank));
   if (!same_ranks || common < 0) return {};
@@ -173,7 +154,7 @@ std::string read_checkpoint(const fs::path& place, const StateFilter& wanted, Ch
 
 /// Throws unless there are no checkpoints at all.
 void expect_none(const fs::path& directory, comm::Control& control, const std::vector<std::string>& notes) {
-  if (control.maximum(static_cast<double>(notes.size())) == 0) return;
+  if (!control.any(!notes.empty())) return;
   throw Error(
       Fault::checkpoint,
       "no checkpoint in '" + directory.string() + "' is intact" + (notes.empty() ? "" : "; " + notes.front()),

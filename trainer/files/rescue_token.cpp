@@ -61,7 +61,7 @@ RescueToken::RescueToken(const std::string& directory, comm::Control& control) :
   attempts_ = {stem + "-1", stem + "-2"};
   const bool failed = control.rank() == 0 && !(std::ofstream(attempts_[0]) && std::ofstream(attempts_[1]));
   if (failed) withdraw();
-  if (control.maximum(failed ? 1 : 0) > 0) attempts_.clear();
+  if (control.any(failed)) attempts_.clear();
 }
 
 void RescueToken::rescue(RescueOffer offer) const {

@@ -7,11 +7,11 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "comm/collectives.h"
 #include "core/hash.h"
 #include "core/system/host_clock.h"
 #include "core/system/path_text.h"
 #include "core/vector/vector.h"
-#include "comm/collectives.h"
 #include "trainer/sync/async/async_plan.h"
 #include "trainer/sync/async/server_client.h"
 #include "trainer/sync/async/service_thread.h"
@@ -62,7 +62,7 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   [[nodiscard]] bool trains() const noexcept { return group_index_ < plan_.groups.size(); }
   [[nodiscard]] std::unique_ptr<comm::Collectives> host_ranks() const {
     return comm::make_collectives(site().options.sync.world->transport(plan_.reply_deadline_s()),
-                                  comm::schedules().create("recursive_doubling", {}));
+                                  comm::low_latency_schedule());
   }
   /// The index of this rank's first microbatch in a local step of `ticket`.
   [[nodiscard]] std::int64_t first_of(const Ticket& ticket, std::int64_t local_step) const {
