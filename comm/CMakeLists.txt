@@ -34,7 +34,6 @@ lockstep_library(
           forecast/wire_shares.cpp
           mailbox.cpp
           message/message_codec.cpp
-          message/tensor_codec.cpp
           transport/backends.cpp
           transport/mpi_baselines.cpp
           transport/mpi_isolated.cpp

@@ -9,6 +9,16 @@
 #include "core/vector/vector.h"
 
 namespace lockstep::comm {
+namespace {
+
+std::int64_t warm_up_steps(Start start, const CompressionOptions& options) {
+  if (start == Start::custom) return 0;
+  if (options.exact_steps != kExactStart) return options.exact_steps;
+  if (start == Start::at_once) return 0;
+  return std::max<std::int64_t>(options.steps / kExactPart, start == Start::measured ? 1 : 0);
+}
+
+}  // namespace
 
 Compression::Compression(const SlotLayout& layout, std::span<const Bucket> buckets, Collectives& collectives,
                          Device device, const CompressionOptions& options)
@@ -67,17 +77,8 @@ void Compression::find_momentum() {
   }
 }
 
-/// The longest that any compressor asks for: a step is exact for all or for none.
+/// Gives all compressors the longest warm-up that add_group() has seen: a step is exact for all or for none.
 void Compression::find_start() {
-  const auto wanted = [this](Start start) -> std::int64_t {
-    if (start == Start::custom) return 0;
-    if (options_.exact_steps != kExactStart) return options_.exact_steps;
-    if (start == Start::at_once) return 0;
-    return std::max<std::int64_t>(options_.steps / kExactPart, start == Start::measured ? 1 : 0);
-  };
-  for (const auto& entry : entries_) {
-    for (const auto& group : entry->groups) exact_steps_ = std::max(exact_steps_, wanted(group->start()));
-  }
   options_.exact_steps = exact_steps_;
   exact_steps_ += exact_from();
   for (const auto& entry : entries_) {
@@ -124,6 +125,7 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
   auto compressor = compressors().create(name, settings, context);
   const bool largest = entry.groups.empty() || context.group.count > entry.groups.front()->group().count;
   if (largest) entry.report.compressor = name;
+  exact_steps_ = std::max(exact_steps_, warm_up_steps(row.traits.start, options_));
   if (compressor->bursts()) bursting_.insert(name);
   entry.report.bucket = bucket.index;
   entry.report.dense_bytes = bucket.range.count * static_cast<std::int64_t>(sizeof(float));

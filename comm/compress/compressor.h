@@ -14,6 +14,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <span>
 #include <string_view>
@@ -90,7 +91,6 @@ class Compressor {
   [[nodiscard]] virtual bool bursts() const noexcept { return false; }
   /// Whether every exchange enqueues the same, whatever the step's numbers: it may be recorded.
   [[nodiscard]] virtual bool plain() const noexcept { return false; }
-  [[nodiscard]] virtual Start start() const noexcept { return Start::at_once; }
   /// Before the first exchange: how many first steps are exact. Only compressors with momentum take part in
   /// them.
   void begin_with(std::int64_t exact_steps) noexcept { exact_steps_ = exact_steps; }
@@ -196,6 +196,35 @@ class Compressor {
   FlatArray voids_;  ///< i32 places of the packed array that are no element of a slot
   PhaseClock clock_;
 };
+
+/// What a compressor sends of one tensor when there is a single sender: a MessageCodec for the tensor and the
+/// gap after it. The caller clears the padding afterwards. It must be contractive,
+/// E |x - decoded|^2 <= (1 - delta) |x|^2 with delta > 0, or error feedback is unstable.
+class TensorCodec {
+ public:
+  virtual ~TensorCodec() = default;
+  virtual void encode(FlatSpan values, FlatSpan wire, std::uint32_t key, Stream& stream) = 0;
+  virtual void add(FlatSpan wire, FlatSpan to, Stream& stream) = 0;
+};
+
+/// Describes a TensorCodec without allocating it.
+struct TensorFormat {
+  std::int64_t bytes = 0;
+  double contraction = 1;  ///< an estimate of delta
+  /// The context's group is the tensor alone. Null: the tensor is sent exactly.
+  std::function<std::unique_ptr<TensorCodec>(const CompressorContext&)> make = {};
+};
+
+}  // namespace lockstep::comm
+
+template <>
+struct lockstep::RowTraits<lockstep::comm::Compressor> {
+  comm::Start start = comm::Start::at_once;
+  /// For point-to-point messages. Null if the compressor works on an optimizer's momentum.
+  comm::TensorFormat (*format)(const Options& settings, const Slot& slot) = nullptr;
+};
+
+namespace lockstep::comm {
 
 /// The table of compressors; the config kind is `compress`.
 using CompressorRegistry = Registry<Compressor, const CompressorContext&>;

@@ -1,7 +1,9 @@
 // The compressors that are a codec in the two-shot pattern: casts (bf16, fp16), block-scaled integers (int8,
 // int4; QSGD: Alistarh et al., NIPS 2017), powers of two (natural compression: Horvath et al. 2019).
+#include "comm/compress/payload.h"
 #include "comm/compress/rows.h"
 #include "comm/compress/two_shot.h"
+#include "core/vector/vector.h"
 
 namespace lockstep::comm {
 namespace {
@@ -42,60 +44,116 @@ class Dense final : public TwoShot {
   CodecSpec spec_;
 };
 
-std::unique_ptr<Compressor> make_dense(const Options& options, const CompressorContext& context,
-                                       const CodecSpec& spec) {
-  return std::make_unique<Dense>(options, context, spec);
+/// Sends `gain` times the values, and keeps the rest together with the rounding error.
+class QuantisedTensor final : public TensorCodec {
+ public:
+  QuantisedTensor(const CompressorContext& context, const CodecSpec& spec, float gain)
+      : codec_(make_codec(spec, context.device)), gain_(gain) {
+    if (gain != 1) sent_ = make_array(context.device, Dtype::f32, context.group.count);
+  }
+  void encode(FlatSpan values, FlatSpan wire, std::uint32_t key, Stream& stream) override {
+    if (gain_ == 1) {
+      codec_->encode(values, wire, values, key, stream);
+      return;
+    }
+    compress_kernels(stream.device()).scaled(values, sent_.span, gain_, {}, stream);
+    codec_->encode(sent_.span, wire, {}, key, stream);
+    codec_->decode(wire, sent_.span, Codec::Into::replace, stream);
+    vector::axpy(-1, sent_.span, values, stream);
+  }
+  void add(FlatSpan wire, FlatSpan to, Stream& stream) override {
+    codec_->decode(wire, to, Codec::Into::add, stream);
+  }
+
+ private:
+  std::unique_ptr<Codec> codec_;
+  float gain_;
+  FlatArray sent_;
+};
+
+TensorFormat quantised_format(const Slot& slot, const CodecSpec& spec, double contraction, float gain = 1) {
+  return {make_cpu_codec(spec)->payload(padded_count(slot)), contraction,
+          [=](const CompressorContext& context) {
+            return std::make_unique<QuantisedTensor>(context, spec, gain);
+          }};
 }
 
-Rounding rounding_of(const Options& options) {
-  return options.text("rounding") == "nearest" ? Rounding::nearest : Rounding::stochastic;
+template <CodecKind Kind>
+CodecSpec cast_spec(const Options& /*options*/) {
+  return {.kind = Kind};
 }
 
-std::unique_ptr<Compressor> make_bf16(const Options& options, const CompressorContext& context) {
-  return make_dense(options, context, {.kind = CodecKind::bf16});
+template <CodecKind Kind>
+CodecSpec integer_spec(const Options& options) {
+  const Rounding rounding = options.text("rounding") == "nearest" ? Rounding::nearest : Rounding::stochastic;
+  return {.kind = Kind, .rounding = rounding, .rotate = options.boolean("rotate")};
 }
-std::unique_ptr<Compressor> make_fp16(const Options& options, const CompressorContext& context) {
-  return make_dense(options, context, {.kind = CodecKind::fp16});
-}
-std::unique_ptr<Compressor> make_int8(const Options& options, const CompressorContext& context) {
-  return make_dense(
-      options, context,
-      {.kind = CodecKind::int8, .rounding = rounding_of(options), .rotate = options.boolean("rotate")});
-}
-std::unique_ptr<Compressor> make_int4(const Options& options, const CompressorContext& context) {
-  return make_dense(
-      options, context,
-      {.kind = CodecKind::int4, .rounding = rounding_of(options), .rotate = options.boolean("rotate")});
-}
-std::unique_ptr<Compressor> make_qsgd(const Options& options, const CompressorContext& context) {
+
+CodecSpec qsgd_spec(const Options& options) {
   const std::int64_t bits = options.integer("bits");
   if (bits != 4 && bits != 8)
     throw Error(Fault::config, options.where("bits") + " is " + std::to_string(bits), "set it to 4 or 8");
-  return make_dense(options, context,
-                    {.kind = bits == 8 ? CodecKind::int8 : CodecKind::int4,
-                     .rounding = Rounding::stochastic,
-                     .scale = BlockScale::length});
+  return {.kind = bits == 8 ? CodecKind::int8 : CodecKind::int4,
+          .rounding = Rounding::stochastic,
+          .scale = BlockScale::length};
 }
-std::unique_ptr<Compressor> make_natural(const Options& options, const CompressorContext& context) {
-  return make_dense(options, context, {.kind = CodecKind::natural, .rounding = Rounding::stochastic});
+
+CodecSpec natural_spec(const Options& /*options*/) {
+  return {.kind = CodecKind::natural, .rounding = Rounding::stochastic};
+}
+
+template <auto Spec>
+TensorFormat dense_format(const Options& settings, const Slot& slot) {
+  return quantised_format(slot, Spec(settings), 1);
+}
+
+/// The relative variance is at most omega = block / (4 levels^2). With 4 bits it exceeds 1, and only
+/// Q(x) / (1 + omega) is contractive.
+TensorFormat qsgd_format(const Options& settings, const Slot& slot) {
+  const CodecSpec spec = qsgd_spec(settings);
+  if (spec.kind == CodecKind::int8) return quantised_format(slot, spec, 1);
+  const double levels = BlockFormat::of(spec).levels();
+  const double gain = 1 / (1 + kInt4Shape.block / (4 * levels * levels));
+  return quantised_format(slot, spec, gain, static_cast<float>(gain));
+}
+
+/// The relative variance is at most 1/8.
+TensorFormat natural_format(const Options& settings, const Slot& slot) {
+  return quantised_format(slot, natural_spec(settings), 0.875);
+}
+
+template <auto Spec>
+constexpr CompressorRegistry::Row dense_row(std::string_view name, std::string_view summary,
+                                            std::span<const Setting> settings,
+                                            TensorFormat (*format)(const Options&,
+                                                                   const Slot&) = dense_format<Spec>) {
+  const auto make = [](const Options& options,
+                       const CompressorContext& context) -> std::unique_ptr<Compressor> {
+    return std::make_unique<Dense>(options, context, Spec(options));
+  };
+  return {name, summary, settings, make, nullptr, {.format = format}};
 }
 
 }  // namespace
 
-const CompressorRegistry::Row kBf16{
-    "bf16", "sends gradients as bfloat16 with a two-shot all-reduce; halves the traffic", kCast, make_bf16};
-const CompressorRegistry::Row kFp16{
-    "fp16", "sends gradients as IEEE float16 with a two-shot all-reduce; halves the traffic", kCast,
-    make_fp16};
-const CompressorRegistry::Row kInt8Row{"int8", "8-bit quantisation with one scale per block of 256 values",
-                                       kInt8, make_int8};
-const CompressorRegistry::Row kInt4Row{
-    "int4", "4-bit quantisation with a Hadamard rotation and one scale per block of 256 values", kInt4,
-    make_int4};
-const CompressorRegistry::Row kQsgdRow{
-    "qsgd", "QSGD: unbiased stochastic quantisation, scaled by the L2 norm of each block", kQsgd, make_qsgd};
-const CompressorRegistry::Row kNaturalRow{
+/// delta = |x|_1^2 / (n |x|^2) is 0.64 for normal values, and less for heavier tails.
+TensorFormat sign_format(const Options& /*settings*/, const Slot& slot) {
+  return quantised_format(slot, {.kind = CodecKind::sign}, 0.3);
+}
+
+constexpr CompressorRegistry::Row kBf16 = dense_row<cast_spec<CodecKind::bf16>>(
+    "bf16", "sends gradients as bfloat16 with a two-shot all-reduce; halves the traffic", kCast);
+constexpr CompressorRegistry::Row kFp16 = dense_row<cast_spec<CodecKind::fp16>>(
+    "fp16", "sends gradients as IEEE float16 with a two-shot all-reduce; halves the traffic", kCast);
+constexpr CompressorRegistry::Row kInt8Row = dense_row<integer_spec<CodecKind::int8>>(
+    "int8", "8-bit quantisation with one scale per block of 256 values", kInt8);
+constexpr CompressorRegistry::Row kInt4Row = dense_row<integer_spec<CodecKind::int4>>(
+    "int4", "4-bit quantisation with a Hadamard rotation and one scale per block of 256 values", kInt4);
+constexpr CompressorRegistry::Row kQsgdRow = dense_row<qsgd_spec>(
+    "qsgd", "QSGD: unbiased stochastic quantisation, scaled by the L2 norm of each block", kQsgd,
+    qsgd_format);
+constexpr CompressorRegistry::Row kNaturalRow = dense_row<natural_spec>(
     "natural", "natural compression: unbiased rounding to powers of two, 8 bits per value", kNatural,
-    make_natural};
+    natural_format);
 
 }  // namespace lockstep::comm

@@ -41,7 +41,6 @@ class Dgc final : public Compressor {
     return message_.stated_bytes(kept(selections(group(), density_at(step))));
   }
   MomentumKind momentum() const noexcept override { return MomentumKind::heavy_ball; }
-  Start start() const noexcept override { return Start::custom; }
 
  private:
   [[nodiscard]] double density_at(std::int64_t step) const {
@@ -115,7 +114,8 @@ bool dgc_fits(const CompressorContext& context) { return context.momentum.kind =
 }  // namespace
 
 const CompressorRegistry::Row kDgc{
-    "dgc", "Deep Gradient Compression: top-k of the accumulated momentum, with warm-up", kDgcSettings,
-    make_dgc, dgc_fits};
+    "dgc",        "Deep Gradient Compression: top-k of the accumulated momentum, with warm-up",
+    kDgcSettings, make_dgc,
+    dgc_fits,     {.start = Start::custom}};
 
 }  // namespace lockstep::comm

@@ -20,21 +20,21 @@ constexpr Setting kEfSignSettings[] = {
 class EfSign final : public TwoShot {
  public:
   using TwoShot::TwoShot;
-  Start start() const noexcept override { return Start::exact; }
   bool bursts() const noexcept override { return feedback(); }
 };
 
 std::unique_ptr<Compressor> make_ef_sign(const Options& options, const CompressorContext& context) {
   const bool feedback = options.boolean("feedback");
   if (feedback && options.boolean("momentum") && context.momentum.kind == MomentumKind::average)
-    return std::make_unique<MomentSigns>(context, MomentSigns::Kind{MomentumKind::refreshed, Start::exact});
+    return std::make_unique<MomentSigns>(context, MomentumKind::refreshed);
   return std::make_unique<EfSign>(context, feedback, make_codec({.kind = CodecKind::sign}, context.device));
 }
 
 }  // namespace
 
 const CompressorRegistry::Row kEfSign{
-    "ef_sign", "EF-SignSGD: one sign bit per value and the mean magnitude of each block", kEfSignSettings,
-    make_ef_sign};
+    "ef_sign",       "EF-SignSGD: one sign bit per value and the mean magnitude of each block",
+    kEfSignSettings, make_ef_sign,
+    nullptr,         {Start::exact, sign_format}};
 
 }  // namespace lockstep::comm

@@ -4,7 +4,7 @@
 
 namespace lockstep::comm {
 
-MomentSigns::MomentSigns(const CompressorContext& context, const Kind& kind)
+MomentSigns::MomentSigns(const CompressorContext& context, MomentumKind kind)
     : TwoShot(context, true, make_codec({.kind = CodecKind::sign}, context.device)),
       kind_(kind),
       moment_(context.accepted, Dtype::f32, context.group.count) {}

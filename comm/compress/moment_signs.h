@@ -13,15 +13,11 @@ namespace lockstep::comm {
 
 class MomentSigns final : public TwoShot {
  public:
-  struct Kind {
-    MomentumKind momentum;  ///< average or refreshed
-    Start start;
-  };
-  MomentSigns(const CompressorContext& context, const Kind& kind);
+  /// `kind` is average or refreshed.
+  MomentSigns(const CompressorContext& context, MomentumKind kind);
 
   [[nodiscard]] std::int64_t stated_bytes(const Schedule& schedule, std::int64_t step) const override;
-  [[nodiscard]] MomentumKind momentum() const noexcept override { return kind_.momentum; }
-  [[nodiscard]] Start start() const noexcept override { return kind_.start; }
+  [[nodiscard]] MomentumKind momentum() const noexcept override { return kind_; }
 
  private:
   [[nodiscard]] float take() const { return 1.0f - context().momentum.share; }
@@ -33,7 +29,7 @@ class MomentSigns final : public TwoShot {
   void load_more(const StateReader& reader) override;
   void carry_more(const StateReader& reader, float share) override;
 
-  Kind kind_;
+  MomentumKind kind_;
   RevertibleState moment_;  ///< m, the same on every rank
 };
 

@@ -8,7 +8,7 @@ namespace lockstep::comm {
 namespace {
 
 std::unique_ptr<Compressor> make_onebit_adam(const Options& /*options*/, const CompressorContext& context) {
-  return std::make_unique<MomentSigns>(context, MomentSigns::Kind{MomentumKind::average, Start::measured});
+  return std::make_unique<MomentSigns>(context, MomentumKind::average);
 }
 
 bool onebit_adam_fits(const CompressorContext& context) {
@@ -22,6 +22,7 @@ const CompressorRegistry::Row kOneBitAdam{
     "1-bit Adam: signs of the first moment; requires optimizer onebit_adam",
     {},
     make_onebit_adam,
-    onebit_adam_fits};
+    onebit_adam_fits,
+    {.start = Start::measured}};
 
 }  // namespace lockstep::comm

@@ -56,7 +56,6 @@ class PowerSgd final : public Compressor {
     };
     return sum(p_.span.count) + sum(q_count_);
   }
-  Start start() const noexcept override { return Start::exact; }
 
  private:
   void divide(double min_ratio) {
@@ -200,10 +199,84 @@ std::unique_ptr<Compressor> make_powersgd(const Options& options, const Compress
   return std::make_unique<PowerSgd>(options, context);
 }
 
+/// P, then Q = M^T P. P is orthonormal, so P Q^T is a projection of M. Two power iterations from a random
+/// start replace PowerSGD's warm start, which would be state.
+class LowRankTensor final : public TensorCodec {
+ public:
+  LowRankTensor(const CompressorContext& context, const Matrix& matrix, int rank)
+      : kernels_(compress_kernels(context.device)),
+        matrix_(matrix),
+        rank_(rank),
+        starts_(make_array(context.device, Dtype::f32, rank * matrix.columns + kStarts)) {
+    std::vector<float> normal(static_cast<std::size_t>(starts_.span.count));
+    const RandomSource source(context.seed, "low-rank message", 0);
+    for (std::size_t i = 0; i < normal.size(); ++i) normal[i] = source.normal(i);
+    copy_from_host(normal.data(), starts_.span);
+    if (!context.group.pieces.front().slot->storage) return;
+    places_ = make_array(context.device, Dtype::i32, context.group.count);
+    copy_from_host(canonical_places(context.group).data(), places_.span);
+    canonical_ = make_array(context.device, Dtype::f32, context.group.count);
+  }
+
+  void encode(FlatSpan values, FlatSpan wire, std::uint32_t key, Stream& stream) override {
+    const FlatSpan m = canonical(values, stream);
+    iterate(m, starts_.span.part(key % kStarts, q(wire).count), wire, stream);
+    kernels_.orthonormalise(q(wire), matrix_.columns, rank_, stream);
+    iterate(m, q(wire), wire, stream);
+    add_product(wire, -1, m, values, stream);
+  }
+  void add(FlatSpan wire, FlatSpan to, Stream& stream) override {
+    add_product(wire, 1, canonical(to, stream), to, stream);
+  }
+
+ private:
+  static constexpr std::int64_t kStarts = 4096;  ///< offsets into `starts_`, of which the key selects one
+
+  [[nodiscard]] FlatSpan p(FlatSpan wire) const {
+    return wire_words(wire, Dtype::f32, 0, rank_ * matrix_.rows);
+  }
+  [[nodiscard]] FlatSpan q(FlatSpan wire) const {
+    return wire_words(wire, Dtype::f32, rank_ * matrix_.rows, rank_ * matrix_.columns);
+  }
+  [[nodiscard]] FlatSpan canonical(FlatSpan stored, Stream& stream) const {
+    if (places_.span.count == 0) return stored;
+    kernels_.pick(stored, places_.span, canonical_.span, stream);
+    return canonical_.span;
+  }
+  void iterate(FlatSpan m, FlatSpan start, FlatSpan wire, Stream& stream) const {
+    kernels_.times_right(m, matrix_, start, p(wire), rank_, stream);
+    kernels_.orthonormalise(p(wire), matrix_.rows, rank_, stream);
+    kernels_.times_left(m, matrix_, p(wire), q(wire), rank_, stream);
+  }
+  void add_product(FlatSpan wire, float factor, FlatSpan m, FlatSpan stored, Stream& stream) const {
+    kernels_.add_product(p(wire), q(wire), rank_, factor, true, m, matrix_, stream);
+    if (places_.span.count > 0) kernels_.place(m, places_.span, stored, stream);
+  }
+
+  const Kernels& kernels_;
+  Matrix matrix_;
+  int rank_;
+  FlatArray starts_;
+  FlatArray places_, canonical_;  ///< only for a tensor that is stored in another order
+};
+
+TensorFormat low_rank_format(const Options& settings, const Slot& slot) {
+  const auto rank = static_cast<int>(settings.integer("rank"));
+  const Matrix matrix{0, slot.shape[0], slot.shape.count() / slot.shape[0]};
+  const std::int64_t factors = rank * (matrix.rows + matrix.columns);
+  if (static_cast<double>(slot.shape.count()) < settings.real("min_ratio") * static_cast<double>(factors))
+    return {};
+  return {4 * factors, rank / static_cast<double>(std::min(matrix.rows, matrix.columns)),
+          [=](const CompressorContext& context) {
+            return std::make_unique<LowRankTensor>(context, matrix, rank);
+          }};
+}
+
 }  // namespace
 
-const CompressorRegistry::Row kPowerSgd{"powersgd",
-                                        "PowerSGD: low-rank approximation by warm-started power iteration",
-                                        kPowersgdSettings, make_powersgd};
+const CompressorRegistry::Row kPowerSgd{
+    "powersgd",        "PowerSGD: low-rank approximation by warm-started power iteration",
+    kPowersgdSettings, make_powersgd,
+    nullptr,           {Start::exact, low_rank_format}};
 
 }  // namespace lockstep::comm

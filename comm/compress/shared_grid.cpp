@@ -6,6 +6,7 @@
 #include "comm/compress/rows.h"
 #include "comm/compress/sparse.h"
 #include "core/error.h"
+#include "core/vector/vector.h"
 
 namespace lockstep::comm {
 namespace {
@@ -77,11 +78,56 @@ std::unique_ptr<Compressor> make_shared_grid(const Options& options, const Compr
   return std::make_unique<SharedGrid>(options, context);
 }
 
+/// Codes, then the step of each block's grid.
+class GridTensor final : public TensorCodec {
+ public:
+  GridTensor(const CompressorContext& context, const Grid& grid)
+      : kernels_(compress_kernels(context.device)),
+        grid_(grid),
+        runs_(make_runs(blocks(context.group, kSharedGridBlock))),
+        words_(context.group.count * grid.bits / 32),
+        work_(make_array(context.device, Dtype::f32, context.group.count)) {}
+
+  void encode(FlatSpan values, FlatSpan wire, std::uint32_t key, Stream& stream) override {
+    const FlatSpan largest = work_.span.part(0, steps(wire).count);
+    kernels_.largest_magnitudes(values, runs_, largest, stream);
+    kernels_.grid_steps(largest, grid_, steps(wire), stream);
+    kernels_.to_grid(values, runs_, steps(wire), grid_, key, codes(wire), stream);
+  }
+  void add(FlatSpan wire, FlatSpan to, Stream& stream) override {
+    kernels_.from_grid(codes(wire), runs_, steps(wire), grid_, 1, work_.span, stream);
+    vector::add(work_.span, to, stream);
+  }
+
+ private:
+  [[nodiscard]] FlatSpan codes(FlatSpan wire) const { return wire_words(wire, Dtype::i32, 0, words_); }
+  [[nodiscard]] FlatSpan steps(FlatSpan wire) const {
+    return wire_words(wire, Dtype::f32, words_, std::ssize(runs_->list));
+  }
+
+  const Kernels& kernels_;
+  Grid grid_;
+  Runs runs_;
+  std::int64_t words_;
+  FlatArray work_;
+};
+
+TensorFormat grid_format(const Options& settings, const Slot& slot) {
+  const auto bits = static_cast<int>(settings.integer("bits"));
+  const Grid grid{bits, (1 << (bits - 1)) - 1, settings.text("rounding") == "stochastic"};
+  const std::int64_t steps = round_up(slot.stored_count, kSharedGridBlock) / kSharedGridBlock;
+  return {padded_count(slot) * bits / 8 + 4 * steps, 1,
+          [=](const CompressorContext& context) { return std::make_unique<GridTensor>(context, grid); }};
+}
+
 }  // namespace
 
 const CompressorRegistry::Row kSharedGrid{
     "shared_grid",
     "integer quantisation with a scale shared by all ranks; the result is independent of reduction order",
-    kSharedGridSettings, make_shared_grid};
+    kSharedGridSettings,
+    make_shared_grid,
+    nullptr,
+    {.format = grid_format}};
 
 }  // namespace lockstep::comm

@@ -50,7 +50,6 @@ class SignVote final : public TwoShot {
     if (unit_) return votes;
     return votes + schedule.stated_cost(context().rank, context().ranks, magnitudes_.span.count).elements * 4;
   }
-  Start start() const noexcept override { return Start::exact; }
   MomentumKind momentum() const noexcept override { return kind_; }
 
  private:
@@ -118,7 +117,8 @@ std::unique_ptr<Compressor> make_sign_vote(const Options& options, const Compres
 }  // namespace
 
 const CompressorRegistry::Row kSignVote{
-    "sign_vote", "signSGD with majority vote: 1 bit per value for the votes, 2 bits for the result",
-    kSignVoteSettings, make_sign_vote};
+    "sign_vote",       "signSGD with majority vote: 1 bit per value for the votes, 2 bits for the result",
+    kSignVoteSettings, make_sign_vote,
+    nullptr,           {Start::exact, sign_format}};
 
 }  // namespace lockstep::comm

@@ -51,7 +51,6 @@ class TopK final : public Compressor {
   std::int64_t stated_bytes(const Schedule& /*schedule*/, std::int64_t /*step*/) const override {
     return message_.stated_bytes(message_.capacity());
   }
-  Start start() const noexcept override { return Start::exact; }
 
  private:
   void average(const Turn& turn) override {
@@ -73,8 +72,6 @@ class SharedIndices : public Compressor {
       : Compressor(context, feedback),
         runs_(make_runs(selections(context.group, options.real("density")))),
         picked_(floats(kept(runs_->list))) {}
-
-  Start start() const noexcept override { return Start::exact; }
 
  protected:
   [[nodiscard]] const Runs& runs() const { return runs_; }
@@ -164,16 +161,68 @@ std::unique_ptr<Compressor> make_topk(const Options& options, const CompressorCo
   return std::make_unique<Part>(options, context);
 }
 
+enum class SparseChoice : std::uint8_t { largest, random };
+
+/// Positions, then values. Random positions are sent too, because the receiver does not know the key.
+class SparseTensor final : public TensorCodec {
+ public:
+  SparseTensor(const CompressorContext& context, const Selection& run, SparseChoice choice)
+      : kernels_(compress_kernels(context.device)),
+        positions_(context, make_runs({run})),
+        keep_(run.keep),
+        choice_(choice) {}
+
+  void encode(FlatSpan values, FlatSpan wire, std::uint32_t key, Stream& stream) override {
+    if (choice_ == SparseChoice::largest)
+      positions_.select(values, words(wire), stream);
+    else
+      positions_.draw(key, words(wire), stream);
+    kernels_.pick(values, positions_.indices(words(wire)), picked(wire), stream);
+    kernels_.clear_at(values, positions_.indices(words(wire)), stream);
+  }
+  void add(FlatSpan wire, FlatSpan to, Stream& stream) override {
+    positions_.read(words(wire), stream);
+    kernels_.add_at(picked(wire), positions_.indices(words(wire)), to, 1, stream);
+  }
+
+ private:
+  [[nodiscard]] FlatSpan words(FlatSpan wire) const {
+    return wire_words(wire, Dtype::i32, 0, positions_.words());
+  }
+  [[nodiscard]] FlatSpan picked(FlatSpan wire) const {
+    return wire_words(wire, Dtype::f32, positions_.words(), keep_);
+  }
+
+  const Kernels& kernels_;
+  IndexPart positions_;
+  std::int64_t keep_;
+  SparseChoice choice_;
+};
+
+template <SparseChoice Choice>
+TensorFormat sparse_format(const Options& settings, const Slot& slot) {
+  const double density = settings.real("density");
+  const Selection run = selections({.pieces = {{&slot, 0, {}}}}, density).front();
+  return {
+      4 * (run.keep + std::min(run.keep, padded_count(slot) / 32)), density,
+      [=](const CompressorContext& context) { return std::make_unique<SparseTensor>(context, run, Choice); }};
+}
+
 }  // namespace
 
 const CompressorRegistry::Row kTopKRow{
-    "topk", "top-k sparsification: each rank sends its largest values and their indices", kTopK,
-    make_topk<TopK>};
+    "topk",  "top-k sparsification: each rank sends its largest values and their indices",
+    kTopK,   make_topk<TopK>,
+    nullptr, {Start::exact, sparse_format<SparseChoice::largest>}};
 const CompressorRegistry::Row kSharedTopKRow{
     "shared_topk",
     "top-k with indices chosen by one rank (ScaleCom): traffic does not grow with the number of ranks",
-    kSharedTopK, make_topk<SharedTopK>};
+    kSharedTopK,
+    make_topk<SharedTopK>,
+    nullptr,
+    {Start::exact, sparse_format<SparseChoice::largest>}};
 const CompressorRegistry::Row kRandomKRow{
-    "random_k", "random-k sparsification with the same indices on all ranks", kRandomK, make_topk<RandomK>};
+    "random_k", "random-k sparsification with the same indices on all ranks", kRandomK, make_topk<RandomK>,
+    nullptr,    {Start::exact, sparse_format<SparseChoice::random>}};
 
 }  // namespace lockstep::comm

@@ -6,9 +6,9 @@
 #include <string>
 #include <vector>
 
+#include "comm/compress/compressor.h"
 #include "comm/compress/rules.h"
 #include "comm/compress/sparse.h"
-#include "comm/message/tensor_codec.h"
 #include "core/random.h"
 #include "core/round_up.h"
 #include "core/vector/vector.h"
@@ -17,6 +17,12 @@ namespace lockstep::comm {
 namespace {
 
 constexpr std::int64_t kPayloadAlignment = 16;  // as codecs require
+
+RowTraits<Compressor> message_traits(const std::string& compressor) {
+  if (const auto& row = compressors().row(compressor); row.traits.format != nullptr) return row.traits;
+  throw Error(Fault::config, "compressor '" + compressor + "' cannot compress parameter deltas",
+              "set compress.name to int8 or topk");
+}
 
 /// By slot. A tensor whose payload would not be smaller is sent exactly.
 std::vector<TensorFormat> tensor_formats(const SlotLayout& layout, const CompressionOptions& options) {
@@ -28,7 +34,7 @@ std::vector<TensorFormat> tensor_formats(const SlotLayout& layout, const Compres
         options.settings ? options.settings(name) : Options::of(compressors().row(name).settings);
     for (const Slot* slot : slots) {
       if (slot->stored_count == 0) continue;
-      const TensorFormat format = message_form(name).format(settings, *slot);
+      const TensorFormat format = message_traits(name).format(settings, *slot);
       TensorFormat& chosen = formats[static_cast<std::size_t>(slot - layout.slots().data())];
       if (format.make && format.bytes < chosen.bytes) chosen = format;
     }
@@ -40,7 +46,7 @@ std::vector<TensorFormat> tensor_formats(const SlotLayout& layout, const Compres
 std::int64_t message_warm_up(const CompressionOptions& options) {
   if (options.exact_steps != kExactStart) return options.exact_steps;
   for (const std::string& name : SlotRules(options).names())
-    if (name != "auto" && message_form(name).start == Start::exact) return options.steps / kExactPart;
+    if (name != "auto" && message_traits(name).start == Start::exact) return options.steps / kExactPart;
   return 0;
 }
 
