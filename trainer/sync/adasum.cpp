@@ -146,10 +146,7 @@ class Adasum final : public LocalSteps {
 };
 
 SyncTraits describe_adasum(const SyncRequest& request) {
-  const int rounds = adasum_rounds(request.ranks);
-  SyncTraits traits = periodic_traits(request, [rounds](const WireCosts& wire, std::int64_t step) {
-    return rounds * message_bytes(wire, wire.layout(), step);
-  });
+  SyncTraits traits = periodic_traits(request);
   traits.cpu_only = traits.local();
   if (traits.local())
     traits.transfers.push_back(

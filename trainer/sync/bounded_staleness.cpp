@@ -129,11 +129,11 @@ void BoundedStaleness::load(const StateReader& reader) {
 SyncTraits describe_bounded_staleness(const SyncRequest& request) {
   const std::int64_t bound = request.settings.integer("bound");
   if (bound == 0) return {};
-  return delayed_traits(request, {.delay = bound,
-                                  .lead = bound,
-                                  .warmup_steps = request.settings.integer("warmup_steps"),
-                                  .capturable = false,
-                                  .transfers = {{.hidden_steps = 1}}});
+  return {.delay = bound,
+          .lead = bound,
+          .warmup_steps = request.settings.integer("warmup_steps"),
+          .capturable = false,
+          .transfers = {{.hidden_steps = 1}}};
 }
 
 }  // namespace

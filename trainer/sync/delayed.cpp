@@ -36,10 +36,10 @@ SyncTraits describe_delayed(const SyncRequest& request) {
   const std::int64_t steps = request.settings.integer("steps");
   if (steps == 0) return {};
   // More steps of delay do not make the link carry more.
-  return delayed_traits(request, {.delay = steps,
-                                  .warmup_steps = request.settings.integer("warmup_steps"),
-                                  .capturable = false,
-                                  .transfers = {{.hidden_steps = 1}}});
+  return {.delay = steps,
+          .warmup_steps = request.settings.integer("warmup_steps"),
+          .capturable = false,
+          .transfers = {{.hidden_steps = 1}}};
 }
 
 }  // namespace

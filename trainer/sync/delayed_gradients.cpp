@@ -203,16 +203,4 @@ void DelayedGradients::load(const StateReader& reader) {
   loaded_ = true;
 }
 
-SyncTraits delayed_traits(const SyncRequest& request, SyncTraits traits) {
-  traits.bytes = [ranks = request.ranks, delay = traits.delay, warmup = traits.warmup_steps](
-                     const WireCosts& wire, std::int64_t step) {
-    std::int64_t bytes = wire.gradient_step(step);
-    if (step < warmup || !wire.compression().any()) return bytes;
-    for (const comm::Bucket& bucket : wire.buckets())
-      bytes += wire.exchange(bucket, step + delay) - wire.exchange(bucket, step);
-    return bytes + wire.loss(ranks);
-  };
-  return traits;
-}
-
 }  // namespace lockstep::trainer

@@ -102,7 +102,4 @@ class DelayedGradients : public Synchroniser {
   BucketReports applied_reports_;
 };
 
-/// Adds the bytes per step to the traits of such a rule.
-[[nodiscard]] SyncTraits delayed_traits(const SyncRequest& request, SyncTraits traits);
-
 }  // namespace lockstep::trainer

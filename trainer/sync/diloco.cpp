@@ -279,13 +279,6 @@ SyncTraits describe_diloco(const SyncRequest& request) {
                        .period = request.period,
                        .hidden_steps = static_cast<double>(delay * fragments)}};
   traits.conflicts = fragment_conflicts(options, request.period);
-  traits.bytes = [=, ranks = request.ranks](const WireCosts& wire, std::int64_t step) -> std::int64_t {
-    if ((step + 1) % interval != 0) return 0;
-    std::int64_t bytes = wire.loss(ranks) + wire.state_mean();
-    for (const comm::Bucket& bucket : wire.buckets())
-      if (bucket.index % fragments == (step + 1) / interval % fragments) bytes += wire.exchange(bucket, step);
-    return bytes;
-  };
   return traits;
 }
 

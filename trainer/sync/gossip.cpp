@@ -176,17 +176,9 @@ SyncTraits describe_gossip(const SyncRequest& request) {
                     .capturable = false,
                     .transfers = {{.content = SyncTransfer::Content::loss, .period = kAgreeEvery}}};
   const std::string graph = request.settings.text("graph");
-  std::int64_t peers = 1;
+  Links phases = distances("one_peer", ranks);  // what a resumed run falls back to
   try {
-    const std::vector<std::vector<int>> phases =
-        graph == "directed" ? Links{directed_peers(request.settings, ranks)} : distances(graph, ranks);
-    peers = std::ssize(phases.front());
-    for (const std::vector<int>& phase : phases)
-      traits.transfers.push_back({.route = SyncTransfer::Route::neighbours,
-                                  .content = SyncTransfer::Content::deltas,
-                                  .period = request.period * std::ssize(phases),
-                                  .hidden_steps = 1,
-                                  .distances = phase});
+    phases = graph == "directed" ? Links{directed_peers(request.settings, ranks)} : distances(graph, ranks);
   } catch (const Error& error) {
     if (request.resumed) {
       traits.adapted = Options::of(kGossipSettings);
@@ -195,10 +187,12 @@ SyncTraits describe_gossip(const SyncRequest& request) {
       traits.misfit = error;
     }
   }
-  traits.bytes = [=, period = request.period](const WireCosts& wire, std::int64_t step) {
-    return ((step + 1) % period == 0 ? peers * message_bytes(wire, wire.layout(), step) : 0) +
-           ((step + 1) % kAgreeEvery == 0 ? wire.loss(ranks) : 0);
-  };
+  for (const std::vector<int>& phase : phases)
+    traits.transfers.push_back({.route = SyncTransfer::Route::neighbours,
+                                .content = SyncTransfer::Content::deltas,
+                                .period = request.period * std::ssize(phases),
+                                .hidden_steps = 1,
+                                .distances = phase});
   return traits;
 }
 

@@ -26,6 +26,7 @@
 #include "trainer/sync/hybrid.h"
 #include "trainer/sync/outer_step.h"
 #include "trainer/sync/rows.h"
+#include "trainer/sync/wire_costs.h"
 
 namespace lockstep::trainer {
 
@@ -309,7 +310,7 @@ std::unique_ptr<Synchroniser> make_synchronous_hybrid(const Options& options, co
   return std::make_unique<Hybrid>(options, site);
 }
 
-std::int64_t bytes_across(const WireCosts& wire, int groups, int members, std::int64_t step) {
+std::int64_t owner_bytes(const WireCosts& wire, int groups, int members, std::int64_t step) {
   const std::vector<StateRange> parts = cut_parts(wire.layout(), groups * members);
   std::vector<std::int64_t> of_member(static_cast<std::size_t>(members));
   for (std::size_t i = 0; i < parts.size(); ++i)
@@ -322,7 +323,7 @@ std::int64_t bytes_across(const WireCosts& wire, int groups, int members, std::i
   for (int member = 0; member < members; ++member)
     elements +=
         comm::broadcast_plan(0, members, member, of_member[static_cast<std::size_t>(member)]).cost().elements;
-  return wire.loss(groups) + wire.state_mean() + across + elements * std::int64_t{sizeof(float)};
+  return across + elements * std::int64_t{sizeof(float)};
 }
 
 }  // namespace lockstep::trainer

@@ -77,10 +77,6 @@ SyncTraits describe_hybrid(const SyncRequest& request) {
                       {SyncTransfer::Route::cross_all_reduce, SyncTransfer::Content::loss, request.period},
                       {.content = SyncTransfer::Content::buffers, .period = request.period},
                       {SyncTransfer::Route::owners, SyncTransfer::Content::deltas, request.period}};
-  traits.bytes = [=, period = request.period](const WireCosts& wire, std::int64_t step) {
-    return wire.group_step(ranks / groups) +
-           ((step + 1) % period == 0 ? bytes_across(wire, groups, ranks / groups, step) : 0);
-  };
   return traits;
 }
 

@@ -1,8 +1,5 @@
 #include "trainer/sync/local_steps.h"
 
-#include "trainer/sync/delta_mean.h"
-#include "trainer/sync/wire_costs.h"
-
 namespace lockstep::trainer {
 
 void LocalSteps::begin(const comm::StepNumbers& numbers) { numbers_ = numbers; }
@@ -35,30 +32,16 @@ void LocalSteps::average_replicas() {
   mean_.average_optimizer();
 }
 
-SyncTraits periodic_traits(const SyncRequest& request,
-                           const std::function<std::int64_t(const WireCosts&, std::int64_t step)>& exchange) {
+SyncTraits periodic_traits(const SyncRequest& request) {
   if (request.ranks == 1) return {};
-  SyncTraits traits{.payload = SyncTraits::Payload::parameters,
-                    .replica_ranks = 1,
-                    .capturable = request.period > 1,
-                    .transfers = {{.content = SyncTransfer::Content::loss, .period = request.period}}};
-  traits.bytes = [period = request.period, ranks = request.ranks, exchange](const WireCosts& wire,
-                                                                            std::int64_t step) {
-    return (step + 1) % period == 0 ? wire.loss(ranks) + exchange(wire, step) : 0;
-  };
-  return traits;
+  return {.payload = SyncTraits::Payload::parameters,
+          .replica_ranks = 1,
+          .capturable = request.period > 1,
+          .transfers = {{.content = SyncTransfer::Content::loss, .period = request.period}}};
 }
 
 SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state) {
-  SyncTraits traits =
-      periodic_traits(request, [=, period = request.period](const WireCosts& wire, std::int64_t step) {
-        std::int64_t bytes = state ? wire.state_mean() : 0;
-        for (const comm::Bucket& bucket : wire.buckets()) bytes += wire.exchange(bucket, step);
-        const comm::MessagePlan deltas = comm::plan_message(wire.layout(), wire.compression().options());
-        if (arrays > 1 && (step + 1) % (period * optimizer_interval(deltas, arrays - 1, step)) == 0)
-          bytes += (arrays - 1) * wire.parameter_mean() + wire.update_count_mean();
-        return bytes;
-      });
+  SyncTraits traits = periodic_traits(request);
   if (!traits.local()) return traits;
   traits.payload = SyncTraits::Payload::deltas;
   using Content = SyncTransfer::Content;

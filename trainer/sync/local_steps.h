@@ -51,11 +51,9 @@ class LocalSteps : public Synchroniser {
   bool apart_ = false;
 };
 
-/// The traits of a rule with one replica per rank that sends parameters once per period. `exchange` returns
-/// the bytes of one synchronisation.
-[[nodiscard]] SyncTraits periodic_traits(
-    const SyncRequest& request,
-    const std::function<std::int64_t(const WireCosts&, std::int64_t step)>& exchange);
+/// The traits of a rule with one replica per rank that sends parameters once per period. The rule adds that
+/// transfer.
+[[nodiscard]] SyncTraits periodic_traits(const SyncRequest& request);
 /// The same for a rule that averages `arrays` model-sized arrays and, if `state`, the running statistics.
 /// Arrays after the first are optimizer state.
 [[nodiscard]] SyncTraits averaging_traits(const SyncRequest& request, int arrays, bool state);

@@ -2,7 +2,6 @@
 #pragma once
 
 #include "trainer/sync/registry.h"
-#include "trainer/sync/wire_costs.h"
 
 namespace lockstep::trainer {
 

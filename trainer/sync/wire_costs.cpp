@@ -1,8 +1,14 @@
 #include "trainer/sync/wire_costs.h"
 
+#include <algorithm>
+#include <bit>
 #include <utility>
 
 #include "trainer/step/step_reduction.h"
+#include "trainer/sync/async/async_plan.h"
+#include "trainer/sync/delta_channel.h"
+#include "trainer/sync/delta_mean.h"
+#include "trainer/sync/hybrid.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -15,6 +21,10 @@ comm::CompressionOptions without_auto(comm::CompressionOptions options) {
 StepOptions without_auto(StepOptions options) {
   options.exchange.compression = without_auto(options.exchange.compression);
   return options;
+}
+
+std::int64_t fragment_period(const SyncTransfer& deltas, const SyncTraits& traits) {
+  return std::max<std::int64_t>(deltas.period / traits.fragments, 1);
 }
 
 }  // namespace
@@ -34,7 +44,54 @@ WireCosts::WireCosts(const models::ModuleSpec& model, Dtype gradients, const Ste
       compression_(layout(), buckets_, ranks, without_auto(options.exchange.compression)) {}
 
 std::int64_t WireCosts::bytes_in(std::int64_t step) const {
-  return traits_.bytes ? traits_.bytes(*this, step) : gradient_step(step);
+  const auto phases =
+      std::ranges::count(traits_.transfers, SyncTransfer::Route::neighbours, &SyncTransfer::route);
+  std::int64_t bytes = 0, phase = 0;
+  for (const SyncTransfer& transfer : traits_.transfers) {
+    // Gossip phases take turns within their common period, and so do the fragments of a delta.
+    std::int64_t period = transfer.period, ahead = 0;
+    if (transfer.route == SyncTransfer::Route::neighbours) ahead = (phases - ++phase) * (period / phases);
+    if (transfer.content == SyncTransfer::Content::deltas) period = fragment_period(transfer, traits_);
+    if ((step + 1 + ahead) % period == 0) bytes += transfer_bytes(transfer, step);
+  }
+  return bytes;
+}
+
+std::int64_t WireCosts::transfer_bytes(const SyncTransfer& transfer, std::int64_t step) const {
+  const bool all_ranks = transfer.route == SyncTransfer::Route::all_reduce;
+  switch (transfer.content) {
+    case SyncTransfer::Content::gradients:
+      return all_ranks ? gradient_step(step) : group_step(static_cast<int>(traits_.replica_of(0).size()));
+    case SyncTransfer::Content::loss:
+      return all_reduce(kTailElements, all_ranks ? ranks_ : ranks_ / traits_.replica_ranks);
+    case SyncTransfer::Content::buffers:
+      return all_reduce(state_elements_, ranks_);
+    case SyncTransfer::Content::optimizer_state: {
+      const comm::MessagePlan deltas = comm::plan_message(layout(), compression_.options());
+      if ((step + 1) % (transfer.period * optimizer_interval(deltas, transfer.arrays, step)) != 0) return 0;
+      const std::int64_t update_counts = statistics_elements_ - state_elements_;
+      return transfer.arrays * by_bucket(ranks_, Dtype::f32) + all_reduce(update_counts, ranks_);
+    }
+    default:
+      return delta_bytes(transfer, step);
+  }
+}
+
+std::int64_t WireCosts::delta_bytes(const SyncTransfer& transfer, std::int64_t step) const {
+  using Route = SyncTransfer::Route;
+  if (transfer.route == Route::owners)
+    return owner_bytes(*this, ranks_ / traits_.replica_ranks, traits_.replica_ranks, step);
+  if (transfer.route == Route::servers) return server_bytes(traits_, *this, step);
+  if (transfer.route == Route::neighbours)
+    return std::ssize(transfer.distances) * message_bytes(*this, layout(), step);
+  if (transfer.route == Route::doubling)
+    return static_cast<int>(std::bit_width(static_cast<unsigned>(ranks_ - 1))) *
+           message_bytes(*this, layout(), step);
+  const std::int64_t fragment = (step + 1) / fragment_period(transfer, traits_) % traits_.fragments;
+  std::int64_t bytes = 0;
+  for (const comm::Bucket& bucket : buckets_)
+    if (bucket.index % traits_.fragments == fragment) bytes += exchange(bucket, step);
+  return bytes;
 }
 
 std::int64_t WireCosts::all_reduce(std::int64_t elements, int ranks, Dtype dtype) const {
@@ -50,16 +107,6 @@ std::int64_t WireCosts::by_bucket(int ranks, Dtype dtype) const {
 std::int64_t WireCosts::parameters() const noexcept {
   return layout().stored_count() * std::int64_t{sizeof(float)};
 }
-
-std::int64_t WireCosts::parameter_mean() const { return by_bucket(ranks_, Dtype::f32); }
-
-std::int64_t WireCosts::state_mean() const { return all_reduce(state_elements_, ranks_); }
-
-std::int64_t WireCosts::update_count_mean() const {
-  return all_reduce(statistics_elements_ - state_elements_, ranks_);
-}
-
-std::int64_t WireCosts::loss(int ranks) const { return all_reduce(kTailElements, ranks); }
 
 std::int64_t WireCosts::group_step(int ranks) const {
   std::int64_t bytes = all_reduce(statistics_elements_ + kTailElements, ranks);
@@ -103,7 +150,10 @@ std::int64_t WireCosts::sharded_update(int ranks) const {
 
 std::int64_t WireCosts::gradient_step(std::int64_t step) const {
   std::int64_t bytes = all_reduce(statistics_elements_ + kTailElements, ranks_);
-  for (const comm::Bucket& bucket : buckets_) bytes += exchange(bucket, step);
+  // A delayed, compressed all-reduce has the number of the step that applies it, and a flag for NaN and Inf.
+  const std::int64_t delay = step >= traits_.warmup_steps && compression_.any() ? traits_.delay : 0;
+  if (delay > 0) bytes += all_reduce(kTailElements, ranks_);
+  for (const comm::Bucket& bucket : buckets_) bytes += exchange(bucket, step + delay);
   const bool idle = step >= traits_.warmup_steps && step - traits_.warmup_steps < traits_.delay;
   return idle ? bytes : bytes + sharded_update(ranks_);
 }

@@ -1,5 +1,5 @@
-// The bytes that rank 0 sends in a training step, by formula: nothing is connected or run. Rules state their
-// traffic in terms of the collectives below (SyncTraits::bytes).
+// The bytes that rank 0 sends in a training step, by formula: nothing is connected or run. They follow from
+// the rule's SyncTraits::transfers, which forecasts read too.
 #pragma once
 
 #include <cstdint>
@@ -20,7 +20,7 @@ class WireCosts {
   WireCosts(const models::ModuleSpec& model, Dtype gradients, const StepOptions& options, int ranks,
             std::shared_ptr<const comm::Schedule> schedule);
 
-  /// All bytes of a step under the rule of the options.
+  /// All bytes of one step under the configured rule.
   [[nodiscard]] std::int64_t bytes_in(std::int64_t step) const;
 
   [[nodiscard]] const SlotLayout& layout() const noexcept { return trainable_; }
@@ -30,15 +30,6 @@ class WireCosts {
 
   /// One message with all trainable parameters.
   [[nodiscard]] std::int64_t parameters() const noexcept;
-  /// All-reduces over all ranks: of an array like the parameters, and of the running statistics.
-  [[nodiscard]] std::int64_t parameter_mean() const;
-  [[nodiscard]] std::int64_t state_mean() const;
-  /// Likewise of the optimizer's update counts; 0 unless the module reports usage.
-  [[nodiscard]] std::int64_t update_count_mean() const;
-  /// The all-reduce of the loss among `ranks` ranks.
-  [[nodiscard]] std::int64_t loss(int ranks) const;
-  /// A step within rank 0's group: uncompressed gradients, batch statistics, loss and optimizer shards.
-  [[nodiscard]] std::int64_t group_step(int ranks) const;
   /// One bucket, compressed as in `step`. exchange() also includes measuring the compression error.
   [[nodiscard]] std::int64_t payload(const comm::Bucket& bucket, std::int64_t step) const;
   [[nodiscard]] std::int64_t exchange(const comm::Bucket& bucket, std::int64_t step) const;
@@ -46,10 +37,15 @@ class WireCosts {
   /// With a sharded optimizer: the reduce-scatter that `bucket` starts, and the all-gather of the parameters.
   [[nodiscard]] comm::Cost reduce_scatter(const comm::Bucket& bucket) const;
   [[nodiscard]] comm::Cost all_gather() const;
-  /// A step that all-reduces gradients over all ranks.
-  [[nodiscard]] std::int64_t gradient_step(std::int64_t step) const;
 
  private:
+  /// Of a transfer that is due in `step`.
+  [[nodiscard]] std::int64_t transfer_bytes(const SyncTransfer& transfer, std::int64_t step) const;
+  [[nodiscard]] std::int64_t delta_bytes(const SyncTransfer& transfer, std::int64_t step) const;
+  /// A step that all-reduces gradients over all ranks.
+  [[nodiscard]] std::int64_t gradient_step(std::int64_t step) const;
+  /// A step within rank 0's group: uncompressed gradients, batch statistics, loss and optimizer shards.
+  [[nodiscard]] std::int64_t group_step(int ranks) const;
   [[nodiscard]] std::int64_t all_reduce(std::int64_t elements, int ranks, Dtype dtype = Dtype::f32) const;
   [[nodiscard]] std::int64_t by_bucket(int ranks, Dtype dtype) const;
   /// The norms and the updated parameters of an optimizer that is sharded across `ranks`.

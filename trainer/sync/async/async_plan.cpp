@@ -13,6 +13,7 @@
 #include "trainer/sync/async/arrival_log.h"
 #include "trainer/sync/delta_channel.h"
 #include "trainer/sync/hybrid.h"
+#include "trainer/sync/wire_costs.h"
 
 namespace lockstep::trainer {
 
@@ -81,7 +82,8 @@ std::vector<AsyncPlan::Server> place_servers(const SyncTraits& traits, const Slo
   return servers;
 }
 
-/// What rank 0 sends per period if all groups are equally fast, without message headers.
+}  // namespace
+
 std::int64_t server_bytes(const SyncTraits& traits, const WireCosts& wire, std::int64_t step) {
   std::int64_t bytes =
       comm::broadcast_plan(0, traits.replica_ends.front(), 0, wire.parameters()).cost().elements;
@@ -90,8 +92,6 @@ std::int64_t server_bytes(const SyncTraits& traits, const WireCosts& wire, std::
              (server.rank == 0 ? std::ssize(traits.replica_ends) - 1 : 1);
   return bytes;
 }
-
-}  // namespace
 
 SyncTraits describe_asynchronous_hybrid(const SyncRequest& request) {
   const Options& options = request.settings;
@@ -111,10 +111,6 @@ SyncTraits describe_asynchronous_hybrid(const SyncRequest& request) {
   if (groups == 1 && traits.server_ranks == 0 && owner_rule(options).neutral() && !traits.misfit &&
       !needs_replay(expand_path(options.text("replay"))))
     return {.note = traits.note};
-  traits.bytes = [traits, period = request.period](const WireCosts& wire, std::int64_t step) {
-    return wire.group_step(traits.replica_ends.front()) +
-           ((step + 1) % period == 0 ? server_bytes(traits, wire, step) : 0);
-  };
   return traits;
 }
 

@@ -6,7 +6,12 @@
 
 namespace lockstep::trainer {
 
+class WireCosts;
+
 [[nodiscard]] SyncTraits describe_asynchronous_hybrid(const SyncRequest& request);
+
+/// What rank 0 sends per period if all groups are equally fast, without message headers.
+[[nodiscard]] std::int64_t server_bytes(const SyncTraits& traits, const WireCosts& wire, std::int64_t step);
 
 [[nodiscard]] AsyncPlan plan_asynchronous(const StepOptions& options, const SlotLayout& layout);
 
