@@ -1,6 +1,6 @@
-// Adasum as a rule: replicas take sync.period steps by themselves and go on from where they started plus the
-// adaptive sum of their ways, slot by slot. Pairs of ranks at distance 1, 2, 4, ... add up; ranks beyond the
-// last power of two give theirs to a partner before and hear the result after.
+// Adasum as a rule: replicas take sync.period local steps, then continue from their starting point plus the
+// adaptive sum of their deltas, tensor by tensor. Pairs of ranks combine at distance 1, 2, 4, ...; ranks
+// beyond the last power of two send their deltas to a partner first, and receive the result last.
 //
 // With compression, each round has its own residual, and a sender continues with what its message decodes to.
 // Ranks that hold the same partial sum encode it identically, so all end with the same bits.
@@ -42,7 +42,7 @@ int adasum_rounds(int ranks) { return static_cast<int>(std::bit_width(static_cas
 class Adasum final : public LocalSteps {
  public:
   Adasum(const Options& /*options*/, const SyncContext& site)
-      : LocalSteps(site, site.options.sync.period), start_(site, "start"), heard_(make_values(site)) {
+      : LocalSteps(site, site.options.sync.period), start_(site, "start"), received_(make_values(site)) {
     if (!site.options.exchange.compression.any()) return;
     channel_ = std::make_unique<DeltaChannel>(site, layout(), site.exchange.stream());
     while (std::ssize(residuals_) < adasum_rounds(site.step.collectives.size()))
@@ -79,47 +79,48 @@ class Adasum final : public LocalSteps {
   bool meet(const comm::StepNumbers& numbers) override {
     if (channel_) channel_->begin(numbers.step);
     Stream &compute = site().step.compute, &communication = site().exchange.stream();
-    const FlatSpan way = mean().work_space(values().count);
-    vector::cast(start_.span(), way, compute);
-    vector::scale(-1, way, compute);
-    vector::add(values(), way, compute);
+    const FlatSpan delta = mean().work_space(values().count);
+    vector::cast(start_.span(), delta, compute);
+    vector::scale(-1, delta, compute);
+    vector::add(values(), delta, compute);
     communication.wait(compute.record());
-    add_over_ranks(way, communication);
+    add_over_ranks(delta, communication);
     compute.wait(communication.record());
-    vector::add(start_.span(), way, compute);
-    site().step.kernels.mix(values(), way, 0, site().agreement.scalars(), compute);
-    site().step.kernels.mix(start_.span(), way, 0, site().agreement.scalars(), compute);
+    vector::add(start_.span(), delta, compute);
+    site().step.kernels.mix(values(), delta, 0, site().agreement.scalars(), compute);
+    site().step.kernels.mix(start_.span(), delta, 0, site().agreement.scalars(), compute);
     site().step.replica.refresh_working(values(), compute);
     return false;
   }
 
-  /// Every rank takes part in every exchange, some with nothing to send or to hear.
-  void add_over_ranks(FlatSpan way, Stream& stream) {
+  /// Every rank takes part in every exchange, some with nothing to send or receive.
+  void add_over_ranks(FlatSpan delta, Stream& stream) {
     const auto ranks = static_cast<unsigned>(site().step.collectives.size());
     const auto rank = static_cast<unsigned>(site().step.collectives.rank());
     const unsigned paired = std::bit_floor(ranks);
     const bool extra = rank >= paired, has_extra = rank + paired < ranks;
     const unsigned partner = extra ? rank - paired : rank + paired;
     unsigned round = 0;
-    if (extra) compress(way, round, rank);
-    if (ranks > paired) swap(partner, extra ? way : FlatSpan{}, has_extra ? heard_.span : FlatSpan{}, stream);
-    if (has_extra) add_heard(way, stream);
+    if (extra) compress(delta, round, rank);
+    if (ranks > paired)
+      swap(partner, extra ? delta : FlatSpan{}, has_extra ? received_.span : FlatSpan{}, stream);
+    if (has_extra) add_received(delta, stream);
     for (unsigned distance = 1; distance < paired; distance *= 2) {
-      if (!extra) compress(way, round++, rank / distance);
-      swap(rank ^ distance, extra ? FlatSpan{} : way, extra ? FlatSpan{} : heard_.span, stream);
-      if (!extra) add_heard(way, stream);
+      if (!extra) compress(delta, round++, rank / distance);
+      swap(rank ^ distance, extra ? FlatSpan{} : delta, extra ? FlatSpan{} : received_.span, stream);
+      if (!extra) add_received(delta, stream);
     }
     if (ranks == paired) return;
-    if (!extra) compress(way, round, 0);
-    swap(partner, has_extra ? way : FlatSpan{}, extra ? way : FlatSpan{}, stream);
+    if (!extra) compress(delta, round, 0);
+    swap(partner, has_extra ? delta : FlatSpan{}, extra ? delta : FlatSpan{}, stream);
   }
 
-  /// Prepares the message of the next swap(). `holder` is equal for the ranks that hold the same `way`.
-  void compress(FlatSpan way, unsigned round, unsigned holder) {
+  /// Prepares the message of the next swap(). `holder` is equal for the ranks that hold the same `delta`.
+  void compress(FlatSpan delta, unsigned round, unsigned holder) {
     if (!channel_) return;
     const auto key = static_cast<int>(holder * residuals_.size() + round);
-    channel_->encode_delta(way, residuals_[round].span, channel_->wire(0), key);
-    channel_->decode(channel_->wire(0), {}, way);
+    channel_->encode_delta(delta, residuals_[round].span, channel_->wire(0), key);
+    channel_->decode(channel_->wire(0), {}, delta);
   }
 
   void swap(unsigned peer, FlatSpan mine, FlatSpan theirs, Stream& stream) {
@@ -130,17 +131,17 @@ class Adasum final : public LocalSteps {
     if (channel_ && theirs.count > 0) channel_->decode(receive.data, {}, theirs);
   }
 
-  void add_heard(FlatSpan way, Stream& stream) {
-    stream.host([this, way] {
+  void add_received(FlatSpan delta, Stream& stream) {
+    stream.host([this, delta] {
       for (const Slot& slot : layout().slots()) {
-        const std::span<float> mine = way.part(slot.offset, slot.stored_count).as<float>();
-        add_adaptively(mine, heard_.span.part(slot.offset, slot.stored_count).as<float>(), mine);
+        const std::span<float> mine = delta.part(slot.offset, slot.stored_count).as<float>();
+        add_adaptively(mine, received_.span.part(slot.offset, slot.stored_count).as<float>(), mine);
       }
     });
   }
 
-  ModelCopy start_;                        ///< the model after the last meeting
-  FlatArray heard_;                        ///< another rank's way
+  ModelCopy start_;                        ///< the model after the last synchronisation
+  FlatArray received_;                     ///< another rank's delta
   std::unique_ptr<DeltaChannel> channel_;  ///< null without compression
   std::vector<FlatArray> residuals_;       ///< by round
 };

@@ -1,15 +1,14 @@
-// Bounded staleness: a rank goes on while it is at most `bound` steps ahead of the slowest one, so that ranks
-// which are slow by turns hold nobody up. Ho et al., "More Effective Distributed ML via a Stale Synchronous
-// Parallel Parameter Server", NeurIPS 2013.
+// Bounded staleness: a rank may run up to `bound` steps ahead of the slowest, so that transient stragglers
+// delay nobody. Ho et al., "More Effective Distributed ML via a Stale Synchronous Parallel Parameter Server",
+// NeurIPS 2013.
 //
-// There, updates count as soon as they come, and a server keeps the clocks. That would need a rank that does
-// not train, or remote atomics, which MPI libraries carry out only while their target calls them; and no run
-// could be repeated. So every rank takes the oldest version that the bound allows: the update of step t
-// applies the sum of step t - bound. An all-reduce is clock and server in one, since it ends when the slowest
-// rank has come to that step.
+// In the paper, a parameter server applies updates as they arrive and keeps the clocks. That needs a
+// dedicated rank, or remote atomics, which MPI progresses only while the target calls it, and it is not
+// reproducible. Here step t applies the gradients of step t - bound, the oldest that the bound allows. The
+// all-reduce is both clock and server, because it completes when the slowest rank reaches that step.
 //
-// The losses travel with the gradients, and what ranks ask of each other: nothing else makes a rank wait, and
-// all decide alike, `bound` steps later.
+// The losses and the stop and save requests are delayed with the gradients, so nothing else blocks a rank,
+// and all ranks make the same decision `bound` steps later.
 #include <algorithm>
 #include <deque>
 #include <string>
@@ -56,7 +55,7 @@ class BoundedStaleness final : public DelayedGradients {
     return make_array(site().step.replica.device(), Dtype::f32, received().count);
   }
 
-  std::deque<FlatArray> losses_;  ///< of steps whose gradients are on their way, laid out like received()
+  std::deque<FlatArray> losses_;  ///< of steps whose gradients are in flight, laid out like received()
   FlatArray spare_;
   Event newest_summed_;
 };
@@ -84,7 +83,7 @@ void BoundedStaleness::receive_losses(bool applies) {
   await(newest_summed_);
   const FlatSpan newest = losses_.back().span;
   vector::cast(newest, received(), compute);
-  vector::fill(newest.part(newest.count - 1, 1), 0, compute);  // what ranks asked is heeded once
+  vector::fill(newest.part(newest.count - 1, 1), 0, compute);  // requests take effect only once
 }
 
 /// On the exchange stream, so that the compute stream does not wait for this step's all-reduce.
@@ -100,7 +99,7 @@ void BoundedStaleness::drop() {
   losses_.clear();
 }
 
-/// All but what ranks asked of each other: to save was a part of that. The base class saves the usage flags.
+/// Omits the requests, which include the one for this checkpoint. The base class saves the usage flags.
 void BoundedStaleness::save(StateWriter& writer) const {
   DelayedGradients::save(writer);
   for (std::size_t i = 0; i < losses_.size(); ++i) {

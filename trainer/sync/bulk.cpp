@@ -1,5 +1,5 @@
-// Bulk-synchronous training: every step applies the sum of all ranks' gradients, which travel while backward
-// still runs. Replicas stay equal bit for bit.
+// Bulk-synchronous training: every step applies the all-reduced gradients of all ranks. The all-reduce
+// overlaps with the backward pass, and the replicas stay bitwise identical.
 #include <functional>
 #include <span>
 
@@ -27,8 +27,8 @@ class Bulk final : public Synchroniser {
 
   void begin(const comm::StepNumbers& numbers) override { site_.exchange.begin(gradients(), numbers); }
 
-  /// Ahead of all gradients, so that nobody waits for it; with compression behind them, since a gradient that
-  /// is not finite is never compressed and the loss tells all ranks.
+  /// The loss is all-reduced before the gradients, so that nobody waits for it. With compression it follows
+  /// them, because a non-finite gradient is never sent, and the loss carries that flag to all ranks.
   void losses_ready() override {
     if (!compression().any()) site_.agreement.sum(site_.exchange.stream());
   }
@@ -68,8 +68,8 @@ class Bulk final : public Synchroniser {
     return gradients().count;
   }
 
-  /// A GPU adds the squares of what has come while the last bucket is on its way. Not in reproducible mode:
-  /// where that begins depends on the size of buckets.
+  /// A GPU sums the squares of the completed buckets while the last is in flight. Not in reproducible mode,
+  /// because the split depends on the bucket size.
   std::int64_t square_first() {
     const std::span<const comm::Bucket> buckets = site_.exchange.buckets();
     const bool alone = site_.step.collectives.size() == 1;

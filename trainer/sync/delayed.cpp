@@ -1,6 +1,6 @@
-// Delayed gradients: a step applies the sum that ranks began `steps` steps before, which travels while the
-// steps between compute: x(t+1) = x(t) - rate * g(t - steps). Li et al., "Pipe-SGD", NeurIPS 2018. Ranks
-// still wait for each other's losses in every step, so all know at once what one of them reports.
+// Delayed gradients: each step applies the gradients of `steps` steps earlier, whose all-reduce overlaps with
+// the steps in between: x(t+1) = x(t) - lr * g(t - steps). Li et al., "Pipe-SGD", NeurIPS 2018. The loss is
+// still all-reduced in every step, so all ranks see a stop request or a NaN at once.
 #include "core/vector/vector.h"
 #include "trainer/sync/delayed_gradients.h"
 #include "trainer/sync/rows.h"
@@ -35,7 +35,7 @@ class Delayed final : public DelayedGradients {
 SyncTraits describe_delayed(const SyncRequest& request) {
   const std::int64_t steps = request.settings.integer("steps");
   if (steps == 0) return {};
-  // More steps of delay do not make the link carry more.
+  // A longer delay adds no bandwidth, so it hides only one step.
   return {.delay = steps,
           .warmup_steps = request.settings.integer("warmup_steps"),
           .capturable = false,

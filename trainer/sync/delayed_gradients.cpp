@@ -30,7 +30,7 @@ DelayedGradients::Sum DelayedGradients::make_sum() const {
   Sum sum{.gradients = make_array(device, gradients().dtype, gradients().count)};
   if (const std::int64_t flags = site_.agreement.usage().count; flags > 0)
     sum.used = make_array(device, Dtype::f32, flags);
-  if (site_.exchange.compression().any()) sum.verdict = make_array(device, Dtype::f32, kTailElements);
+  if (site_.exchange.compression().any()) sum.invalid = make_array(device, Dtype::f32, kTailElements);
   return sum;
 }
 
@@ -80,7 +80,7 @@ DelayedGradients::Sum DelayedGradients::apply_nothing() {
   return make_sum();
 }
 
-/// Gradients that are older than the delay never come to this: it would take a step that was left out.
+/// Gradients can be older than the delay only if a step was left out, which is a bug.
 void DelayedGradients::check_oldest() {
   staleness_ = numbers_.step - sums_.front().step;
   if (staleness_ <= delay_) return;
@@ -103,7 +103,7 @@ DelayedGradients::Sum DelayedGradients::apply_oldest() {
   return oldest;
 }
 
-/// Begins the sum of this step's gradients.
+/// Starts the all-reduce of this step's gradients.
 void DelayedGradients::send(Sum sum) {
   if (sum.used.span.count > 0) copy_usage(sum.used.span);
   vector::cast(gradients(), sum.gradients.span, site_.step.compute);
@@ -119,19 +119,19 @@ void DelayedGradients::send(Sum sum) {
 
 /// The gradients of a skipped step are invalid, as are those of the steps that were enqueued after it.
 void DelayedGradients::open_verdict(const Sum& sum) {
-  vector::fill(sum.verdict.span, kUnsentGradients, site_.step.compute);
-  site_.step.kernels.mix(sum.verdict.span, zero_tail_.span, 0, site_.agreement.scalars(), site_.step.compute);
+  vector::fill(sum.invalid.span, kUnsentGradients, site_.step.compute);
+  site_.step.kernels.mix(sum.invalid.span, zero_tail_.span, 0, site_.agreement.scalars(), site_.step.compute);
 }
 
 /// The next all-reduce may need the residuals before this one is applied, so the exchange stream commits
-/// them. Compressors send zeros for NaN and Inf. The verdict then puts an Inf into every rank's result, which
+/// them. Compressors send zeros for NaN and Inf. The flag then puts an Inf into every rank's result, which
 /// reverts the residuals and skips the step that would apply it.
 void DelayedGradients::commit_compression(Sum& sum) {
   Stream& stream = site_.exchange.stream();
   comm::Compression& compression = site_.exchange.compression();
-  auto* tail = static_cast<StepTail*>(sum.verdict.span.data);
+  auto* tail = static_cast<StepTail*>(sum.invalid.span.data);
   site_.step.kernels.poison(tail, static_cast<const std::int64_t*>(compression.nonfinite().data), stream);
-  site_.step.collectives.sum(sum.verdict.span, stream);
+  site_.step.collectives.sum(sum.invalid.span, stream);
   vector::add({&tail->loss, 1, Dtype::f32, stream.device()}, sum.gradients.span.part(0, 1), stream);
   vector::count_nonfinite(sum.gradients.span, nonfinite_.span, stream);
   compression.accept_unless(static_cast<const std::int32_t*>(nonfinite_.span.data), stream);  // the low half

@@ -71,7 +71,7 @@ class DelayedGradients : public Synchroniser {
     std::int64_t step = 0;  ///< the step that started it; relative to the next step while `loaded_`
     FlatArray gradients;
     FlatArray used;     ///< the usage flags of that step, if the module reports them
-    FlatArray verdict;  ///< with compression: a StepTail, whose loss is 0 unless the gradients are invalid
+    FlatArray invalid;  ///< with compression: a StepTail, whose loss is 0 unless the gradients are invalid
     BucketReports reports;
     Event summed;
   };

@@ -1,11 +1,10 @@
-// DiLoCo: replicas train by themselves for `period` steps, each with its own optimizer memory; what they have
-// moved on average is a gradient to an outer optimizer, from whose model all go on. Douillard et al.,
-// "DiLoCo: Distributed Low-Communication Training of Language Models", 2023. With outer rate 1 and no outer
-// momentum this is local SGD that keeps momenta. Ranks send movements, not values: those may be compressed.
+// DiLoCo: replicas train locally for `period` steps, each with its own optimizer state. Their mean delta is
+// the pseudo-gradient of an outer optimizer, from whose model all continue. Douillard et al., "DiLoCo:
+// Distributed Low-Communication Training of Language Models", 2023. With outer learning rate 1 and no outer
+// momentum, this is local SGD with local momenta. Ranks send deltas, which can be compressed.
 //
-// Streaming DiLoCo (Douillard et al., 2025): fragments of the model take turns, each of them once in a
-// period; what is sent travels while the next `delay` steps compute; `blend` keeps a part of what a replica
-// has made of the fragment by itself.
+// Streaming DiLoCo (Douillard et al., 2025) synchronises fragments of the model in turn, each once per
+// period. The all-reduce overlaps with the next `delay` steps; `blend` keeps a fraction of the local values.
 #include <algorithm>
 #include <optional>
 #include <string>
@@ -47,15 +46,15 @@ OuterRule outer_rule(const Options& options) {
 std::vector<Error> fragment_conflicts(const Options& options, std::int64_t period) {
   const std::int64_t fragments = options.integer("fragments");
   std::vector<Error> conflicts;
-  const auto refuse = [&](const std::string& what, const std::string& hint) {
+  const auto reject = [&](const std::string& what, const std::string& hint) {
     conflicts.emplace_back(Fault::config, what, hint);
   };
   if (period % fragments != 0)
-    refuse(options.where("fragments") + ": " + std::to_string(fragments) +
+    reject(options.where("fragments") + ": " + std::to_string(fragments) +
                " fragments do not divide a period of " + std::to_string(period) + " steps",
            "set sync.period to a multiple of " + std::to_string(fragments));
   if (options.integer("delay") >= std::max<std::int64_t>(period / fragments, 1))
-    refuse(options.where("delay") + ": a fragment must arrive before the next one is sent, " +
+    reject(options.where("delay") + ": a fragment must arrive before the next one is sent, " +
                std::to_string(period / fragments) + " steps later",
            "lower sync.diloco.delay");
   return conflicts;
@@ -71,9 +70,9 @@ class Diloco final : public LocalSteps {
         blend_(static_cast<float>(options.real("blend"))),
         anchor_(make_values(site)),
         momentum_(make_values(site)),
-        movement_(make_values(site)),
-        verdict_(make_array(site.step.replica.device(), Dtype::f32, sizeof(StepScalars) / sizeof(float))),
-        refused_(make_array(site.step.replica.device(), Dtype::f32, 2)) {
+        delta_(make_values(site)),
+        decision_(make_array(site.step.replica.device(), Dtype::f32, sizeof(StepScalars) / sizeof(float))),
+        rejected_(make_array(site.step.replica.device(), Dtype::f32, 2)) {
     start_here();
     site.step.compute.synchronize();
   }
@@ -89,7 +88,7 @@ class Diloco final : public LocalSteps {
   void load(const StateReader& reader) override;
 
  private:
-  /// A fragment on its way.
+  /// A fragment in flight.
   struct Arriving {
     std::int64_t fragment = 0;
     std::int64_t due = 0;  ///< the step whose update it follows
@@ -114,7 +113,7 @@ class Diloco final : public LocalSteps {
   bool meet(const comm::StepNumbers& numbers) override;
   void updated(const comm::StepNumbers& numbers) override;
   void send(std::int64_t fragment, std::int64_t step);
-  void judge();
+  void record_decision();
   void receive();
   void accept_compression();
   void apply(std::int64_t fragment);
@@ -122,19 +121,19 @@ class Diloco final : public LocalSteps {
   void await_sent() const {
     if (arriving_ && sent_) site().exchange.summed(buckets_of(arriving_->fragment).back()).wait();
   }
-  [[nodiscard]] const StepScalars* verdict() const {
-    return static_cast<const StepScalars*>(verdict_.span.data);
+  [[nodiscard]] const StepScalars* decision() const {
+    return static_cast<const StepScalars*>(decision_.span.data);
   }
 
   OuterRule rule_;
   std::int64_t fragments_;
   std::int64_t delay_;
   float blend_;
-  FlatArray anchor_;    ///< the model that replicas started from when they last met
+  FlatArray anchor_;    ///< the model after the last synchronisation
   FlatArray momentum_;  ///< of the outer optimizer
-  FlatArray movement_;
-  FlatArray verdict_;  ///< the numbers of the step in which the fragment was sent: whether it counts
-  FlatArray refused_;  ///< whether it does not, and 0: the same bits as the integer
+  FlatArray delta_;
+  FlatArray decision_;  ///< the StepScalars of the step that sent the fragment
+  FlatArray rejected_;  ///< nonzero if that step was skipped; then a constant 0
   std::optional<Arriving> arriving_;
   bool sent_ = false;  ///< by this process: a loaded fragment has arrived already
 };
@@ -156,37 +155,37 @@ void Diloco::updated(const comm::StepNumbers& numbers) {
   site().agreement.end_wait();
 }
 
-/// movement = mean over ranks of (anchor - values). To compression it is a gradient at rate 1.
+/// delta = mean over ranks of (anchor - values). Compression treats it as a gradient at learning rate 1.
 void Diloco::send(std::int64_t fragment, std::int64_t step) {
   Stream& compute = site().step.compute;
   comm::BucketExchange& exchange = site().exchange;
   const std::vector<int> chosen = buckets_of(fragment);
   for (const int bucket : chosen) {
     const comm::Range range = exchange.buckets()[static_cast<std::size_t>(bucket)].range;
-    const FlatSpan movement = movement_.span.part(range.first, range.count);
-    vector::cast(anchor_.span.part(range.first, range.count), movement, compute);
-    vector::axpy(-1, values().part(range.first, range.count), movement, compute);
-    vector::scale(mean().share(), movement, compute);
+    const FlatSpan delta = delta_.span.part(range.first, range.count);
+    vector::cast(anchor_.span.part(range.first, range.count), delta, compute);
+    vector::axpy(-1, values().part(range.first, range.count), delta, compute);
+    vector::scale(mean().share(), delta, compute);
   }
-  judge();
-  exchange.begin(movement_.span, {.step = step}, chosen);
+  record_decision();
+  exchange.begin(delta_.span, {.step = step}, chosen);
   exchange.complete(exchange.buckets().back().last_slot, compute.record());
   sent_ = true;
 }
 
-/// All ranks agree in the step that sends. Later, one may have met a number that is not finite, and must
-/// still move the anchor as the others do. An overflow of this rank alone skips its step, not the fragment.
-void Diloco::judge() {
+/// Records the decision of the sending step, on which all ranks agree. A rank that sees NaN or Inf later must
+/// still update the anchor like the others. A local overflow skips only its step, not the fragment.
+void Diloco::record_decision() {
   Stream& compute = site().step.compute;
-  const FlatSpan scalars{site().agreement.scalars(), verdict_.span.count, Dtype::f32, verdict_.span.device};
-  vector::cast(scalars, verdict_.span, compute);
-  vector::fill(refused_.span.part(0, 1), 1, compute);
-  site().step.kernels.mix(refused_.span.part(0, 1), refused_.span.part(1, 1), 0, verdict(), compute);
+  const FlatSpan scalars{site().agreement.scalars(), decision_.span.count, Dtype::f32, decision_.span.device};
+  vector::cast(scalars, decision_.span, compute);
+  vector::fill(rejected_.span.part(0, 1), 1, compute);
+  site().step.kernels.mix(rejected_.span.part(0, 1), rejected_.span.part(1, 1), 0, decision(), compute);
 }
 
 void Diloco::accept_compression() {
   site().exchange.finish(site().step.compute);
-  site().exchange.compression().accept_unless(static_cast<const std::int32_t*>(refused_.span.data),
+  site().exchange.compression().accept_unless(static_cast<const std::int32_t*>(rejected_.span.data),
                                               buckets_of(arriving_->fragment), site().step.compute);
 }
 
@@ -202,14 +201,14 @@ void Diloco::apply(std::int64_t fragment) {
   for (const int bucket : buckets_of(fragment)) {
     const comm::Range range = site().exchange.buckets()[static_cast<std::size_t>(bucket)].range;
     const auto part = [&](FlatSpan array) { return array.part(range.first, range.count); };
-    const OuterArrays arrays{part(anchor_.span), part(momentum_.span), part(movement_.span), part(work)};
-    outer_step(site().step, rule_, arrays, verdict());
-    site().step.kernels.mix(part(values()), arrays.anchor, blend_, verdict(), site().step.compute);
+    const OuterArrays arrays{part(anchor_.span), part(momentum_.span), part(delta_.span), part(work)};
+    outer_step(site().step, rule_, arrays, decision());
+    site().step.kernels.mix(part(values()), arrays.anchor, blend_, decision(), site().step.compute);
   }
   site().step.replica.refresh_working(values(), site().step.compute);
 }
 
-/// What compression remembers is saved by its last verdict.
+/// Commits or reverts the compression state of a fragment in flight, so that it can be saved.
 void Diloco::average_replicas() {
   if (arriving_) accept_compression();
   LocalSteps::average_replicas();
@@ -234,16 +233,16 @@ void Diloco::save(StateWriter& writer) const {
   put("momentum", momentum_);
   if (!arriving_) return;
   await_sent();
-  put("movement", movement_);
+  put("movement", delta_);
   StepScalars scalars;
-  copy_to_host(verdict_.span, &scalars);
+  copy_to_host(decision_.span, &scalars);
   const std::int64_t numbers[] = {arriving_->fragment, arriving_->due, fragments_, bucket_count(),
                                   scalars.skip};
   writer.integers("arriving", numbers);
 }
 
-/// A run that began under another rule starts from its model. A fragment on its way is dropped where the
-/// model was cut otherwise: replicas still hold what they have moved.
+/// A run that began under another rule starts from its model. A fragment in flight is dropped if the model
+/// was partitioned differently; the replicas still hold their deltas.
 void Diloco::load(const StateReader& reader) {
   arriving_.reset();
   if (!reader.scope("anchor").any()) return start_here();
@@ -253,15 +252,15 @@ void Diloco::load(const StateReader& reader) {
   const std::vector<std::int64_t> numbers = reader.integers("arriving");
   if (numbers.at(2) != fragments_ || (fragments_ > 1 && numbers.at(3) != bucket_count())) return;
   arriving_ = {numbers.at(0), numbers.at(1)};
-  load_slots(reader.scope("movement"), layout(), movement_.span);
+  load_slots(reader.scope("movement"), layout(), delta_.span);
   StepScalars scalars;
   scalars.skip = static_cast<std::int32_t>(numbers.at(4));
-  copy_from_host(&scalars, verdict_.span);
-  const float refused = scalars.skip == kSkipNonfinite ? 1.0f : 0.0f;
-  copy_from_host(&refused, refused_.span.part(0, 1));
+  copy_from_host(&scalars, decision_.span);
+  const float rejected = scalars.skip == kSkipNonfinite ? 1.0f : 0.0f;
+  copy_from_host(&rejected, rejected_.span.part(0, 1));
 }
 
-/// One rank that takes its own movements as they are trains plainly.
+/// One rank with a neutral outer optimizer is ordinary training.
 SyncTraits describe_diloco(const SyncRequest& request) {
   const Options& options = request.settings;
   const std::int64_t fragments = options.integer("fragments"), delay = options.integer("delay");

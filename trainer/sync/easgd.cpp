@@ -1,6 +1,6 @@
-// Elastic averaging: replicas are tied to a common centre z by a spring. When they meet, each goes a share of
-// the way to it, x = x - a (x - z), and it goes as much to them, z = z + a * sum of (x - z): their total
-// stays what it was. Zhang et al., "Deep Learning with Elastic Averaging SGD", NeurIPS 2015.
+// Elastic averaging: each synchronisation pulls the replicas and a centre model z towards each other,
+// x = x - a (x - z) and z = z + a * sum of (x - z), which preserves their total. Zhang et al., "Deep Learning
+// with Elastic Averaging SGD", NeurIPS 2015.
 //
 // With compression, ranks track the replica mean from the deltas of their local steps. Error feedback on
 // x - z itself would accumulate the same distance in every synchronisation, and the centre would overshoot.

@@ -1,13 +1,13 @@
-// Gossip: in every step a replica mixes its parameters with those of a few neighbours, which travel while it
-// computes, and applies its own gradient: x(i) = sum over j of w(i, j) x(j) - rate * g(i). Lian et al., "Can
+// Gossip: in every step a replica mixes its parameters with those of a few neighbours, received during the
+// step, and applies its own gradient: x(i) = sum over j of w(i, j) x(j) - lr * g(i). Lian et al., "Can
 // Decentralized Algorithms Outperform Centralized Algorithms?", NeurIPS 2017. Neighbours are the ranks at
-// fixed distances, all with the same weight, so mixing leaves the mean of all replicas as it is.
+// fixed distances, with equal weights, so mixing preserves the mean of the replicas.
 //
-// Any other directed graph takes the weights of push-sum (links.h): a replica counts for its weight, and
-// learns at the rate divided by it, so that every rank's gradients count alike. Replicas begin equal, so
-// weights can be from the start what they settle at, and nobody sends them.
+// Other directed graphs use push-sum weights (links.h). A replica divides its learning rate by its weight, so
+// that all gradients count equally. Replicas start identical, so the weights can be the stationary ones from
+// the first step, and are never sent.
 //
-// Mixing counts replicas, not samples: a rank with more microbatches than others learns at a larger rate.
+// Mixing weights replicas, not samples, so a rank with more microbatches uses a larger learning rate.
 #include <memory>
 #include <string>
 #include <vector>
@@ -23,8 +23,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Steps between sums over all ranks, of a few bytes: they tell who is to stop, or has met a number that is
-/// not finite.
+/// Steps between the small global all-reduces that carry stop requests and NaN or Inf flags.
 constexpr std::int64_t kAgreeEvery = 8;
 
 constexpr Setting kGossipSettings[] = {
@@ -65,7 +64,7 @@ class Gossip final : public LocalSteps {
   }
   ~Gossip() override { mixed_by_.wait(); }
 
-  /// Whom a rank hears changes from step to step.
+  /// The peers change from step to step.
   [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept override { return false; }
   [[nodiscard]] bool blocks_on_exchange() const noexcept override { return false; }
 
@@ -101,7 +100,7 @@ class Gossip final : public LocalSteps {
   }
 
   /// The factor of the learning rate that gives all samples the same weight.
-  [[nodiscard]] float pace() const {
+  [[nodiscard]] float rate_factor() const {
     const StepOptions& options = site().options;
     return static_cast<float>(site().step.collectives.size()) * static_cast<float>(options.microbatches) /
            static_cast<float>(options.global_microbatches) / weight_;
@@ -121,11 +120,12 @@ class Gossip final : public LocalSteps {
 
   /// All messages at once, so that nobody waits for a neighbour's neighbour.
   void mix(const Neighbours& neighbours, Stream& communication) {
-    while (heard_.size() < neighbours.receives_from.size()) heard_.push_back(make_values(site()));
+    while (received_.size() < neighbours.receives_from.size()) received_.push_back(make_values(site()));
     std::vector<comm::Send> sends;
     std::vector<comm::Recv> receives;
     for (const int rank : neighbours.sends_to) sends.push_back({rank, values()});
-    for (const int rank : neighbours.receives_from) receives.push_back({rank, heard_[receives.size()].span});
+    for (const int rank : neighbours.receives_from)
+      receives.push_back({rank, received_[receives.size()].span});
     site().step.collectives.exchange(sends, receives, communication);
     vector::cast(values(), mixed_.span, communication);
     vector::scale(neighbours.own, mixed_.span, communication);
@@ -135,7 +135,7 @@ class Gossip final : public LocalSteps {
 
   void decide(bool agrees) override {
     LocalSteps::decide(agrees);
-    if (pace() != 1) vector::scale(pace(), rate(), site().step.compute);
+    if (rate_factor() != 1) vector::scale(rate_factor(), rate(), site().step.compute);
     if (!mixes_) return;
     site().agreement.begin_wait();
     site().step.compute.wait(mixed_by_);
@@ -152,12 +152,12 @@ class Gossip final : public LocalSteps {
   bool meet(const comm::StepNumbers& /*numbers*/) override { return false; }
 
   std::int64_t every_;
-  bool mixes_ = false;              ///< in the step that is being enqueued
-  std::vector<Neighbours> phases_;  ///< exchanges cycle through them
-  std::unique_ptr<Choco> choco_;    ///< null without compression
-  float weight_ = 1;                ///< of this rank
-  std::vector<FlatArray> heard_;    ///< what neighbours sent
-  FlatArray mixed_;                 ///< the weighted mean, once `mixed_by_` is complete
+  bool mixes_ = false;               ///< in the step that is being enqueued
+  std::vector<Neighbours> phases_;   ///< exchanges cycle through them
+  std::unique_ptr<Choco> choco_;     ///< null without compression
+  float weight_ = 1;                 ///< of this rank
+  std::vector<FlatArray> received_;  ///< what neighbours sent
+  FlatArray mixed_;                  ///< the weighted mean, once `mixed_by_` is complete
   Event mixed_by_;
 };
 

@@ -1,17 +1,16 @@
-// Hybrid synchronisation: ranks form groups, which sum their gradients in every step; between groups every
-// slot has an owner, which applies what the groups have moved one after the other and sends each the model as
-// it is then. Kurth et al., "Deep Learning at 15PF", SC 2017, with two differences: owners are ranks that
-// train too, and they take groups in a fixed order, so that a run can be repeated and no update is older than
-// a bound.
+// Hybrid synchronisation: groups of ranks all-reduce their gradients in every step. Across groups, each
+// tensor has an owner (a parameter server), which applies the groups' deltas in turn and returns the new
+// values to each. Kurth et al., "Deep Learning at 15PF", SC 2017, with two differences: owners also train,
+// and they serve the groups in a fixed order, so that runs are reproducible and staleness is bounded.
 //
-// With period 1 groups send what one step of their optimizer moves, as there. With longer periods and
-// momentum on both levels this is HALoS (Kim et al., 2025) in that fixed order.
+// With period 1, a delta is one optimizer step, as in the paper. With longer periods and momentum on both
+// levels, this is HALoS (Kim et al., 2025) in that fixed order.
 //
 // With compression, groups send deltas with error feedback. An owner keeps a copy of each group's anchor, and
-// answers with the compressed difference from it. Traffic within a group is exact.
+// replies with the compressed difference from it. Traffic within a group is exact.
 //
-// Words: member (a rank in its group: members with the same number talk to each other across groups), owner
-// (the rank that keeps the newest values of some slots), turn (groups whose movements are applied as one).
+// Terms: member (a rank within its group; members with the same index communicate across groups), owner (the
+// rank that stores the newest values of some tensors), turn (groups whose deltas form one update).
 
 #include <algorithm>
 #include <string>
@@ -34,7 +33,7 @@ namespace {
 
 int divide_up(int a, int b) { return (a + b - 1) / b; }
 
-/// Who is where. Ranks of a group are neighbours, as they are on a node.
+/// The ranks of a group are consecutive, as they are on a node.
 struct Places {
   int groups = 1, members = 1;
   int group = 0, member = 0;  ///< of this rank
@@ -93,7 +92,7 @@ class Hybrid final : public GroupSteps {
       site().agreement.agree(site().exchange.stream(), site().options.global_microbatches, across_.get());
   }
   bool meet(const comm::StepNumbers& numbers) override;
-  void find_movements();
+  void compute_deltas();
   void post(bool back);
   [[nodiscard]] FlatSpan message(int owner, int group);
   void encode(int to, bool back);
@@ -107,8 +106,8 @@ class Hybrid final : public GroupSteps {
   std::unique_ptr<comm::Collectives> across_;
   std::vector<StateRange> parts_;  ///< by member, then by group
   FlatArray anchor_;               ///< what the group took from the owners
-  FlatArray movement_;             ///< then what comes back from them
-  FlatArray mail_;                 ///< one copy a group of what this rank owns
+  FlatArray delta_;                ///< the delta, then the values that they return
+  FlatArray mail_;                 ///< one copy per group of what this rank owns
   FlatArray newest_, momentum_;    ///< of what this rank owns
 
   /// For compression. The arrays of this rank's own group are unused.
@@ -131,7 +130,7 @@ Hybrid::Hybrid(const Options& options, const SyncContext& site)
       across_(site.step.collectives.among(places_.ranks_across())),
       parts_(cut_parts(layout(), site.step.collectives.size())),
       anchor_(make_floats(values().count)),
-      movement_(make_floats(values().count)),
+      delta_(make_floats(values().count)),
       mail_(make_floats(owned_by(places_.group).count * places_.groups)),
       newest_(make_floats(owned_by(places_.group).count)),
       momentum_(make_floats(owned_by(places_.group).count)) {
@@ -154,37 +153,37 @@ void Hybrid::start_here() {
 bool Hybrid::meet(const comm::StepNumbers& numbers) {
   for (Remote& each : remotes_) each.channel.begin(numbers.step);
   mean().average_state();
-  find_movements();
+  compute_deltas();
   post(false);
   apply_in_turn();
   post(true);
   share_in_group();
   for (const FlatSpan array : {values(), anchor_.span})
-    site().step.kernels.mix(array, movement_.span, 0, site().agreement.scalars(), site().step.compute);
+    site().step.kernels.mix(array, delta_.span, 0, site().agreement.scalars(), site().step.compute);
   site().step.replica.refresh_working(values(), site().step.compute);
   return false;  // each group has the model as it was after its own turn
 }
 
-/// movement = the group's share of a step * (anchor - values).
-void Hybrid::find_movements() {
+/// delta = the group's fraction of the global batch * (anchor - values).
+void Hybrid::compute_deltas() {
   Stream& compute = site().step.compute;
-  vector::cast(anchor_.span, movement_.span, compute);
-  vector::axpy(-1, values(), movement_.span, compute);
+  vector::cast(anchor_.span, delta_.span, compute);
+  vector::axpy(-1, values(), delta_.span, compute);
   vector::scale(
       static_cast<float>(averaged_microbatches()) / static_cast<float>(site().options.global_microbatches),
-      movement_.span, compute);
+      delta_.span, compute);
 }
 
 /// This rank's buffer for what `group` exchanges with its counterpart in group `owner`, in either direction.
 FlatSpan Hybrid::message(int owner, int group) {
   if (compressed()) return remote(owner).channel.wire(group);
-  return owner == places_.group ? mailbox(group) : part_of(movement_, owner);
+  return owner == places_.group ? mailbox(group) : part_of(delta_, owner);
 }
 
 void Hybrid::encode(int to, bool back) {
   const int own = places_.group;
   if (!back) {
-    remote(to).channel.encode_delta(part_of(movement_, to), remote(to).residual.span, message(to, own), own);
+    remote(to).channel.encode_delta(part_of(delta_, to), remote(to).residual.span, message(to, own), own);
     return;
   }
   const FlatSpan anchor = remote(to).anchor.span;
@@ -196,12 +195,12 @@ void Hybrid::encode(int to, bool back) {
 void Hybrid::decode(int from, bool back) {
   const int own = places_.group;
   if (back)
-    remote(from).channel.decode(message(from, own), part_of(anchor_, from), part_of(movement_, from));
+    remote(from).channel.decode(message(from, own), part_of(anchor_, from), part_of(delta_, from));
   else
     remote(own).channel.decode(message(own, from), {}, mailbox(from));
 }
 
-/// Movements go to the owners, `back` new values to the groups.
+/// Sends deltas to the owners or, if `back`, new values to the groups.
 void Hybrid::post(bool back) {
   std::vector<comm::Send> sends;
   std::vector<comm::Recv> receives;
@@ -216,7 +215,7 @@ void Hybrid::post(bool back) {
   }
   Stream& stream = site().exchange.stream();
   const Trace::Span span(site().step.trace, "communication", back ? "new values" : "movements", stream);
-  const FlatSpan mine = part_of(movement_, places_.group), kept = mailbox(places_.group);
+  const FlatSpan mine = part_of(delta_, places_.group), kept = mailbox(places_.group);
   vector::cast(back ? kept : mine, back ? mine : kept, site().step.compute);
   stream.wait(site().step.compute.record());
   across_->exchange(sends, receives, stream);
@@ -237,13 +236,13 @@ void Hybrid::apply_in_turn() {
   }
 }
 
-/// What counterparts of a member own lies side by side.
+/// The tensors that a member's counterparts own are contiguous.
 void Hybrid::share_in_group() {
   Stream& stream = site().exchange.stream();
   stream.wait(site().step.compute.record());
   for (int member = 0; member < places_.members && places_.members > 1; ++member) {
     const StateRange &first = owned_by(0, member), &last = owned_by(places_.groups - 1, member);
-    const FlatSpan part = movement_.span.part(first.first, last.first + last.count - first.first);
+    const FlatSpan part = delta_.span.part(first.first, last.first + last.count - first.first);
     if (part.count > 0) group().broadcast(part, member, stream);
   }
   site().step.compute.wait(stream.record());
@@ -259,8 +258,7 @@ std::string Hybrid::text() const {
          (compressed() ? "; between groups, with " + message_text(site()) : "");
 }
 
-/// What an owner keeps belongs to its rank. Where ranks or groups are others, all start from the settled
-/// model.
+/// An owner's state belongs to its rank. With other ranks or groups, all resume from the averaged model.
 void Hybrid::save(StateWriter& writer) const {
   const std::int64_t owner[] = {site().step.collectives.rank(), site().step.collectives.size(),
                                 places_.groups};

@@ -35,7 +35,7 @@ constexpr Setting kHybridSettings[] = {
      kPath},
 };
 
-/// Of two that are as near, the larger.
+/// Ties go to the larger divisor.
 int nearest_divisor(int number, std::int64_t wanted) {
   int best = 1;
   for (int divisor = 2; divisor <= number; ++divisor)

@@ -1,4 +1,4 @@
-// Local SGD: every replica takes `period` steps by itself, then all continue from their mean. Stich, "Local
+// Local SGD: every replica takes `period` local steps, then all continue from their mean. Stich, "Local
 // SGD Converges Fast and Communicates Little", ICLR 2019. With period 1 and an optimizer that is linear in
 // its gradients (sgd without clipping) this is bulk-synchronous training.
 #include <string>
@@ -53,11 +53,11 @@ class LocalSgd final : public LocalSteps {
     return (all || state_buffers.empty()) && site().model.ema().values().count == 0;
   }
 
-  /// Unless a number was not finite.
-  void reset(FlatSpan memory) {
-    const FlatSpan zeros = mean().work_space(memory.count);
+  /// Does nothing if the step saw NaN or Inf.
+  void reset(FlatSpan buffer) {
+    const FlatSpan zeros = mean().work_space(buffer.count);
     vector::fill(zeros, 0, site().step.compute);
-    site().step.kernels.mix(memory, zeros, 0, site().agreement.scalars(), site().step.compute);
+    site().step.kernels.mix(buffer, zeros, 0, site().agreement.scalars(), site().step.compute);
   }
 
   std::string momentum_;

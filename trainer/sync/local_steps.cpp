@@ -6,7 +6,7 @@ void LocalSteps::begin(const comm::StepNumbers& numbers) { numbers_ = numbers; }
 
 void LocalSteps::decide(bool agrees) {
   StepReduction& agreement = site_.agreement;
-  agreement.begin_wait();  // for nothing: a step's time ends here
+  agreement.begin_wait();  // an empty wait marks the end of the step's time
   agreement.end_wait();
   agreement.decide(site_.step.replica.store().gradients());
   if (agrees) agreement.agree(site_.exchange.stream(), site_.options.global_microbatches);

@@ -1,8 +1,8 @@
 // The outer optimizer of rules with local steps. It treats the replicas' parameter delta since the last
-// synchronisation (`movement`) as a pseudo-gradient and updates the anchor, the model that they started from.
+// synchronisation as a pseudo-gradient and updates the anchor, the model that they started from.
 // SGD with Nesterov momentum, as in Douillard et al., "DiLoCo", 2023:
 //
-//   b = m b + movement;   anchor = anchor - rate (movement + m b)
+//   b = m b + delta;   anchor = anchor - rate (delta + m b)
 #pragma once
 
 #include "trainer/step/context.h"
@@ -21,7 +21,7 @@ struct OuterRule {
 struct OuterArrays {
   FlatSpan anchor;
   FlatSpan momentum;
-  FlatSpan movement;
+  FlatSpan delta;
   FlatSpan work;  ///< overwritten
 };
 

@@ -68,7 +68,7 @@ void ReplicaMean::average(FlatSpan array, float keep) {
   mix(array, place, keep);
 }
 
-/// Statistics are laid out otherwise than gradients.
+/// Statistics have a different layout than gradients.
 void ReplicaMean::average_state(FlatSpan state, float keep) {
   if (site_.step.collectives.size() == 1 || state.count == 0) return;
   if (state_.span.count == 0) state_ = make_array(site_.step.replica.device(), Dtype::f32, state.count);

@@ -14,8 +14,8 @@ class ReplicaMean {
   /// Everything that `site` refers to must outlive this object.
   explicit ReplicaMean(const SyncContext& site);
 
-  /// Collective. Enqueues array = keep * array + (1 - keep) * mean over ranks, unless a number was not
-  /// finite. `array` is f32 and laid out like the parameters, or empty. Overwrites the gradients.
+  /// Collective. Enqueues array = keep * array + (1 - keep) * mean over ranks, unless the step saw NaN or
+  /// Inf. `array` is f32 and laid out like the parameters, or empty. Overwrites the gradients.
   void average(FlatSpan array, float keep = 0);
   /// The same for the model's values, with their working copy and the running statistics.
   void average_model(float keep = 0);

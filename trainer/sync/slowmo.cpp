@@ -1,6 +1,6 @@
-// Slow momentum: replicas meet as in local SGD, and the way that their mean has gone since they met last is a
-// gradient with momentum. With s the start, m the mean and r the learning rate: u = beta u + (s - m) / r, and
-// all go on from s - alpha r u. Wang et al., "SlowMo", ICLR 2020. With beta 0 and alpha 1 this is local SGD.
+// Slow momentum: replicas average as in local SGD, and the delta of their mean is a pseudo-gradient with
+// momentum. With s the start, m the mean and r the learning rate: u = beta u + (s - m) / r, and all continue
+// from s - alpha r u. Wang et al., "SlowMo", ICLR 2020. With beta 0 and alpha 1 this is local SGD.
 #include "core/vector/vector.h"
 #include "trainer/sync/delta_mean.h"
 #include "trainer/sync/local_steps.h"
@@ -25,16 +25,16 @@ class SlowMo final : public LocalSteps {
         deltas_(site, mean()),
         start_(site, "start"),
         momentum_(make_values(site)),
-        met_at_(make_array(site.step.replica.device(), Dtype::f32, 1)) {}
+        last_rate_(make_array(site.step.replica.device(), Dtype::f32, 1)) {}
 
   void begin(const comm::StepNumbers& numbers) override {
     LocalSteps::begin(numbers);
     start_.begin();
   }
-  /// Meetings that changed nothing were enqueued as others are.
+  /// A skipped synchronisation was enqueued like any other, so `rate_` must be restored.
   void skipped() override {
     LocalSteps::skipped();
-    copy_to_host(met_at_.span, &rate_);
+    copy_to_host(last_rate_.span, &rate_);
   }
 
   [[nodiscard]] std::string text() const override { return deltas_.optimizer_text(); }
@@ -51,7 +51,7 @@ class SlowMo final : public LocalSteps {
     if (!start_.any()) return;
     load_slots(reader.scope("momentum"), site().step.replica.store().layout(), momentum_.span);
     rate_ = static_cast<float>(reader.real("rate"));
-    copy_from_host(&rate_, met_at_.span);
+    copy_from_host(&rate_, last_rate_.span);
   }
 
  private:
@@ -60,7 +60,7 @@ class SlowMo final : public LocalSteps {
     const bool averaged = deltas_.average_optimizer(numbers.step);
     follow(rate_ > 0 ? beta_ * numbers.rate / rate_ : 0);
     rate_ = numbers.rate;
-    take({&site().agreement.scalars()->rate, 1, Dtype::f32, met_at_.span.device}, met_at_.span);
+    take({&site().agreement.scalars()->rate, 1, Dtype::f32, last_rate_.span.device}, last_rate_.span);
     return averaged && site().model.ema().values().count == 0;
   }
 
@@ -79,17 +79,17 @@ class SlowMo final : public LocalSteps {
     site().step.replica.refresh_working(values(), compute);
   }
 
-  /// Unless a number was not finite.
+  /// Does nothing if the step saw NaN or Inf.
   void take(FlatSpan from, FlatSpan to) {
     site().step.kernels.mix(to, from, 0, site().agreement.scalars(), site().step.compute);
   }
 
   float beta_, alpha_;
   DeltaMean deltas_;
-  ModelCopy start_;     ///< the model after the last meeting
-  FlatArray momentum_;  ///< r u, so that a rate of 0 divides nothing
-  FlatArray met_at_;    ///< the rate of the step in which they met last; 0: never
-  float rate_ = 0;      ///< the same, as soon as a meeting is enqueued
+  ModelCopy start_;      ///< the model after the last synchronisation
+  FlatArray momentum_;   ///< r u, which avoids dividing by a learning rate of 0
+  FlatArray last_rate_;  ///< the learning rate at the last synchronisation; 0: none yet
+  float rate_ = 0;       ///< the same, on the host, as soon as one is enqueued
 };
 
 SyncTraits describe_slowmo(const SyncRequest& request) {
