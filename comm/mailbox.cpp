@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "comm/patience.h"
+#include "comm/transport.h"
 #include "core/error.h"
 
 namespace lockstep::comm {

@@ -136,6 +136,14 @@ TEST(Stacks, name_what_each_thread_is_in) {
   EXPECT_EQ(busy_text(stacks).find("sleep_until_over"), std::string::npos) << busy_text(stacks);
 }
 
+TEST(Stacks, summary_omits_a_watchdog_only_while_it_sleeps) {
+  const auto summary = [](const char* frame) {
+    return busy_text({{"lease", true, {frame, "lockstep::keep"}}});
+  };
+  EXPECT_EQ(summary("lockstep::Watchdog::sleep"), "");
+  EXPECT_EQ(summary("lockstep::renew"), "lease: renew < keep");
+}
+
 TEST(Stacks, names_are_short) {
   EXPECT_EQ(
       short_name("lockstep::comm::(anonymous namespace)::MpiTransport::move(std::span<int>, int) const"),

@@ -5,6 +5,7 @@
 #include <utility>
 #include <vector>
 
+#include "comm/compress/compression.h"
 #include "comm/note.h"
 #include "core/vector/vector.h"
 #include "trainer/sync/rows.h"
