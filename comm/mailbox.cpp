@@ -3,7 +3,9 @@
 #include <algorithm>
 #include <utility>
 
-#include "comm/transport/host_transport.h"
+#include "comm/patience.h"
+#include "comm/transport.h"
+#include "core/error.h"
 
 namespace lockstep::comm {
 

@@ -15,7 +15,7 @@
 #include "comm/collectives.h"
 #include "comm/nccl/communicator.h"
 #include "comm/nccl/watch.h"
-#include "comm/transport/rank_group.h"
+#include "comm/rank_group.h"
 #include "comm/worlds.h"
 #include "core/cuda/cuda.h"
 #include "core/device/backends.h"
@@ -285,8 +285,7 @@ std::unique_ptr<Transport> make_nccl_transport(const Options& options, World& wo
   cuda::use(site.device);
   std::unique_ptr<Transport> host = world.transport(site.deadline_s);
   const Topology topology = host->topology();
-  const auto& row = schedules().row(default_schedule({.host = false}));
-  Control control(make_collectives(std::move(host), schedules().create(row.name, Options::of(row.settings))));
+  Control control(std::move(host));
   const bool shared = ranks_share_gpu(world, site.device, control);
   if (shared) pose_as_separate_host(world);
   // NCCL has no symmetric all-reduce across hosts, so a window and its second communicator would be wasted.

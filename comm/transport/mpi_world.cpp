@@ -2,6 +2,7 @@
 #include <dlfcn.h>
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
 #include <array>
 #include <atomic>
 #include <chrono>
@@ -21,12 +22,12 @@
 #include "comm/transport/mpi_options.h"
 #include "comm/transport/processors.h"
 #include "comm/transport/rank_loss.h"
-#include "comm/transport/start_guard.h"
 #include "comm/worlds.h"
 #include "core/system/host_name.h"
 #include "core/system/hydra.h"
 #include "core/system/launcher.h"
 #include "core/system/log.h"
+#include "core/system/watchdog.h"
 
 namespace lockstep::comm {
 
@@ -56,7 +57,27 @@ void abort_instead_of_success(int exit_code, void* /*unused*/) {
   if (exit_code == 0) abort_job(static_cast<int>(Fault::communication));
 }
 
-class MpiWorld final : public World {
+/// The start-up timeout: Open MPI hangs if ranks cannot reach each other, for example over a container
+/// network. After `limit_s` the process exits, because the main thread is stuck inside MPI.
+void limit_start_up(Watchdog& self, int rank, double limit_s) {
+  using Seconds = std::chrono::duration<double>;
+  constexpr double kWarnAfter_s = 30;     // a thousand ranks start in less
+  constexpr double kRankZeroFirst_s = 4;  // rank 0 reports for all, and the launcher then ends the others
+  const double warn_s = std::min(kWarnAfter_s, limit_s / 2);
+  if (!self.sleep(Seconds(warn_s))) return;
+  if (rank == 0) {
+    log::warn(
+        "MPI has not connected all ranks within {:.0f} s: a node is slow to start, or MPI uses a network "
+        "interface that cannot reach the other nodes; run `lockstep doctor` to find the right value for "
+        "OMPI_MCA_btl_tcp_if_include (with MPICH: UCX_NET_DEVICES or FI_TCP_IFACE)",
+        warn_s);
+  }
+  if (!self.sleep(Seconds(limit_s - warn_s + (rank == 0 ? 0 : kRankZeroFirst_s)))) return;
+  log::error("rank {}: the job did not start within {:.0f} s", rank, limit_s);
+  std::_Exit(static_cast<int>(Fault::communication));
+}
+
+class MpiWorld final : public World, public FaultHandler {
  public:
   /// Takes ownership of `ranks`. For MPI_COMM_WORLD that means finalising MPI.
   MpiWorld(MpiOptions options, MPI_Comm ranks) : options_(options), job_(std::make_shared<MpiJob>(ranks)) {
@@ -101,7 +122,7 @@ class MpiWorld final : public World {
     release();
   }
 
-  void run_isolated(const IsolatedWork& work) {
+  void run_isolated(const IsolatedWork& work) const override {
     if (job_->failed || job_->watch.loss())
       throw Error(Fault::communication, "these ranks can no longer communicate", "see the earlier error");
     MPI_Comm results = duplicate_communicator(job_->world);
@@ -114,7 +135,17 @@ class MpiWorld final : public World {
     if (error) throw Error(*error);
   }
 
-  [[nodiscard]] MpiWatch& watch() const { return job_->watch; }
+  [[nodiscard]] std::string lost_host() const override {
+    const auto loss = job_->watch.loss();
+    return loss ? job_->watch.heartbeat().host_of(loss->rank) : "";
+  }
+  void announce_failure() const override { job_->watch.announce_failure(); }
+  [[nodiscard]] bool peer_has_failed() const override {
+    const auto loss = job_->watch.loss();
+    return loss && loss->kind == RankFailure::Kind::failed && loss->rank != rank_;
+  }
+
+  [[nodiscard]] const FaultHandler* fault_handler() const noexcept override { return this; }
   [[nodiscard]] int rank() const noexcept override { return rank_; }
   [[nodiscard]] int size() const noexcept override { return size_; }
   [[nodiscard]] int local_rank() const noexcept override { return local_rank_; }
@@ -182,8 +213,9 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv) {
 
 std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions& options) {
   const Launch launch = read_launch();  // MPI_Init sets variables of its own
-  std::optional<StartGuard> guard;
-  if (options.start_s > 0) guard.emplace(launch.rank, options.start_s);
+  std::optional<Watchdog> timeout;
+  if (options.start_s > 0)
+    timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options.start_s); });
   ::setenv("MPICH_MAX_THREAD_SAFETY", "multiple", 0);  // Cray MPICH caps the thread level otherwise
   int provided = MPI_THREAD_SINGLE;
   check_mpi(MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, &provided), "MPI_Init_thread");
@@ -211,24 +243,8 @@ std::unique_ptr<World> make_mpi_world(int communicator) {
 }
 
 void run_isolated(World& parent, const IsolatedWork& work) {
-  dynamic_cast<MpiWorld&>(parent).run_isolated(work);
-}
-
-std::string lost_host(World& world) {
-  const auto* mpi = dynamic_cast<MpiWorld*>(&world);
-  if (mpi == nullptr) return "";
-  const auto loss = mpi->watch().loss();
-  return loss ? mpi->watch().heartbeat().host_of(loss->rank) : "";
-}
-
-bool peer_has_failed(const World& world) {
-  const auto* mpi = dynamic_cast<const MpiWorld*>(&world);
-  const auto loss = mpi != nullptr ? mpi->watch().loss() : std::nullopt;
-  return loss && loss->kind == RankFailure::Kind::failed && loss->rank != world.rank();
-}
-
-void announce_failure(World& world) {
-  if (const auto* mpi = dynamic_cast<MpiWorld*>(&world)) mpi->watch().announce_failure();
+  if (parent.fault_handler() == nullptr) throw Error(Fault::internal, "run_isolated() needs an MPI world");
+  parent.fault_handler()->run_isolated(work);
 }
 
 std::string mpi_library() {
