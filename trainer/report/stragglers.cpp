@@ -9,7 +9,7 @@
 #include <utility>
 
 #include "comm/flight_records.h"
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
 #include "core/system/host_name.h"
 
 namespace lockstep::trainer {

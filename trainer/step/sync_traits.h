@@ -5,7 +5,6 @@
 
 #include <algorithm>
 #include <cstdint>
-#include <functional>
 #include <numeric>
 #include <optional>
 #include <string>
@@ -14,8 +13,6 @@
 #include "core/config/options.h"
 
 namespace lockstep::trainer {
-
-class WireCosts;
 
 struct SyncRequest {
   Options settings;
@@ -77,8 +74,6 @@ struct SyncTraits {
   bool capturable = true;         ///< in a CUDA graph
   bool cpu_only = false;
   std::vector<SyncTransfer> transfers = {SyncTransfer{}};  ///< all that the rule sends
-  /// Bytes that rank 0 sends for a step; null: WireCosts::gradient_step().
-  std::function<std::int64_t(const WireCosts&, std::int64_t step)> bytes = {};
 
   std::vector<Error> conflicts = {};    ///< among its own settings
   std::optional<Error> misfit = {};     ///< conflict of its settings with the number of ranks
