@@ -83,7 +83,7 @@ std::vector<FileSum> write_states(const fs::path& aside, const Checkpoint& check
 /// Publishes a checkpoint whose state files are all in `aside`.
 void complete(const fs::path& aside, const Checkpoint& checkpoint, const Manifest& manifest,
               const std::vector<FileSum>& rank_sums, ExistingCheckpoint existing) {
-  if (checkpoint.guard) std::ofstream(aside / kPeriodicMarker).flush();
+  if (checkpoint.periodic) std::ofstream(aside / kPeriodicMarker).flush();
   write_manifest(aside, manifest, rank_sums);
   if (!fs::exists(aside / kSharedFile))
     throw Error(Fault::checkpoint, "'" + aside.string() + "' was removed while it was being written",

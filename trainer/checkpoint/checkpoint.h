@@ -23,7 +23,7 @@ struct Checkpoint {
   StateMap mine;
   int ranks = 0;  ///< of a loaded one: how many wrote it
   /// Nobody asked for it: it bridges the time to the next one, and goes when that is written.
-  bool guard = false;
+  bool periodic = false;
   std::string directory = {};     ///< of a loaded one
   std::vector<int> writers = {};  ///< of a loaded one, by old rank: the rank whose file holds its state
 };

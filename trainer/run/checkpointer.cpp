@@ -83,7 +83,7 @@ Checkpoint Checkpointer::gather(const Progress& at, bool periodic, bool alone, S
   checkpoint.shared = std::move(shared_map);
   checkpoint.step = at.done;
   checkpoint.fingerprint = hash_text(run_.config.fingerprint());
-  checkpoint.guard = periodic;
+  checkpoint.periodic = periodic;
   StateWriter own(checkpoint.mine);
   run_.engine->save_own(own);
   if (!alone && run_.control.rank() != 0) return checkpoint;

@@ -21,7 +21,7 @@ class GuardTest : public testing::Test {
   [[nodiscard]] static Checkpoint made(std::int64_t step, bool guard) {
     Checkpoint checkpoint;
     checkpoint.step = step;
-    checkpoint.guard = guard;
+    checkpoint.periodic = guard;
     StateWriter(checkpoint.shared).integer("answer", 42);
     StateWriter(checkpoint.shared).scope("progress").integer("skips", 1);
     return checkpoint;
