@@ -22,7 +22,7 @@ struct Checkpoint {
   StateMap shared;
   StateMap mine;
   int ranks = 0;  ///< of a loaded one: how many wrote it
-  /// Nobody asked for it: it bridges the time to the next one, and goes when that is written.
+  /// Not scheduled by a setting, so it is deleted once a newer checkpoint exists.
   bool periodic = false;
   std::string directory = {};     ///< of a loaded one
   std::vector<int> writers = {};  ///< of a loaded one, by old rank: the rank whose file holds its state

@@ -1,6 +1,6 @@
 // Every scope of a checkpoint ("model", "optimizer", "sync", ...) is stored with its kind and version. A
 // resumed run loads a scope only if it expects that kind; otherwise the component starts fresh, and the log
-// says so.
+// reports that.
 #pragma once
 
 #include <cstdint>
