@@ -1,12 +1,23 @@
 # liblockstep as its users see it: these tests link only the shared library.
-add_executable(test_api main.cpp errors_test.cpp training_test.cpp)
+add_executable(test_api main.cpp collectives_test.cpp errors_test.cpp training_test.cpp)
 lockstep_use_profile(test_api test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(test_api PRIVATE lockstep_shared MPI::MPI_CXX lockstep_sanitizer_defaults)
 
+set(prefix mpi.api)
+set(labels)
+set(timeout 300)
+if(LOCKSTEP_SANITIZE STREQUAL "address")
+  set(prefix api.ranks) # sanitized tests are named after the directory that they test
+  set(labels sanitize)
+  set(timeout 1200)
+  lockstep_add_to_group(sanitize_tests test_api)
+  lockstep_add_to_group(sanitize_tests_api test_api)
+  set_source_files_properties(main.cpp PROPERTIES COMPILE_DEFINITIONS LOCKSTEP_CHECK_LEAKS)
+endif()
 function(lockstep_api_test ranks filter)
-  add_test(NAME mpi.api.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --bind-to none -n ${ranks} $<TARGET_FILE:test_api>
-                                         --gtest_filter=${filter})
-  lockstep_mpi_properties(mpi.api.${ranks} ${ranks})
+  add_test(NAME ${prefix}.${ranks} COMMAND ${MPIEXEC_EXECUTABLE} --bind-to none -n ${ranks} $<TARGET_FILE:test_api> --gtest_filter=${filter})
+  lockstep_mpi_properties(${prefix}.${ranks} ${ranks} ${labels})
+  set_tests_properties(${prefix}.${ranks} PROPERTIES TIMEOUT ${timeout})
 endfunction()
 lockstep_api_test(1 -*.split_*:*.lost_lock_*:*.hdf5_*)
 lockstep_api_test(3 -*.split_*)

@@ -7,7 +7,7 @@ const char* __asan_default_options() { return "allocator_may_return_null=1"; }  
 const char* __tsan_default_options() {
   return "allocator_may_return_null=1:ignore_noninstrumented_modules=1";
 }  // NOLINT
-/// HDF5 1.10 keeps a buffer when it cannot write its file.
-const char* __lsan_default_suppressions() { return "leak:libhdf5"; }  // NOLINT
+/// HDF5 1.10 keeps a buffer when it cannot write its file. PMIx, under Open MPI, leaks what it fetches.
+const char* __lsan_default_suppressions() { return "leak:libhdf5\nleak:libpmix"; }  // NOLINT
 
 }  // extern "C"
