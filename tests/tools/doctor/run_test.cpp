@@ -71,24 +71,28 @@ TEST_F(Doctor, what_hangs_is_ended_and_named) {
 }
 
 /// Ranks on cores of their own, of which the second is wanted by others too. A session of its own, so that it
-/// can be raised above whatever else runs on this machine, where that is allowed.
+/// can be raised above whatever else runs on this machine, where that is allowed. A loop finds out first,
+/// without asking the doctor, whether the first core is free.
 constexpr const char* kThrottled = R"(
-echo -15 2>/dev/null >/proc/self/autogroup
+echo -20 2>/dev/null >/proc/self/autogroup
 for i in 1 2 3 4; do
   taskset -c 1 timeout 30 sh -c 'while :; do :; done' &
   busy="$busy $!"
 done
+trap 'kill $busy' EXIT
+share=$( (TIMEFORMAT=%P; time taskset -c 0 timeout 0.5 sh -c 'while :; do :; done') 2>&1)
+[ "${share%[.,]*}" -ge 80 ] || echo "the first core is busy"
 $MPI -n 2 sh -c 'exec taskset -c ${OMPI_COMM_WORLD_RANK:-$PMI_RANK} $L doctor --scratch .'
-code=$?
-kill $busy
-exit $code
 )";
 
 TEST_F(Doctor, a_throttled_rank_is_named) {
   if (std::thread::hardware_concurrency() < 2) GTEST_SKIP() << "needs two cores";
   write_text(file("throttled.sh"), kThrottled);
-  const Ran ran = shell("setsid -w bash " + file("throttled.sh"));
-  if (holds(ran.output, "note  speed")) GTEST_SKIP() << "the other core is busy too\n" << ran.output;
+  // Other work can reach the first core after the probe, but hardly three times in a row.
+  Ran ran;
+  for (int attempt = 0; attempt < 3 && ran.code != 77; ++attempt)
+    ran = shell("setsid -w bash " + file("throttled.sh"));
+  if (ran.code == 0 && holds(ran.output, "the first core is busy")) GTEST_SKIP() << "needs an idle core";
   EXPECT_EQ(ran.code, 77);
   EXPECT_PRED2(holds, ran.output, "bad   speed       rank 1 on ");
   EXPECT_PRED2(holds, ran.output, "other processes are using the rank's core");
