@@ -46,13 +46,24 @@ class DetectorRuns : public SavedRuns {
                             "pseudo_threshold: 0.005}"};
 };
 
+// Average precision was 0.90 to 1.00 over 40 seeds. Over 10 seeds, broken detectors reached 0.30 to 0.46
+// without the box loss, 0.11 to 0.24 with swapped classes, and 0.01 to 0.08 with boxes that are 3 pixels off.
+// With the 4 channels of the other tests and 150 steps, a working one fell to 0.66.
 TEST_F(DetectorRuns, learn_to_find_the_boxes) {
-  const Outcome outcome =
-      run("run", 1, detector_ + Overrides{"optimizer=adamw", "rate.peak=0.03", "train.steps=150"});
-  EXPECT_EQ(outcome.evaluation.values.front().first, "average_precision");
-  EXPECT_GT(outcome.evaluation.values.front().second, 0.5);
-  EXPECT_LT(run("untrained", 1, detector_ + Overrides{"train.steps=1"}).evaluation.values.front().second,
-            0.2);
+  constexpr double kLeastPrecision = 0.7;
+  const auto precision = [&](const std::string& name, const Overrides& change) {
+    const Overrides learner{"model.detector.channels=[8, 8]",
+                            "batch.microbatch=6",
+                            "optimizer=adamw",
+                            "rate.peak=0.03",
+                            "rate_shape=cosine",
+                            "train.steps=200"};
+    const auto [metric, value] = run(name, 1, detector_ + learner + change).evaluation.values.front();
+    EXPECT_EQ(metric, "average_precision");
+    return value;
+  };
+  EXPECT_GT(precision("working", {}), kLeastPrecision);
+  EXPECT_LT(precision("no_box_loss", {"loss.detection.box_weight=1e-9"}), kLeastPrecision);
 }
 
 TEST_F(DetectorRuns, the_loss_and_the_model_decide_whether_the_target_is_boxes) {
