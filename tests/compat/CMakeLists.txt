@@ -20,10 +20,10 @@ foreach(program compat_collectives compat_fit_line)
   target_link_libraries(${program} PRIVATE lockstep_shared MPI::MPI_CXX)
 endforeach()
 
-foreach(suite Release_bb44092 Release_36d80bb Release_c98c6eed Programs PyTorch Controls)
+foreach(suite Release_bb44092 Release_36d80bb Release_c98c6eed Programs PyTorch_run PyTorch_own_loop Controls)
   string(TOLOWER compat.${suite} test)
   add_test(NAME ${test} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/check.py ${suite} --program $<TARGET_FILE:lockstep>
                                 --build ${CMAKE_CURRENT_BINARY_DIR} --mpiexec ${MPIEXEC_EXECUTABLE} --build-type $<CONFIG>)
   lockstep_mpi_properties(${test} 1)
 endforeach()
-set_tests_properties(compat.pytorch PROPERTIES LABELS torch SKIP_RETURN_CODE 77)
+set_tests_properties(compat.pytorch_run compat.pytorch_own_loop PROPERTIES LABELS torch SKIP_RETURN_CODE 77)

@@ -185,10 +185,14 @@ class PyTorch(Release):
         self.settings = (f"model.torch.python={self.python}",)
         super().setUp()
 
+
+class PyTorch_run(PyTorch):
     def test_run_resumes(self) -> None:
         shutil.copy(HERE / "net.py", self.work)
         self.assert_close(self.resume("runs/torch")["eval"]["loss"], *self.expected("torch"))
 
+
+class PyTorch_own_loop(PyTorch):
     def test_own_loop(self) -> None:
         package = str(Path(arguments.program).parent / "share/lockstep/python")
         output = self.execute(self.python, HERE / "own_loop.py", ranks=2, PYTHONPATH=package)
@@ -242,7 +246,7 @@ def main() -> int:
     result = unittest.main(argv=[sys.argv[0], arguments.suite], verbosity=2, exit=False).result
     if not result.wasSuccessful():
         return 1
-    return 77 if result.skipped and arguments.suite == "PyTorch" else 0
+    return 77 if result.skipped and arguments.suite.startswith("PyTorch") else 0
 
 
 if __name__ == "__main__":
