@@ -251,7 +251,7 @@ int bench_links(Context& context) {
       std::printf("%s: %s\n", name, trainer::describe_link(trainer::fit_link(link).line).c_str());
   for (const auto& [name, s_per_byte] : times.encode_s_per_byte)
     std::printf("encoding and decoding with %s: %.3g GB/s\n", name.c_str(), 1e-9 / s_per_byte);
-  write_json(path_word(*words, "json"), trainer::network_json(times).dump(2));
+  write_json(path_word(*words, "json"), trainer::JsonFields::write(times).dump(2));
   return 0;
 }
 

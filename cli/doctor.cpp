@@ -15,7 +15,7 @@
 #include "tools/doctor/interfaces.h"
 #include "tools/doctor/process.h"
 #include "tools/doctor/report.h"
-#include "tools/doctor/watchdog.h"
+#include "tools/doctor/time_limit.h"
 #include "trainer/builtin/config_schema.h"
 
 namespace lockstep::cli {
@@ -24,7 +24,6 @@ namespace {
 
 using doctor::Finding;
 using doctor::State;
-using doctor::Watchdog;
 
 constexpr double kLongest_s = 3600;
 
@@ -161,13 +160,12 @@ double limit_of(const cxxopts::ParseResult& words) {
 
 /// Collective.
 int examine(comm::World& world, const Config& config, const cxxopts::ParseResult& words,
-            const Beginning& beginning, Report& report, Watchdog& watchdog) {
+            const Beginning& beginning, Report& report, doctor::TimeLimit& watchdog) {
   std::string_view at = "ranks";
   try {
     auto transport = world.transport(doctor::kPeers_s);
     doctor::Places places{.nodes = transport->topology()};
-    comm::Control control(comm::make_collectives(std::move(transport),
-                                                 comm::schedules().create("recursive_doubling", Options())));
+    comm::Control control(std::move(transport));
     places.hosts = control.gather(node_name(world));
     report.tell_nodes(places.nodes.nodes());
     doctor::Job job{.world = world,
@@ -198,11 +196,11 @@ int run_doctor(Context& context) {
   if (!words) return 0;
   Report report(launch, path_word(*words, "json"));
   // Where all ranks hang the first should speak before another ends the job.
-  Watchdog watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),
-                    [&](const std::string& check, const Finding& finding) {
-                      report.add(check, finding);
-                      end_job(report.finish());
-                    });
+  doctor::TimeLimit watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),
+                             [&](const std::string& check, const Finding& finding) {
+                               report.add(check, finding);
+                               end_job(report.finish());
+                             });
   watchdog.expect("config", "reading the config or importing its model did not finish",
                   "check the file system, or raise --time-limit");
   const Config config = config_of(*words);

@@ -3,13 +3,10 @@
 #include <algorithm>
 #include <bit>
 #include <filesystem>
-#include <fstream>
-#include <iterator>
 #include <set>
 
 #include "cli/config_source.h"
 #include "core/device/backends.h"
-#include "core/json_text.h"
 #include "core/system/host_clock.h"
 #include "core/system/input_file.h"
 #include "core/system/path_text.h"
@@ -23,6 +20,7 @@
 #include "trainer/builtin/workload.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/external/torch_model.h"
+#include "trainer/report/run_files.h"
 #include "trainer/run/resume.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/weights/weight_file.h"
@@ -267,11 +265,10 @@ class JobChecker {
 
   /// The last job may not be the recorded one: scripts get edited, and sbatch takes options of its own.
   void compare_ranks(const std::string& run) {
-    std::ifstream file(run + "/summary.json");
-    const auto summary = parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
-    const auto before = summary.is_object() ? summary.value("ranks", nlohmann::json()) : nlohmann::json();
-    if (before.is_number_integer() && allocation_.ranks > 0 && before != allocation_.ranks)
-      warn("the run last trained on " + before.dump() + " rank(s); this job has " +
+    const auto summary = trainer::read_summary(run);
+    const int before = summary ? summary->facts.ranks : 0;
+    if (before > 0 && allocation_.ranks > 0 && before != allocation_.ranks)
+      warn("the run last trained on " + std::to_string(before) + " rank(s); this job has " +
            std::to_string(allocation_.ranks));
   }
 

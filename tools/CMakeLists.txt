@@ -58,7 +58,6 @@ lockstep_library(
           scaling/study_csv.cpp
           scaling/study_figures.cpp
           scaling/study_file.cpp
-          scaling/study_forecast.cpp
           scaling/study_page.cpp
           scaling/study_report.cpp
           scaling/tables.cpp

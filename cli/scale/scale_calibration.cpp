@@ -5,10 +5,7 @@
 #include <algorithm>
 #include <cstdio>
 #include <filesystem>
-#include <fstream>
-#include <iterator>
 
-#include "core/json_text.h"
 #include "core/system/host_clock.h"
 #include "tools/forecast/forecast.h"
 #include "tools/scaling/run_times.h"
@@ -42,13 +39,10 @@ class CalibrationLaunches {
     words.insert(words.end(), {"--json", file});
     if (!launch(ranks, words, study_.curves.front().settings, "the network on " + scaling::ranks_text(ranks)))
       return;
-    std::ifstream in(file);
-    try {
-      calibration_.networks.push_back(trainer::network_from_json(
-          parse_json<nlohmann::ordered_json>(std::string(std::istreambuf_iterator<char>(in), {}))));
-    } catch (const nlohmann::ordered_json::exception&) {
+    if (trainer::NetworkTimes network; trainer::JsonFields::read(trainer::read_json_file(file), network))
+      calibration_.networks.push_back(network);
+    else
       std::printf("note: cannot read '%s', so the forecast assumes a network\n", file.c_str());
-    }
     save();
   }
 

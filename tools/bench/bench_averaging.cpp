@@ -61,8 +61,7 @@ class AveragingRun {
       : options_(options),
         schedule_(schedule.name),
         ranks_(world.size()),
-        control_(make_collectives(world.transport(options.common.deadline_s),
-                                  schedules().create("recursive_doubling", Options()))),
+        control_(world.transport(options.common.deadline_s)),
         collectives_(
             make_collectives(transport_of(world, options.common, *schedule.schedule), schedule.schedule)),
         stream_(make_stream(options.common.device, {.name = "bench"})),

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <array>
 #include <functional>
-#include <nlohmann/json.hpp>
 #include <optional>
 #include <set>
 
@@ -164,19 +163,6 @@ class NetworkBench {
   FlatArray out_, in_;
 };
 
-nlohmann::ordered_json link_times_json(const LinkTimes& link) {
-  return {{"swaps", link.swaps}, {"gap_s", link.gap_s}, {"sharing", link.sharing}};
-}
-
-LinkTimes link_times_from_json(const nlohmann::ordered_json& json) {
-  LinkTimes link{json.at("swaps").get<decltype(link.swaps)>(), json.at("gap_s"), json.at("sharing")};
-  bool valid = link.sharing > 0 && link.gap_s >= 0 && (link.swaps.empty() || link.swaps.size() > 2);
-  for (std::size_t i = 0; i < link.swaps.size(); ++i)
-    valid = valid && link.swaps[i].second > 0 && link.swaps[i].first > (i == 0 ? 0 : link.swaps[i - 1].first);
-  if (!valid) throw nlohmann::ordered_json::other_error::create(501, "invalid link", &json);
-  return link;
-}
-
 }  // namespace
 
 double marginal_s_per_byte(const TimedSize& small, const TimedSize& large) {
@@ -188,28 +174,25 @@ NetworkTimes bench_network(const Config& config, comm::World& world) {
   return NetworkBench(config, world).measure();
 }
 
-nlohmann::ordered_json network_json(const NetworkTimes& times) {
-  return {{"ranks", times.ranks},
-          {"nodes", times.nodes},
-          {"ranks_per_node", times.ranks_per_node},
-          {"inside", link_times_json(times.inside)},
-          {"across", link_times_json(times.across)},
-          {"all_reduce_s", times.all_reduce_s},
-          {"add_s_per_byte", times.add_s_per_byte},
-          {"encode_s_per_byte", times.encode_s_per_byte}};
+static void list_fields(JsonFields& field, LinkTimes& link) {
+  field.required("swaps", link.swaps);
+  field.required("gap_s", link.gap_s);
+  field.required("sharing", link.sharing);
+  field.check(link.sharing > 0 && link.gap_s >= 0 && (link.swaps.empty() || link.swaps.size() > 2));
+  for (std::size_t i = 0; i < link.swaps.size(); ++i)
+    field.check(link.swaps[i].second > 0 && link.swaps[i].first > (i == 0 ? 0 : link.swaps[i - 1].first));
 }
 
-NetworkTimes network_from_json(const nlohmann::ordered_json& json) {
-  NetworkTimes times{.ranks = json.at("ranks"),
-                     .nodes = json.at("nodes"),
-                     .ranks_per_node = json.at("ranks_per_node"),
-                     .inside = link_times_from_json(json.at("inside")),
-                     .across = link_times_from_json(json.at("across")),
-                     .all_reduce_s = json.at("all_reduce_s"),
-                     .add_s_per_byte = json.at("add_s_per_byte"),
-                     .encode_s_per_byte = json.at("encode_s_per_byte").get<std::map<std::string, double>>()};
-  if (std::min({times.ranks, times.nodes, times.ranks_per_node}) > 0) return times;
-  throw nlohmann::ordered_json::other_error::create(501, "no ranks", &json);
+void list_fields(JsonFields& field, NetworkTimes& times) {
+  field.required("ranks", times.ranks);
+  field.required("nodes", times.nodes);
+  field.required("ranks_per_node", times.ranks_per_node);
+  field.required("inside", times.inside);
+  field.required("across", times.across);
+  field.required("all_reduce_s", times.all_reduce_s);
+  field.required("add_s_per_byte", times.add_s_per_byte);
+  field.required("encode_s_per_byte", times.encode_s_per_byte);
+  field.check(std::min({times.ranks, times.nodes, times.ranks_per_node}) > 0);
 }
 
 }  // namespace lockstep::trainer

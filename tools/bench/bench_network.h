@@ -3,13 +3,13 @@
 #pragma once
 
 #include <map>
-#include <nlohmann/json_fwd.hpp>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "comm/transport.h"
 #include "core/config/options.h"
+#include "trainer/report/json_fields.h"
 
 namespace lockstep::trainer {
 
@@ -32,9 +32,7 @@ struct NetworkTimes {
 /// Collective; blocks for up to a few seconds. All ranks get the same result.
 [[nodiscard]] NetworkTimes bench_network(const Config& config, comm::World& world);
 
-[[nodiscard]] nlohmann::ordered_json network_json(const NetworkTimes& times);
-/// Throws the JSON library's exceptions for invalid input.
-[[nodiscard]] NetworkTimes network_from_json(const nlohmann::ordered_json& json);
+void list_fields(JsonFields& field, NetworkTimes& times);
 
 struct TimedSize {
   double bytes = 0, seconds = 0;

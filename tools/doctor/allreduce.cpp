@@ -4,10 +4,10 @@
 
 #include <utility>
 
+#include "comm/collectives.h"
 #include "comm/device_transport.h"
 #include "core/device/memory.h"
 #include "tools/doctor/gpus.h"
-#include "comm/collectives.h"
 
 namespace lockstep::doctor {
 
@@ -35,12 +35,11 @@ void verify_allreduce(comm::Collectives& collectives, Device device) {
 
 Finding check_allreduce(Job& job) {
   const Device device = own_device(job);
-  if (job.control.maximum(device.kind == DeviceKind::cuda ? 0 : 1) > 0 || job.world.size() == 1)
+  if (job.control.any(device.kind != DeviceKind::cuda) || job.world.size() == 1)
     return {.value = "not checked: this needs several ranks, all on GPUs"};
   const double deadline_s = job.time_limit_s / 2;
   // A rank that fails at once must outwait those that run into the deadline.
-  comm::Control control(comm::make_collectives(job.world.transport(job.time_limit_s),
-                                               comm::schedules().create("recursive_doubling", Options())));
+  comm::Control control(job.world.transport(job.time_limit_s));
   Finding found{.limit = fmt::format("an exact result within {:.0f} s", deadline_s)};
   try {
     control.run_on_all([&] {

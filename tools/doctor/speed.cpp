@@ -123,7 +123,7 @@ Finding check_speed(Job& job) {
   const Device device = own_device(job);
   const std::string backend = trainer::backend_on(device, job.config);
   const auto options = trainer::module_options(job.config, device, 1, false).backend_options;
-  const bool crowded = job.control.maximum(job.world.local_size() > job.world.processors() ? 1 : 0) > 0;
+  const bool crowded = job.control.any(job.world.local_size() > job.world.processors());
   std::vector<Answer<Speed>> best;
   Finding found;
   for (int pass = 0; pass < kAttempts; ++pass) {

@@ -4,10 +4,9 @@
 
 #include <cstdint>
 #include <ctime>
-#include <fstream>
 
-#include "core/json_text.h"
 #include "core/system/slurm_queue.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::doctor {
 namespace {
@@ -30,16 +29,8 @@ Times own_times(const std::string& run_directory) {
 }  // namespace
 
 std::optional<double> save_seconds(const std::string& run_directory) {
-  std::ifstream log(run_directory + "/metrics.jsonl");
-  std::optional<double> newest;
-  for (std::string line; std::getline(log, line);) {
-    if (line.find("\"checkpoint\"") == std::string::npos) continue;
-    const auto event = parse_json(line);
-    if (!event.is_object() || event.value("event", nlohmann::json()) != "checkpoint") continue;
-    if (const auto seconds = event.value("seconds", nlohmann::json()); seconds.is_number())
-      newest = seconds.get<double>();
-  }
-  return newest;
+  const std::vector<double> saves = trainer::read_save_seconds(run_directory);
+  return saves.empty() ? std::nullopt : std::optional(saves.back());
 }
 
 Finding assess_time(std::optional<double> left_s, std::optional<double> save_s) {

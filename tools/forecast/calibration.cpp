@@ -4,18 +4,15 @@
 
 #include <algorithm>
 #include <cmath>
-#include <fstream>
+#include <filesystem>
 #include <iterator>
 
 #include "core/error.h"
-#include "core/json_text.h"
 #include "core/system/output.h"
 
 namespace lockstep::trainer {
 
 namespace {
-
-constexpr const char* kCalibrationFormat = "lockstep-calibration";
 
 std::string calibration_file(const std::string& folder) { return folder + "/calibration.json"; }
 
@@ -46,37 +43,33 @@ double ComputeCurve::at(std::int64_t batch) const {
       static_cast<double>(batch - below->first) / static_cast<double>(above->first - below->first));
 }
 
-Calibration read_calibration(const std::string& folder) try {
-  std::ifstream in(calibration_file(folder));
-  if (!in) return {};
-  const auto json = parse_json<nlohmann::ordered_json>(std::string(std::istreambuf_iterator<char>(in), {}));
-  if (json.at("format") != kCalibrationFormat || json.at("version") != 1)
-    throw nlohmann::ordered_json::other_error::create(501, "another format", &json);
+static void list_fields(JsonFields& field, ComputeTime& time) {
+  field.required("settings", time.settings);
+  field.required("batch", time.batch);
+  field.required("step_s", time.step_s);
+  field.required("jitter", time.jitter);
+  field.check(time.batch > 0);
+}
+
+static void list_fields(JsonFields& field, Calibration& calibration) {
+  field.format("lockstep-calibration", 1);
+  field.required("compute", calibration.compute);
+  field.required("networks", calibration.networks);
+}
+
+Calibration read_calibration(const std::string& folder) {
   Calibration calibration;
-  for (const auto& each : json.at("compute")) {
-    calibration.compute.push_back({each.at("settings").get<std::vector<std::string>>(), each.at("batch"),
-                                   each.at("step_s"), each.at("jitter")});
-    if (calibration.compute.back().batch < 1)
-      throw nlohmann::ordered_json::other_error::create(501, "no samples", &each);
-  }
-  for (const auto& each : json.at("networks")) calibration.networks.push_back(network_from_json(each));
-  return calibration;
-} catch (const nlohmann::ordered_json::exception&) {
-  throw Error(Fault::config, "'" + calibration_file(folder) + "' is not a valid calibration",
+  std::error_code unknown;
+  const std::string file = calibration_file(folder);
+  if (!std::filesystem::exists(file, unknown) || JsonFields::read(read_json_file(file), calibration))
+    return calibration;
+  throw Error(Fault::config, "'" + file + "' is not a valid calibration",
               "delete it and run `lockstep scale` again to repeat the calibration");
 }
 
 void save_calibration(const Calibration& calibration, const std::string& folder) {
-  nlohmann::ordered_json json{{"format", kCalibrationFormat}, {"version", 1}};
-  json["compute"] = json["networks"] = nlohmann::ordered_json::array();
-  for (const ComputeTime& each : calibration.compute)
-    json["compute"].push_back({{"settings", each.settings},
-                               {"batch", each.batch},
-                               {"step_s", each.step_s},
-                               {"jitter", each.jitter}});
-  for (const NetworkTimes& each : calibration.networks) json["networks"].push_back(network_json(each));
   const std::string file = calibration_file(folder);
-  if (const std::error_code refusal = replace_file(file, json.dump(2) + "\n"))
+  if (const std::error_code refusal = replace_file(file, JsonFields::text(calibration)))
     throw Error(Fault::config, "cannot write '" + file + "': " + refusal.message(),
                 "choose another --output");
 }

@@ -2,14 +2,11 @@
 
 #include <algorithm>
 #include <cmath>
-#include <fstream>
-#include <iterator>
-#include <regex>
 
 #include "core/error.h"
-#include "core/json_text.h"
 #include "tools/report/run_record.h"
 #include "tools/scaling/analysis.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::trainer {
 
@@ -63,13 +60,6 @@ std::optional<double> logged_jitter(const std::string& directory) {
   return jitter_from_quantiles(scaling::median(times), scaling::quantile(times, 0.95));
 }
 
-std::int64_t parameters_in(const std::vector<std::string>& facts) {
-  static const std::regex kModel(R"(^model: [^,]*, (\d{1,18}) parameters)");
-  for (const std::string& fact : facts)
-    if (std::smatch match; std::regex_search(fact, match, kModel)) return std::stoll(match[1]);
-  return 0;
-}
-
 }  // namespace
 
 std::int64_t scaled_batch(const MeasuredPoint& point, const Config& config, Scaling scaling) {
@@ -102,31 +92,27 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     measured.network->all_reduce_s = 0;
   }
   // A sweep may vary the model.
-  if (compute_settings(curve.settings).empty()) measured.parameters = parameters_in(study.machine);
+  if (compute_settings(curve.settings).empty()) measured.parameters = study.parameters;
   return measured;
 }
 
-Measurements run_measurements(const std::string& directory) try {
-  std::ifstream in(directory + "/summary.json");
-  const auto summary = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
-  const double batch = summary.at("samples").get<double>() / summary.at("steps").get<double>();
-  const double median_ms = summary.at("step_ms").at("median");
-  MeasuredPoint point{.ranks = summary.at("ranks"),
-                      .step_s = batch / summary.at("samples_per_s").get<double>()};
-  if (!(batch >= 1 && std::isfinite(point.step_s) && point.step_s > 0 && median_ms > 0 && point.ranks > 0))
-    throw nlohmann::json::other_error::create(501, "no time", &summary);
+Measurements run_measurements(const std::string& directory) {
+  const RunSummary summary = read_summary(directory).value_or(RunSummary());
+  const double batch = static_cast<double>(summary.samples) / static_cast<double>(summary.steps);
+  MeasuredPoint point{.ranks = summary.facts.ranks, .step_s = batch / summary.samples_per_s};
+  if (!(summary.steps > 0 && batch >= 1 && std::isfinite(point.step_s) && point.step_s > 0 &&
+        summary.step_ms.median > 0 && summary.exposed_comm_ms >= 0 && point.ranks > 0))
+    throw Error(Fault::config, "'" + directory + "' has no summary.json with step times",
+                "pass a run that has finished or was stopped, or a config with --compute-ms");
   point.batch = std::llround(batch);
   point.nodes = point.ranks == 1 ? 1 : 0;
-  const double waited_s = point.ranks == 1 ? 0 : 1e-3 * summary.at("exposed_comm_ms").get<double>();
+  const double waited_s = point.ranks == 1 ? 0 : 1e-3 * summary.exposed_comm_ms;
   point.work_s = std::max(0.0, point.step_s - waited_s);
   if (point.ranks == 1)
-    point.jitter = summary.at("steps") < kLongRun
+    point.jitter = summary.steps < kLongRun
                        ? logged_jitter(directory)
-                       : jitter_from_quantiles(median_ms, summary.at("step_ms").at("p95"));
-  return {.points = {point}, .parameters = summary.value("parameters", std::int64_t{0})};
-} catch (const nlohmann::json::exception&) {
-  throw Error(Fault::config, "'" + directory + "' has no summary.json with step times",
-              "pass a run that has finished or was stopped, or a config with --compute-ms");
+                       : jitter_from_quantiles(summary.step_ms.median, summary.step_ms.p95);
+  return {.points = {point}, .parameters = std::max<std::int64_t>(0, summary.facts.parameters)};
 }
 
 }  // namespace lockstep::trainer

@@ -57,9 +57,6 @@ struct RunRecord {
   std::vector<std::string> notes;
 };
 
-/// The keys and values of a resolved config (Config::resolved()), which may come from another version.
-[[nodiscard]] std::map<std::string, std::string> settings_in(const std::string& resolved);
-
 /// Whether training, or a Slurm job for it, has started in `directory`.
 [[nodiscard]] bool is_run_directory(const std::string& directory);
 

@@ -4,7 +4,7 @@
 #include <cmath>
 #include <initializer_list>
 
-#include "tools/report/run_record.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
@@ -153,7 +153,7 @@ std::vector<RankWork> ranks_of(const Point& point) {
 
 std::vector<Row> rows_of(const Study& study) {
   std::vector<Row> rows;
-  const auto settings = settings_in(study.config);
+  const auto settings = trainer::settings_in(study.config);
   const auto rule = settings.find("sync.name");
   const std::string recipe = rule == settings.end() ? "bulk" : rule->second;
   for (const Curve& curve : study.curves) {

@@ -8,9 +8,9 @@
 #include <map>
 #include <set>
 
-#include "tools/report/run_record.h"
 #include "tools/scaling/bottleneck.h"
 #include "tools/scaling/plan.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
@@ -21,7 +21,7 @@ bool notes_shared_cores(const std::string& note) { return note.find(" ranks shar
 
 void add_simulations(const Study& study, std::vector<std::string>& disclosures) {
   bool straggler = false, shared_gpus = false;
-  const bool knows_stragglers = settings_in(study.config).contains("debug.straggler_rank");
+  const bool knows_stragglers = trainer::settings_in(study.config).contains("debug.straggler_rank");
   for (const Curve& curve : study.curves) {
     const auto value = [&](const char* key) { return number_setting(study.config, curve.settings, key); };
     straggler = straggler || (knows_stragglers && value("debug.straggler_rank") != -1);

@@ -1,43 +1,36 @@
 #include "tools/scaling/run_times.h"
 
 #include <algorithm>
-#include <fstream>
+#include <cmath>
 #include <numeric>
 
 #include "core/error.h"
-#include "core/json_text.h"
 #include "tools/report/statistics.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
 namespace {
 
-using Json = nlohmann::json;
-
-StepTimes step_of(const Json& line) {
-  StepTimes step{.ms = line.value("step_ms", 0.0),
-                 .wire_bytes = line.value("wire_bytes", 0.0),
-                 .sent = line.value("sent", true),
-                 .agreed = line.value("agreed", true),
-                 .asynchronous = line.value("asynchronous", false)};
-  for (const Json& bucket : line.value("compression", Json::array()))
-    step.encoding_ms += bucket.value("encode_ms", 0.0) + bucket.value("decode_ms", 0.0);
-  return step;
-}
+using Json = nlohmann::ordered_json;
 
 std::vector<StepTimes> logged_steps(const std::string& directory) {
   std::vector<StepTimes> steps;
-  std::ifstream file(directory + "/metrics.jsonl");
-  for (std::string text; std::getline(file, text);) {
-    const Json line = parse_json(text);
-    if (line.is_object() && line.value("event", "") == "step") steps.push_back(step_of(line));
-  }
+  trainer::read_events(directory, [&](const trainer::RunEvent& line) {
+    if (line.event != "step" || std::isnan(line.step_ms)) return;
+    steps.push_back({.ms = line.step_ms,
+                     .wire_bytes = static_cast<double>(line.wire_bytes),
+                     .sent = line.sent,
+                     .agreed = line.agreed,
+                     .asynchronous = line.asynchronous});
+    for (const auto& bucket : line.compression)
+      steps.back().encoding_ms += bucket.encode_ms + bucket.decode_ms;
+  });
   return steps;
 }
 
 std::vector<Span> traced_spans(const std::string& file) {
-  std::ifstream in(file);
-  const Json trace = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
+  const Json trace = trainer::read_json_file(file);
   std::vector<Span> spans;
   if (!trace.is_object()) return spans;
   for (const Json& event : trace.value("traceEvents", Json::array())) {
@@ -115,24 +108,14 @@ double exposed_of(const std::vector<StepTimes>& steps) {
 }
 
 std::optional<TargetRun> read_target_run(const std::string& directory) {
-  const auto object_in = [&](const char* name) {
-    std::ifstream in(directory + name);
-    const Json json = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
-    return json.is_object() ? json : Json::object();
-  };
-  const Json outcome = object_in("/outcome.json"), summary = object_in("/summary.json");
-  try {
-    if (outcome.value("exit_code", Json()) == static_cast<int>(Fault::diverged))
-      return TargetRun{.diverged = true};
-    if (summary.value("status", "") != "done") return std::nullopt;
-    const Json& target = summary.at("target");
-    return TargetRun{.reached = target.at("reached"),
-                     .steps = summary.at("steps"),
-                     .samples = summary.at("samples"),
-                     .seconds = target.value("run_s", summary.at("seconds").get<double>())};
-  } catch (const Json::exception&) {
-    return std::nullopt;
-  }
+  if (trainer::read_outcome(directory).exit_code == static_cast<int>(Fault::diverged))
+    return TargetRun{.diverged = true};
+  const auto summary = trainer::read_summary(directory);
+  if (!summary || summary->status != "done" || !summary->target) return std::nullopt;
+  return TargetRun{.reached = summary->target->reached,
+                   .steps = static_cast<double>(summary->steps),
+                   .samples = static_cast<double>(summary->samples),
+                   .seconds = std::isnan(summary->target->run_s) ? summary->seconds : summary->target->run_s};
 }
 
 Launch read_launch_times(const std::string& directory, int ranks, int timed) {

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cstdlib>
 
-#include "tools/report/run_record.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
@@ -27,7 +27,7 @@ std::string sync_rule(const Point& point, const std::string& recipe) {
 
 double number_setting(const std::string& config, const std::vector<std::string>& settings,
                       const std::string& key) {
-  std::string value = settings_in(config)[key];
+  std::string value = trainer::settings_in(config)[key];
   for (const std::string& each : settings)
     if (each.starts_with(key + "=")) value = each.substr(key.size() + 1);
   return value == "true" ? 1 : std::strtod(value.c_str(), nullptr);

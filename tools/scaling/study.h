@@ -119,6 +119,7 @@ struct Study {
   std::string target = {};    ///< of `train.until`: "accuracy 0.94"
   double min_efficiency = 0.8;  ///< the report names the largest size that keeps it
   bool separate_jobs = false;   ///< each node count was measured in its own Slurm job
+  std::int64_t parameters = 0;  ///< of the model that was launched first; 0: unknown
   /// Appends new lines to `machine`; launches on other hosts report different details.
   void add_facts(const std::vector<std::string>& facts);
   void add_note(const std::string& note);  ///< ignores duplicates and empty strings

@@ -1,187 +1,24 @@
 // scaling.json.
 #include "tools/scaling/study.h"
 
-#include <algorithm>
-#include <cmath>
+#include <regex>
 
 #include "core/error.h"
-#include "core/json_text.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/caveats.h"
+#include "trainer/report/json_fields.h"
 
 namespace lockstep::scaling {
 
 namespace {
 
+using trainer::JsonFields;
 using OrderedJson = nlohmann::ordered_json;
-
-constexpr const char* kFormat = "lockstep-scaling";
-constexpr int kVersion = 1;
-
-OrderedJson phases_json(const Phases& phases) {
-  return {{"data", phases.data},         {"forward", phases.forward},
-          {"backward", phases.backward}, {"update", phases.update},
-          {"exposed", phases.exposed},   {"other", phases.other},
-          {"encoding", phases.encoding}, {"communication", phases.communication}};
-}
-
-Phases phases_of(const OrderedJson& json) {
-  return {.data = json.at("data"),
-          .forward = json.at("forward"),
-          .backward = json.at("backward"),
-          .update = json.at("update"),
-          .exposed = json.at("exposed"),
-          .other = json.at("other"),
-          .encoding = json.at("encoding"),
-          .communication = json.at("communication")};
-}
-
-/// JSON has no NaN.
-OrderedJson number(double value) { return std::isfinite(value) ? OrderedJson(value) : OrderedJson(); }
-double number_of(const OrderedJson& json) { return json.is_null() ? kUnknown : json.get<double>(); }
-
-OrderedJson waits_json(const Waits& waits) {
-  return {{"communication", waits.communication},
-          {"samples", waits.samples},
-          {"uneven_samples", waits.uneven_samples},
-          {"uneven_work", waits.uneven_work}};
-}
-
-Waits waits_of(const OrderedJson& json) {
-  return {.communication = json.at("communication"),
-          .samples = json.at("samples"),
-          .uneven_samples = json.at("uneven_samples"),
-          .uneven_work = json.at("uneven_work")};
-}
-
-OrderedJson ranks_json(const std::vector<RankWork>& ranks) {
-  OrderedJson all = OrderedJson::array();
-  for (const RankWork& rank : ranks)
-    all.push_back({{"busy_ms", rank.busy_ms}, {"samples_ms", rank.samples_ms}, {"last", rank.last}});
-  return all;
-}
-
-std::vector<RankWork> ranks_from_json(const OrderedJson& json) {
-  std::vector<RankWork> all;
-  for (const OrderedJson& rank : json)
-    all.push_back(
-        {.busy_ms = rank.at("busy_ms"), .samples_ms = rank.at("samples_ms"), .last = rank.at("last")});
-  return all;
-}
-
-OrderedJson launch_json(const Launch& launch) {
-  return {{"round", launch.round},
-          {"call", launch.call},
-          {"other_cores", launch.other_cores},
-          {"idle_cores", launch.idle_cores},
-          {"step_ms", launch.step_ms},
-          {"p95_ms", launch.p95_ms},
-          {"steps", launch.steps},
-          {"left_out", launch.left_out},
-          {"wire_bytes", launch.wire_bytes},
-          {"exposed_ms", number(launch.exposed_ms)},
-          {"traced_ms", launch.traced_ms},
-          {"ranks", ranks_json(launch.ranks)},
-          {"least_work_ms", launch.least_work_ms},
-          {"waits_ms", waits_json(launch.waits)},
-          {"phases_ms", phases_json(launch.phases)}};
-}
-
-Launch launch_of(const OrderedJson& json) {
-  return {.round = json.at("round"),
-          .call = json.value("call", 0),
-          .other_cores = json.at("other_cores"),
-          .idle_cores = json.at("idle_cores"),
-          .step_ms = json.at("step_ms"),
-          .p95_ms = json.at("p95_ms"),
-          .steps = json.at("steps"),
-          .left_out = json.at("left_out"),
-          .wire_bytes = json.at("wire_bytes"),
-          .exposed_ms = number_of(json.at("exposed_ms")),
-          .traced_ms = json.at("traced_ms"),
-          .ranks = ranks_from_json(json.at("ranks")),
-          .least_work_ms = json.at("least_work_ms"),
-          .waits = waits_of(json.at("waits_ms")),
-          .phases = phases_of(json.at("phases_ms"))};
-}
-
-OrderedJson target_run_json(const TargetRun& run) {
-  return {{"seed", run.seed},   {"reached", run.reached}, {"diverged", run.diverged},
-          {"steps", run.steps}, {"samples", run.samples}, {"seconds", run.seconds}};
-}
-
-TargetRun target_run_of(const OrderedJson& json) {
-  return {.seed = json.at("seed"),
-          .reached = json.at("reached"),
-          .diverged = json.at("diverged"),
-          .steps = json.at("steps"),
-          .samples = json.at("samples"),
-          .seconds = json.at("seconds")};
-}
-
-OrderedJson point_json(const Point& point) {
-  OrderedJson launches = OrderedJson::array(), target_runs = OrderedJson::array();
-  for (const TargetRun& run : point.target_runs) target_runs.push_back(target_run_json(run));
-  for (const Launch& launch : point.launches) launches.push_back(launch_json(launch));
-  return {{"ranks", point.ranks},
-          {"global_batch", point.batch},
-          {"settings", point.settings},
-          {"nodes", point.nodes},
-          {"hosts", point.placement.hosts},
-          {"machines", point.placement.machines},
-          {"threads", point.placement.threads},
-          {"cores", point.placement.cores},
-          {"gpus", point.placement.gpus},
-          {"allocated_cores", point.placement.allocated_cores},
-          {"hardware", point.placement.hardware},
-          {"algorithm", point.algorithm},
-          {"flops_per_sample", point.flops_per_sample},
-          {"steps_per_epoch", point.steps_per_epoch},
-          {"failure", point.failure},
-          {"target_runs", target_runs},
-          {"launches", launches}};
-}
-
-Point point_of(const OrderedJson& json) {
-  Point point{.ranks = json.at("ranks"),
-              .batch = json.at("global_batch"),
-              .settings = json.at("settings").get<std::vector<std::string>>(),
-              .nodes = json.value("nodes", 0),
-              .placement = {.hosts = json.value("hosts", std::vector<std::string>()),
-                            .machines = json.value("machines", 0),
-                            .threads = json.value("threads", 0),
-                            .cores = json.value("cores", 0),
-                            .gpus = json.value("gpus", 0),
-                            .allocated_cores = json.value("allocated_cores", 0),
-                            .hardware = json.value("hardware", std::vector<std::string>())},
-              .algorithm = json.value("algorithm", ""),
-              .flops_per_sample = json.value("flops_per_sample", 0.0),
-              .steps_per_epoch = json.value("steps_per_epoch", std::int64_t{0}),
-              .failure = json.value("failure", "")};
-  if (point.ranks < 1 || point.batch < 1) throw OrderedJson::other_error::create(501, "no size", &json);
-  for (const OrderedJson& run : json.value("target_runs", OrderedJson::array()))
-    point.target_runs.push_back(target_run_of(run));
-  for (const OrderedJson& launch : json.at("launches")) {
-    point.launches.push_back(launch_of(launch));
-    if (!(point.launches.back().step_ms > 0)) throw OrderedJson::other_error::create(501, "no time", &json);
-  }
-  return point;
-}
-
-Curve curve_of(const OrderedJson& json, std::size_t points) {
-  Curve curve{.mode = mode_of(json),
-              .settings = json.at("settings").get<std::vector<std::string>>(),
-              .points = json.at("points").get<std::vector<std::size_t>>()};
-  for (const std::size_t point : curve.points)
-    if (point >= points) throw OrderedJson::other_error::create(501, "no such point", &json);
-  return curve;
-}
 
 /// As people read it by script; rows_of() makes it anew from the points.
 OrderedJson results_json(const Study& study) {
   const auto interval = [](const Estimate& estimate) {
-    return OrderedJson{
-        {"value", number(estimate.value)}, {"low", number(estimate.low)}, {"high", number(estimate.high)}};
+    return OrderedJson{{"value", estimate.value}, {"low", estimate.low}, {"high", estimate.high}};
   };
   OrderedJson results = OrderedJson::array();
   for (const Row& row : rows_of(study))
@@ -196,69 +33,183 @@ OrderedJson results_json(const Study& study) {
                        {"efficiency", interval(row.efficiency)},
                        {"serial_fraction", interval(row.serial_fraction)},
                        {"exposed_communication_ms", interval(row.exposed_ms)},
-                       {"parallel_efficiency", number(row.factors.parallel())},
-                       {"load_balance", number(row.factors.load_balance)},
-                       {"communication_efficiency", number(row.factors.communication)},
-                       {"data_supply", number(row.factors.data_supply)},
-                       {"computation_efficiency", number(row.factors.computation)},
-                       {"flops_per_s", number(row.flops_per_s)},
-                       {"training_steps", number(row.training.steps)},
-                       {"training_s", number(row.training.seconds)},
-                       {"node_hours", number(row.training.hours_on(row.point->nodes))},
+                       {"parallel_efficiency", row.factors.parallel()},
+                       {"load_balance", row.factors.load_balance},
+                       {"communication_efficiency", row.factors.communication},
+                       {"data_supply", row.factors.data_supply},
+                       {"computation_efficiency", row.factors.computation},
+                       {"flops_per_s", row.flops_per_s},
+                       {"training_steps", row.training.steps},
+                       {"training_s", row.training.seconds},
+                       {"node_hours", row.training.hours_on(row.point->nodes)},
                        {"seconds_to_target", interval(row.target.seconds)},
-                       {"statistical_efficiency", number(row.target.statistical_efficiency)}});
+                       {"statistical_efficiency", row.target.statistical_efficiency}});
   return results;
 }
 
-Study study_of(const OrderedJson& json) {
-  if (json.at("format") != kFormat || json.at("version") != kVersion)
-    throw OrderedJson::other_error::create(501, "another format", &json);
-  Study study{.recipe = json.at("recipe"),
-              .config = json.at("config"),
-              .launcher = json.value("launcher", ""),
-              .machine = json.at("machine").get<std::vector<std::string>>(),
-              .notes = json.at("notes").get<std::vector<std::string>>()};
-  study.training = json.value("training_config", "");
-  study.target = json.value("target", "");
-  study.min_efficiency = json.value("min_efficiency", study.min_efficiency);
-  study.separate_jobs = json.value("separate_jobs", false);
-  if (json.contains("forecast")) study.outlook = read_forecast(json.at("forecast"));
-  for (const OrderedJson& point : json.at("points")) study.points.push_back(point_of(point));
-  for (const OrderedJson& curve : json.at("curves"))
-    study.curves.push_back(curve_of(curve, study.points.size()));
-  return study;
+void list_mode(JsonFields& field, Mode& mode) {
+  std::string name = mode_name(mode);
+  field.required("mode", name);
+  mode = name == "weak" ? Mode::weak : Mode::strong;
+}
+
+/// Studies of 0.3.0 and earlier store the count only in the description of the model.
+std::int64_t parameters_of_old_study(const Study& study) {
+  static const std::regex kModel(R"(^model: [^,]*, (\d{1,18}) parameters)");
+  for (const std::string& fact : study.machine)
+    if (std::smatch match; std::regex_search(fact, match, kModel)) return std::stoll(match[1]);
+  return 0;
 }
 
 }  // namespace
 
-std::string study_text(const Study& study) {
-  OrderedJson points = OrderedJson::array(), curves = OrderedJson::array();
-  for (const Point& point : study.points) points.push_back(point_json(point));
-  for (const Curve& curve : study.curves)
-    curves.push_back(
-        {{"mode", mode_name(curve.mode)}, {"settings", curve.settings}, {"points", curve.points}});
-  OrderedJson json{{"format", kFormat},      {"version", kVersion},
-                   {"recipe", study.recipe}, {"results", results_json(study)},
-                   {"notes", study.notes},   {"machine", study.machine},
-                   {"curves", curves},       {"points", points},
-                   {"config", study.config}};
-  json["training_config"] = study.training;
-  json["target"] = study.target;
-  json["min_efficiency"] = study.min_efficiency;
-  json["separate_jobs"] = study.separate_jobs;
-  json["disclosures"] = disclosures_of(study);
-  if (!study.launcher.empty()) json["launcher"] = study.launcher;
-  if (!study.outlook.machine.empty()) json["forecast"] = forecast_json(study.outlook);
-  return json.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";
+static void list_fields(JsonFields& field, Phases& phases) {
+  field.required("data", phases.data);
+  field.required("forward", phases.forward);
+  field.required("backward", phases.backward);
+  field.required("update", phases.update);
+  field.required("exposed", phases.exposed);
+  field.required("other", phases.other);
+  field.required("encoding", phases.encoding);
+  field.required("communication", phases.communication);
 }
 
+static void list_fields(JsonFields& field, Waits& waits) {
+  field.required("communication", waits.communication);
+  field.required("samples", waits.samples);
+  field.required("uneven_samples", waits.uneven_samples);
+  field.required("uneven_work", waits.uneven_work);
+}
+
+static void list_fields(JsonFields& field, RankWork& rank) {
+  field.required("busy_ms", rank.busy_ms);
+  field.required("samples_ms", rank.samples_ms);
+  field.required("last", rank.last);
+}
+
+static void list_fields(JsonFields& field, Launch& launch) {
+  field.required("round", launch.round);
+  field("call", launch.call);
+  field.required("other_cores", launch.other_cores);
+  field.required("idle_cores", launch.idle_cores);
+  field.required("step_ms", launch.step_ms);
+  field.required("p95_ms", launch.p95_ms);
+  field.required("steps", launch.steps);
+  field.required("left_out", launch.left_out);
+  field.required("wire_bytes", launch.wire_bytes);
+  field("exposed_ms", launch.exposed_ms);
+  field.required("traced_ms", launch.traced_ms);
+  field.required("ranks", launch.ranks);
+  field.required("least_work_ms", launch.least_work_ms);
+  field.required("waits_ms", launch.waits);
+  field.required("phases_ms", launch.phases);
+  field.check(launch.step_ms > 0);
+}
+
+static void list_fields(JsonFields& field, TargetRun& run) {
+  field.required("seed", run.seed);
+  field.required("reached", run.reached);
+  field.required("diverged", run.diverged);
+  field.required("steps", run.steps);
+  field.required("samples", run.samples);
+  field.required("seconds", run.seconds);
+}
+
+static void list_fields(JsonFields& field, Point& point) {
+  field.required("ranks", point.ranks);
+  field.required("global_batch", point.batch);
+  field.required("settings", point.settings);
+  field("nodes", point.nodes);
+  field("hosts", point.placement.hosts);
+  field("machines", point.placement.machines);
+  field("threads", point.placement.threads);
+  field("cores", point.placement.cores);
+  field("gpus", point.placement.gpus);
+  field("allocated_cores", point.placement.allocated_cores);
+  field("hardware", point.placement.hardware);
+  field("algorithm", point.algorithm);
+  field("flops_per_sample", point.flops_per_sample);
+  field("steps_per_epoch", point.steps_per_epoch);
+  field("failure", point.failure);
+  field("target_runs", point.target_runs);
+  field.required("launches", point.launches);
+  field.check(point.ranks > 0 && point.batch > 0);
+}
+
+static void list_fields(JsonFields& field, Curve& curve) {
+  list_mode(field, curve.mode);
+  field.required("settings", curve.settings);
+  field.required("points", curve.points);
+}
+
+static void list_fields(JsonFields& field, Predicted& point) {
+  list_mode(field, point.mode);
+  field.required("ranks", point.ranks);
+  field.required("global_batch", point.batch);
+  field.required("schedule", point.schedule);
+  field.required("step_ms", point.step_ms);
+  field.required("compute_ms", point.compute_ms);
+  field.required("even_compute_ms", point.even_ms);
+  field.required("speedup", point.speedup);
+  field.derived("efficiency", [&] { return point.efficiency(); });
+  field("nodes", point.nodes);
+  field("speedup_low", point.speedup_low);
+  field("speedup_high", point.speedup_high);
+  field("unexplained_ms", point.unexplained_ms);
+  field("default_link", point.default_link);
+}
+
+static void list_fields(JsonFields& field, CheckedPoint& point) {
+  list_mode(field, point.mode);
+  field.required("ranks", point.ranks);
+  field.required("measured_ms", point.measured_ms);
+  field.required("model_ms", point.model_ms);
+}
+
+static void list_fields(JsonFields& field, Alternative& alternative) {
+  list_mode(field, alternative.mode);
+  field.required("settings", alternative.settings);
+  field.required("gain", alternative.gain);
+}
+
+static void list_fields(JsonFields& field, StudyForecast& outlook) {
+  field.required("machine", outlook.machine);
+  field.required("points", outlook.points);
+  field.required("alternatives", outlook.alternatives);
+  field.required("notes", outlook.notes);
+  field("checks", outlook.checks);
+}
+
+static void list_fields(JsonFields& field, Study& study) {
+  field.format("lockstep-scaling", 1);
+  field.required("recipe", study.recipe);
+  field.derived("results", [&] { return results_json(study); });
+  field.required("notes", study.notes);
+  field.required("machine", study.machine);
+  field.required("curves", study.curves);
+  field.required("points", study.points);
+  field.required("config", study.config);
+  field("training_config", study.training);
+  field("target", study.target);
+  field("parameters", study.parameters);
+  field("min_efficiency", study.min_efficiency);
+  field("separate_jobs", study.separate_jobs);
+  field.derived("disclosures", [&] { return disclosures_of(study); });
+  field.when(!study.launcher.empty(), "launcher", study.launcher);
+  field.when(!study.outlook.machine.empty(), "forecast", study.outlook);
+  for (const Curve& curve : study.curves)
+    for (const std::size_t point : curve.points) field.check(point < study.points.size());
+}
+
+std::string study_text(const Study& study) { return JsonFields::text(study); }
+
 Study read_study(const std::string& text, const std::string& file) {
-  try {
-    return study_of(parse_json<OrderedJson>(text));
-  } catch (const OrderedJson::exception&) {
+  Study study;
+  if (!JsonFields::read(parse_json<OrderedJson>(text), study))
     throw Error(Fault::config, "'" + file + "' does not contain a scaling study",
                 "pass the directory or the scaling.json that `lockstep scale` wrote");
-  }
+  if (study.parameters == 0) study.parameters = parameters_of_old_study(study);
+  return study;
 }
 
 }  // namespace lockstep::scaling

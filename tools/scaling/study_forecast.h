@@ -1,8 +1,7 @@
-// The forecast of a scaling study, and its part of scaling.json.
+// The forecast of a scaling study.
 #pragma once
 
 #include <cstdint>
-#include <nlohmann/json_fwd.hpp>
 #include <string>
 #include <vector>
 
@@ -10,8 +9,6 @@ namespace lockstep::scaling {
 
 enum class Mode { strong, weak };
 [[nodiscard]] const char* mode_name(Mode mode);
-/// The member "mode" of an object in scaling.json.
-[[nodiscard]] Mode mode_of(const nlohmann::ordered_json& json);
 
 /// A forecast point.
 struct Predicted {
@@ -23,7 +20,7 @@ struct Predicted {
   double compute_ms = 0;                     ///< of the slowest rank
   double even_ms = 0;                        ///< of the average rank
   double speedup = 1;                        ///< relative to one rank
-  int nodes = 1;                             ///< 0: unknown
+  int nodes = 0;                             ///< 0: unknown
   double speedup_low = 0, speedup_high = 0;  ///< the range of `speedup`; 0: unknown
   double unexplained_ms = 0;                 ///< part of the step that was measured but is not simulated
   bool default_link = false;                 ///< the link between nodes was neither measured nor specified
@@ -54,9 +51,5 @@ struct StudyForecast {
   std::vector<std::string> notes;         ///< scope and limitations of the forecast
   std::vector<CheckedPoint> checks = {};
 };
-
-[[nodiscard]] nlohmann::ordered_json forecast_json(const StudyForecast& outlook);
-/// Throws the JSON library's exceptions for invalid input.
-[[nodiscard]] StudyForecast read_forecast(const nlohmann::ordered_json& json);
 
 }  // namespace lockstep::scaling

@@ -48,7 +48,7 @@ LogLine json_of(const Example& example) {
 
 std::string write_evaluation(const std::string& directory, const std::string& weights,
                              const Evaluation& evaluation) {
-  LogLine json{{"weights", weights}, {"eval", evaluation_line(0, evaluation, false).at("eval")}};
+  LogLine json{{"weights", weights}, {"eval", JsonFields::write(evaluation.values)}};
   const std::size_t classes = evaluation.classes.size();
   if (classes > 0) json["classes"] = evaluation.classes;
   for (std::size_t label = 0; label < classes; ++label) {

@@ -2,25 +2,19 @@
 // values.
 #pragma once
 
-#include "core/json_text.h"
-#include "trainer/report/run_log.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::trainer {
 
 using LogLine = nlohmann::ordered_json;
 
-/// JSON has no NaN or Inf, so these become strings.
-[[nodiscard]] LogLine json_number(double value);
-
 /// Whether `step` is logged: every `log_every` steps, plus the first and the last.
 [[nodiscard]] bool has_line(std::int64_t step, std::int64_t log_every, const RunFacts& facts);
 
-[[nodiscard]] LogLine step_line(const StepRecord& record, const RunFacts& facts);
-[[nodiscard]] LogLine noise_line(std::int64_t step, const NoiseScale& scale);
-[[nodiscard]] LogLine evaluation_line(std::int64_t step, const Evaluation& evaluation, bool best);
+[[nodiscard]] RunEvent step_line(const StepRecord& record, const RunFacts& facts);
+[[nodiscard]] RunEvent noise_line(std::int64_t step, const NoiseScale& scale);
 
-/// `target` of summary.json, and the line on the terminal.
-[[nodiscard]] LogLine target_json(const TargetEnd& target, std::int64_t steps);
+/// The line on the terminal.
 [[nodiscard]] std::string target_text(const TargetEnd& target);
 
 }  // namespace lockstep::trainer

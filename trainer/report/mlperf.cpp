@@ -53,7 +53,7 @@ class MlperfLog final : public RunLog {
     if (done < facts_.steps) open_epoch(done);
   }
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool /*best*/) override {
-    const LogLine values = evaluation_line(step, evaluation, false).at("eval");
+    const LogLine values = JsonFields::write(evaluation.values);
     const auto took = static_cast<std::int64_t>(1e3 * evaluation.seconds);
     put("INTERVAL_START", "eval_start", nullptr, place_of(step), time_ms() - took);
     put("POINT_IN_TIME", "eval_accuracy", values.begin().value(), place_of(step));

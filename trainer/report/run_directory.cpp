@@ -7,8 +7,6 @@
 #include <system_error>
 
 #include "core/error.h"
-#include "core/json_text.h"
-#include "core/system/input_file.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/run_log.h"
 
@@ -50,21 +48,6 @@ Error cannot_write(const fs::path& directory) {
           "free some space, or choose another with --run-dir"};
 }
 
-/// summary.json of a run that is done; else an empty object.
-nlohmann::json summary_when_done(const std::string& directory) {
-  const std::string file = directory + "/summary.json";
-  std::error_code unknown;
-  if (!fs::is_regular_file(file, unknown)) return nlohmann::json::object();
-  auto summary = parse_json(read_file(file, {.fault = Fault::config, .what = "the summary"}));
-  const bool done = summary.is_object() && summary.value("status", nlohmann::json()) == "done";
-  return done ? summary : nlohmann::json::object();
-}
-
-std::int64_t count_when_done(const std::string& directory, const char* key) {
-  const auto count = summary_when_done(directory).value(key, nlohmann::json());
-  return count.is_number_integer() ? count.get<std::int64_t>() : -1;
-}
-
 void make_writable(const fs::path& directory) {
   std::error_code error;
   fs::create_directories(directory, error);
@@ -89,17 +72,6 @@ std::string make_run_directory(const std::string& wanted, const std::string& nam
   std::ofstream config(directory / "config.yaml");
   if (!(config << resolved_config).flush()) throw cannot_write(directory);
   return directory.string();
-}
-
-std::int64_t done_after(const std::string& directory) { return count_when_done(directory, "steps"); }
-
-std::int64_t samples_when_done(const std::string& directory) { return count_when_done(directory, "samples"); }
-
-std::string reached_by(const std::string& directory) {
-  const auto target = summary_when_done(directory).value("target", nlohmann::json());
-  const bool reached = target.is_object() && target.value("reached", nlohmann::json()) == true;
-  const auto text = reached ? target.value("until", nlohmann::json()) : nlohmann::json();
-  return text.is_string() ? text.get<std::string>() : "";
 }
 
 }  // namespace lockstep::trainer

@@ -27,16 +27,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-using Json = LogLine;
 using Clock = std::chrono::steady_clock;
-
-/// Which ranks the others waited for, the worst first.
-Json latecomers_json(const StragglerStatistics& late) {
-  Json all = Json::array();
-  for (const StragglerCost& each : late.worst(16))
-    all.push_back({{"rank", each.rank}, {"last_in", late.share(each)}, {"cost_ms", late.cost_ms(each)}});
-  return all;
-}
 
 /// "by staleness: 0: 1, 1: 4, 2-3: 310, 4-7: 85; maximum 6".
 std::string staleness_text(const std::vector<std::int64_t>& histogram) {
@@ -84,7 +75,7 @@ class TerminalLog final : public RunLog {
   void step(const StepRecord& record) override {
     const StepResult& result = record.result;
     figures_.note(result, record.seconds, result.step == facts_.first_step);
-    loss_ = json_number(result.loss);
+    summary_.final_train_loss = result.loss;
     if (launches_) launches_->add(result.step + 1, record.seconds);
     const bool logged = has_line(result.step, log_every_, facts_);
     if (logged) {
@@ -96,11 +87,14 @@ class TerminalLog final : public RunLog {
   }
 
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
-    const Json line = evaluation_line(step, evaluation, best);
-    evaluation_ = line.at("eval");
+    const RunEvent line{.event = "evaluation",
+                        .step = step,
+                        .eval = evaluation.values,
+                        .best = best,
+                        .seconds = evaluation.seconds};
+    remember(line);
     if (launches_) launches_->add(step, evaluation.seconds);
     put_with_time(line);
-    if (best) best_ = best_of(line);
     const std::string refusal = write_evaluation(directory_, "step-" + std::to_string(step), evaluation);
     if (!refusal.empty()) log::warn("cannot write {}/evaluation.json: {}", directory_, refusal);
     print("eval     step " + std::to_string(step) + ": " + text(evaluation) + (best ? "  (best)" : ""));
@@ -112,13 +106,13 @@ class TerminalLog final : public RunLog {
   }
 
   void checkpoint(std::int64_t step, const std::string& path, double seconds) override {
-    put({{"event", "checkpoint"}, {"step", step}, {"path", path}, {"seconds", seconds}});
+    put({.event = "checkpoint", .step = step, .path = path, .seconds = seconds});
     log::debug("checkpoint {} in {:.2f} s", path, seconds);
   }
 
   void note(std::string_view sentence) override {
     print("note     " + std::string(sentence));
-    if (metrics_.is_open()) put({{"event", "note"}, {"text", std::string(sentence)}});
+    if (metrics_.is_open()) put({.event = "note", .text = std::string(sentence)});
   }
 
   void finish(const RunEnd& end) override {
@@ -152,13 +146,13 @@ class TerminalLog final : public RunLog {
     return std::chrono::duration<double>(Clock::now() - started_).count();
   }
   /// With the time that the run took up to here, also before it was resumed.
-  void put_with_time(LogLine line) {
-    line["elapsed_s"] = before_s_ + elapsed_s();
+  void put_with_time(RunEvent line) {
+    line.elapsed_s = before_s_ + elapsed_s();
     put(line);
   }
   /// A line of metrics.jsonl. On a full disk the run goes on, and the line waits.
-  void put(const Json& line) {
-    const std::string refusal = metrics_.put(line.dump());
+  void put(const RunEvent& line) {
+    const std::string refusal = metrics_.put(JsonFields::write(line).dump());
     if (!refusal.empty() && !waits_)
       print("note     cannot write " + directory_ + "/metrics.jsonl: " + refusal +
             "; training continues and its lines are buffered");
@@ -178,40 +172,39 @@ class TerminalLog final : public RunLog {
     return fmt::format(": {:.1f} ms per step (p95 {:.1f}), {}{}", figures_.median_ms(), figures_.p95_ms(),
                        throughput_text(per_second), wait);
   }
-  /// Null where no step was timed.
-  [[nodiscard]] Json timed(double figure) const { return figures_.timed() ? Json(figure) : Json(); }
   void write_summary(const RunEnd& end, double per_second, double seconds, const Goodput& goodput) {
-    Json summary{{"status", end.status},
-                 {"steps", end.steps},
-                 {"samples", facts_.samples_after(end.steps)},
-                 {"ranks", facts_.ranks},
-                 {"model", facts_.model},
-                 {"parameters", facts_.parameters},
-                 {"final_train_loss", loss_},
-                 {"eval", evaluation_},
-                 {"best", best_},
-                 {"samples_per_s", timed(per_second)},
-                 {"mean_samples_per_s", timed(speed_at(figures_.mean_ms()))},
-                 {"step_ms", {{"median", timed(figures_.median_ms())}, {"p95", timed(figures_.p95_ms())}}},
-                 {"exposed_comm_ms", timed(figures_.exposed_ms())},
-                 {"latecomers", latecomers_json(end.late)},
-                 {"wire_bytes_per_step", static_cast<std::int64_t>(figures_.wire_bytes())},
-                 {"wire_bytes_total", end.wire_bytes},
-                 {"wire_bytes_nominal", facts_.nominal_bytes},
-                 {"seconds", seconds},
-                 {"restarts", goodput.restarts},
-                 {"lost_steps", goodput.lost_steps},
-                 {"goodput", goodput.fraction},
-                 {"parameter_hash", hash_text(end.parameter_hash)},
-                 {"state_hash", hash_text(end.state_hash)},
-                 {"checkpoint", end.checkpoint}};
-    if (!end.staleness.empty()) summary["staleness_histogram"] = end.staleness;
-    if (end.energy_j >= 0) summary["energy_j"] = end.energy_j;
-    if (end.target) summary["target"] = target_json(*end.target, end.steps);
-    if (!end.split.empty()) summary["microbatches_per_rank"] = end.split;
-    if (noise_) summary["noise_scale"] = json_number(noise_->samples());
+    RunSummary summary = summary_;
+    summary.status = end.status;
+    summary.steps = end.steps;
+    summary.samples = facts_.samples_after(end.steps);
+    summary.facts = facts_;
+    if (figures_.timed()) {
+      summary.samples_per_s = per_second;
+      summary.mean_samples_per_s = speed_at(figures_.mean_ms());
+      summary.step_ms = {figures_.median_ms(), figures_.p95_ms()};
+      summary.exposed_comm_ms = figures_.exposed_ms();
+    }
+    for (const StragglerCost& each : end.late.worst(16))
+      summary.stragglers.push_back({each.rank, end.late.share(each), end.late.cost_ms(each)});
+    summary.wire_bytes_per_step = static_cast<std::int64_t>(figures_.wire_bytes());
+    summary.wire_bytes_total = end.wire_bytes;
+    summary.seconds = seconds;
+    summary.restarts = goodput.restarts;
+    summary.lost_steps = goodput.lost_steps;
+    summary.goodput = goodput.fraction;
+    summary.parameter_hash = hash_text(end.parameter_hash);
+    summary.state_hash = hash_text(end.state_hash);
+    summary.checkpoint = end.checkpoint;
+    summary.staleness_histogram = end.staleness;
+    summary.energy_j = end.energy_j;
+    summary.microbatches_per_rank = end.split;
+    if (noise_) summary.noise_scale = noise_->samples();
+    if (end.target) {
+      const auto& [until, reached, spent] = *end.target;
+      summary.target = {until, reached, end.steps, spent.total(), spent.total() - spent.start, spent};
+    }
     std::ofstream file(directory_ + "/summary.json");
-    if (!(file << summary.dump(2) << "\n").flush())
+    if (!(file << JsonFields::text(summary)).flush())
       print("note     cannot write " + directory_ + "/summary.json");
   }
   void print(const std::string& line) {
@@ -221,19 +214,12 @@ class TerminalLog final : public RunLog {
     live_line_ = false;
   }
 
-  /// Where the best evaluation was, and what it found.
-  static Json best_of(const Json& evaluation) {
-    const auto first = evaluation.at("eval").begin();
-    return {{"step", evaluation.at("step")}, {first.key(), first.value()}};
-  }
-  /// What the run was up to its checkpoint counts where the resumed one adds nothing newer.
-  void remember(const Json& line) {
-    const std::string event = line.value("event", "");
-    before_s_ = line.value("elapsed_s", before_s_);
-    if (event == "step") loss_ = line.value("loss", Json());
-    if (event != "evaluation") return;
-    evaluation_ = line.value("eval", evaluation_);
-    if (line.value("best", false)) best_ = best_of(line);
+  /// Also replays the lines up to the checkpoint, so that a resumed run has a summary of the whole run.
+  void remember(const RunEvent& line) {
+    if (!std::isnan(line.elapsed_s)) before_s_ = line.elapsed_s;
+    if (line.event == "step") summary_.final_train_loss = line.loss;
+    if (line.event == "evaluation") summary_.eval = line.eval;
+    if (line.best && !line.eval.empty()) summary_.best = {line.step, line.eval[0].first, line.eval[0].second};
   }
 
   /// A resumed run repeats the steps after its checkpoint: their old lines go.
@@ -243,13 +229,9 @@ class TerminalLog final : public RunLog {
     if (!old) return;
     std::string kept;
     for (std::string line; std::getline(old, line);) {
-      const auto parsed = parse_json<Json>(line);
-      try {
-        if (!parsed.is_object() || parsed.value("step", std::int64_t{-1}) > first_step) continue;
-        remember(parsed);
-      } catch (const Json::exception&) {
-        continue;  // no line of ours
-      }
+      RunEvent parsed;
+      if (!JsonFields::read(parse_json<LogLine>(line), parsed) || parsed.step > first_step) continue;
+      remember(parsed);
       kept += line + "\n";
     }
     old.close();
@@ -294,9 +276,7 @@ class TerminalLog final : public RunLog {
   std::optional<NoiseScale> noise_;
   bool waits_ = false;  ///< the disk takes no lines, and that was said
   StepStatistics figures_;
-  Json loss_;
-  Json evaluation_ = Json::object();
-  Json best_;
+  RunSummary summary_;  ///< until the end, only the last loss and the evaluations
 };
 
 class SilentLog final : public RunLog {

@@ -84,13 +84,13 @@ class TensorboardLog final : public RunLog {
   }
   void step(const StepRecord& record) override {
     if (has_line(record.result.step, place_.log_every, facts_))
-      put(record.result.step + 1, "train/", step_line(record, facts_));
+      put(record.result.step + 1, "train/", JsonFields::write(step_line(record, facts_)));
   }
-  void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
-    put(step, "eval/", evaluation_line(step, evaluation, best).at("eval"));
+  void evaluation(std::int64_t step, const Evaluation& evaluation, bool /*best*/) override {
+    put(step, "eval/", JsonFields::write(evaluation.values));
   }
   void noise(std::int64_t step, const NoiseScale& scale) override {
-    put(step, "noise/", noise_line(step, scale));
+    put(step, "noise/", JsonFields::write(noise_line(step, scale)));
   }
   void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
   void note(std::string_view /*sentence*/) override {}

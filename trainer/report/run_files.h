@@ -1,0 +1,123 @@
+// The files of a run directory as structs (docs/reference/run-files.md). Writers and readers share one list
+// of fields per struct, in run_files.cpp.
+//
+// The readers accept the files of any version and of killed runs: a missing or damaged field keeps its
+// default, which is NaN, -1 or empty where it means unknown.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <limits>
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "trainer/report/json_fields.h"
+#include "trainer/report/run_log.h"
+
+namespace lockstep::trainer {
+
+inline constexpr double kNotRecorded = std::numeric_limits<double>::quiet_NaN();
+
+/// summary.json, written when a run is done or stopped.
+struct RunSummary {
+  struct Best {
+    std::int64_t step = -1;
+    std::string metric;  ///< it is the key of `value`, so neither is read back
+    std::optional<double> value;
+  };
+  struct StepTime {
+    double median = kNotRecorded, p95 = kNotRecorded;
+  };
+  struct Straggler {
+    int rank = 0;
+    double last_in = 0, cost_ms = 0;
+  };
+  struct Target {
+    std::string until;
+    bool reached = false;
+    std::int64_t step = -1;
+    double seconds = kNotRecorded, run_s = kNotRecorded;  ///< with and without start-up
+    SpentTime parts = {};
+  };
+
+  std::string status;
+  std::int64_t steps = -1, samples = -1;
+  RunFacts facts = {.ranks = -1, .parameters = -1};
+  std::optional<double> final_train_loss, noise_scale;
+  NamedValues eval;
+  std::optional<Best> best;
+  double samples_per_s = kNotRecorded, mean_samples_per_s = kNotRecorded, exposed_comm_ms = kNotRecorded;
+  StepTime step_ms;
+  std::vector<Straggler> stragglers;
+  std::int64_t wire_bytes_per_step = -1, wire_bytes_total = -1, restarts = 0, lost_steps = 0;
+  double seconds = kNotRecorded, goodput = kNotRecorded, energy_j = kNotRecorded;
+  std::string parameter_hash, state_hash, checkpoint;
+  std::vector<std::int64_t> staleness_histogram, microbatches_per_rank;
+  std::optional<Target> target;
+};
+
+/// outcome.json (trainer/run/outcome_file.h).
+struct RunOutcome {
+  std::string status;
+  std::optional<int> exit_code;  ///< empty while it is running
+  std::string reason;            ///< of a failure: "<fault> error: <error>"
+  std::string error, hint;
+  std::int64_t step = -1;
+  std::string checkpoint;
+  double save_s = 0;
+  std::string launch, failed_host, host, job;
+};
+
+/// A line of metrics.jsonl.
+struct RunEvent {
+  struct Bucket {
+    int bucket = 0;
+    std::string compressor;
+    std::int64_t wire_bytes = 0;
+    double ratio = 0, encode_ms = 0, wire_ms = 0, decode_ms = 0, exposed_ms = 0;
+    std::optional<double> relative_error, cosine, residual_norm;  ///< in sampled steps
+  };
+
+  std::string event;  ///< selects which of the following groups are stored
+  std::int64_t step = -1;
+  double elapsed_s = kNotRecorded;
+  // "step"
+  double epoch = kNotRecorded, rate = 0, step_ms = kNotRecorded, exposed_comm_ms = 0, data_wait_ms = 0;
+  std::optional<double> loss, gradient_norm;
+  std::int64_t samples = -1, wire_bytes = 0, staleness = 0;
+  bool asynchronous = false, sent = true, agreed = true;
+  std::vector<Bucket> compression;
+  // "evaluation" and "checkpoint"
+  NamedValues eval;
+  bool best = false;
+  std::string path;
+  double seconds = kNotRecorded;
+  // "noise_scale"
+  std::optional<double> noise_scale, gradient_square, gradient_variance;
+  // "note"
+  std::string text;
+};
+
+void list_fields(JsonFields& field, RunSummary& summary);
+void list_fields(JsonFields& field, RunOutcome& outcome);
+void list_fields(JsonFields& field, RunEvent& line);
+
+/// Empty if the run has no summary.
+[[nodiscard]] std::optional<RunSummary> read_summary(const std::string& directory);
+/// The status is empty if there is no such file.
+[[nodiscard]] RunOutcome read_outcome(const std::string& directory, const std::string& file = "outcome.json");
+/// Calls `use` for each line of metrics.jsonl, or only for those whose event is `only`, which is much faster.
+void read_events(const std::string& directory, const std::function<void(const RunEvent&)>& use,
+                 const std::string& only = "");
+/// How long each checkpoint took to save, oldest first.
+[[nodiscard]] std::vector<double> read_save_seconds(const std::string& directory);
+
+/// The keys and values of a resolved config: "train.steps", "15". It is not checked against the schema,
+/// because it may come from another version. Empty if it is not valid YAML.
+[[nodiscard]] std::map<std::string, std::string> settings_in(const std::string& resolved);
+/// The same for the run's config.yaml.
+[[nodiscard]] std::map<std::string, std::string> read_settings(const std::string& directory);
+
+}  // namespace lockstep::trainer
