@@ -19,23 +19,14 @@ lockstep_library(
           report.cpp
           scale/scale.cpp
           scale/scale_arguments.cpp
-          scale/scale_calibration.cpp
-          scale/scale_folder.cpp
-          scale/scale_forecast.cpp
-          scale/scale_jobs.cpp
-          scale/scale_launch.cpp
           scale/scale_nodes.cpp
-          scale/scale_rounds.cpp
-          scale/scale_target.cpp
           slurm.cpp
           slurm_arguments.cpp
-          slurm_checks.cpp
           slurm_request.cpp
-          slurm_submission.cpp
           train.cpp
           trained_model.cpp
           version.cpp
-  LINKS lockstep::tools lockstep::slurm
+  LINKS lockstep::tools
   PRIVATE_LINKS cxxopts::cxxopts)
 # A --set value may contain commas, so only repeated options make a list.
 target_compile_definitions(lockstep_cli_general PRIVATE "CXXOPTS_VECTOR_DELIMITER=char(31)" LOCKSTEP_VERSION="${PROJECT_VERSION}")

@@ -98,11 +98,11 @@ void measure_beside(comm::World& world, comm::AllreduceBench& bench) {
 int bench_averages(comm::World& world, const cxxopts::ParseResult& given, const comm::AllreduceBench& bench) {
   if (given.count("beside") > 0)
     throw Error(Fault::config, "--beside and --compress cannot be combined", "pass only one of them");
-  const std::vector<comm::AveragingRow> rows = comm::bench_averaging(
+  const std::vector<bench::AveragingRow> rows = bench::bench_averaging(
       world, {.common = bench, .compressors = comm::split_parts(given["compress"].as<std::string>())});
   if (world.rank() != 0) return 0;
-  std::printf("%s", comm::averaging_table(world, rows).c_str());
-  write_json(path_word(given, "json"), comm::averaging_json(world, rows));
+  std::printf("%s", bench::averaging_table(world, rows).c_str());
+  write_json(path_word(given, "json"), bench::averaging_json(world, rows));
   return 0;
 }
 
@@ -167,7 +167,7 @@ cxxopts::Options step_usage() {
 }
 
 /// What a step does after backward: the gradient's norm, then the optimizer that the config names.
-models::StepUpdate update_of(const Config& config) {
+bench::StepUpdate update_of(const Config& config) {
   struct Parts {
     std::unique_ptr<trainer::Optimizer> optimizer;
     FlatArray squares, scalars;
@@ -189,7 +189,7 @@ models::StepUpdate update_of(const Config& config) {
 }
 
 /// What the measured microbatch is of a rank's step, where that has several; the update comes once.
-std::string step_note(const models::StepBench& bench, std::int64_t microbatches) {
+std::string step_note(const bench::StepBench& bench, std::int64_t microbatches) {
   if (microbatches < 2) return "";
   const double step_s = static_cast<double>(microbatches) * (bench.step_s - bench.update_s) + bench.update_s;
   return fmt::format(
@@ -213,16 +213,16 @@ int bench_step(Context& context) {
   const data::LoaderSpec samples = data::describe_samples(*dataset, config.section("data"), true);
   const models::Graph graph = trainer::graph_of(config, samples, options);
   const auto backend = models::make_backend(options.backend, options.backend_options);
-  const models::StepBench bench = models::bench_step(graph, *backend,
-                                                     {.compute = options.backend_options.compute,
-                                                      .threads = options.backend_options.threads,
-                                                      .rounds = (*words)["rounds"].as<int>(),
-                                                      .processor_time = words->count("processor-time") > 0,
-                                                      .sustain_s = (*words)["sustain"].as<double>(),
-                                                      .update = update_of(config)});
-  std::printf("%s%s", models::table_of(bench).c_str(),
+  const bench::StepBench bench = bench::bench_step(graph, *backend,
+                                                   {.compute = options.backend_options.compute,
+                                                    .threads = options.backend_options.threads,
+                                                    .rounds = (*words)["rounds"].as<int>(),
+                                                    .processor_time = words->count("processor-time") > 0,
+                                                    .sustain_s = (*words)["sustain"].as<double>(),
+                                                    .update = update_of(config)});
+  std::printf("%s%s", bench::table_of(bench).c_str(),
               step_note(bench, plan.global / plan.microbatch).c_str());
-  write_json(path_word(*words, "json"), models::json_of(bench));
+  write_json(path_word(*words, "json"), bench::json_of(bench));
   return 0;
 }
 
@@ -242,13 +242,13 @@ int bench_links(Context& context) {
   const auto words = parse_bench(options, context);
   if (!words) return 0;
   const Config config = load_config(*words);
-  const trainer::NetworkTimes times = trainer::bench_network(config, context.world());
+  const bench::NetworkTimes times = bench::bench_network(config, context.world());
   if (context.rank() != 0) return 0;
   std::printf("%d rank(s) on %d node(s); all-reduce of 16 bytes: %.1f us\n", times.ranks, times.nodes,
               1e6 * times.all_reduce_s);
   for (const auto& [name, link] : {std::pair{"within a node", times.inside}, {"between nodes", times.across}})
     if (!link.swaps.empty())
-      std::printf("%s: %s\n", name, trainer::describe_link(trainer::fit_link(link).line).c_str());
+      std::printf("%s: %s\n", name, forecast::describe_link(forecast::fit_link(link).line).c_str());
   for (const auto& [name, s_per_byte] : times.encode_s_per_byte)
     std::printf("encoding and decoding with %s: %.3g GB/s\n", name.c_str(), 1e-9 / s_per_byte);
   write_json(path_word(*words, "json"), trainer::JsonFields::write(times).dump(2));

@@ -46,7 +46,7 @@ int bench_compress(Context& context) {
   const auto words = parse_bench(compress_usage(), context);
   if (!words) return 0;
   const cxxopts::ParseResult& given = *words;
-  comm::CompressBench bench;
+  bench::CompressBench bench;
   bench.gradients = given["gradients"].as<std::string>();
   if (given.count("compressor") > 0) bench.compressors = parts_given(given, "compressor");
   bench.iterations = given["iterations"].as<int>();
@@ -58,18 +58,18 @@ int bench_compress(Context& context) {
       given.count("schedule") > 0 ? parts_given(given, "schedule")
                                   : std::vector<std::string>{usual_schedule(world, bench.device)});
   const bool exchanges = given.count("codecs-only") == 0;
-  if (exchanges) comm::check_bench(bench);
-  std::vector<comm::CodecRow> codecs;
+  if (exchanges) bench::check_bench(bench);
+  std::vector<bench::CodecRow> codecs;
   if (world.rank() == 0 && given["values"].as<std::int64_t>() != 0) {
-    codecs = comm::bench_codecs(given["values"].as<std::int64_t>(), given["rounds"].as<int>(), bench.device);
-    std::printf("%s", comm::codec_table(codecs, bench.device).c_str());
+    codecs = bench::bench_codecs(given["values"].as<std::int64_t>(), given["rounds"].as<int>(), bench.device);
+    std::printf("%s", bench::codec_table(codecs, bench.device).c_str());
     std::fflush(stdout);
   }
-  std::vector<comm::CompressRow> rows;
-  if (exchanges) rows = comm::bench_compress(world, bench);
+  std::vector<bench::CompressRow> rows;
+  if (exchanges) rows = bench::bench_compress(world, bench);
   if (world.rank() != 0) return 0;
-  if (!rows.empty()) std::printf("%s", comm::compress_table(world, bench, rows).c_str());
-  write_json(path_word(given, "json"), comm::compress_json(world, bench, codecs, rows));
+  if (!rows.empty()) std::printf("%s", bench::compress_table(world, bench, rows).c_str());
+  write_json(path_word(given, "json"), bench::compress_json(world, bench, codecs, rows));
   return 0;
 }
 

@@ -80,16 +80,4 @@ bool sets_key(const std::vector<std::string>& overrides, const std::string& key)
   });
 }
 
-std::string threads_key(const Config& config) {
-  const std::string device = config.part_name("device");
-  return device == "cuda" ? "" : "device." + device + ".threads";
-}
-
-bool threads_unset(const Config& config) {
-  if (threads_key(config).empty()) return false;
-  const Options device = config.part("device");
-  return !device.given("threads") ||
-         device.where("threads").ends_with(std::string(" (") + kAutomaticOrigin + ")");
-}
-
 }  // namespace lockstep::cli

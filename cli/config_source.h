@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "core/config/options.h"
+#include "tools/jobs/request.h"
 
 namespace lockstep::cli {
 
@@ -32,9 +33,6 @@ class ConfigSource {
 /// Whether one of `overrides` sets `key`.
 [[nodiscard]] bool sets_key(const std::vector<std::string>& overrides, const std::string& key);
 
-/// The thread-count setting of the config's device ("device.cpu.threads"); empty when it has none.
-[[nodiscard]] std::string threads_key(const Config& config);
-/// Whether the device has a thread count that the user did not set.
-[[nodiscard]] bool threads_unset(const Config& config);
+using jobs::threads_key, jobs::threads_unset;
 
 }  // namespace lockstep::cli

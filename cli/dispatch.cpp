@@ -18,13 +18,15 @@
 #include "cli/command.h"
 #include "cli/recipe.h"
 #include "cli/version.h"
+#include "comm/collectives.h"
 #include "comm/transport/rank_loss.h"
 #include "comm/worlds.h"
 #include "core/device/memory.h"
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
-#include "comm/collectives.h"
+#include "core/system/output.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::cli {
 
@@ -70,17 +72,25 @@ constexpr std::chrono::milliseconds kLetRankZeroSpeak{1000};
 /// has failed.
 constexpr std::chrono::milliseconds kLetLauncherSee{4000};
 
-void print_error(const char* kind, const std::string& origin, const std::string& what,
-                 const std::string& hint) {
-  const std::string where = origin.empty() ? "" : " [" + origin + "]";
-  const bool traceback = what.find("\nTraceback") != std::string::npos;
-  std::fprintf(stderr, "\nlockstep: %s error%s: %s\n", kind, where.c_str(),
-               (traceback ? what : readable(what)).c_str());
-  if (!hint.empty()) std::fprintf(stderr, "  hint: %s\n", hint.c_str());
+/// For the program that started this one, such as `lockstep scale`, which cannot rely on the launcher's
+/// output.
+void record_error(const Error& error) {
+  const char* const file = environment_variable("LOCKSTEP_ERROR_FILE");
+  if (file == nullptr || ::access(file, F_OK) == 0) return;  // later errors are consequences of the first
+  static_cast<void>(replace_file(file, trainer::JsonFields::text(trainer::failed_outcome(error))));
 }
 
-[[noreturn]] void fail(Context& context, int exit_code, const char* kind, const std::string& what,
-                       const std::string& hint) {
+void print_error(const Error& error, const std::string& origin) {
+  const std::string what = error.what(), where = origin.empty() ? "" : " [" + origin + "]";
+  const bool traceback = what.find("\nTraceback") != std::string::npos;
+  std::fprintf(stderr, "\nlockstep: %s error%s: %s\n", fault_name(error.fault()), where.c_str(),
+               (traceback ? what : readable(what)).c_str());
+  if (!error.hint().empty()) std::fprintf(stderr, "  hint: %s\n", error.hint().c_str());
+  record_error(error);
+}
+
+[[noreturn]] void fail(Context& context, const Error& error) {
+  const int exit_code = error.exit_code();
   const comm::World* const world = context.started();
   if (context.rank() != 0 && (world == nullptr || !world->speaks())) {
     std::signal(SIGTERM, SIG_DFL);  // by which a launcher ends those that have nothing to add
@@ -89,8 +99,7 @@ void print_error(const char* kind, const std::string& origin, const std::string&
     if (world != nullptr && comm::peer_has_failed(*world)) comm::abort_job(exit_code);
   }
   const bool several = world != nullptr && world->size() > 1;
-  print_error(kind, several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "", what,
-              hint);
+  print_error(error, several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "");
   if (world != nullptr) comm::abort_job(exit_code);
   abort_hydra_job(exit_code);
   std::exit(exit_code);
@@ -105,13 +114,14 @@ std::string memory_text() {
                                           static_cast<std::size_t>(allowed.rlim_cur)));
 }
 
-/// A size that was asked for, by a setting or a file, is more than there is.
+/// Call from a catch clause. A setting or a file asked for more memory than there is.
 [[noreturn]] void fail_without_memory(Context& context) {
   std::string words;
   for (int i = 0; i < context.argc(); ++i) words += std::string(i > 0 ? " " : "") + context.argv()[i];
-  fail(context, static_cast<int>(Fault::device), fault_name(Fault::device),
-       "out of memory in `lockstep " + excerpt(words) + "`: this process is limited to " + memory_text(),
-       "use a smaller file, batch or model, or raise the memory limit (ulimit -v, Slurm's --mem)");
+  fail(context,
+       {Fault::device,
+        "out of memory in `lockstep " + excerpt(words) + "`: this process is limited to " + memory_text(),
+        comm::current_error().hint()});
 }
 
 /// Data sets may have thousands of files, and systems allow 1,024 open ones unless asked for more. Launchers
@@ -132,19 +142,15 @@ int run(const Command& command, Context& context) {
     return code;
   } catch (const comm::SharedError& error) {
     std::fflush(stdout);
-    if (context.rank() == 0)
-      print_error(fault_name(error.fault()), error.origin(), error.what(), error.hint());
+    if (context.rank() == 0) print_error(error, error.origin());
     context.finish();
     return error.exit_code();
-  } catch (const Error& error) {
-    fail(context, error.exit_code(), fault_name(error.fault()), error.what(), error.hint());
   } catch (const std::bad_alloc&) {
     fail_without_memory(context);
   } catch (const std::length_error&) {  // a container that no memory could hold
     fail_without_memory(context);
-  } catch (const std::exception& error) {
-    fail(context, static_cast<int>(Fault::internal), "internal", error.what(),
-         "this is a bug in Lockstep: please report it");
+  } catch (const std::exception&) {
+    fail(context, comm::current_error());
   }
 }
 

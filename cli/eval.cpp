@@ -61,7 +61,7 @@ void keep_for_reports(const std::string& run, const std::string& weights,
 void print_evaluation(const trainer::Evaluation& evaluation) {
   for (const std::string& each : evaluation.notes) std::printf("note     %s\n", each.c_str());
   std::printf("eval     %s (%.1f s)\n", trainer::text(evaluation).c_str(), evaluation.seconds);
-  scaling::Table table{.title = "Average precision by class", .headers = {"class", "boxes"}, .rows = {}};
+  report::Table table{.title = "Average precision by class", .headers = {"class", "boxes"}, .rows = {}};
   for (std::size_t label = 0; label < evaluation.class_boxes.size(); ++label) {
     const auto& [name, boxes] = evaluation.class_boxes[label];
     if (boxes == 0) continue;
@@ -71,7 +71,7 @@ void print_evaluation(const trainer::Evaluation& evaluation) {
       table.rows.back().push_back(fmt::format("{:.5f}", value));
     }
   }
-  if (!table.rows.empty()) std::printf("%s", scaling::terminal_table(table).c_str());
+  if (!table.rows.empty()) std::printf("%s", report::terminal_table(table).c_str());
 }
 
 int run_eval_of_detections(const cxxopts::ParseResult& words) {

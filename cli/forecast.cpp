@@ -132,8 +132,8 @@ double flops_called(std::string text) {
               "use a positive number, optionally with the suffix M, G, T or P, such as 2T");
 }
 
-trainer::MachineOverrides machine_overrides(const Options& options, bool measured) {
-  trainer::MachineOverrides overrides{.fabric = options.text("fabric")};
+forecast::MachineOverrides machine_overrides(const Options& options, bool measured) {
+  forecast::MachineOverrides overrides{.fabric = options.text("fabric")};
   if (options.given("link") || !options.text("measured").empty()) {
     const comm::MeasuredLink link = link_of(options);
     overrides.across = link.line;
@@ -158,7 +158,7 @@ trainer::MachineOverrides machine_overrides(const Options& options, bool measure
 
 /// On what was changed after the measurement.
 std::vector<std::string> source_notes(const ForecastSource& source) {
-  std::vector<std::string> notes, changes = trainer::compute_settings(source.changes);
+  std::vector<std::string> notes, changes = forecast::compute_settings(source.changes);
   if (!source.sweep.empty())
     notes.push_back("The forecast starts from the measurements with " + scaling::settings_text(source.sweep) +
                     ".");
@@ -168,7 +168,7 @@ std::vector<std::string> source_notes(const ForecastSource& source) {
   if (!changes.empty())
     notes.push_back("WARNING: the compute time was measured without " + scaling::settings_text(changes) +
                     ".");
-  if (const auto links = trainer::link_settings(source.changes); !links.empty() && source.measured.network)
+  if (const auto links = forecast::link_settings(source.changes); !links.empty() && source.measured.network)
     notes.push_back("WARNING: the links were measured without " + scaling::settings_text(links) + ".");
   return notes;
 }
@@ -178,28 +178,28 @@ int run_forecast(Context& context) {
   const auto words = parse_bench(forecast_usage(), context);
   if (!words) return 0;
   const Options options = checked(*words);
-  std::optional<trainer::Scaling> mode;
+  std::optional<forecast::Scaling> mode;
   if (options.given("mode"))
-    mode = options.text("mode") == "weak" ? trainer::Scaling::weak : trainer::Scaling::strong;
+    mode = options.text("mode") == "weak" ? forecast::Scaling::weak : forecast::Scaling::strong;
   const ForecastSource source = forecast_source(*words, mode);
   load_python_model(context, source.config);
   const bool measured = !source.measured.points.empty();
-  const trainer::MachineOverrides overrides = machine_overrides(options, measured);
+  const forecast::MachineOverrides overrides = machine_overrides(options, measured);
   const std::string named = options.text("schedule");
-  trainer::ScheduleChoice choice{.all = !named.empty(), .configured = measured && named.empty()};
+  forecast::ScheduleChoice choice{.all = !named.empty(), .configured = measured && named.empty()};
   if (choice.all && named != "all") choice.names = comm::split_parts(named);
-  const trainer::GivenSamples samples{shape_called(options.text("sample")), options.integer("classes")};
-  trainer::StepLoad load = trainer::load_of(source.config, samples);
-  const trainer::Forecaster forecaster(
-      source.changes.empty() ? load : trainer::load_of(source.measured_config, samples), source.measured,
+  const forecast::GivenSamples samples{shape_called(options.text("sample")), options.integer("classes")};
+  forecast::StepLoad load = forecast::load_of(source.config, samples);
+  const forecast::Forecaster forecaster(
+      source.changes.empty() ? load : forecast::load_of(source.measured_config, samples), source.measured,
       overrides);
   load.batch = forecast_batch(source).value_or(load.batch);
-  const trainer::Machine machine = forecaster.machine(load, source.scaling);
-  trainer::Forecast all{.checks = forecaster.checks(), .notes = source_notes(source)};
+  const forecast::Machine machine = forecaster.machine(load, source.scaling);
+  forecast::Forecast all{.checks = forecaster.checks(), .notes = source_notes(source)};
   std::optional<Error> impossible;
   for (const std::int64_t count : options.integers("ranks")) {
     const int ranks = static_cast<int>(count);
-    if (const std::optional<Error> error = trainer::obstacle(load, source.scaling, ranks)) {
+    if (const std::optional<Error> error = forecast::obstacle(load, source.scaling, ranks)) {
       impossible = error;
       all.notes.push_back("No forecast for " + scaling::ranks_text(ranks) + ": " + error->what() + ".");
       continue;
@@ -208,13 +208,13 @@ int run_forecast(Context& context) {
         forecaster.forecast(load, source.scaling, ranks, choice, source.changes.empty() && named.empty());
     all.rows.insert(all.rows.end(), rows.begin(), rows.end());
     if (words->count("links") > 0)
-      all.links.push_back(trainer::sensitivity(load, machine, rows.front(), choice));
+      all.links.push_back(forecast::sensitivity(load, machine, rows.front(), choice));
   }
   if (all.rows.empty() && impossible) throw Error(*impossible);
-  std::ranges::move(trainer::batch_notes(load, all.rows), std::back_inserter(all.notes));
+  std::ranges::move(forecast::batch_notes(load, all.rows), std::back_inserter(all.notes));
   std::ranges::move(forecaster.notes(all.rows), std::back_inserter(all.notes));
-  std::printf("%s", trainer::forecast_table(load, machine, all).c_str());
-  write_json(path_word(*words, "json"), trainer::forecast_json(load, machine, all));
+  std::printf("%s", forecast::forecast_table(load, machine, all).c_str());
+  write_json(path_word(*words, "json"), forecast::forecast_json(load, machine, all));
   return 0;
 }
 

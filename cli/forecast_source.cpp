@@ -13,7 +13,7 @@ namespace lockstep::cli {
 namespace {
 
 using SettingList = std::vector<std::string>;
-using trainer::Scaling;
+using forecast::Scaling;
 
 Scaling scaling_of(const scaling::Curve& curve) {
   return curve.mode == scaling::Mode::weak ? Scaling::weak : Scaling::strong;
@@ -32,16 +32,16 @@ ForecastSource study_source(const std::filesystem::path& file, SettingList overr
                             std::optional<Scaling> mode) {
   std::ifstream in(file);
   const scaling::Study study = scaling::read_study({std::istreambuf_iterator<char>(in), {}}, file);
-  const trainer::Calibration calibration =
-      trainer::read_calibration(std::filesystem::absolute(file).parent_path());
+  const forecast::Calibration calibration =
+      forecast::read_calibration(std::filesystem::absolute(file).parent_path());
   const scaling::Curve* curve = nullptr;
-  trainer::Measurements measured;
+  forecast::Measurements measured;
   std::pair best{-1, false};
   for (const scaling::Curve& each : study.curves) {
     const auto shared = std::ranges::count_if(
         each.settings, [&](const auto& setting) { return std::ranges::count(overrides, setting) > 0; });
     const std::pair fit{static_cast<int>(shared), mode == scaling_of(each)};
-    trainer::Measurements found = trainer::study_measurements(study, each, calibration);
+    forecast::Measurements found = forecast::study_measurements(study, each, calibration);
     if (fit <= best || found.points.empty()) continue;
     best = fit;
     curve = &each;
@@ -82,7 +82,7 @@ ForecastSource forecast_source(const cxxopts::ParseResult& words, std::optional<
   take_locations(changes, before);
   return {.measured_config = load_config(run, before),
           .config = load_config(run, overrides),
-          .measured = trainer::run_measurements(path),
+          .measured = forecast::run_measurements(path),
           .changes = changes,
           .scaling = mode.value_or(Scaling::weak)};
 }
@@ -93,12 +93,12 @@ std::optional<std::int64_t> forecast_batch(const ForecastSource& source) {
     if (source.scaling == Scaling::weak || batch.integer("global") == 0) return std::nullopt;
     return batch.integer("global");
   }
-  trainer::MeasuredPoint point = source.measured.points.front();
+  forecast::MeasuredPoint point = source.measured.points.front();
   if (sets_key(source.changes, "batch.per_rank") && batch.integer("per_rank") > 0)
-    point.batch = batch.integer("per_rank") * trainer::workers_of(source.measured_config, point.ranks);
+    point.batch = batch.integer("per_rank") * forecast::workers_of(source.measured_config, point.ranks);
   else if (sets_key(source.changes, "batch.global") && batch.integer("global") > 0)
     point.batch = batch.integer("global");
-  return trainer::scaled_batch(point, source.measured_config, source.scaling);
+  return forecast::scaled_batch(point, source.measured_config, source.scaling);
 }
 
 }  // namespace lockstep::cli

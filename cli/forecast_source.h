@@ -14,16 +14,16 @@ namespace lockstep::cli {
 struct ForecastSource {
   Config measured_config;
   Config config;                          ///< with the overrides of --set
-  trainer::Measurements measured = {};    ///< no points for a config
+  forecast::Measurements measured = {};   ///< no points for a config
   std::vector<std::string> changes = {};  ///< the overrides that were not measured
   std::vector<std::string> sweep = {};    ///< the settings of the measured curve
-  trainer::Scaling scaling = trainer::Scaling::weak;
+  forecast::Scaling scaling = forecast::Scaling::weak;
 };
 
 /// `mode`: the one that was requested, if any. Of a study, takes the curve of that mode that shares the most
 /// sweep settings with the overrides. Throws Fault::config if a directory holds no step times.
 [[nodiscard]] ForecastSource forecast_source(const cxxopts::ParseResult& words,
-                                             std::optional<trainer::Scaling> mode);
+                                             std::optional<forecast::Scaling> mode);
 
 /// StepLoad::batch: as measured, unless --set changes it. None: that of the config's load.
 [[nodiscard]] std::optional<std::int64_t> forecast_batch(const ForecastSource& source);

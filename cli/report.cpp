@@ -56,19 +56,19 @@ std::string text_in(const std::string& file) {
 std::vector<std::string> repeats_in(const std::string& folder) {
   std::vector<std::string> found;
   std::error_code none;
-  if (!scaling::is_run_directory(folder))
+  if (!report::is_run_directory(folder))
     for (const fs::directory_entry& entry : fs::directory_iterator(folder, none))
-      if (scaling::is_run_directory(entry.path())) found.push_back(entry.path());
+      if (report::is_run_directory(entry.path())) found.push_back(entry.path());
   std::ranges::sort(found);
   return found.empty() ? std::vector<std::string>{folder} : found;
 }
 
 /// Runs whose folders have one name are called by their paths.
-std::vector<scaling::RunRecord> runs_in(const std::vector<std::string>& directories) {
-  std::vector<scaling::RunRecord> runs;
-  for (const std::string& directory : directories) runs.push_back(scaling::read_run(directory));
+std::vector<report::RunRecord> runs_in(const std::vector<std::string>& directories) {
+  std::vector<report::RunRecord> runs;
+  for (const std::string& directory : directories) runs.push_back(report::read_run(directory));
   const auto alike = [&](const std::string& name) {
-    return std::ranges::count(runs, name, &scaling::RunRecord::name) > 1;
+    return std::ranges::count(runs, name, &report::RunRecord::name) > 1;
   };
   std::vector<std::string> names;
   for (std::size_t run = 0; run < runs.size(); ++run)
@@ -84,19 +84,19 @@ std::string page_of_comparison(const std::vector<std::string>& folders) {
   const std::vector<std::string> before = repeats_in(folders[0]), after = repeats_in(folders[1]);
   std::vector<std::string> both = before;
   both.insert(both.end(), after.begin(), after.end());
-  const std::vector<scaling::RunRecord> runs = runs_in(both);
+  const std::vector<report::RunRecord> runs = runs_in(both);
   const auto end_of_first = runs.begin() + static_cast<std::ptrdiff_t>(before.size());
   const auto name = [](const std::string& folder) {
     const fs::path path = fs::absolute(folder).lexically_normal();
     return (path.has_filename() ? path : path.parent_path()).filename().string();
   };
   const bool alike = name(folders[0]) == name(folders[1]);
-  const scaling::Comparison comparison =
-      scaling::compared({alike ? folders[0] : name(folders[0]), {runs.begin(), end_of_first}},
-                        {alike ? folders[1] : name(folders[1]), {end_of_first, runs.end()}});
-  std::printf("%s\n", scaling::terminal_table(comparison.table).c_str());
+  const report::Comparison comparison =
+      report::compared({alike ? folders[0] : name(folders[0]), {runs.begin(), end_of_first}},
+                       {alike ? folders[1] : name(folders[1]), {end_of_first, runs.end()}});
+  std::printf("%s\n", report::terminal_table(comparison.table).c_str());
   for (const std::string& sentence : comparison.words) std::printf("%s\n", sentence.c_str());
-  return scaling::runs_page(runs, comparison);
+  return report::runs_page(runs, comparison);
 }
 
 /// Replaces the page that stands there, but no file of others.
@@ -118,11 +118,11 @@ RenderedReport report_of_runs(const std::vector<std::string>& directories, const
   std::vector<std::string> all;
   for (const std::string& directory : directories)
     std::ranges::move(repeats_in(directory), std::back_inserter(all));
-  const std::vector<scaling::RunRecord> runs = runs_in(all);
+  const std::vector<report::RunRecord> runs = runs_in(all);
   if (all == directories && runs.size() <= kMostSideBySide && rank_by.empty())
-    return {scaling::runs_page(runs), scaling::runs_text(runs)};
-  const scaling::Ranking ranking = scaling::rank_runs(runs, rank_by);
-  return {scaling::ranking_page(ranking), scaling::ranking_text(ranking)};
+    return {report::runs_page(runs), report::runs_text(runs)};
+  const report::Ranking ranking = report::rank_runs(runs, rank_by);
+  return {report::ranking_page(ranking), report::ranking_text(ranking)};
 }
 
 bool is_study(const std::string& directory) { return fs::exists(directory + "/scaling.json"); }

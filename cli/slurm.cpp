@@ -10,9 +10,7 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "cli/slurm_arguments.h"
-#include "cli/slurm_checks.h"
 #include "cli/slurm_request.h"
-#include "cli/slurm_submission.h"
 #include "core/excerpt.h"
 #include "core/system/output.h"
 #include "slurm/job.h"
@@ -20,50 +18,14 @@
 #include "slurm/shell_text.h"
 #include "slurm/site.h"
 #include "slurm/sweep.h"
+#include "tools/jobs/submission.h"
+#include "tools/jobs/times.h"
 
 namespace lockstep::cli {
 
 namespace {
 
 namespace fs = std::filesystem;
-
-/// The run directories that jobs of this name chose themselves: NAME-<number of the job>.
-std::vector<fs::path> runs_of(const std::string& name) {
-  std::vector<fs::path> runs;
-  std::error_code none;
-  for (const auto& entry : fs::directory_iterator("runs", none)) {
-    const std::string folder = entry.path().filename();
-    if (folder.starts_with(name + "-") && folder.size() > name.size() + 1 &&
-        folder.find_first_not_of("0123456789", name.size() + 1) == std::string::npos)
-      runs.push_back(entry.path());
-  }
-  return runs;
-}
-
-/// Where the recipe was trained last, in one of `folders` or, by a sweep, a level below. Empty: nowhere.
-std::string newest_run(std::vector<fs::path> folders) {
-  std::error_code none;
-  for (std::size_t i = folders.size(); i-- > 0;)
-    for (const auto& entry : fs::directory_iterator(folders[i], none)) folders.push_back(entry.path());
-  fs::path last;
-  fs::file_time_type newest = fs::file_time_type::min();
-  for (const fs::path& run : folders) {
-    const fs::file_time_type written = fs::last_write_time(run / "metrics.jsonl", none);
-    if (none || written < newest) continue;
-    newest = written;
-    last = run;
-  }
-  return last.string();
-}
-
-void add_lead_time(Job& job) {
-  const std::string time = effective_value(job, "time");
-  const std::optional<long> limit_s = time.empty() ? std::nullopt : time_limit_s(time);
-  if (job.lead_s > 0) return;
-  const std::string run =
-      newest_run(job.run_directory.empty() ? runs_of(job.name) : std::vector<fs::path>{job.run_directory});
-  job.lead_s = lead_time_s(measured_save_s(run), limit_s);
-}
 
 /// As the script chooses it. `lockstep train` numbers its runs too, so the job's number may be taken.
 std::string run_of_job(const Job& job, const std::string& number) {
@@ -82,7 +44,8 @@ void record_submission(const Job& job, const std::string& run) {
   fs::create_directories(run, failure);
   if (!failure) failure = replace_file(run + "/" + kSubmissionFile, job.snapshot);
   if (failure)
-    print_warning("cannot write to the run directory '" + run + "' from this machine: " + failure.message());
+    jobs::print_warning("cannot write to the run directory '" + run +
+                        "' from this machine: " + failure.message());
 }
 
 /// Returns the exit code.
@@ -106,23 +69,24 @@ int run_slurm(Context& context) {
   const SlurmArguments all = split_slurm_arguments({context.argv(), context.argv() + context.argc()});
   const auto words = parse_arguments(slurm_usage(), all.ours);
   if (!words) return 0;
-  const SlurmRequest request = read_request(*words, all.sbatch);
-  for (const RequestedRun& run : request.runs)
+  const jobs::SlurmRequest request = read_request(*words, all.sbatch);
+  for (const jobs::RequestedRun& run : request.runs)
     load_python_model(context, run.config, {trainer::TorchUse::Purpose::check});
   for (const std::string& note : request.notes) std::fprintf(stderr, "note: %s\n", readable(note).c_str());
   Job job = request.job;
-  add_lead_time(job);
-  const JobFindings findings = check_job(request);
+  jobs::add_lead_time(job);
+  const jobs::JobFindings findings = check_job(request);
   report_findings(findings, job, words->count("submit") > 0 && words->count("force") == 0);
   job.fewer_nodes = findings.fewer_nodes;
   job.launcher = launcher_of(request);
-  leave_out_bad_nodes(job);
+  jobs::leave_out_bad_nodes(job);
   const std::string script = batch_script(job);
   const std::string file = words->count("script") > 0 ? path_word(*words, "script") : "";
-  if (!file.empty()) write_script(file, script);
+  if (!file.empty()) jobs::write_script(file, script);
   if (words->count("submit") > 0) return submit_job(job, script);
   for (const std::string& variable : overriding_variables(job))
-    print_warning(variable + " overrides the script's #SBATCH line: unset it before sbatch, or use --submit");
+    jobs::print_warning(variable +
+                        " overrides the script's #SBATCH line: unset it before sbatch, or use --submit");
   if (file.empty())
     std::printf("%s", script.c_str());
   else

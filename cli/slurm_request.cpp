@@ -164,7 +164,7 @@ int gpu_rank_cores(const Config& config) {
 
 /// Other rules, and the transport mpi, send parameters or gradients over MPI, which then needs the fast
 /// network.
-bool only_nccl_moves_tensors(const RequestedRun& run) {
+bool only_nccl_moves_tensors(const jobs::RequestedRun& run) {
   const std::string device = run.config.part_name("device"), transport = run.config.part_name("transport");
   return (device == "auto" || device == "cuda") && (transport == "auto" || transport == "nccl") &&
          run.config.part_name("sync") == "bulk" && !run.config.part("device", "cuda").boolean("share");
@@ -183,16 +183,16 @@ class RequestReader {
     if (!reload_ && !run_.empty()) find_submission();
   }
 
-  SlurmRequest read(const Strings& sbatch) {
+  jobs::SlurmRequest read(const Strings& sbatch) {
     const ConfigSource source = base_source();
     add_sbatch_options(source.resolve(typed_).section("slurm"), sbatch);
     const Config config = source.resolve(typed_);
     const Options options = config.section("slurm");
     refuse_swept_allocation(options);
-    SlurmRequest request{job_of(config), options.text("launcher"), options.text("mpi"), {}, {}};
+    jobs::SlurmRequest request{job_of(config), options.text("launcher"), options.text("mpi"), {}, {}};
     for (SweepTask& task : request.job.sweep) request.runs.push_back(member_of(source, config, task));
     if (request.runs.empty()) request.runs.push_back({config, run_});
-    const bool all_cores = std::ranges::all_of(request.runs, [&](const RequestedRun& run) {
+    const bool all_cores = std::ranges::all_of(request.runs, [&](const jobs::RequestedRun& run) {
       return threads_unset(run.config) && threads_key(run.config) == threads_key(config) &&
              !run.config.section("train").boolean("reproducible");
     });
@@ -325,7 +325,7 @@ class RequestReader {
   }
 
   /// A member that has started keeps its own config.yaml: its differences from the snapshot join `task`.
-  RequestedRun member_of(const ConfigSource& source, const Config& base, SweepTask& task) const {
+  jobs::RequestedRun member_of(const ConfigSource& source, const Config& base, SweepTask& task) const {
     const std::string directory = run_.empty() ? "" : run_ + "/" + task.folder;
     Strings unswept = set_;
     std::erase_if(unswept, [&](const std::string& assignment) {
@@ -371,7 +371,7 @@ class RequestReader {
 
 }  // namespace
 
-SlurmRequest read_request(const cxxopts::ParseResult& words, const std::vector<std::string>& sbatch) {
+jobs::SlurmRequest read_request(const cxxopts::ParseResult& words, const std::vector<std::string>& sbatch) {
   return RequestReader(words).read(sbatch);
 }
 

@@ -3,12 +3,14 @@
 #include <cstdio>
 #include <cxxopts.hpp>
 #include <filesystem>
+#include <fstream>
 #include <thread>
 
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "comm/worlds.h"
+#include "tools/forecast/load.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/workload.h"
@@ -45,6 +47,9 @@ cxxopts::Options train_usage() {
       ("resume", "resume from the latest checkpoint in --run-dir")                                       //
       ("dry-run", "print the operations, parameters, memory use and gradient buckets without training")  //
       ("h,help", "show this help");
+  options.add_options("lockstep scale (internal)")  //
+      ("flops-file", "with --dry-run: only write the FLOPs per sample to this file",
+       cxxopts::value<std::string>());
   options.parse_positional({"config"});
   return options;
 }
@@ -69,12 +74,18 @@ std::vector<std::string> short_run(const cxxopts::ParseResult& words) {
 }
 
 /// `resumed`: the run directory of --resume, or empty.
-int dry_run(const comm::World& world, const Config& config, const std::string& resumed) {
+int dry_run(const comm::World& world, const Config& config, const std::string& resumed,
+            const cxxopts::ParseResult& words) {
   const bool one_node = trainer::on_one_node(world);
   const auto saved = resumed.empty() ? std::nullopt : trainer::resume_point_in(config, resumed);
   // On every rank, so that all end with the same code.
-  trainer::require_plan(config, {world.size(), trainer::lone_device(config).kind, one_node, saved});
-  if (world.rank() == 0)
+  const trainer::RunPlan plan =
+      trainer::require_plan(config, {world.size(), trainer::lone_device(config).kind, one_node, saved});
+  if (world.rank() != 0) return 0;
+  if (words.count("flops-file") > 0)
+    std::ofstream(words["flops-file"].as<std::string>())
+        << forecast::count_flops(config, plan.batch.microbatch);
+  else
     std::printf("%s", trainer::describe_plan(config, world.size(), one_node, saved).c_str());
   return 0;
 }
@@ -108,7 +119,7 @@ int run_train(Context& context) {
   if (const std::string made = trainer::generate_missing_data(config, world); !made.empty())
     std::printf("%s\n", made.c_str());
   config = trainer::with_initial_normalisation(config, resumed);
-  if (words->count("dry-run") > 0) return dry_run(world, config, resumed);
+  if (words->count("dry-run") > 0) return dry_run(world, config, resumed, *words);
   trainer::TrainingJob training({.directory = path_word(*words, "run-dir"),
                                  .name = std::filesystem::path(config_word(*words)).stem().string(),
                                  .training = options,

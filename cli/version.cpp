@@ -23,27 +23,31 @@ std::string compiler() {
 #endif
 }
 
+std::vector<std::pair<std::string, std::string>> components() {
+  std::vector<std::pair<std::string, std::string>> all{
+      {"MPI", comm::mpi_library()},
+      {"HDF5", data::hdf5_version()},
+      {"oneDNN", models::onednn_version()},
+      {"CPU", fmt::format("{}{}", vector_set_name(), has_wide_vectors() ? "" : ", no Winograd convolution")},
+      {"CUDA", is_built(DeviceKind::cuda) ? backend_of({DeviceKind::cuda, 0}).versions() : "no"}};
+  for (const auto& [name, version] : models::cuda_libraries()) all.emplace_back(name, version);
+  all.emplace_back("NCCL", comm::nccl_version());
+  all.emplace_back("compiler", compiler());
+  return all;
+}
+
 }  // namespace
 
 std::string version_text() {
-  constexpr auto kText =
-      "lockstep {}\n"
-      "  MPI       {}\n"
-      "  HDF5      {}\n"
-      "  oneDNN    {}\n"
-      "  CPU       {}{}\n"
-      "  CUDA      {}\n"
-      "{}"
-      "  NCCL      {}\n"
-      "  compiler  {}\n";
-  std::string libraries;
-  for (const auto& [name, version] : models::cuda_libraries())
-    libraries += fmt::format("  {:<9} {}\n", name, version);
-  return fmt::format(kText, LOCKSTEP_VERSION, comm::mpi_library(), data::hdf5_version(),
-                     models::onednn_version(), vector_set_name(),
-                     has_wide_vectors() ? "" : ", no Winograd convolution",
-                     is_built(DeviceKind::cuda) ? backend_of({DeviceKind::cuda, 0}).versions() : "no",
-                     libraries, comm::nccl_version(), compiler());
+  std::string text = "lockstep " LOCKSTEP_VERSION "\n";
+  for (const auto& [name, version] : components()) text += fmt::format("  {:<9} {}\n", name, version);
+  return text;
+}
+
+std::string version_line() {
+  std::string text = "lockstep " LOCKSTEP_VERSION;
+  for (const auto& [name, version] : components()) text += fmt::format(", {} {}", name, version);
+  return text;
 }
 
 }  // namespace lockstep::cli

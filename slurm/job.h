@@ -1,7 +1,6 @@
 // A Slurm training job and the batch script that runs it.
 #pragma once
 
-#include <optional>
 #include <string>
 #include <vector>
 
@@ -56,16 +55,5 @@ struct Job {
 
 /// Generates the script. Throws Fault::config for a value that an #SBATCH line cannot represent.
 [[nodiscard]] std::string batch_script(const Job& job);
-
-/// Parses an sbatch time limit ("30", "1:00:00", "2-12") into seconds; nullopt for UNLIMITED. Throws
-/// Fault::config if it is invalid.
-[[nodiscard]] std::optional<long> time_limit_s(const std::string& time);
-
-/// Seconds before the time limit at which to signal a run so that it can save a checkpoint; at most a quarter
-/// of `limit_s`. `save_s` is the measured save time, or 0 if unknown.
-[[nodiscard]] int lead_time_s(double save_s, std::optional<long> limit_s);
-
-/// The longest checkpoint save time logged in `run_directory`, in seconds; 0 if unknown.
-[[nodiscard]] double measured_save_s(const std::string& run_directory);
 
 }  // namespace lockstep

@@ -1,4 +1,4 @@
-# Tools built on the trainer: benchmarks, reports, scaling studies, forecasts and the doctor.
+# Tools built on the trainer: benchmarks, reports, Slurm jobs, scaling studies, forecasts and the doctor.
 lockstep_library(
   tools
   SOURCES bench/bench_averaging.cpp
@@ -33,6 +33,9 @@ lockstep_library(
           forecast/routes.cpp
           forecast/samples.cpp
           forecast/step_model.cpp
+          jobs/checks.cpp
+          jobs/submission.cpp
+          jobs/times.cpp
           report/bar_chart.cpp
           report/chart.cpp
           report/comparison.cpp
@@ -51,6 +54,13 @@ lockstep_library(
           scaling/caveats.cpp
           scaling/findings.cpp
           scaling/forecast_text.cpp
+          scaling/launch/calibration.cpp
+          scaling/launch/folder.cpp
+          scaling/launch/forecast.cpp
+          scaling/launch/jobs.cpp
+          scaling/launch/launch.cpp
+          scaling/launch/rounds.cpp
+          scaling/launch/target.cpp
           scaling/machine.cpp
           scaling/plan.cpp
           scaling/run_times.cpp
@@ -62,5 +72,5 @@ lockstep_library(
           scaling/study_report.cpp
           scaling/tables.cpp
           scaling/traces.cpp
-  LINKS lockstep::trainer
+  LINKS lockstep::trainer lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)

@@ -3,27 +3,17 @@
 //
 // Trains for some steps on each number of ranks, several times in turn, and reports how that scales.
 #include <algorithm>
-#include <cstdio>
 #include <filesystem>
 #include <optional>
-#include <sstream>
 
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "cli/recipe.h"
 #include "cli/scale/scale_arguments.h"
-#include "cli/scale/scale_calibration.h"
-#include "cli/scale/scale_folder.h"
-#include "cli/scale/scale_forecast.h"
-#include "cli/scale/scale_jobs.h"
 #include "cli/scale/scale_nodes.h"
-#include "cli/scale/scale_target.h"
 #include "cli/version.h"
-#include "comm/worlds.h"
-#include "tools/scaling/analysis.h"
-#include "tools/scaling/study_report.h"
-#include "trainer/builtin/generated_data.h"
+#include "tools/scaling/launch/folder.h"
 #include "trainer/builtin/workload.h"
 #include "trainer/metric/target.h"
 #include "trainer/setup/compression.h"
@@ -40,8 +30,7 @@ std::vector<std::string> timing_of(const cxxopts::ParseResult& words) {
   return scaling::timing_settings(load_config(words), steps_of(words));
 }
 
-/// Leaves out combinations of a sweep whose parts do not go together, and returns a sentence for each.
-/// Refuses the sweep when none is left.
+/// Removes the incompatible combinations of a sweep and returns a note for each. Throws if none is left.
 std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words, scaling::Wanted& wanted) {
   std::vector<std::string> notes;
   std::vector<std::vector<std::string>> possible;
@@ -87,25 +76,12 @@ void check_points(const Study& study, const cxxopts::ParseResult& words,
   }
 }
 
-/// The version and its libraries on one line.
-std::string build_fact() {
-  std::string fact;
-  std::istringstream words(version_text());
-  for (std::string line; std::getline(words, line);) {
-    std::istringstream parts(line);
-    std::string text;
-    for (std::string word; parts >> word;) text += (text.empty() ? "" : " ") + word;
-    fact += (fact.empty() ? "build: " : ", ") + text;
-  }
-  return fact;
-}
-
 /// The points of the study and its description, without measurements.
 Study described(const ScaleRequest& request, const Config& config, const Config& training) {
   const cxxopts::ParseResult& words = request.words;
   Study study = planned(words, config);
-  if (request.ranks_per_node > 0)
-    study.launcher += ", " + scaling::ranks_text(request.ranks_per_node) + " per node";
+  if (request.jobs.ranks_per_node > 0)
+    study.launcher += ", " + scaling::ranks_text(request.jobs.ranks_per_node) + " per node";
   study.recipe = words.count("study-name") > 0 ? words["study-name"].as<std::string>()
                                                : fs::path(words["config"].as<std::string>()).stem().string();
   study.config = config.resolved();
@@ -115,60 +91,21 @@ Study described(const ScaleRequest& request, const Config& config, const Config&
   return study;
 }
 
-Rounds rounds_for(const ScaleRequest& request, const Study& study, const std::vector<std::string>& timing) {
+scaling::Rounds rounds_for(const ScaleRequest& request, const Study& study,
+                           const std::vector<std::string>& timing) {
   const cxxopts::ParseResult& words = request.words;
-  Rounds rounds = rounds_of(words, study.recipe);
+  scaling::Rounds rounds = rounds_of(words, study.recipe);
   place_on_nodes(request, rounds);
-  rounds.training_words = {"train", find_recipe(path_word(words, "config")).file};
+  rounds.training_arguments = {"train", find_recipe(path_word(words, "config")).file};
   if (words.count("set") > 0)
-    rounds.training_words = with_settings(rounds.training_words, words["set"].as<std::vector<std::string>>());
-  rounds.words = with_settings(rounds.training_words, timing);
+    rounds.training_arguments =
+        scaling::with_settings(rounds.training_arguments, words["set"].as<std::vector<std::string>>());
+  rounds.arguments = scaling::with_settings(rounds.training_arguments, timing);
   if (study.target.empty() && words.count("seeds") > 0)
     throw Error(Fault::config, "--seeds needs a target to train to",
                 "set one, such as --set train.until.accuracy=0.9");
   if (study.target.empty() || words.count("timing-only") > 0) rounds.seeds = 0;
   return rounds;
-}
-
-/// Takes the missing measurements. The report is written even after a failure or a stop request, and also
-/// before calibration and trainings, during which a job may be killed.
-int run_study(const Rounds& rounds, const ForecastRequest& forecast, const trainer::SignalWatch& signals,
-              Study& study) {
-  if (const std::string made = trainer::generate_missing_data(*rounds.config, *comm::make_self_world());
-      !made.empty())
-    std::printf("%s\n", made.c_str());
-  std::vector<Error> failures;
-  const auto attempt = [&](const auto& work) {
-    try {
-      work();
-    } catch (const Error& error) {
-      failures.push_back(error);
-    }
-  };
-  bool running = measure(rounds, signals, study, failures);
-  int largest = 0;
-  for (const scaling::Row& row : scaling::rows_of(study))
-    if (rounds.covers(*row.point)) largest = std::max(largest, row.point->ranks);
-  const auto write_interim_report = [&] {
-    if (!running || largest == 0 || rounds.minutes <= 0) return;
-    save_study(study, rounds.folder);
-    static_cast<void>(scaling::write_report(study, scaling::study_report(study), rounds.folder));
-  };
-  attempt(write_interim_report);
-  if (running && largest > 0) attempt([&] { running = calibrate(rounds, signals, study, largest); });
-  const bool measured = !scaling::rows_of(study).empty();
-  if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });
-  if (missing_trainings(rounds, study) > 0) attempt(write_interim_report);
-  if (running) running = train_to_target(rounds, signals, study, failures);
-  save_study(study, rounds.folder);
-  if (measured || study.separate_jobs) publish_report(study, rounds.folder);
-  if (!running) {
-    std::printf("stopped by %s: run the same command again to resume\n", signals.name().c_str());
-    return trainer::kStoppedExitCode;
-  }
-  if (!failures.empty()) throw Error(failures.front());
-  if (rounds.only_ranks > 0) mark_job_complete(rounds);
-  return 0;
 }
 
 int run_scale(Context& context) {
@@ -182,24 +119,24 @@ int run_scale(Context& context) {
   const Config config = load_config(words, timing), training = load_config(words);
   Study study = described(*request, config, training);
   if (words["minutes"].as<double>() > 0) check_points(study, words, timing, config);
-  const ForecastRequest forecast = parse_forecast_request(words);
+  const scaling::ForecastRequest forecast = parse_forecast_request(words);
   if (!forecast.ranks.empty())
     load_python_model(context, config);
   else if (request->as_jobs)
     load_python_model(context, config, {trainer::TorchUse::Purpose::check});
   signals.renew();
   check_forecast(forecast, load_config(words, study.curves.front().settings));
-  Rounds rounds = rounds_for(*request, study, timing);
+  scaling::Rounds rounds = rounds_for(*request, study, timing);
   rounds.config = &config;
   check_trainings(rounds, training, study);
   if (request->as_jobs && rounds.minutes > 0) {
-    if (const std::optional<int> code = submit_study(*request, rounds, signals, study)) return *code;
+    if (const std::optional<int> code = submit_study(request->jobs, rounds, signals, study)) return *code;
     rounds.minutes = 0;
   }
-  const auto claim = claim_study_folder(rounds.folder, rounds.only_ranks > 0);
-  take_earlier(rounds.folder, false, study);
+  const auto claim = scaling::claim_study_folder(rounds.folder, rounds.only_ranks > 0);
+  merge_stored_study(rounds.folder, false, study);
   study.min_efficiency = min_efficiency.value_or(study.min_efficiency);
-  study.add_facts({build_fact()});
+  study.add_facts({"build: " + version_line()});
   save_study(study, rounds.folder);
   return run_study(rounds, forecast, signals, study);
 }

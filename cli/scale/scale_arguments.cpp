@@ -6,7 +6,8 @@
 #include <sstream>
 
 #include "cli/config_file.h"
-#include "cli/scale/scale_forecast.h"
+#include "cli/installation.h"
+#include "comm/forecast/link_text.h"
 #include "comm/worlds.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
@@ -33,7 +34,7 @@ std::vector<Mode> modes_of(const std::string& name) {
   throw unknown_name("mode", name, {"strong", "weak", "both"});
 }
 
-/// How many ranks `srun` puts on a node. Left alone it spreads the fewest over all nodes of the job.
+/// The ranks that `srun` should put on a node. By default it would spread even a few over all nodes.
 int ranks_per_node(const std::vector<std::string>& options) {
   const bool given = std::ranges::any_of(options, [](const std::string& option) {
     return option.starts_with("-N") || option.starts_with("--nodes") || option.starts_with("-w") ||
@@ -43,7 +44,7 @@ int ranks_per_node(const std::vector<std::string>& options) {
   return given || ranks == nullptr ? 0 : static_cast<int>(std::strtol(ranks, nullptr, 10));
 }
 
-/// `srun` takes the cores of a rank over from the job only before Slurm 22.05.
+/// Since Slurm 22.05, `srun` does not inherit --cpus-per-task from the job.
 void pass_cores_on(std::vector<std::string>& options) {
   const bool given = std::ranges::any_of(options, [](const std::string& option) {
     return option.starts_with("-c") || option.starts_with("--cpus-per-task");
@@ -59,11 +60,11 @@ void add_mpi_type(std::vector<std::string>& options) {
   options.push_back("--mpi=" + choose_launcher(inspect_mpi_site(comm::mpi_library()), "srun", "auto").mpi);
 }
 
-RankLauncher starter_of(const cxxopts::ParseResult& words) {
+scaling::RankLauncher starter_of(const cxxopts::ParseResult& words) {
   const std::string launcher = text_of(words, "launcher");
   if (launcher != "mpirun" && launcher != "srun")
     throw unknown_name("launcher", launcher, {"mpirun", "srun"});
-  RankLauncher starter{launcher, {}};
+  scaling::RankLauncher starter{.program = launcher, .command = {program_path()}};
   if (launcher == "mpirun") starter.options = {"--bind-to", "none"};
   std::istringstream options(text_of(words, "launcher-options"));
   for (std::string word; options >> word;) starter.options.push_back(word);
@@ -72,6 +73,20 @@ RankLauncher starter_of(const cxxopts::ParseResult& words) {
   add_mpi_type(starter.options);
   pass_cores_on(starter.options);
   return starter;
+}
+
+void add_forecast_options(cxxopts::Options& options) {
+  options.add_options()  //
+      ("forecast", "also extrapolate the measurements to these rank counts, e.g. 64,1024",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("link",
+       "forecast only: inter-node bandwidth and latency, per node (default: as measured; 100Gbit,2us if the "
+       "study has one node)",
+       cxxopts::value<std::string>())  //
+      ("ranks-per-node",
+       "ranks per node, which share its network link: with --nodes for the launches, and for the forecast "
+       "(default: as in the study)",
+       cxxopts::value<int>()->default_value("1"));
 }
 
 void add_launch_options(cxxopts::Options& options) {
@@ -152,15 +167,15 @@ cxxopts::Options scale_usage() {
   return options;
 }
 
-Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name) {
-  Rounds rounds{.starter = starter_of(words),
-                .folder = path_word(words, "output"),
-                .steps = steps_of(words),
-                .repeat = words["repeat"].as<int>(),
-                .minutes = words["minutes"].as<double>()};
+scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name) {
+  scaling::Rounds rounds{.launcher = starter_of(words),
+                         .folder = path_word(words, "output"),
+                         .steps = steps_of(words),
+                         .repeat = words["repeat"].as<int>(),
+                         .minutes = words["minutes"].as<double>()};
   if (rounds.folder.empty()) rounds.folder = "runs/" + folder_name(name) + "-scaling";
   rounds.local_only =
-      rounds.starter.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
+      rounds.launcher.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
   rounds.seeds = words["seeds"].as<int>();
   if (rounds.seeds < 1)
     throw Error(Fault::config, "--seeds must be at least 1", "use --timing-only for no training");
@@ -200,6 +215,23 @@ std::vector<int> parse_rank_counts(const std::string& option, const std::string&
               option + " " + excerpt(text) + " is not a valid list of " +
                   (option == "--nodes" ? "node" : "rank") + " counts",
               "use distinct positive integers, e.g. " + option + " 1,2,4");
+}
+
+scaling::ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words) {
+  scaling::ForecastRequest request{
+      .link = forecast::kAssumedLink,
+      .config_with = [&words](const auto& overrides) { return load_config(words, overrides); }};
+  const std::string ranks = words["forecast"].as<std::string>();
+  if (ranks.empty()) return request;
+  request.ranks = parse_rank_counts("--forecast", ranks, 100'000);
+  if (words.count("link") > 0) {
+    request.link = words["link"].as<std::string>();
+    request.overrides.across = comm::parse_link(request.link);
+  }
+  if (words.count("ranks-per-node") > 0) request.overrides.ranks_per_node = words["ranks-per-node"].as<int>();
+  if (request.overrides.ranks_per_node.value_or(1) > 0) return request;
+  throw Error(Fault::config, "--ranks-per-node must be at least 1",
+              "omit it to use the ranks per node of the study");
 }
 
 void keep_threads_equal(const cxxopts::ParseResult& words) {

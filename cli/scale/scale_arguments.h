@@ -6,8 +6,9 @@
 #include <string>
 #include <vector>
 
-#include "cli/scale/scale_rounds.h"
 #include "core/config/options.h"
+#include "tools/scaling/launch/forecast.h"
+#include "tools/scaling/launch/rounds.h"
 #include "tools/scaling/plan.h"
 
 namespace lockstep::cli {
@@ -16,11 +17,13 @@ namespace lockstep::cli {
 
 /// The functions below throw Fault::config for invalid arguments.
 /// How launches are started and repeated; `name` is the name of the config.
-[[nodiscard]] Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
+[[nodiscard]] scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
 /// "mpirun --hostfile hosts": the launcher with the options that were given.
 [[nodiscard]] std::string launcher_text(const cxxopts::ParseResult& words);
 [[nodiscard]] std::optional<double> min_efficiency_of(const cxxopts::ParseResult& words);
 [[nodiscard]] int steps_of(const cxxopts::ParseResult& words);
+/// The result refers to `words`.
+[[nodiscard]] scaling::ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words);
 /// Parses "1,2,4" into ascending rank counts of at most `most`; `option` appears in the error message.
 [[nodiscard]] std::vector<int> parse_rank_counts(const std::string& option, const std::string& text,
                                                  std::int64_t most);

@@ -9,10 +9,12 @@
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
-#include "cli/slurm_submission.h"
+#include "cli/slurm_arguments.h"
+#include "cli/slurm_request.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
+#include "tools/jobs/submission.h"
 
 namespace lockstep::cli {
 
@@ -107,7 +109,7 @@ int allocated_gpus_per_node() {
 }
 
 /// The allocation's tasks per node, else slurm.ranks_per_node, else one per GPU as far as the cores suffice.
-int allocated_ranks_per_node(const SlurmRequest& request) {
+int allocated_ranks_per_node(const jobs::SlurmRequest& request) {
   const int gpus = allocated_gpus_per_node(), cores = slurm_count("SLURM_JOB_CPUS_PER_NODE");
   int ranks = slurm_count("SLURM_NTASKS_PER_NODE");
   if (ranks <= 0) ranks = slurm_count("SLURM_NTASKS") / std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
@@ -115,7 +117,7 @@ int allocated_ranks_per_node(const SlurmRequest& request) {
     ranks = cores > 0 ? std::min(gpus, cores / std::max(1, slurm_count("SLURM_CPUS_PER_TASK"))) : gpus;
   if (ranks <= 0) ranks = allocation_of(request.job).ranks_per_node;
   if (ranks < gpus)
-    print_warning(fmt::format(
+    jobs::print_warning(fmt::format(
         "the study uses {} of the {} GPUs per node: allocate one task per GPU with --ntasks-per-node", ranks,
         gpus));
   return ranks;
@@ -129,6 +131,20 @@ void require_allocated(int nodes) {
                 "choose fewer nodes, or add --submit to run the study as separate jobs");
 }
 
+/// What `lockstep slurm` would submit on `nodes` nodes.
+jobs::SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes) {
+  ArgumentList ours =
+      scaling::with_settings(arguments.ours, {"slurm.array=[]", "slurm.spare_nodes=0", "slurm.run_dir=''"});
+  ours.push_back("--nodes=" + std::to_string(nodes));
+  jobs::SlurmRequest request = read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch);
+  for (const std::string name : {"ntasks", "gpus", "nodelist"})
+    if (name == "gpus" ? !effective_value(request.job, name).empty()
+                       : sbatch_value(request.job.options, name).has_value())
+      throw Error(Fault::config, "the sbatch option --" + name + " does not fit jobs of different sizes",
+                  "use --ranks-per-node, --gpus-per-node, --constraint or --exclude");
+  return request;
+}
+
 std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   ArgumentList own{split.slurm.front()};
   for (const OwnOption& option : split.own)
@@ -137,30 +153,35 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   if (!typed) return std::nullopt;
   if (split.has("ranks"))
     throw Error(Fault::config, "--nodes and --ranks cannot be combined", "use --nodes with --ranks-per-node");
-  ScaleRequest request{.nodes = parse_rank_counts("--nodes", (*typed)["nodes"].as<std::string>(), 65536),
-                       .slurm = split_slurm_arguments(split.slurm)};
-  if (split.has("config")) request.slurm.ours.push_back((*typed)["config"].as<std::string>());
-  const cxxopts::ParseResult job_words = *parse_arguments(slurm_usage(), request.slurm.ours);
+  SlurmArguments slurm = split_slurm_arguments(split.slurm);
+  if (split.has("config")) slurm.ours.push_back((*typed)["config"].as<std::string>());
+  ScaleRequest request{
+      .jobs = {.nodes = parse_rank_counts("--nodes", (*typed)["nodes"].as<std::string>(), 65536),
+               .request_for = [slurm](int nodes) { return slurm_request_for(slurm, nodes); },
+               .sbatch = slurm.sbatch,
+               .submit = split.has("submit"),
+               .dry_run = split.has("dry-run")}};
+  const cxxopts::ParseResult job_words = *parse_arguments(slurm_usage(), slurm.ours);
   refuse_unsupported(job_words);
-  const SlurmRequest largest = slurm_request_for(request.slurm, request.nodes.back());
+  const jobs::SlurmRequest largest = slurm_request_for(slurm, request.jobs.nodes.back());
   const Allocation allocation = allocation_of(largest.job);
-  request.ranks_per_node = allocation.ranks_per_node;
+  request.jobs.ranks_per_node = allocation.ranks_per_node;
   request.launcher = launcher_of(largest);
   request.as_jobs = split.has("submit") || split.has("dry-run") || !read_slurm_job();
-  request.force = job_words.count("force") > 0;
-  if (job_words.count("script") > 0) request.script_directory = path_word(job_words, "script");
+  request.jobs.force = job_words.count("force") > 0;
+  if (job_words.count("script") > 0) request.jobs.script_directory = path_word(job_words, "script");
   if (request.as_jobs) {  // the config must be the one that the jobs will see
     ::unsetenv("SLURM_CPUS_PER_TASK");
     if (!largest.job.threads_key.empty())
       own.insert(own.end(),
                  {"--set", fmt::format("{}={}", largest.job.threads_key, allocation.cpus_per_rank)});
   } else {
-    refuse_job_options(job_words, request.slurm.sbatch);
-    require_allocated(split.has("only-nodes") ? (*typed)["only-nodes"].as<int>() : request.nodes.back());
-    if (!split.has("ranks-per-node")) request.ranks_per_node = allocated_ranks_per_node(largest);
+    refuse_job_options(job_words, slurm.sbatch);
+    require_allocated(split.has("only-nodes") ? (*typed)["only-nodes"].as<int>() : request.jobs.nodes.back());
+    if (!split.has("ranks-per-node")) request.jobs.ranks_per_node = allocated_ranks_per_node(largest);
   }
   std::vector<std::int64_t> ranks;
-  for (const std::int64_t nodes : request.nodes) ranks.push_back(nodes * request.ranks_per_node);
+  for (const std::int64_t nodes : request.jobs.nodes) ranks.push_back(nodes * request.jobs.ranks_per_node);
   const bool srun = request.launcher.kind == JobLauncher::Kind::srun;
   own.insert(own.end(), {fmt::format("--ranks={}", fmt::join(ranks, ",")),
                          srun ? "--launcher=srun" : "--launcher=mpirun",
@@ -169,7 +190,9 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   for (const OwnOption& option : split.own)
     if (option.name != "set" && option.name != "submit" && option.name != "dry-run" &&
         option.name != "config")
-      request.for_job.insert(request.for_job.end(), option.arguments.begin(), option.arguments.end());
+      request.jobs.arguments.insert(request.jobs.arguments.end(), option.arguments.begin(),
+                                    option.arguments.end());
+  request.jobs.arguments.emplace_back(srun ? "--launcher=srun" : "--launcher=mpirun");
   return request;
 }
 
@@ -187,25 +210,12 @@ std::optional<ScaleRequest> read_scale_request(const Context& context) {
   return ScaleRequest{*words};
 }
 
-SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes) {
-  ArgumentList ours =
-      with_settings(arguments.ours, {"slurm.array=[]", "slurm.spare_nodes=0", "slurm.run_dir=''"});
-  ours.push_back("--nodes=" + std::to_string(nodes));
-  SlurmRequest request = read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch);
-  for (const std::string name : {"ntasks", "gpus", "nodelist"})
-    if (name == "gpus" ? !effective_value(request.job, name).empty()
-                       : sbatch_value(request.job.options, name).has_value())
-      throw Error(Fault::config, "the sbatch option --" + name + " does not fit jobs of different sizes",
-                  "use --ranks-per-node, --gpus-per-node, --constraint or --exclude");
-  return request;
-}
-
-void place_on_nodes(const ScaleRequest& request, Rounds& rounds) {
-  if (request.nodes.empty()) return;
+void place_on_nodes(const ScaleRequest& request, scaling::Rounds& rounds) {
+  if (request.jobs.nodes.empty()) return;
   const cxxopts::ParseResult& words = request.words;
-  RankLauncher& starter = rounds.starter;
+  scaling::RankLauncher& starter = rounds.launcher;
   starter.placement = request.launcher.kind;
-  starter.ranks_per_node = request.ranks_per_node;
+  starter.ranks_per_node = request.jobs.ranks_per_node;
   starter.cores_per_rank = std::max(1, slurm_count("SLURM_CPUS_PER_TASK"));
   rounds.local_only = false;
   if (request.launcher.kind != JobLauncher::Kind::srun) {
@@ -221,12 +231,16 @@ void place_on_nodes(const ScaleRequest& request, Rounds& rounds) {
       if (const char* const value = environment_variable(variable))
         starter.prefix.push_back(fmt::format("{}={}", variable, value));
   }
-  if (words.count("container") > 0)
-    for (const std::string& word : words["container"].as<ArgumentList>())
-      (starter.command.empty() && word.starts_with('-') ? starter.options : starter.command).push_back(word);
+  if (words.count("container") > 0) {
+    const auto& container = words["container"].as<ArgumentList>();
+    const auto command =
+        std::ranges::find_if(container, [](const auto& each) { return !each.starts_with('-'); });
+    starter.options.insert(starter.options.end(), container.begin(), command);
+    if (command != container.end()) starter.command.assign(command, container.end());
+  }
   if (words.count("only-nodes") == 0) return;
   constexpr double kNoBudgetMinutes = 1e6;  // the time limit ends the job
-  rounds.only_ranks = words["only-nodes"].as<int>() * request.ranks_per_node;
+  rounds.only_ranks = words["only-nodes"].as<int>() * request.jobs.ranks_per_node;
   if (words.count("minutes") == 0) rounds.minutes = kNoBudgetMinutes;
 }
 

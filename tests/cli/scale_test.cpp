@@ -15,6 +15,15 @@ class ScaleCommand : public ProgramTest {
   [[nodiscard]] std::string scale(const std::string& words, const std::string& folder = "study") const {
     return "$L scale " + file("q.yaml") + " --steps 30 " + words + " --output " + file(folder);
   }
+  /// A study of one launch on one rank, whose launcher prefixes every line and then runs `ending`.
+  [[nodiscard]] Ran scale_with_prefix(const std::string& ending, const std::string& options = "",
+                                      const std::string& folder = "study") const {
+    write_text(file("srun"),
+               "#!/bin/bash\nshift 3\n$MPI -n 1 \"$@\" 2>&1 | sed 's/^/[1,0]<stdout>:/'\n" + ending);
+    return shell(
+        "chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; " +
+        scale("--ranks 1 --repeat 1 --launcher srun --launcher-options=--mpi=none " + options, folder));
+  }
   [[nodiscard]] std::size_t launches(const std::string& folder = "study") const {
     std::size_t all = 0;
     const Json study = json_of(file(folder + "/scaling.json"));
@@ -136,6 +145,41 @@ TEST_F(ScaleCommand, leaves_out_combinations_that_training_would_refuse) {
 TEST_F(ScaleCommand, a_launch_that_fails_tells_its_own_reason) {
   expect_refused(shell(scale("--ranks 1 --set data.files=" + file("none.h5"))), 3,
                  {"none.h5", "launch on 1 rank failed"});
+}
+
+TEST_F(ScaleCommand, results_do_not_depend_on_the_output_of_the_launcher) {
+  const Ran ran = scale_with_prefix("", "--set device=cpu --set allreduce.name=ring");
+  ASSERT_EQ(ran.code, 0) << ran.output;
+  const Json study = json_of(file("study/scaling.json")), point = study.at("points").at(0);
+  EXPECT_EQ(point.at("algorithm"), "ring");
+  EXPECT_GT(point.at("steps_per_epoch"), 0);
+  EXPECT_GT(study.at("parameters"), 0);
+  EXPECT_PRED2(holds, study.at("machine").dump(), "model: mlp, " + study.at("parameters").dump());
+  EXPECT_EQ(point.at("gpus"), 0);
+  const double flops = std::stod(after(run("$L train " + file("q.yaml") + " --dry-run"), "per sample "));
+  EXPECT_NEAR(point.at("flops_per_sample").get<double>(), flops, 1e-4 * flops);
+}
+
+TEST_F(ScaleCommand, counts_gpu_ranks_by_the_device_in_the_summary) {
+  const std::string summary = file("study/launch") + "/*/summary.json";
+  const Ran ran = scale_with_prefix(R"(sed -i 's/"device": ".*"/"device": "cuda"/' )" + summary + "; true");
+  ASSERT_EQ(ran.code, 0) << ran.output;
+  EXPECT_EQ(json_of(file("study/scaling.json")).at("points").at(0).at("gpus"), 1);
+}
+
+/// The missing file is found before the run directory is claimed, so there is no outcome.json.
+TEST_F(ScaleCommand, an_early_error_survives_a_launcher_that_hides_it) {
+  expect_refused(scale_with_prefix("echo killed; exit 137", "--set data.files=" + file("none.h5")), 3,
+                 {"failed with exit code 3: data error", "none.h5"});
+}
+
+TEST_F(ScaleCommand, keeps_the_exit_code_of_every_fault) {
+  for (const auto& [code, expected] : {std::pair{70, 70}, {73, 73}, {77, 77}, {1, 4}}) {
+    write_text(file("srun"), "#!/bin/sh\necho last line; exit " + std::to_string(code) + "\n");
+    expect_refused(shell("chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; " +
+                         scale("--ranks 1 --launcher srun --launcher-options=--mpi=none")),
+                   expected, {"last line", "launch.log"});
+  }
 }
 
 TEST_F(ScaleCommand, another_recipe_does_not_mix_with_a_study) {

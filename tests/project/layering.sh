@@ -2,6 +2,7 @@
 # layering.sh ROOT: checks the sources against the table of directories in docs/architecture.md.
 # - Every source directory is in the table and has at most about 40 files.
 # - A file includes only from its own row or from earlier ones, and comm, data, models and slurm never from each other.
+# - A file is in the namespace of its directory, such as lockstep::comm or, for tools/bench/, lockstep::bench. No header has a using-directive.
 # - The generic trainer reaches no graph or HDF5 header, not even indirectly.
 # - Only the backend registries have preprocessor switches for GPUs.
 set -euo pipefail
@@ -12,6 +13,10 @@ find core comm data models slurm trainer tools cli api include tests -name '*.h'
   function fail(text) { print text; failed = 1 }
   function directory(path) { sub(/[^\/]*$/, "", path); return path }
   function top(path) { sub(/\/.*/, "", path); return path }
+  function namespace_of(path) {
+    sub(/^tools\//, "", path)
+    return top(path) ~ /^(core|include|slurm)$/ ? "lockstep" : "lockstep::" top(path)
+  }
   # The chain of includes from a file to a graph or HDF5 header, or "".
   function leak(file,    i, rest) {
     if (file ~ /^(models|data)\/[a-z0-9]+\/|^data\/dataset\.h|^hdf5\.h/ && file !~ /^data\/io\//) return file
@@ -31,11 +36,15 @@ find core comm data models slurm trainer tools cli api include tests -name '*.h'
   {
     files[NR] = $0
     ++size[directory($0)]
+    opened = ""
     while ((getline line < $0) > 0) {
+      if (line ~ /^namespace lockstep.* [{]/) { split(line, parts, " "); opened = parts[2] }  # the last one: forward declarations come first
+      if (line ~ /^using namespace/ && $0 ~ /\.h$/) fail($0 ": using-directive in a header")
       if (line ~ /^ *# *include/) { split(line, parts, /["<>]/); includes[$0, ++count[$0]] = parts[2] }
       if (line ~ /^ *# *if.*(CUDA|NCCL)/ && $0 !~ /^tests|backends\.cpp$|\.cuh?$/) fail($0 ": preprocessor switch for a device: " line)
     }
     close($0)
+    if (opened != "" && $0 !~ /^tests/ && index(opened "::", namespace_of($0) "::") != 1) fail($0 " belongs in namespace " namespace_of($0))
   }
   END {
     for (name in row) if (!(name in size)) fail(name " is in docs/architecture.md, but has no sources")

@@ -25,6 +25,9 @@ rejects 'may not include' '#include "data/loader/loader.h"' data/hdf5/wrong.h
 rejects 'may not include' '#include "tools/report/chart.h"' trainer/builtin/wrong.h
 rejects 'depends on a graph' '#include "models/graph/executor.h"' trainer/step/wrong.h
 rejects 'builtin/data_sets.h ->' '#include "trainer/builtin/data_sets.h"' tests/trainer/custom/module_test_wrong.h
+rejects 'belongs in namespace lockstep::forecast' 'namespace lockstep::trainer {' tools/forecast/wrong.h
+rejects 'belongs in namespace lockstep::comm' 'namespace lockstep {' comm/wrong.cpp
+rejects 'using-directive' 'using namespace report;' tools/scaling/wrong.h
 rejects 'is missing from' '' trainer/unlisted/wrong.h
 rejects 'split it' '' slurm/wrong{1..40}.h
 rejects 'preprocessor switch' '#ifdef LOCKSTEP_WITH_CUDA' core/wrong.h

@@ -13,7 +13,7 @@
 #include "core/device/stopwatch.h"
 #include "core/error.h"
 
-namespace lockstep::comm {
+namespace lockstep::bench {
 namespace {
 
 /// Behind every warm-up that a compressor may have.
@@ -32,7 +32,7 @@ std::vector<float> host_copy(FlatSpan x) {
 std::vector<double> true_means(int ranks) {
   std::vector<double> means;
   for (int rank = 0; rank < ranks; ++rank) {
-    const std::vector<float> values = values_of(rank);
+    const std::vector<float> values = comm::values_of(rank);
     means.resize(values.size());
     for (std::size_t i = 0; i < means.size(); ++i) means[i] += static_cast<double>(values[i]) / ranks;
   }
@@ -48,7 +48,7 @@ SlotLayout matrix_of(std::int64_t count) {
 
 /// A compressor, or none, at one size; and what its turns took.
 struct Contestant {
-  std::unique_ptr<Compressor> compressor;
+  std::unique_ptr<comm::Compressor> compressor;
   std::unique_ptr<Recording> recorded;
   AveragingRow row;
   std::vector<double> times, encodes, decodes;
@@ -57,18 +57,18 @@ struct Contestant {
 /// All compressors over one schedule.
 class AveragingRun {
  public:
-  AveragingRun(World& world, const AveragingBench& options, const BenchSchedule& schedule)
+  AveragingRun(comm::World& world, const AveragingBench& options, const comm::BenchSchedule& schedule)
       : options_(options),
         schedule_(schedule.name),
         ranks_(world.size()),
         control_(world.transport(options.common.deadline_s)),
-        collectives_(
-            make_collectives(transport_of(world, options.common, *schedule.schedule), schedule.schedule)),
+        collectives_(comm::make_collectives(comm::transport_of(world, options.common, *schedule.schedule),
+                                            schedule.schedule)),
         stream_(make_stream(options.common.device, {.name = "bench"})),
         stopwatch_(make_stopwatch(options.common.device)),
         accepted_(std::make_shared<FlatArray>(make_array(options.common.device, Dtype::i32, 1))),
         nonfinite_(make_array(options.common.device, Dtype::i64, 1)),
-        own_(values_of(world.rank())),
+        own_(comm::values_of(world.rank())),
         means_(true_means(world.size())) {
     const std::int32_t accepted = 1;  // every step counts
     copy_from_host(&accepted, accepted_->span);
@@ -106,7 +106,7 @@ class AveragingRun {
     array_ = memory_.view(Dtype::f32, layout_.stored_count());
     scratch_ = make_array(options_.common.device, Dtype::f32, 2 * layout_.stored_count());
     given_.resize(static_cast<std::size_t>(count));
-    fill_with_values(flat(std::span(given_)), own_);
+    comm::fill_with_values(flat(std::span(given_)), own_);
   }
 
   Contestant contestant(const std::string& text) {
@@ -115,15 +115,15 @@ class AveragingRun {
                             .schedule = schedule_,
                             .compressor = text}};
     if (text == "none") return made;
-    const auto [name, settings] = part_called(compressors(), text);
-    made.compressor = compressors().create(name, settings,
-                                           {.group = make_group(0, {&layout_.slots().front()}),
-                                            .rank = collectives_->rank(),
-                                            .ranks = ranks_,
-                                            .device = options_.common.device,
-                                            .seed = 1,
-                                            .accepted = accepted_,
-                                            .mapped = collectives_->mapped_memory()});
+    const auto [name, settings] = comm::part_called(comm::compressors(), text);
+    made.compressor = comm::compressors().create(name, settings,
+                                                 {.group = comm::make_group(0, {&layout_.slots().front()}),
+                                                  .rank = collectives_->rank(),
+                                                  .ranks = ranks_,
+                                                  .device = options_.common.device,
+                                                  .seed = 1,
+                                                  .accepted = accepted_,
+                                                  .mapped = collectives_->mapped_memory()});
     return made;
   }
 
@@ -133,13 +133,13 @@ class AveragingRun {
   /// This rank's values become the sum over ranks, or what came back for it.
   void exchange(Contestant& each) {
     if (each.compressor == nullptr) return collectives_->sum(data(), *stream_);
-    const StepNumbers numbers{.step = kFirstStep + step_++, .scale = 1.0f / static_cast<float>(ranks_)};
+    const comm::StepNumbers numbers{.step = kFirstStep + step_++, .scale = 1.0f / static_cast<float>(ranks_)};
     each.compressor->exchange(array_, scratch_.span, numbers, nonfinite_.span, *collectives_, *stream_);
   }
 
   /// On a GPU several in a row, as exact sums are timed.
   [[nodiscard]] int times_in_a_row() const {
-    return options_.common.device.kind == DeviceKind::cpu ? 1 : in_a_row(data());
+    return options_.common.device.kind == DeviceKind::cpu ? 1 : comm::in_a_row(data());
   }
   void exchange_in_a_row(Contestant& each) {
     for (int i = 0; i < times_in_a_row(); ++i) exchange(each);
@@ -148,7 +148,7 @@ class AveragingRun {
   void measure(Contestant& each, bool warmup) {
     copy_from_host(given_.data(), data());
     record(each);
-    const double time_s = seconds_of(*collectives_, *stopwatch_, *stream_, [&] {
+    const double time_s = comm::seconds_of(*collectives_, *stopwatch_, *stream_, [&] {
       if (each.recorded != nullptr)
         each.recorded->run(*stream_);
       else
@@ -156,7 +156,7 @@ class AveragingRun {
     });
     if (warmup) return;
     each.times.push_back(time_s / times_in_a_row());
-    const PhaseTimes phases = phases_of(each);
+    const comm::PhaseTimes phases = phases_of(each);
     each.encodes.push_back(phases.encode_s);
     each.decodes.push_back(phases.decode_s);
   }
@@ -169,7 +169,7 @@ class AveragingRun {
   }
 
   /// Of the exchange just timed; on a GPU of another one, for marks would hold the first up.
-  PhaseTimes phases_of(Contestant& each) {
+  comm::PhaseTimes phases_of(Contestant& each) {
     if (each.compressor == nullptr) return {};
     if (options_.common.device.kind != DeviceKind::cpu) {
       each.compressor->take_times(true);
@@ -208,7 +208,7 @@ class AveragingRun {
   }
 
   /// Over ranks: the values, less what this rank's residual and the owner's keep of them. Collective.
-  std::vector<float> sum_of_sent(const Compressor* compressor) {
+  std::vector<float> sum_of_sent(const comm::Compressor* compressor) {
     std::vector<float> sent = given_;
     if (compressor != nullptr) {
       const std::vector<float> residual = host_copy(compressor->latest_residual());
@@ -236,26 +236,26 @@ class AveragingRun {
 
   AveragingRow finished(Contestant& each) {
     for (double& time_s : each.times) time_s = control_.maximum(time_s);
-    const TimeSummary time = summary_of(each.times);
+    const comm::TimeSummary time = comm::summary_of(each.times);
     AveragingRow row = each.row;
     row.median_s = time.median_s;
     row.min_s = time.min_s;
     row.spread = time.spread;
     row.algbw = static_cast<double>(row.bytes) / row.median_s;
-    row.encode_s = control_.maximum(summary_of(each.encodes).median_s);
-    row.decode_s = control_.maximum(summary_of(each.decodes).median_s);
+    row.encode_s = control_.maximum(comm::summary_of(each.encodes).median_s);
+    row.decode_s = control_.maximum(comm::summary_of(each.decodes).median_s);
     return row;
   }
 
   const AveragingBench& options_;
   std::string schedule_;
   int ranks_;
-  Control control_;
-  std::unique_ptr<Collectives> collectives_;
+  comm::Control control_;
+  std::unique_ptr<comm::Collectives> collectives_;
   Memory memory_;
   std::unique_ptr<Stream> stream_;
   std::unique_ptr<Stopwatch> stopwatch_;
-  AcceptedFlag accepted_;
+  comm::AcceptedFlag accepted_;
   FlatArray nonfinite_, scratch_;
   std::vector<float> own_, given_;  ///< one period, and the array's values
   std::vector<double> means_;
@@ -265,13 +265,13 @@ class AveragingRun {
 };
 
 void check(const AveragingBench& options) {
-  check_sweep(options.common);
+  comm::check_sweep(options.common);
   if (options.common.dtype != Dtype::f32)
     throw Error(Fault::config,
                 "compressors do not support arrays of " + std::string(name_of(options.common.dtype)),
                 "use f32");
   for (const std::string& text : options.compressors) {
-    if (part_called(compressors(), text).first == "auto")
+    if (comm::part_called(comm::compressors(), text).first == "auto")
       throw Error(Fault::config, "compressor 'auto' cannot be benchmarked: it selects one of the others",
                   "list the compressors to measure");
   }
@@ -279,16 +279,16 @@ void check(const AveragingBench& options) {
 
 }  // namespace
 
-std::vector<AveragingRow> bench_averaging(World& world, const AveragingBench& options) {
+std::vector<AveragingRow> bench_averaging(comm::World& world, const AveragingBench& options) {
   check(options);
   std::vector<AveragingRow> rows;
-  for (const BenchSchedule& schedule : options.common.schedules) {
+  for (const comm::BenchSchedule& schedule : options.common.schedules) {
     AveragingRun bench(world, options, schedule);
-    for (const std::int64_t bytes : sizes_of(options.common)) {
+    for (const std::int64_t bytes : comm::sizes_of(options.common)) {
       for (AveragingRow& row : bench.rows_of(bytes)) rows.push_back(std::move(row));
     }
   }
   return rows;
 }
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::bench

@@ -15,11 +15,11 @@
 
 #include "comm/bench/bench_allreduce.h"
 
-namespace lockstep::comm {
+namespace lockstep::bench {
 
 /// Sizes, turns, device, transport and schedules are those of an all-reduce benchmark; values are f32.
 struct AveragingBench {
-  AllreduceBench common;
+  comm::AllreduceBench common;
   std::vector<std::string> compressors;  ///< "int8", "int8:rounding=stochastic"
 };
 
@@ -44,10 +44,10 @@ struct AveragingRow {
 };
 
 /// Collective; blocks. "none" comes first. Throws Fault::config for impossible options.
-[[nodiscard]] std::vector<AveragingRow> bench_averaging(World& world, const AveragingBench& options);
+[[nodiscard]] std::vector<AveragingRow> bench_averaging(comm::World& world, const AveragingBench& options);
 
-[[nodiscard]] std::string averaging_table(const World& world, const std::vector<AveragingRow>& rows);
+[[nodiscard]] std::string averaging_table(const comm::World& world, const std::vector<AveragingRow>& rows);
 /// {"ranks", "world", "host", "rows": [{"bytes", ..., "time_us", ..., "wrong"}]}; wrong may be null.
-[[nodiscard]] std::string averaging_json(const World& world, const std::vector<AveragingRow>& rows);
+[[nodiscard]] std::string averaging_json(const comm::World& world, const std::vector<AveragingRow>& rows);
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::bench

@@ -7,26 +7,29 @@
 #include "core/random.h"
 #include "tools/bench/bench_compress.h"
 
-namespace lockstep::comm {
+namespace lockstep::bench {
 namespace {
 
 struct NamedCodec {
   const char* name;
-  CodecSpec spec;
+  comm::CodecSpec spec;
 };
 constexpr NamedCodec kCodecs[] = {
-    {"bf16", {.kind = CodecKind::bf16}},
-    {"fp16", {.kind = CodecKind::fp16}},
-    {"int8", {.kind = CodecKind::int8}},
-    {"int8 stochastic", {.kind = CodecKind::int8, .rounding = Rounding::stochastic}},
-    {"int8 rotated", {.kind = CodecKind::int8, .rotate = true}},
-    {"int4", {.kind = CodecKind::int4}},
-    {"int4 rotated", {.kind = CodecKind::int4, .rotate = true}},
-    {"qsgd 8", {.kind = CodecKind::int8, .rounding = Rounding::stochastic, .scale = BlockScale::length}},
-    {"natural", {.kind = CodecKind::natural}},
-    {"sign", {.kind = CodecKind::sign}},
-    {"vote", {.kind = CodecKind::vote}},
-    {"ternary", {.kind = CodecKind::ternary}},
+    {"bf16", {.kind = comm::CodecKind::bf16}},
+    {"fp16", {.kind = comm::CodecKind::fp16}},
+    {"int8", {.kind = comm::CodecKind::int8}},
+    {"int8 stochastic", {.kind = comm::CodecKind::int8, .rounding = comm::Rounding::stochastic}},
+    {"int8 rotated", {.kind = comm::CodecKind::int8, .rotate = true}},
+    {"int4", {.kind = comm::CodecKind::int4}},
+    {"int4 rotated", {.kind = comm::CodecKind::int4, .rotate = true}},
+    {"qsgd 8",
+     {.kind = comm::CodecKind::int8,
+      .rounding = comm::Rounding::stochastic,
+      .scale = comm::BlockScale::length}},
+    {"natural", {.kind = comm::CodecKind::natural}},
+    {"sign", {.kind = comm::CodecKind::sign}},
+    {"vote", {.kind = comm::CodecKind::vote}},
+    {"ternary", {.kind = comm::CodecKind::ternary}},
 };
 
 /// The best round: what the loop can do when nobody else takes the core.
@@ -58,16 +61,17 @@ struct Arrays {
 };
 
 CodecRow measure(const NamedCodec& named, Arrays& arrays, int rounds, Stream& stream) {
-  const auto codec = make_codec(named.spec, stream.device());
+  const auto codec = comm::make_codec(named.spec, stream.device());
   const FlatSpan x = arrays.values.span;
   const FlatSpan rest = arrays.other.span;
   const FlatSpan wire = arrays.wire.span.part(0, codec->payload(x.count));
   std::vector<double> copies, encode, feedback, decode;
   for (int round = 0; round <= rounds; ++round) {
-    const double times[] = {timed(stream, [&] { copy(x, rest, stream); }),
-                            timed(stream, [&] { codec->encode(x, wire, {}, 1, stream); }),
-                            timed(stream, [&] { codec->encode(x, wire, rest, 1, stream); }),
-                            timed(stream, [&] { codec->decode(wire, rest, Codec::Into::replace, stream); })};
+    const double times[] = {
+        timed(stream, [&] { copy(x, rest, stream); }),
+        timed(stream, [&] { codec->encode(x, wire, {}, 1, stream); }),
+        timed(stream, [&] { codec->encode(x, wire, rest, 1, stream); }),
+        timed(stream, [&] { codec->decode(wire, rest, comm::Codec::Into::replace, stream); })};
     if (round == 0) continue;  // touches the memory
     copies.push_back(times[0]);
     encode.push_back(times[1]);
@@ -101,4 +105,4 @@ std::vector<CodecRow> bench_codecs(std::int64_t values, int rounds, Device devic
   return rows;
 }
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::bench

@@ -13,7 +13,7 @@
 #include "core/error.h"
 #include "core/random.h"
 
-namespace lockstep::comm {
+namespace lockstep::bench {
 namespace {
 
 using Clock = std::chrono::steady_clock;
@@ -52,12 +52,12 @@ SlotLayout gpt() {
 /// One compressor over one schedule.
 class Bench {
  public:
-  Bench(World& world, const CompressBench& options, const BenchSchedule& schedule,
+  Bench(comm::World& world, const CompressBench& options, const comm::BenchSchedule& schedule,
         const std::string& compressor)
       : options_(options),
         ranks_(world.size()),
-        collectives_(make_collectives(
-            transport_of(
+        collectives_(comm::make_collectives(
+            comm::transport_of(
                 world,
                 {.deadline_s = options.deadline_s, .device = options.device, .transport = options.transport},
                 *schedule.schedule),
@@ -68,12 +68,12 @@ class Bench {
         given_(make_array(options.device, Dtype::f32, layout_.stored_count())),
         skip_(make_array(options.device, Dtype::i32, 1)),
         compute_(make_stream(options.device, {.name = "bench"})) {
-    ExchangeOptions exchange{.bucket_bytes = options.bucket_bytes, .device = options.device};
-    const auto [name, settings] = part_called(compressors(), compressor);
+    comm::ExchangeOptions exchange{.bucket_bytes = options.bucket_bytes, .device = options.device};
+    const auto [name, settings] = comm::part_called(comm::compressors(), compressor);
     exchange.compression.name = name;
     exchange.compression.momentum.share = 0.9f;
     exchange.compression.settings = [part = settings](std::string_view) { return part; };
-    exchange_ = std::make_unique<BucketExchange>(layout_, *collectives_, exchange);
+    exchange_ = std::make_unique<comm::BucketExchange>(layout_, *collectives_, exchange);
     const RandomSource source(1, "compress bench", static_cast<std::uint64_t>(world.rank()));
     std::vector<float> x(static_cast<std::size_t>(layout_.stored_count()));
     for (std::size_t i = 0; i < x.size(); ++i) x[i] = i < 100003 ? source.normal(i) : x[i - 100003];
@@ -87,13 +87,13 @@ class Bench {
       const double slowest = control_.maximum(step(i + options_.warmup));
       if (i >= 0) times.push_back(slowest);
     }
-    const TimeSummary time = summary_of(std::move(times));
+    const comm::TimeSummary time = comm::summary_of(std::move(times));
     row.median_s = time.median_s;
     row.min_s = time.min_s;
     row.spread = time.spread;
-    const ExchangeReport report = exchange_->report();
+    const comm::ExchangeReport report = exchange_->report();
     row.wire_bytes = static_cast<std::int64_t>(control_.maximum(static_cast<double>(report.wire_bytes)));
-    for (const BucketReport& bucket : report.compressed) {
+    for (const comm::BucketReport& bucket : report.compressed) {
       row.encode_s += bucket.times.encode_s;
       row.wire_s += bucket.times.wire_s;
       row.decode_s += bucket.times.decode_s;
@@ -119,13 +119,13 @@ class Bench {
 
   const CompressBench& options_;
   int ranks_;
-  std::unique_ptr<Collectives> collectives_;
-  Control control_;
+  std::unique_ptr<comm::Collectives> collectives_;
+  comm::Control control_;
   SlotLayout layout_;
   FlatArray gradients_, given_;
   FlatArray skip_;  ///< 0: every step counts
   std::unique_ptr<Stream> compute_;
-  std::unique_ptr<BucketExchange> exchange_;
+  std::unique_ptr<comm::BucketExchange> exchange_;
 };
 
 std::vector<std::string> wanted(const CompressBench& options) {
@@ -136,7 +136,7 @@ std::vector<std::string> wanted(const CompressBench& options) {
     }
     return names;
   }
-  for (const auto& row : compressors().rows()) {
+  for (const auto& row : comm::compressors().rows()) {
     if (row.name != "none" && row.name != "auto") names.emplace_back(row.name);
   }
   return names;
@@ -164,13 +164,13 @@ void check_bench(const CompressBench& options) {
                 "use at least 1 iteration");
   static_cast<void>(gradient_layout(options.gradients));
   for (const std::string& compressor : wanted(options))
-    static_cast<void>(part_called(compressors(), compressor));
+    static_cast<void>(comm::part_called(comm::compressors(), compressor));
 }
 
-std::vector<CompressRow> bench_compress(World& world, const CompressBench& options) {
+std::vector<CompressRow> bench_compress(comm::World& world, const CompressBench& options) {
   check_bench(options);
   std::vector<CompressRow> rows;
-  for (const BenchSchedule& schedule : options.schedules) {
+  for (const comm::BenchSchedule& schedule : options.schedules) {
     double exact_s = 0;
     for (const std::string& compressor : wanted(options)) {
       CompressRow row = Bench(world, options, schedule, compressor).row();
@@ -184,4 +184,4 @@ std::vector<CompressRow> bench_compress(World& world, const CompressBench& optio
   return rows;
 }
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::bench

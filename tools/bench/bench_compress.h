@@ -10,7 +10,7 @@
 #include "comm/bench/bench_allreduce.h"
 #include "core/tensor/parameters.h"
 
-namespace lockstep::comm {
+namespace lockstep::bench {
 
 struct CodecRow {
   std::string codec;
@@ -30,7 +30,7 @@ struct CodecRow {
 struct CompressBench {
   std::string gradients = "vgg16";       ///< see gradient_layout()
   std::vector<std::string> compressors;  ///< empty: all; "name:key=value,..." gives settings
-  std::vector<BenchSchedule> schedules;
+  std::vector<comm::BenchSchedule> schedules;
   int warmup = 1;
   int iterations = 5;
   double deadline_s = 300;
@@ -59,13 +59,13 @@ struct CompressRow {
 void check_bench(const CompressBench& options);
 
 /// Collective; blocks. "none" is always measured first.
-[[nodiscard]] std::vector<CompressRow> bench_compress(World& world, const CompressBench& options);
+[[nodiscard]] std::vector<CompressRow> bench_compress(comm::World& world, const CompressBench& options);
 
 [[nodiscard]] std::string codec_table(const std::vector<CodecRow>& rows, Device device);
-[[nodiscard]] std::string compress_table(const World& world, const CompressBench& options,
+[[nodiscard]] std::string compress_table(const comm::World& world, const CompressBench& options,
                                          const std::vector<CompressRow>& rows);
-[[nodiscard]] std::string compress_json(const World& world, const CompressBench& options,
+[[nodiscard]] std::string compress_json(const comm::World& world, const CompressBench& options,
                                         const std::vector<CodecRow>& codecs,
                                         const std::vector<CompressRow>& rows);
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::bench

@@ -10,7 +10,7 @@
 
 #include "core/device/recording.h"
 
-namespace lockstep::models {
+namespace lockstep::bench {
 namespace {
 
 struct Call {
@@ -55,7 +55,8 @@ double sustained(Rig& rig, double seconds, const Calls& calls) {
 }
 
 /// Forwards in order, then backwards in reverse, of the kernels that `wanted` names.
-Calls calls_of(const std::vector<NodeReport>& report, const std::function<bool(const NodeReport&)>& wanted) {
+Calls calls_of(const std::vector<models::NodeReport>& report,
+               const std::function<bool(const models::NodeReport&)>& wanted) {
   Calls calls;
   const int kernels = static_cast<int>(report.size());
   for (int k = 0; k < kernels; ++k)
@@ -66,14 +67,14 @@ Calls calls_of(const std::vector<NodeReport>& report, const std::function<bool(c
 }
 
 /// Attention too is made of products.
-bool is_product(const NodeReport& node) {
+bool is_product(const models::NodeReport& node) {
   const OpKind kind = kind_of(node.op);
   return kind == OpKind::convolution || kind == OpKind::product || kind == OpKind::attention;
 }
 
-std::vector<FamilyTime> families_of(const std::vector<NodeReport>& report) {
+std::vector<FamilyTime> families_of(const std::vector<models::NodeReport>& report) {
   std::map<std::string, FamilyTime> found;
-  for (const NodeReport& node : report) {
+  for (const models::NodeReport& node : report) {
     FamilyTime& family = found[node.op];
     family.operations = node.op;
     ++family.kernels;
@@ -106,16 +107,17 @@ OpKind kind_of(std::string_view operations) {
 }
 
 StepPieces measure_pieces(Rig& rig, double seconds) {
-  const std::vector<NodeReport> report = rig.executor().report();
+  const std::vector<models::NodeReport> report = rig.executor().report();
   StepPieces pieces;
   pieces.families = families_of(report);
   for (FamilyTime& family : pieces.families) {
-    const auto same = [&](const NodeReport& node) { return node.op == family.operations; };
+    const auto same = [&](const models::NodeReport& node) { return node.op == family.operations; };
     family.seconds = sustained(rig, seconds, calls_of(report, same));
   }
   std::ranges::sort(pieces.families, std::greater{}, &FamilyTime::seconds);
   pieces.products_s = sustained(rig, seconds, calls_of(report, is_product));
-  pieces.kernels_s = sustained(rig, seconds, calls_of(report, [](const NodeReport&) { return true; }));
+  pieces.kernels_s =
+      sustained(rig, seconds, calls_of(report, [](const models::NodeReport&) { return true; }));
   if (rig.has_update()) pieces.update_s = sustained_graph(rig, seconds, [&] { rig.enqueue_update(); });
   pieces.copy_bytes_per_s = copy_rate(rig, seconds);
   return pieces;
@@ -149,4 +151,4 @@ std::string table_of_pieces(const StepBench& bench) {
   return text;
 }
 
-}  // namespace lockstep::models
+}  // namespace lockstep::bench

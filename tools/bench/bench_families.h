@@ -8,7 +8,7 @@
 #include "tools/bench/bench_rig.h"
 #include "tools/bench/bench_step.h"
 
-namespace lockstep::models {
+namespace lockstep::bench {
 
 enum class OpKind : std::uint8_t { convolution, product, norm, attention, other };
 
@@ -31,4 +31,4 @@ enum class OpKind : std::uint8_t { convolution, product, norm, attention, other 
 /// A line per family, then the sums; "" when nothing was measured.
 [[nodiscard]] std::string table_of_pieces(const StepBench& bench);
 
-}  // namespace lockstep::models
+}  // namespace lockstep::bench

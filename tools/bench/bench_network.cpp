@@ -16,7 +16,7 @@
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
-namespace lockstep::trainer {
+namespace lockstep::bench {
 
 namespace {
 
@@ -34,11 +34,12 @@ class NetworkBench {
  public:
   NetworkBench(const Config& config, comm::World& world)
       : config_(config),
-        device_(device_of(config, world)),
+        device_(trainer::device_of(config, world)),
         topology_(world.transport(config.section("run").real("deadline_s"))->topology()),
-        control_(host_collectives(config, world)),
-        ranks_(connect(config, world, device_,
-                       make_schedule(config, device_, on_one_node(world), world.size()))),
+        control_(trainer::host_collectives(config, world)),
+        ranks_(trainer::connect(
+            config, world, device_,
+            trainer::make_schedule(config, device_, trainer::on_one_node(world), world.size()))),
         stream_(make_stream(device_, {.name = "network"})),
         stopwatch_(make_stopwatch(device_)),
         out_(make_array(device_, Dtype::f32, kLargestSwap / 4)),
@@ -129,11 +130,11 @@ class NetworkBench {
   }
 
   std::optional<TimedSize> time_codec(const std::string& name, std::int64_t count) {
-    comm::CompressionOptions options = exchange_options(config_).compression;
+    comm::CompressionOptions options = trainer::exchange_options(config_).compression;
     options.name = name;
     options.rules.clear();
     options.exact_steps = 0;
-    const SlotLayout layout = comm::gradient_layout(std::to_string(count >> 10) + "K");
+    const SlotLayout layout = gradient_layout(std::to_string(count >> 10) + "K");
     std::unique_ptr<comm::MessageCodec> codec;
     try {
       codec = comm::make_message_codec(layout, device_, options);
@@ -174,7 +175,7 @@ NetworkTimes bench_network(const Config& config, comm::World& world) {
   return NetworkBench(config, world).measure();
 }
 
-static void list_fields(JsonFields& field, LinkTimes& link) {
+static void list_fields(trainer::JsonFields& field, LinkTimes& link) {
   field.required("swaps", link.swaps);
   field.required("gap_s", link.gap_s);
   field.required("sharing", link.sharing);
@@ -183,7 +184,7 @@ static void list_fields(JsonFields& field, LinkTimes& link) {
     field.check(link.swaps[i].second > 0 && link.swaps[i].first > (i == 0 ? 0 : link.swaps[i - 1].first));
 }
 
-void list_fields(JsonFields& field, NetworkTimes& times) {
+void list_fields(trainer::JsonFields& field, NetworkTimes& times) {
   field.required("ranks", times.ranks);
   field.required("nodes", times.nodes);
   field.required("ranks_per_node", times.ranks_per_node);
@@ -195,4 +196,4 @@ void list_fields(JsonFields& field, NetworkTimes& times) {
   field.check(std::min({times.ranks, times.nodes, times.ranks_per_node}) > 0);
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::bench

@@ -11,7 +11,7 @@
 #include "core/config/options.h"
 #include "trainer/report/json_fields.h"
 
-namespace lockstep::trainer {
+namespace lockstep::bench {
 
 struct LinkTimes {
   std::vector<std::pair<double, double>> swaps;  ///< (bytes, seconds) by ascending size; empty: no such link
@@ -32,7 +32,7 @@ struct NetworkTimes {
 /// Collective; blocks for up to a few seconds. All ranks get the same result.
 [[nodiscard]] NetworkTimes bench_network(const Config& config, comm::World& world);
 
-void list_fields(JsonFields& field, NetworkTimes& times);
+void list_fields(trainer::JsonFields& field, NetworkTimes& times);
 
 struct TimedSize {
   double bytes = 0, seconds = 0;
@@ -41,4 +41,4 @@ struct TimedSize {
 /// slope.
 [[nodiscard]] double marginal_s_per_byte(const TimedSize& small, const TimedSize& large);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::bench

@@ -6,7 +6,7 @@
 #include "core/random.h"
 #include "core/vector/vector.h"
 
-namespace lockstep::models {
+namespace lockstep::bench {
 namespace {
 
 constexpr std::uint64_t kSeed = 1;
@@ -18,16 +18,16 @@ double thread_s() {
   return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
 }
 
-const ValueSpec& value_of(const Graph& graph, int index) {
+const models::ValueSpec& value_of(const models::Graph& graph, int index) {
   return graph.values()[static_cast<std::size_t>(index)];
 }
 
 /// Ids and labels below every vocabulary and class count of the graph.
-std::int64_t smallest_vocabulary(const Graph& graph) {
+std::int64_t smallest_vocabulary(const models::Graph& graph) {
   const Shape& prediction = value_of(graph, graph.prediction()).shape;
   std::int64_t bound = prediction.rank() >= 4 ? prediction[1] : prediction[prediction.rank() - 1];
-  for (const Node& node : graph.nodes())
-    if (const auto* op = std::get_if<Embedding>(&node.spec)) bound = std::min(bound, op->vocabulary);
+  for (const models::Node& node : graph.nodes())
+    if (const auto* op = std::get_if<models::Embedding>(&node.spec)) bound = std::min(bound, op->vocabulary);
   return bound;
 }
 
@@ -38,8 +38,8 @@ double median(std::vector<double> values) {
   return values.empty() ? 0 : values[values.size() / 2];
 }
 
-Sample::Sample(const Graph& graph, int index) {
-  const ValueSpec& spec = value_of(graph, index);
+Sample::Sample(const models::Graph& graph, int index) {
+  const models::ValueSpec& spec = value_of(graph, index);
   const RandomSource source(kSeed, "bench:" + spec.name, 0);
   const auto bound = static_cast<std::uint64_t>(smallest_vocabulary(graph));
   for (std::uint64_t i = 0; i < static_cast<std::uint64_t>(spec.shape.count()); ++i) {
@@ -50,8 +50,9 @@ Sample::Sample(const Graph& graph, int index) {
   }
 }
 
-Rig::Rig(const Graph& graph, Backend& backend, const StepBenchOptions& options, const Settings& settings)
-    : executor_(make_executor(
+Rig::Rig(const models::Graph& graph, models::Backend& backend, const StepBenchOptions& options,
+         const Settings& settings)
+    : executor_(models::make_executor(
           graph, backend, {.training = true, .fuse = settings.fuse, .reuse_memory = settings.reuse_memory})),
       store_(executor_->parameter_layout(), executor_->state_layout(), backend.device()),
       statistics_(make_array(backend.device(), Dtype::f32, executor_->state_layout().stored_count())),
@@ -61,7 +62,7 @@ Rig::Rig(const Graph& graph, Backend& backend, const StepBenchOptions& options, 
       processor_time_(options.processor_time),
       update_(options.update),
       stream_(make_stream(backend.device(), {.name = "bench", .threads = options.threads})) {
-  initialise(graph, kSeed, store_);
+  models::initialise(graph, kSeed, store_);
   pass_.values = pass_.working = store_.values();
   pass_.frozen = pass_.frozen_working = store_.frozen();
   if (options.compute != Dtype::f32) {
@@ -90,4 +91,4 @@ double Rig::timed(const std::function<void()>& work) {
   return end - start;
 }
 
-}  // namespace lockstep::models
+}  // namespace lockstep::bench

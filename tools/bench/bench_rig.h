@@ -12,7 +12,7 @@
 #include "models/graph/executor.h"
 #include "tools/bench/bench_step.h"
 
-namespace lockstep::models {
+namespace lockstep::bench {
 
 /// The upper one of an even number; 0 of none.
 [[nodiscard]] double median(std::vector<double> values);
@@ -21,7 +21,7 @@ namespace lockstep::models {
 struct Sample {
   std::vector<float> numbers;
   std::vector<std::int32_t> ids;
-  Sample(const Graph& graph, int index);
+  Sample(const models::Graph& graph, int index);
   [[nodiscard]] const void* data() const {
     return ids.empty() ? static_cast<const void*>(numbers.data()) : ids.data();
   }
@@ -33,11 +33,12 @@ class Rig {
   struct Settings {
     bool fuse, reuse_memory;
   };
-  Rig(const Graph& graph, Backend& backend, const StepBenchOptions& options, const Settings& settings);
+  Rig(const models::Graph& graph, models::Backend& backend, const StepBenchOptions& options,
+      const Settings& settings);
   Rig(const Rig&) = delete;
   Rig& operator=(const Rig&) = delete;
 
-  [[nodiscard]] Executor& executor() { return *executor_; }
+  [[nodiscard]] models::Executor& executor() { return *executor_; }
   [[nodiscard]] Stream& stream() { return *stream_; }
   void step() {
     forward();
@@ -65,7 +66,7 @@ class Rig {
   }
   /// The matrix products of attention alone.
   double products(int number, bool backward) {
-    Pass pass = pass_;
+    models::Pass pass = pass_;
     pass.products_only = true;
     return timed([&] { executor_->run_kernel(number, backward, pass, *stream_); });
   }
@@ -73,15 +74,15 @@ class Rig {
   double timed(const std::function<void()>& work);
 
  private:
-  std::unique_ptr<Executor> executor_;
+  std::unique_ptr<models::Executor> executor_;
   ParameterStore store_;
   FlatArray statistics_, working_, frozen_working_;
   Sample input_, target_;
-  Backend& backend_;
+  models::Backend& backend_;
   bool processor_time_;
   StepUpdate update_;
-  Pass pass_;
+  models::Pass pass_;
   std::unique_ptr<Stream> stream_;  ///< dies first: its work uses what is above
 };
 
-}  // namespace lockstep::models
+}  // namespace lockstep::bench

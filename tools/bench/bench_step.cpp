@@ -10,7 +10,7 @@
 #include "tools/bench/bench_families.h"
 #include "tools/bench/bench_rig.h"
 
-namespace lockstep::models {
+namespace lockstep::bench {
 namespace {
 
 /// A step this long averages out short disturbances, and repeating it would take minutes.
@@ -73,8 +73,8 @@ struct StepSeries {
 };
 
 /// Kernels one operation each, so that each kind can be summed.
-void measure_alone(StepBench& bench, const std::vector<NodeReport>& report, const KernelSeries& series,
-                   const KernelSeries& products) {
+void measure_alone(StepBench& bench, const std::vector<models::NodeReport>& report,
+                   const KernelSeries& series, const KernelSeries& products) {
   for (std::size_t k = 0; k < report.size(); ++k) {
     const OpKind kind = kind_of(report[k].op);
     if (kind == OpKind::convolution) bench.convolutions_s += series.seconds(k);
@@ -85,7 +85,7 @@ void measure_alone(StepBench& bench, const std::vector<NodeReport>& report, cons
 }
 
 /// What StepBench::ratio says.
-double median_ratio(const std::vector<double>& steps, const std::vector<NodeReport>& report,
+double median_ratio(const std::vector<double>& steps, const std::vector<models::NodeReport>& report,
                     const KernelSeries& series, const KernelSeries& products) {
   std::vector<double> ratios;
   for (std::size_t round = 0; round < steps.size(); ++round) {
@@ -100,19 +100,20 @@ double median_ratio(const std::vector<double>& steps, const std::vector<NodeRepo
   return median(ratios);
 }
 
-bool on_gpu(const Backend& backend) { return backend.device().kind == DeviceKind::cuda; }
+bool on_gpu(const models::Backend& backend) { return backend.device().kind == DeviceKind::cuda; }
 
 /// The best rate of square matrix products, large enough to fill the device.
-double measure_peak(Backend& backend, const StepBenchOptions& options) {
+double measure_peak(models::Backend& backend, const StepBenchOptions& options) {
   double peak = 0;
   using Sizes = std::vector<std::int64_t>;
   for (std::int64_t size : on_gpu(backend) ? Sizes{8192} : Sizes{512, 1024}) {
-    GraphBuilder builder(size);
+    models::GraphBuilder builder(size);
     const int x = builder.linear(builder.input({size}, Dtype::f32), "left",
-                                 {.out_features = size, .bias = false}, Init::normal(0.02F));
-    builder.predict(builder.linear(x, "right", {.out_features = size, .bias = false}, Init::normal(0.02F)));
-    builder.loss(MeanSquaredError{});
-    const Graph graph = std::move(builder).finish();
+                                 {.out_features = size, .bias = false}, models::Init::normal(0.02F));
+    builder.predict(
+        builder.linear(x, "right", {.out_features = size, .bias = false}, models::Init::normal(0.02F)));
+    builder.loss(models::MeanSquaredError{});
+    const models::Graph graph = std::move(builder).finish();
     Rig rig(graph, backend, options, {.fuse = false, .reuse_memory = false});
     Series series;
     series.round(2 * options.repetitions + 2, [&] { return rig.kernel(1, false); });
@@ -121,7 +122,7 @@ double measure_peak(Backend& backend, const StepBenchOptions& options) {
   return peak;
 }
 
-void check(const Graph& graph, const StepBenchOptions& options) {
+void check_step_options(const models::Graph& graph, const StepBenchOptions& options) {
   if (graph.loss() < 0)
     throw Error(Fault::config, "a training step needs a loss", "set loss.name, or use a task with labels");
   if (options.rounds < 1 || options.repetitions < 1)
@@ -132,7 +133,7 @@ void check(const Graph& graph, const StepBenchOptions& options) {
 struct Measured {
   StepSeries steps;
   std::optional<KernelSeries> fused, single, products;
-  std::vector<NodeReport> report, alone;
+  std::vector<models::NodeReport> report, alone;
   std::size_t arena_bytes = 0;
   StepPieces pieces;
   int repetitions = 1;
@@ -146,7 +147,7 @@ struct Part {
 
 class Parts {
  public:
-  Parts(const Graph& graph, Backend& backend, const StepBenchOptions& options, Measured& to)
+  Parts(const models::Graph& graph, models::Backend& backend, const StepBenchOptions& options, Measured& to)
       : graph_(graph), backend_(backend), options_(options), to_(to) {}
 
   [[nodiscard]] Part whole() const {
@@ -182,15 +183,15 @@ class Parts {
   [[nodiscard]] std::unique_ptr<Rig> make(const Rig::Settings& settings) const {
     return std::make_unique<Rig>(graph_, backend_, options_, settings);
   }
-  const Graph& graph_;
-  Backend& backend_;
+  const models::Graph& graph_;
+  models::Backend& backend_;
   const StepBenchOptions& options_;
   Measured& to_;
 };
 
 /// On a CPU all parts in turn, so that a busy machine disturbs them alike. A GPU has room for one at a time,
 /// and nobody else runs there.
-void measure(const Parts& parts, bool together, int rounds) {
+void measure_step(const Parts& parts, bool together, int rounds) {
   using Make = Part (Parts::*)() const;
   std::vector<Part> alive;
   const auto run = [&] {
@@ -208,12 +209,12 @@ void measure(const Parts& parts, bool together, int rounds) {
 
 }  // namespace
 
-StepBench bench_step(const Graph& graph, Backend& backend, const StepBenchOptions& options) {
-  check(graph, options);
+StepBench bench_step(const models::Graph& graph, models::Backend& backend, const StepBenchOptions& options) {
+  check_step_options(graph, options);
   StepBench bench;
   bench.peak_flops_per_s = measure_peak(backend, options);
   Measured m;
-  measure(Parts(graph, backend, options, m), !on_gpu(backend), options.rounds);
+  measure_step(Parts(graph, backend, options, m), !on_gpu(backend), options.rounds);
   m.steps.report_to(bench);
   bench.arena_bytes = m.arena_bytes;
   bench.pieces = std::move(m.pieces);
@@ -227,4 +228,4 @@ StepBench bench_step(const Graph& graph, Backend& backend, const StepBenchOption
   return bench;
 }
 
-}  // namespace lockstep::models
+}  // namespace lockstep::bench

@@ -14,7 +14,7 @@
 #include "core/tensor/parameters.h"
 #include "models/graph/executor.h"
 
-namespace lockstep::models {
+namespace lockstep::bench {
 
 /// Enqueues the optimizer's update of the values from the gradients.
 using StepUpdate = std::function<void(ParameterStore& store, Stream& stream)>;
@@ -34,7 +34,7 @@ struct StepBenchOptions {
 
 /// One kernel of the step, timed alone (with its fused operations).
 struct KernelTime {
-  NodeReport node;
+  models::NodeReport node;
   double forward_s = 0, backward_s = 0;
 };
 
@@ -77,7 +77,8 @@ struct StepBench {
 
 /// Runs the graph (which needs a loss) on made-up samples. Blocks until done; makes its own stream and
 /// memory.
-[[nodiscard]] StepBench bench_step(const Graph& graph, Backend& backend, const StepBenchOptions& options);
+[[nodiscard]] StepBench bench_step(const models::Graph& graph, models::Backend& backend,
+                                   const StepBenchOptions& options);
 
 /// A table of the measurement: a line per kernel with milliseconds, share of the step and FLOP/s, then
 /// totals.
@@ -85,4 +86,4 @@ struct StepBench {
 /// The same as a JSON object: {"step_ms": {"median", ...}, ..., "kernels": [{"name", "operations", ...}]}.
 [[nodiscard]] std::string json_of(const StepBench& bench);
 
-}  // namespace lockstep::models
+}  // namespace lockstep::bench

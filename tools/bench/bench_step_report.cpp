@@ -9,7 +9,7 @@
 #include "tools/bench/bench_families.h"
 #include "tools/bench/bench_step.h"
 
-namespace lockstep::models {
+namespace lockstep::bench {
 
 namespace {
 
@@ -30,7 +30,7 @@ std::string kernel_lines(const StepBench& bench) {
                                  "share", "forward", "backward");
   text += fmt::format(kHead, "", name_width, "", op_width, "ms", "ms", "%", "GFLOP/s", "GFLOP/s");
   for (const KernelTime& each : bench.kernels) {
-    const Work& work = each.node.work;
+    const models::Work& work = each.node.work;
     text += fmt::format("{:<{}} {:<{}} {:9.3f} {:9.3f} {:7.1f} {} {}\n", each.node.name, name_width,
                         each.node.op, op_width, each.forward_s * 1e3, each.backward_s * 1e3,
                         (each.forward_s + each.backward_s) / bench.step_s * 100,
@@ -108,4 +108,4 @@ std::string json_of(const StepBench& bench) {
   return out.dump(2);
 }
 
-}  // namespace lockstep::models
+}  // namespace lockstep::bench

@@ -6,7 +6,7 @@
 #include "tools/bench/bench_averaging.h"
 #include "tools/bench/bench_compress.h"
 
-namespace lockstep::comm {
+namespace lockstep::bench {
 
 std::string codec_table(const std::vector<CodecRow>& rows, Device device) {
   std::string text = fmt::format(
@@ -26,7 +26,7 @@ std::string codec_table(const std::vector<CodecRow>& rows, Device device) {
   return text;
 }
 
-std::string compress_table(const World& world, const CompressBench& options,
+std::string compress_table(const comm::World& world, const CompressBench& options,
                            const std::vector<CompressRow>& rows) {
   std::string text =
       fmt::format("# exchange of {} gradients on {}: {} ranks, {}, rank 0 on {}\n", options.gradients,
@@ -48,7 +48,7 @@ std::string compress_table(const World& world, const CompressBench& options,
   return text;
 }
 
-std::string compress_json(const World& world, const CompressBench& options,
+std::string compress_json(const comm::World& world, const CompressBench& options,
                           const std::vector<CodecRow>& codecs, const std::vector<CompressRow>& rows) {
   using Json = nlohmann::ordered_json;
   Json out{{"ranks", world.size()},          {"world", world.description()}, {"host", world.host()},
@@ -79,7 +79,7 @@ std::string compress_json(const World& world, const CompressBench& options,
   return out.dump(2);
 }
 
-std::string averaging_table(const World& world, const std::vector<AveragingRow>& rows) {
+std::string averaging_table(const comm::World& world, const std::vector<AveragingRow>& rows) {
   constexpr auto kHead =
       "#{:>11} {:>12}  {:<16} {:<22} {:>10} {:>10} {:>7} {:>8} {:>7} {:>12} {:>6} {:>9} {:>9} {:>9} {:>8} "
       "{:>7}\n";
@@ -107,7 +107,7 @@ std::string averaging_table(const World& world, const std::vector<AveragingRow>&
   return text;
 }
 
-std::string averaging_json(const World& world, const std::vector<AveragingRow>& rows) {
+std::string averaging_json(const comm::World& world, const std::vector<AveragingRow>& rows) {
   using Json = nlohmann::ordered_json;
   Json out{{"ranks", world.size()},
            {"world", world.description()},
@@ -134,4 +134,4 @@ std::string averaging_json(const World& world, const std::vector<AveragingRow>& 
   return out.dump(2);
 }
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::bench

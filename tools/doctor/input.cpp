@@ -65,8 +65,8 @@ double step_rate(const Config& config, Device device, int ranks) {
                                                  planned.executor().parameter_layout(), ranks));
   const auto backend = models::make_backend(options.backend, options.backend_options);
   const auto& how = options.backend_options;
-  models::Rig rig(graph, *backend, {.compute = how.compute, .threads = how.threads},
-                  {.fuse = true, .reuse_memory = true});
+  bench::Rig rig(graph, *backend, {.compute = how.compute, .threads = how.threads},
+                 {.fuse = true, .reuse_memory = true});
   return rate_of(0, [&] { rig.step(); });
 }
 

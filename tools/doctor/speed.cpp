@@ -47,7 +47,7 @@ double processor_s() {
   return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
 }
 
-Speed round(models::Rig& rig, double flops, bool gpu) {
+Speed round(bench::Rig& rig, double flops, bool gpu) {
   const double worked = processor_s();
   const auto start = Clock::now();
   int products = 0;
@@ -61,7 +61,7 @@ Speed measure(const std::string& backend_name, const models::BackendOptions& opt
   const bool gpu = options.device.kind == DeviceKind::cuda;
   const models::Graph graph = product_graph(gpu);
   const auto backend = models::make_backend(backend_name, options);
-  models::Rig rig(graph, *backend, {.threads = options.threads}, {.fuse = false, .reuse_memory = false});
+  bench::Rig rig(graph, *backend, {.threads = options.threads}, {.fuse = false, .reuse_memory = false});
   const double flops = rig.executor().report()[1].work.forward_flops;
   std::vector<Speed> rounds;
   for (int i = 0; i < kRounds; ++i) {

@@ -69,8 +69,8 @@ std::vector<float> trial_update(const std::string& backend, const models::Backen
   };
   const auto kernels = models::make_backend(backend, options);
   // Its constructor runs forward and backward.
-  models::Rig rig(graph, *kernels, {.compute = options.compute, .threads = options.threads, .update = update},
-                  {.fuse = true, .reuse_memory = true});
+  bench::Rig rig(graph, *kernels, {.compute = options.compute, .threads = options.threads, .update = update},
+                 {.fuse = true, .reuse_memory = true});
   rig.enqueue_update();
   return change;
 }

@@ -10,7 +10,7 @@
 #include "core/error.h"
 #include "core/system/output.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -43,7 +43,7 @@ double ComputeCurve::at(std::int64_t batch) const {
       static_cast<double>(batch - below->first) / static_cast<double>(above->first - below->first));
 }
 
-static void list_fields(JsonFields& field, ComputeTime& time) {
+static void list_fields(trainer::JsonFields& field, ComputeTime& time) {
   field.required("settings", time.settings);
   field.required("batch", time.batch);
   field.required("step_s", time.step_s);
@@ -51,7 +51,7 @@ static void list_fields(JsonFields& field, ComputeTime& time) {
   field.check(time.batch > 0);
 }
 
-static void list_fields(JsonFields& field, Calibration& calibration) {
+static void list_fields(trainer::JsonFields& field, Calibration& calibration) {
   field.format("lockstep-calibration", 1);
   field.required("compute", calibration.compute);
   field.required("networks", calibration.networks);
@@ -61,7 +61,8 @@ Calibration read_calibration(const std::string& folder) {
   Calibration calibration;
   std::error_code unknown;
   const std::string file = calibration_file(folder);
-  if (!std::filesystem::exists(file, unknown) || JsonFields::read(read_json_file(file), calibration))
+  if (!std::filesystem::exists(file, unknown) ||
+      trainer::JsonFields::read(trainer::read_json_file(file), calibration))
     return calibration;
   throw Error(Fault::config, "'" + file + "' is not a valid calibration",
               "delete it and run `lockstep scale` again to repeat the calibration");
@@ -69,7 +70,7 @@ Calibration read_calibration(const std::string& folder) {
 
 void save_calibration(const Calibration& calibration, const std::string& folder) {
   const std::string file = calibration_file(folder);
-  if (const std::error_code refusal = replace_file(file, JsonFields::text(calibration)))
+  if (const std::error_code refusal = replace_file(file, trainer::JsonFields::text(calibration)))
     throw Error(Fault::config, "cannot write '" + file + "': " + refusal.message(),
                 "choose another --output");
 }
@@ -113,7 +114,7 @@ double jitter_from_quantiles(double median, double p95) {
   return std::clamp((p95 / median - 1) / kP95, 0.0, 1.0);
 }
 
-FittedLink fit_link(const LinkTimes& times) {
+FittedLink fit_link(const bench::LinkTimes& times) {
   const auto& [last, last_s] = times.swaps.back();
   const auto& [before, before_s] = *(times.swaps.end() - 3);
   const double mean = last_s / last, slope = (last_s - before_s) / (last - before);
@@ -130,4 +131,4 @@ std::string describe_link(const comm::Line& line) {
          " and " + (us < 999.5 ? fmt::format("{:.3g} us", us) : fmt::format("{:.3g} ms", us / 1e3));
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -10,7 +10,7 @@
 #include "comm/forecast/virtual_time.h"
 #include "tools/bench/bench_network.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 /// Seconds per step against the batch size of a rank.
 class ComputeCurve {
@@ -38,7 +38,7 @@ struct ComputeTime {
 
 struct Calibration {
   std::vector<ComputeTime> compute;
-  std::vector<NetworkTimes> networks;  ///< by ascending number of ranks
+  std::vector<bench::NetworkTimes> networks;  ///< by ascending number of ranks
 };
 
 /// Empty if `folder` has no calibration.json. Throws Fault::config if the file is invalid.
@@ -63,8 +63,8 @@ struct FittedLink {
   comm::MessageCosts costs = {};
 };
 /// The link of one node that reproduces `times`, which must not be empty.
-[[nodiscard]] FittedLink fit_link(const LinkTimes& times);
+[[nodiscard]] FittedLink fit_link(const bench::LinkTimes& times);
 /// "98 Mbit/s and 2.1 ms".
 [[nodiscard]] std::string describe_link(const comm::Line& line);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -6,7 +6,7 @@
 #include "comm/allreduce/whole_round.h"
 #include "comm/forecast/gather_schedule.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -58,4 +58,4 @@ bool ExchangeTimes::holds(const comm::Schedule& schedule, const comm::WireShares
   return static_cast<double>(cost.messages) * network_.topology.ranks() <= kMostMessages;
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

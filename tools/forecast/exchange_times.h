@@ -9,7 +9,7 @@
 #include "comm/forecast/virtual_time.h"
 #include "comm/forecast/wire_shares.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 class ExchangeTimes {
  public:
@@ -32,4 +32,4 @@ class ExchangeTimes {
   std::map<std::pair<std::string, std::int64_t>, double> known_;
 };
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

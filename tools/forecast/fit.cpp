@@ -8,7 +8,7 @@
 
 #include "comm/forecast/link_text.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -84,7 +84,7 @@ Forecaster::Forecaster(const StepLoad& load, Measurements measured, MachineOverr
     machine.scaling = Scaling::strong;
     machine.compute_s = machine.curve.at(point.batch);
     machine.ranks_per_node = ranks_on_node(point, fitted_.ranks_per_node);
-    checks_.push_back({point, trainer::forecast(then, machine, point.ranks, {.configured = true}).front()});
+    checks_.push_back({point, forecast::forecast(then, machine, point.ranks, {.configured = true}).front()});
   }
 }
 
@@ -103,7 +103,7 @@ void Forecaster::fit_network() {
   if (!measured_.points.empty())
     fitted_.ranks_per_node = ranks_on_node(measured_.points.back(), fitted_.ranks_per_node);
   if (!measured_.network) return;
-  const NetworkTimes& network = *measured_.network;
+  const bench::NetworkTimes& network = *measured_.network;
   fitted_.add_s_per_byte = network.add_s_per_byte;
   fitted_.encode_s_per_byte = network.encode_s_per_byte;
   if (!network.inside.swaps.empty()) {
@@ -206,7 +206,8 @@ double Forecaster::reference_encoding_s(const StepLoad& load, const Machine& mac
   if (reference.ranks > 1 || reference.encoding_s <= 0 || other_compute() ||
       obstacle(load, machine.scaling, 1))
     return 0;
-  return std::min(reference.step_s - reference.work_s, trainer::forecast(load, machine, 1).front().exposed_s);
+  return std::min(reference.step_s - reference.work_s,
+                  forecast::forecast(load, machine, 1).front().exposed_s);
 }
 
 /// `slow_link_s`: how much longer the step is on kSlowLink, if the link is unknown.
@@ -267,13 +268,13 @@ void Forecaster::cover_larger_batches(ForecastRow& row, std::int64_t reference_b
 std::vector<ForecastRow> Forecaster::forecast(const StepLoad& load, Scaling scaling, int ranks,
                                               const ScheduleChoice& choice, bool as_measured) const {
   const Machine simulated = machine(load, scaling);
-  std::vector<ForecastRow> rows = trainer::forecast(load, simulated, ranks, choice);
+  std::vector<ForecastRow> rows = forecast::forecast(load, simulated, ranks, choice);
   if (measured_.points.empty()) return rows;
   std::vector<ForecastRow> slow_rows;
   if (uses_default_link(rows.front())) {
     Machine slow = simulated;
     slow.across = comm::parse_link(kSlowLink);
-    slow_rows = trainer::forecast(load, slow, ranks, choice);
+    slow_rows = forecast::forecast(load, slow, ranks, choice);
   }
   const double encoding_s = reference_encoding_s(load, simulated);
   for (ForecastRow& row : rows) {
@@ -286,4 +287,4 @@ std::vector<ForecastRow> Forecaster::forecast(const StepLoad& load, Scaling scal
   return rows;
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -12,7 +12,7 @@
 #include "tools/forecast/forecast.h"
 #include "tools/forecast/measurements.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 inline constexpr const char* kAssumedLink = "100Gbit,2us";
 /// The low end of the range if the link is the default.
@@ -44,7 +44,7 @@ class Forecaster {
   Forecaster(const StepLoad& load, Measurements measured, MachineOverrides overrides);
 
   [[nodiscard]] Machine machine(const StepLoad& load, Scaling scaling) const;
-  /// As trainer::forecast(), with the residual and the range. `as_measured`: `load` has the measured
+  /// As forecast(), with the residual and the range. `as_measured`: `load` has the measured
   /// settings, so that a rank cannot become faster than at the anchor.
   [[nodiscard]] std::vector<ForecastRow> forecast(const StepLoad& load, Scaling scaling, int ranks,
                                                   const ScheduleChoice& choice, bool as_measured) const;
@@ -82,4 +82,4 @@ class Forecaster {
   std::vector<PointCheck> checks_;
 };
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -9,7 +9,7 @@
 #include "tools/forecast/fit.h"
 #include "tools/scaling/study_forecast.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -106,4 +106,4 @@ std::vector<std::string> Forecaster::notes(const std::vector<ForecastRow>& rows)
   return notes;
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -14,7 +14,7 @@
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -72,14 +72,15 @@ comm::VirtualNetwork Machine::network(int ranks) const {
 }
 
 int workers_of(const Config& config, int ranks) {
-  return ranks - sync_options(config, ranks).traits.server_ranks;
+  return ranks - trainer::sync_options(config, ranks).traits.server_ranks;
 }
 
 comm::BenchSchedule configured_schedule(const StepLoad& load, const Machine& machine, int ranks) {
   const Config& config = *load.config;
-  const Device device{wants_gpu(config) ? DeviceKind::cuda : DeviceKind::cpu};
+  const Device device{trainer::wants_gpu(config) ? DeviceKind::cuda : DeviceKind::cpu};
   const bool one_node = ranks <= machine.ranks_per_node;
-  return {schedule_name(config, device, one_node, ranks), make_schedule(config, device, one_node, ranks)};
+  return {trainer::schedule_name(config, device, one_node, ranks),
+          trainer::make_schedule(config, device, one_node, ranks)};
 }
 
 std::vector<std::string> batch_notes(const StepLoad& load, const std::vector<ForecastRow>& rows) {
@@ -98,7 +99,7 @@ std::vector<std::string> batch_notes(const StepLoad& load, const std::vector<For
 }
 
 std::optional<Error> obstacle(const StepLoad& load, Scaling scaling, int ranks) {
-  const SyncTraits rule = sync_options(*load.config, ranks).traits;
+  const trainer::SyncTraits rule = trainer::sync_options(*load.config, ranks).traits;
   if (rule.misfit || scaling == Scaling::weak || ranks - rule.server_ranks <= load.batch) return rule.misfit;
   return Error(Fault::config,
                fmt::format("a global batch of {} samples cannot occupy {} ranks", load.batch,
@@ -139,4 +140,4 @@ double expected_maximum(int ranks) {
   return sum;
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

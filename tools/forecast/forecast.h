@@ -13,7 +13,7 @@
 #include "tools/forecast/calibration.h"
 #include "tools/forecast/load.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 /// weak: constant work per rank; strong: constant total work.
 enum class Scaling : std::uint8_t { weak, strong };
@@ -89,4 +89,4 @@ struct ScheduleChoice {
 /// Expected maximum of `ranks` independent normal variables, in standard deviations above the mean.
 [[nodiscard]] double expected_maximum(int ranks);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -12,7 +12,7 @@
 #include "core/config/options.h"
 #include "tools/forecast/samples.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 struct StepLoad {
   struct Sum {
@@ -41,5 +41,7 @@ struct StepLoad {
 
 /// The model's shapes follow from its samples. Throws Error as training would.
 [[nodiscard]] StepLoad load_of(const Config& config, const GivenSamples& given = {});
+/// Per sample, forward and backward.
+[[nodiscard]] double count_flops(const Config& config, std::int64_t microbatch);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -8,7 +8,7 @@
 #include "tools/scaling/analysis.h"
 #include "trainer/report/run_files.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -27,7 +27,7 @@ int nodes_of_point(const scaling::Study& study, const scaling::Point& point, con
 
 /// Tracing slows a step down, so traces give only fractions of the untraced step time.
 MeasuredPoint measured_point(const scaling::Row& row) {
-  const scaling::Estimate& step = row.step_ms;
+  const report::Estimate& step = row.step_ms;
   MeasuredPoint point{.ranks = row.point->ranks,
                       .batch = row.point->batch,
                       .step_s = 1e-3 * step.value,
@@ -53,11 +53,11 @@ constexpr int kLongRun = 100;
 /// Of the logged steps but the first.
 std::optional<double> logged_jitter(const std::string& directory) {
   std::vector<double> times;
-  for (const scaling::LoggedStep& step : scaling::read_run(directory).steps)
+  for (const report::LoggedStep& step : report::read_run(directory).steps)
     if (step.ms > 0) times.push_back(step.ms);
   if (times.size() < 4) return std::nullopt;
   times.erase(times.begin());
-  return jitter_from_quantiles(scaling::median(times), scaling::quantile(times, 0.95));
+  return jitter_from_quantiles(report::median(times), report::quantile(times, 0.95));
 }
 
 }  // namespace
@@ -81,7 +81,7 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     measured.curve.set(each.batch, each.step_s);
     if (each.batch == measured.curve.points().rbegin()->first) measured.jitter = each.jitter;
   }
-  for (NetworkTimes network : calibration.networks) {
+  for (bench::NetworkTimes network : calibration.networks) {
     if (measured.network && network.inside.swaps.empty()) network.inside = measured.network->inside;
     if (measured.network && network.across.swaps.empty()) network.across = measured.network->across;
     measured.network = std::move(network);
@@ -97,7 +97,7 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
 }
 
 Measurements run_measurements(const std::string& directory) {
-  const RunSummary summary = read_summary(directory).value_or(RunSummary());
+  const trainer::RunSummary summary = trainer::read_summary(directory).value_or(trainer::RunSummary());
   const double batch = static_cast<double>(summary.samples) / static_cast<double>(summary.steps);
   MeasuredPoint point{.ranks = summary.facts.ranks, .step_s = batch / summary.samples_per_s};
   if (!(summary.steps > 0 && batch >= 1 && std::isfinite(point.step_s) && point.step_s > 0 &&
@@ -115,4 +115,4 @@ Measurements run_measurements(const std::string& directory) {
   return {.points = {point}, .parameters = std::max<std::int64_t>(0, summary.facts.parameters)};
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

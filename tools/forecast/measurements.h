@@ -10,7 +10,7 @@
 #include "tools/forecast/forecast.h"
 #include "tools/scaling/study.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 struct MeasuredPoint {
   int ranks = 1;
@@ -27,7 +27,7 @@ struct Measurements {
   std::vector<MeasuredPoint> points;  ///< by ascending number of ranks; the first is the reference
   ComputeCurve curve = {};            ///< empty without a calibration
   double jitter = 0;                  ///< of the calibration's steps
-  std::optional<NetworkTimes> network = {};
+  std::optional<bench::NetworkTimes> network = {};
   std::int64_t parameters = 0;  ///< of the measured model; 0: unknown
 };
 
@@ -40,4 +40,4 @@ struct Measurements {
 /// From summary.json. Throws Fault::config if the run has none, or timed no step.
 [[nodiscard]] Measurements run_measurements(const std::string& directory);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -7,7 +7,7 @@
 
 #include "tools/scaling/study.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -166,4 +166,4 @@ std::string forecast_json(const StepLoad& load, const Machine& machine, const Fo
   return out.dump(2);
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -6,7 +6,7 @@
 
 #include "tools/forecast/fit.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 /// Scaling efficiency at one number of ranks with different inter-node links.
 struct Sensitivity {
@@ -35,4 +35,4 @@ struct Forecast {
 [[nodiscard]] std::string forecast_json(const StepLoad& load, const Machine& machine,
                                         const Forecast& forecast);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -6,13 +6,13 @@
 
 #include "trainer/optim/state_range.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
 using MessageRounds = std::vector<comm::WholeRound>;
 
-std::int64_t compressed_count(const StateRange& part, double ratio) {
+std::int64_t compressed_count(const trainer::StateRange& part, double ratio) {
   return std::llround(std::ceil(static_cast<double>(part.count) * ratio));
 }
 
@@ -44,7 +44,7 @@ double neighbours_s(const comm::VirtualNetwork& network, std::span<const int> di
 
 double owners_s(const comm::VirtualNetwork& network, const SlotLayout& layout, int members, double ratio) {
   const int groups = network.topology.ranks() / members;
-  const std::vector<StateRange> parts = cut_parts(layout, network.topology.ranks());
+  const std::vector<trainer::StateRange> parts = trainer::cut_parts(layout, network.topology.ranks());
   MessageRounds rounds(2);
   auto part = parts.begin();
   for (int member = 0; member < members; ++member) {
@@ -62,13 +62,13 @@ double owners_s(const comm::VirtualNetwork& network, const SlotLayout& layout, i
   return comm::rounds_s(rounds, network);
 }
 
-ServerTimes servers_s(const comm::VirtualNetwork& network, const SlotLayout& layout, const SyncTraits& rule,
-                      double ratio) {
+ServerTimes servers_s(const comm::VirtualNetwork& network, const SlotLayout& layout,
+                      const trainer::SyncTraits& rule, double ratio) {
   const comm::Topology& topology = network.topology;
   std::vector<int> leaders{0};
   leaders.insert(leaders.end(), rule.replica_ends.begin(), rule.replica_ends.end() - 1);
-  const std::vector<StateRange> parts =
-      cut_parts(layout, rule.server_ranks > 0 ? rule.server_ranks : static_cast<int>(leaders.size()));
+  const std::vector<trainer::StateRange> parts = trainer::cut_parts(
+      layout, rule.server_ranks > 0 ? rule.server_ranks : static_cast<int>(leaders.size()));
   MessageRounds rounds(2);
   // Seconds in each direction. A push and its reply load the links at both ends.
   std::vector<double> node_s(static_cast<std::size_t>(topology.nodes()));
@@ -97,4 +97,4 @@ ServerTimes servers_s(const comm::VirtualNetwork& network, const SlotLayout& lay
           std::max({std::ranges::max(node_s), std::ranges::max(rank_s), std::ranges::max(link_s)})};
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

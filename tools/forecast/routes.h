@@ -8,7 +8,7 @@
 #include "core/tensor/parameters.h"
 #include "trainer/step/sync_traits.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 [[nodiscard]] double neighbours_s(const comm::VirtualNetwork& network, std::span<const int> distances,
                                   double bytes);
@@ -22,6 +22,6 @@ struct ServerTimes {
   double busy_s = 0;   ///< of the busiest server link, for one exchange with every group
 };
 [[nodiscard]] ServerTimes servers_s(const comm::VirtualNetwork& network, const SlotLayout& layout,
-                                    const SyncTraits& rule, double ratio);
+                                    const trainer::SyncTraits& rule, double ratio);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

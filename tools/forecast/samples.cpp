@@ -5,7 +5,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "trainer/builtin/data_sets.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -62,7 +62,7 @@ std::string text_of(const GivenSamples& samples) {
 PlannedSamples planned_samples(const Config& config, const GivenSamples& given) {
   const bool open = given.input.rank() == 0 && given.classes == 0;
   if (open && files_are_there(config))
-    return {data::describe_samples(*open_dataset(config), config.section("data"), true), ""};
+    return {data::describe_samples(*trainer::open_dataset(config), config.section("data"), true), ""};
   GivenSamples samples = usual_samples(config);
   if (given.input.rank() > 0) samples.input = given.input;
   if (given.classes > 0) samples.classes = given.classes;
@@ -70,4 +70,4 @@ PlannedSamples planned_samples(const Config& config, const GivenSamples& given) 
   return {spec_of(samples, config.part_name("model")), why + text_of(samples)};
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

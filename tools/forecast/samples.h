@@ -9,7 +9,7 @@
 #include "core/shape.h"
 #include "data/loader/loader.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 /// Shapes specified by the user.
 struct GivenSamples {
@@ -25,4 +25,4 @@ struct PlannedSamples {
 /// Opens the dataset if `given` specifies nothing and the files exist.
 [[nodiscard]] PlannedSamples planned_samples(const Config& config, const GivenSamples& given);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -8,12 +8,12 @@
 #include "trainer/step/step_reduction.h"
 #include "trainer/sync/delta_mean.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
-using Route = SyncTransfer::Route;
-using Content = SyncTransfer::Content;
+using Route = trainer::SyncTransfer::Route;
+using Content = trainer::SyncTransfer::Content;
 
 std::int64_t parts_needed(std::int64_t whole, std::int64_t part) { return (whole + part - 1) / part; }
 
@@ -65,7 +65,7 @@ ForecastRow work_of(const StepLoad& load, const Machine& machine, int ranks, int
 StepModel::StepModel(const StepLoad& load, const Machine& machine, int ranks)
     : load_(load),
       machine_(machine),
-      rule_(sync_options(*load.config, ranks).traits),
+      rule_(trainer::sync_options(*load.config, ranks).traits),
       members_(rule_.local() ? rule_.replica_ranks : 1),
       row_(work_of(load, machine, ranks, ranks - rule_.server_ranks)),
       all_(machine.network(ranks)),
@@ -77,7 +77,7 @@ StepModel::StepModel(const StepLoad& load, const Machine& machine, int ranks)
   else
     row_.encoding_unknown = !load.compressor.empty();
   row_.compute_s = slowest_s();
-  for (const SyncTransfer& transfer : rule_.transfers)
+  for (const trainer::SyncTransfer& transfer : rule_.transfers)
     point_to_point_s_.push_back(point_to_point_s(transfer));
 }
 
@@ -85,7 +85,7 @@ StepModel::StepModel(const StepLoad& load, const Machine& machine, int ranks)
 /// out.
 double StepModel::slowest_s() const {
   double steps = HUGE_VAL;
-  for (const SyncTransfer& transfer : rule_.transfers)
+  for (const trainer::SyncTransfer& transfer : rule_.transfers)
     if (transfer.route == Route::all_reduce || transfer.route == Route::cross_all_reduce)
       steps = std::min(steps, static_cast<double>(transfer.period + rule_.lead));
   const double in_group = expected_maximum(members_);
@@ -93,7 +93,7 @@ double StepModel::slowest_s() const {
          (1 + machine_.jitter * (in_group + (expected_maximum(row_.workers) - in_group) / std::sqrt(steps)));
 }
 
-double StepModel::point_to_point_s(const SyncTransfer& transfer) {
+double StepModel::point_to_point_s(const trainer::SyncTransfer& transfer) {
   if (is_all_reduce(transfer.route)) return 0;
   const double exact = 4 * static_cast<double>(load_.layout.stored_count());
   const double bytes =
@@ -113,8 +113,9 @@ double StepModel::point_to_point_s(const SyncTransfer& transfer) {
 }
 
 /// `exact_bytes` of the result are those that are encoded.
-std::vector<StepLoad::Sum> StepModel::sums_of(const SyncTransfer& transfer) const {
-  if (transfer.content == Content::loss) return {{.wire = {.summed = kTailElements * sizeof(float)}}};
+std::vector<StepLoad::Sum> StepModel::sums_of(const trainer::SyncTransfer& transfer) const {
+  if (transfer.content == Content::loss)
+    return {{.wire = {.summed = trainer::kTailElements * sizeof(float)}}};
   if (transfer.content == Content::buffers)
     return std::vector<StepLoad::Sum>(load_.buffer_bytes > 0 ? 1 : 0,
                                       {.wire = {.summed = load_.buffer_bytes}});
@@ -133,7 +134,7 @@ std::vector<StepLoad::Sum> StepModel::sums_of(const SyncTransfer& transfer) cons
 
 /// Buckets are sent in turn, each once its gradients are complete: start(k) = max(ready(k), end(k - 1)). Time
 /// 0 is the end of a backward pass of `backward_s`.
-StepModel::Queue StepModel::all_reduce(const SyncTransfer& transfer, const ExchangeTimer& timer,
+StepModel::Queue StepModel::all_reduce(const trainer::SyncTransfer& transfer, const ExchangeTimer& timer,
                                        double backward_s) {
   ExchangeTimes& times = transfer.route == Route::all_reduce         ? all_
                          : transfer.route == Route::group_all_reduce ? group_
@@ -164,15 +165,15 @@ ForecastRow StepModel::row(const ExchangeTimer& timer) {
   const double last_backward_s =
       row.compute_s * machine_.backward.value_or(1 - load_.forward) / static_cast<double>(microbatches);
   for (std::size_t i = 0; i < rule_.transfers.size(); ++i) {
-    const SyncTransfer& transfer = rule_.transfers[i];
+    const trainer::SyncTransfer& transfer = rule_.transfers[i];
     const bool with_backward = transfer.content == Content::gradients && transfer.hidden_steps == 0;
     const Queue queue = is_all_reduce(transfer.route)
                             ? all_reduce(transfer, timer, with_backward ? last_backward_s : 0)
                             : Queue{point_to_point_s_[i], point_to_point_s_[i]};
     double per_step = transfer.arrays / static_cast<double>(transfer.period);
     if (transfer.content == Content::optimizer_state)
-      per_step /=
-          static_cast<double>(optimizer_interval(load_.message, transfer.arrays, load_.message.exact_steps));
+      per_step /= static_cast<double>(
+          trainer::optimizer_interval(load_.message, transfer.arrays, load_.message.exact_steps));
     row.exposed_s += per_step * std::max(0.0, queue.end_s - transfer.hidden_steps * row.compute_s);
     row.communication_s += per_step * queue.busy_s;
   }
@@ -185,4 +186,4 @@ ForecastRow StepModel::row(const ExchangeTimer& timer) {
   return row;
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

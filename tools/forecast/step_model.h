@@ -9,7 +9,7 @@
 #include "tools/forecast/forecast.h"
 #include "trainer/step/sync_traits.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 class StepModel {
  public:
@@ -29,13 +29,14 @@ class StepModel {
   };
 
   [[nodiscard]] double slowest_s() const;
-  [[nodiscard]] double point_to_point_s(const SyncTransfer& transfer);
-  [[nodiscard]] std::vector<StepLoad::Sum> sums_of(const SyncTransfer& transfer) const;
-  [[nodiscard]] Queue all_reduce(const SyncTransfer& transfer, const ExchangeTimer& timer, double backward_s);
+  [[nodiscard]] double point_to_point_s(const trainer::SyncTransfer& transfer);
+  [[nodiscard]] std::vector<StepLoad::Sum> sums_of(const trainer::SyncTransfer& transfer) const;
+  [[nodiscard]] Queue all_reduce(const trainer::SyncTransfer& transfer, const ExchangeTimer& timer,
+                                 double backward_s);
 
   const StepLoad& load_;
   const Machine& machine_;
-  SyncTraits rule_;
+  trainer::SyncTraits rule_;
   int members_;  ///< ranks of a group; 1 unless the rule has groups
   ForecastRow row_;
   double encode_s_per_byte_ = 0;
@@ -44,4 +45,4 @@ class StepModel {
   std::vector<double> point_to_point_s_;  ///< by transfer
 };
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -7,7 +7,7 @@
 #include "tools/report/chart.h"
 #include "tools/report/escape.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -74,4 +74,4 @@ std::string svg(const BarChart& chart) {
   return svg_element(chart.title + " (" + chart.unit + ")", bars, height, chart.note);
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -9,7 +9,7 @@
 
 #include "tools/report/escape.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -245,4 +245,4 @@ std::string svg_file(const std::string& element) {
          element.substr(body);
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

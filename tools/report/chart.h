@@ -8,7 +8,7 @@
 
 #include "tools/report/statistics.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 struct Mark {
   double x = 0;
@@ -61,4 +61,4 @@ struct BarChart {
 /// Turns an inline chart, which takes its style from the page, into a standalone file.
 [[nodiscard]] std::string svg_file(const std::string& element);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

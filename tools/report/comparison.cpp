@@ -9,7 +9,7 @@
 
 #include "tools/report/statistics.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -171,4 +171,4 @@ Comparison compared(const Side& all_before, const Side& all_after) {
   return all;
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

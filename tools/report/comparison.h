@@ -8,7 +8,7 @@
 #include "tools/report/escape.h"
 #include "tools/report/run_record.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// Repeated runs that differ only in random factors such as the seed.
 struct Side {
@@ -25,4 +25,4 @@ struct Comparison {
 /// Unfinished runs are listed and count only towards throughput.
 [[nodiscard]] Comparison compared(const Side& before, const Side& after);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <sstream>
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -199,4 +199,4 @@ std::string latex_table(const Table& table, const std::string& note) {
   return text + "\\hline\n\\end{tabular}}\n\\end{table}\n";
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

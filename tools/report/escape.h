@@ -5,7 +5,7 @@
 #include <string_view>
 #include <vector>
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// Escapes for HTML and SVG, including quoted attributes.
 [[nodiscard]] std::string html_text(std::string_view text);
@@ -31,4 +31,4 @@ struct Table {
 /// the caption.
 [[nodiscard]] std::string latex_table(const Table& table, const std::string& note);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

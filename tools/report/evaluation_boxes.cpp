@@ -7,7 +7,7 @@
 
 #include <spdlog/fmt/fmt.h>
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -149,4 +149,4 @@ std::string boxes_figure(const ShownSample& sample) {
       html_text(sample.place));
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -7,7 +7,7 @@
 #include "tools/report/escape.h"
 #include "tools/report/evaluation_record.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// A row per class; no rows if the targets are not boxes.
 [[nodiscard]] Table precision_table(const EvaluationRecord& record);
@@ -18,4 +18,4 @@ namespace lockstep::scaling {
 /// An HTML figure: the first image of the sample with its boxes, as SVG.
 [[nodiscard]] std::string boxes_figure(const ShownSample& sample);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -9,7 +9,7 @@
 #include "tools/report/escape.h"
 #include "tools/report/evaluation_boxes.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -203,4 +203,4 @@ std::string evaluation_part(const EvaluationRecord& record, const std::string& r
          samples_of(record, true, "Samples with the largest losses");
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -5,7 +5,7 @@
 
 #include "tools/report/evaluation_record.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// HTML; empty if the run saved no evaluation details. A non-empty `run` is added to the headings.
 [[nodiscard]] std::string evaluation_part(const EvaluationRecord& record, const std::string& run);
@@ -13,4 +13,4 @@ namespace lockstep::scaling {
 /// The row-normalised confusion matrix as SVG; empty if there are too many classes to display.
 [[nodiscard]] std::string confusion_svg(const EvaluationRecord& record);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

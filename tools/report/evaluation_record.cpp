@@ -7,7 +7,7 @@
 
 #include "core/json_text.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -116,4 +116,4 @@ std::vector<ClassResult> class_results(const EvaluationRecord& record) {
   return results;
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

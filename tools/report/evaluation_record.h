@@ -7,7 +7,7 @@
 #include <utility>
 #include <vector>
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 struct ShownBox {
   double ymin = 0, xmin = 0, ymax = 0, xmax = 0, label = 0;
@@ -51,4 +51,4 @@ struct ClassResult {
 };
 [[nodiscard]] std::vector<ClassResult> class_results(const EvaluationRecord& record);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -2,7 +2,7 @@
 
 #include "tools/report/escape.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -61,4 +61,4 @@ std::string html_figure(const std::string& svg, const std::string& caption) {
   return "<figure>" + svg + "<figcaption>" + html_text(caption) + "</figcaption></figure>\n";
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// Wraps the HTML `body` in a complete document.
 [[nodiscard]] std::string html_page(const std::string& title, const std::string& body);
@@ -14,4 +14,4 @@ namespace lockstep::scaling {
 /// A captioned figure; empty if `svg` is empty.
 [[nodiscard]] std::string html_figure(const std::string& svg, const std::string& caption);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

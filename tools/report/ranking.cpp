@@ -14,7 +14,7 @@
 #include "trainer/metric/metric.h"
 #include "trainer/report/progress.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -172,4 +172,4 @@ std::string ranking_text(const Ranking& ranking) {
   return text;
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

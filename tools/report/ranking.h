@@ -7,7 +7,7 @@
 #include "tools/report/escape.h"
 #include "tools/report/run_record.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 struct Ranking {
   std::vector<RunRecord> runs;       ///< finished runs by their result, then unfinished ones, then failures
@@ -24,4 +24,4 @@ struct Ranking {
 /// For a terminal of 100 columns.
 [[nodiscard]] std::string ranking_text(const Ranking& ranking);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

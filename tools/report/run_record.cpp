@@ -9,7 +9,7 @@
 #include "core/error.h"
 #include "trainer/report/run_files.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -145,4 +145,4 @@ RunRecord read_run(const std::string& directory) {
   return run;
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -10,7 +10,7 @@
 #include "tools/report/evaluation_record.h"
 #include "tools/report/statistics.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// The progress of a run at one point in time.
 struct RunPosition {
@@ -63,4 +63,4 @@ struct RunRecord {
 /// Throws Fault::config if `directory` is not a run directory.
 [[nodiscard]] RunRecord read_run(const std::string& directory);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

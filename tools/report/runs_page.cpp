@@ -8,7 +8,7 @@
 #include "tools/report/evaluation_page.h"
 #include "tools/report/page.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -200,4 +200,4 @@ std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comp
   return html_page(runs.size() == 1 ? "Training run " + runs.front().name : "Training runs", body);
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -9,7 +9,7 @@
 #include "tools/report/ranking.h"
 #include "tools/report/run_record.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// One row per result that any run has, and one column per run.
 [[nodiscard]] Table results_table(const std::vector<RunRecord>& runs);
@@ -22,4 +22,4 @@ namespace lockstep::scaling {
 /// `comparison` compares two groups of these runs and is shown first.
 [[nodiscard]] std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comparison = {});
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -9,7 +9,7 @@
 #include "tools/report/escape.h"
 #include "tools/report/evaluation_boxes.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -79,4 +79,4 @@ std::string runs_text(const std::vector<RunRecord>& runs) {
   return text;
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -6,9 +6,9 @@
 
 #include "tools/report/run_record.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// A short summary of each run: results, curves and the classes with the lowest accuracy.
 [[nodiscard]] std::string runs_text(const std::vector<RunRecord>& runs);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

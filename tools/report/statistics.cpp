@@ -5,7 +5,7 @@
 #include <numbers>
 #include <numeric>
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -164,4 +164,4 @@ Drift drift(const std::vector<std::vector<double>>& series) {
   return {change, student_tail(slope / error, freedom)};
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

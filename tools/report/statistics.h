@@ -7,7 +7,7 @@
 #include <span>
 #include <vector>
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 inline constexpr double kUnknown = std::numeric_limits<double>::quiet_NaN();
 
@@ -64,4 +64,4 @@ struct Drift {
 };
 [[nodiscard]] Drift drift(const std::vector<std::vector<double>>& series);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

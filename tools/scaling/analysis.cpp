@@ -75,13 +75,13 @@ Estimate exposed(const Point& point) {
   std::vector<double> all;
   for (const Launch& launch : point.launches)
     if (std::isfinite(launch.exposed_ms)) all.push_back(launch.exposed_ms);
-  return arithmetic_mean(all);
+  return report::arithmetic_mean(all);
 }
 
 /// A higher speed-up leaves a smaller fraction.
 Estimate serial_fractions(const Estimate& speedup, double ratio) {
-  return {serial_fraction(speedup.value, ratio), serial_fraction(speedup.high, ratio),
-          serial_fraction(speedup.low, ratio)};
+  return {report::serial_fraction(speedup.value, ratio), report::serial_fraction(speedup.high, ratio),
+          report::serial_fraction(speedup.low, ratio)};
 }
 
 Row row_of(const Curve& curve, const Point& reference, const Point& point, const std::string& rule) {
@@ -90,10 +90,10 @@ Row row_of(const Curve& curve, const Point& reference, const Point& point, const
   Row row{.curve = &curve, .point = &point, .reference = &point == &reference};
   row.apart = point.ranks > 1 && sync_rule(point, rule) != "bulk";
   row.ratio = static_cast<double>(point.ranks) / reference.ranks;
-  row.step_ms = geometric_mean(steps);
+  row.step_ms = report::geometric_mean(steps);
   row.p95_ms = mean(point, [](const Launch& launch) { return launch.p95_ms; });
   row.samples_per_s = 1e3 * static_cast<double>(point.batch) / row.step_ms.value;
-  row.speedup = row.reference ? Estimate{1, 1, 1} : geometric_mean(speedups(reference, point));
+  row.speedup = row.reference ? Estimate{1, 1, 1} : report::geometric_mean(speedups(reference, point));
   row.efficiency = row.speedup.times(1 / row.ratio);
   row.serial_fraction = serial_fractions(row.speedup, row.ratio);
   row.exposed_ms = exposed(point);
@@ -109,7 +109,7 @@ Estimate needed_for_target(const Point& point, double TargetRun::*amount) {
   if (point.target_runs.empty() || !std::ranges::all_of(point.target_runs, &TargetRun::reached)) return {};
   std::vector<double> values;
   for (const TargetRun& run : point.target_runs) values.push_back(run.*amount);
-  return geometric_mean(values);
+  return report::geometric_mean(values);
 }
 
 ToTarget to_target(const Row& baseline, const Row& row) {

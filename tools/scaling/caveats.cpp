@@ -99,13 +99,14 @@ void add_disturbances(const Study& study, std::vector<std::string>& caveats) {
       others.push_back(launch.other_cores);
     }
   }
-  if (const double cores = arithmetic_mean(others).value; cores > kFewCores)
+  if (const double cores = report::arithmetic_mean(others).value; cores > kFewCores)
     caveats.push_back(
         fmt::format("Other programs kept {:.1f} cores of the machine busy between launches, which slowed the "
                     "measured runs.",
                     cores));
   const bool apart = spans_invocations(study);
-  if (const Drift change = drift(series); change.chance < 0.05 && std::abs(change.change) > 0.05)
+  if (const report::Drift change = report::drift(series);
+      change.chance < 0.05 && std::abs(change.change) > 0.05)
     caveats.push_back(
         fmt::format("The machine became {:.0f} % {} during the study.{}", 100 * std::abs(change.change),
                     change.change > 0 ? "slower" : "faster",

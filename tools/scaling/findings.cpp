@@ -36,7 +36,7 @@ Estimate gain(const Point& base, const Point& other) {
     const auto before = std::ranges::find(base.launches, launch.round, &Launch::round);
     if (before != base.launches.end()) ratios.push_back(before->step_ms / launch.step_ms);
   }
-  return geometric_mean(ratios);
+  return report::geometric_mean(ratios);
 }
 
 /// Of the settings that were swept: the best one at the largest number of ranks.
@@ -151,10 +151,10 @@ void add_outliers(const Study& study, std::vector<std::string>& advice) {
   for (const Point& point : study.points) {
     std::vector<double> times;
     for (const Launch& launch : point.launches) times.push_back(launch.step_ms);
-    for (const std::size_t odd : outliers(times))
-      advice.push_back(
-          fmt::format("Launch {} on {} is an outlier: {:.3g} ms per step, compared with a median of {:.3g}.",
-                      point.launches[odd].round + 1, ranks_text(point.ranks), times[odd], median(times)));
+    for (const std::size_t odd : report::outliers(times))
+      advice.push_back(fmt::format(
+          "Launch {} on {} is an outlier: {:.3g} ms per step, compared with a median of {:.3g}.",
+          point.launches[odd].round + 1, ranks_text(point.ranks), times[odd], report::median(times)));
   }
 }
 

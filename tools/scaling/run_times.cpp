@@ -73,12 +73,12 @@ std::vector<double> period_means(std::span<const double> times, const std::vecto
 Launch launch_of_steps(const std::vector<StepTimes>& steps) {
   std::vector<double> all;
   for (const StepTimes& step : steps) all.push_back(step.ms);
-  const std::size_t cold = warm_up(all);
+  const std::size_t cold = report::warm_up(all);
   const std::span<const StepTimes> warm = std::span(steps).subspan(cold);
   const std::span<const double> times = std::span<const double>(all).subspan(cold);
   const auto count = static_cast<double>(std::max<std::size_t>(1, warm.size()));
-  Launch launch{.step_ms = median(times),
-                .p95_ms = quantile(times, 0.95),
+  Launch launch{.step_ms = report::median(times),
+                .p95_ms = report::quantile(times, 0.95),
                 .steps = static_cast<std::int64_t>(warm.size()),
                 .left_out = static_cast<std::int64_t>(cold)};
   for (const StepTimes& step : warm) {
@@ -93,7 +93,8 @@ Launch launch_of_steps(const std::vector<StepTimes>& steps) {
   const auto exchanging = std::ranges::count(exchanges, true);
   if (exchanging == 0 || exchanging == std::ssize(warm)) return launch;
   const std::vector<double> means = period_means(times, exchanges);
-  launch.step_ms = means.empty() ? std::accumulate(times.begin(), times.end(), 0.0) / count : median(means);
+  launch.step_ms =
+      means.empty() ? std::accumulate(times.begin(), times.end(), 0.0) / count : report::median(means);
   return launch;
 }
 
@@ -104,7 +105,7 @@ double exposed_of(const std::vector<StepTimes>& steps) {
   std::vector<double> sent, unsent;
   for (auto step = first - turn + 1; step != steps.end(); ++step)
     if (step->sent == (step - 1)->sent) (step->sent ? sent : unsent).push_back(step->ms);
-  return median(sent) - median(unsent);
+  return report::median(sent) - report::median(unsent);
 }
 
 std::optional<TargetRun> read_target_run(const std::string& directory) {

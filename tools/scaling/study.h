@@ -8,10 +8,13 @@
 #include <string>
 #include <vector>
 
+#include "tools/report/escape.h"
 #include "tools/report/statistics.h"
 #include "tools/scaling/study_forecast.h"
 
 namespace lockstep::scaling {
+
+using report::Estimate, report::kUnknown, report::Table;
 
 /// Step time breakdown in ms, averaged over ranks.
 struct Phases {

@@ -25,8 +25,8 @@ int uniform_ranks_per_node(const Study& study, const std::vector<Row>& rows) {
 
 /// Speed-ups over the same reference as the measured curve. The line starts at the last measured point that
 /// is smaller than all forecasts.
-Line forecast_line(const Study& study, const Line& measured, const Row& reference) {
-  Line line{.name = "forecast, with its range", .forecast = true};
+report::Line forecast_line(const Study& study, const report::Line& measured, const Row& reference) {
+  report::Line line{.name = "forecast, with its range", .forecast = true};
   for (const Predicted& size : study.outlook.points) {
     if (size.mode != reference.curve->mode) continue;
     const double speedup = 1e3 * static_cast<double>(size.batch) / size.step_ms / reference.samples_per_s;
@@ -37,14 +37,14 @@ Line forecast_line(const Study& study, const Line& measured, const Row& referenc
   }
   if (line.marks.empty()) return line;
   const auto before = std::find_if(measured.marks.rbegin(), measured.marks.rend(),
-                                   [&](const Mark& mark) { return mark.x < line.marks.front().x; });
+                                   [&](const report::Mark& mark) { return mark.x < line.marks.front().x; });
   if (before != measured.marks.rend()) line.marks.insert(line.marks.begin(), {before->x, {before->y.value}});
   return line;
 }
 
 /// One line per curve over its ranks, with the reference row of each line.
 struct CurveLines {
-  std::vector<Line> lines;
+  std::vector<report::Line> lines;
   std::vector<const Row*> references;
 };
 
@@ -67,7 +67,7 @@ CurveLines speedup_lines(const Study& study, const std::vector<Row>& rows) {
   for (std::size_t i = all.lines.size(); i-- > 0;) {
     const Row* const reference = all.references[i];
     if (reference != forecast_reference(rows, reference->curve->mode)) continue;
-    const Line forecast = forecast_line(study, all.lines[i], *reference);
+    const report::Line forecast = forecast_line(study, all.lines[i], *reference);
     if (forecast.marks.empty()) continue;
     const auto after = static_cast<std::ptrdiff_t>(i) + 1;
     all.lines.insert(all.lines.begin() + after, forecast);
@@ -78,10 +78,10 @@ CurveLines speedup_lines(const Study& study, const std::vector<Row>& rows) {
 
 /// Adds the x axis and the ideal line, which is `ideal` at the smallest size and grows with this power of the
 /// size. The x values of `chart` are ranks; they become nodes if `ranks_per_node` is known.
-std::string size_chart(LineChart chart, int ranks_per_node, double ideal, double power) {
+std::string size_chart(report::LineChart chart, int ranks_per_node, double ideal, double power) {
   std::set<double> sizes;
-  for (Line& line : chart.lines)
-    for (Mark& mark : line.marks) {
+  for (report::Line& line : chart.lines)
+    for (report::Mark& mark : line.marks) {
       mark.x /= std::max(1, ranks_per_node);
       sizes.insert(mark.x);
     }
@@ -89,19 +89,19 @@ std::string size_chart(LineChart chart, int ranks_per_node, double ideal, double
   chart.x_ticks.assign(sizes.begin(), sizes.end());
   chart.x_label = ranks_per_node == 0 ? "ranks" : "nodes (" + ranks_text(ranks_per_node) + " per node)";
   chart.solid = true;
-  Line line{.name = "ideal", .ideal = true};
+  report::Line line{.name = "ideal", .ideal = true};
   for (const double size : sizes)
     line.marks.push_back({size, {ideal * std::pow(size / *sizes.begin(), power)}});
   if (std::isfinite(ideal)) chart.lines.push_back(line);
-  return svg(chart);
+  return report::svg(chart);
 }
 
 std::string breakdown_chart(const std::vector<Row>& rows, const std::string& note) {
-  BarChart chart{.title = "Step time breakdown",
-                 .unit = "ms, mean over ranks",
-                 .parts = {"forward", "backward", "update", "other work", "communication",
-                           "waiting for other ranks", "data wait"},
-                 .note = note};
+  report::BarChart chart{.title = "Step time breakdown",
+                         .unit = "ms, mean over ranks",
+                         .parts = {"forward", "backward", "update", "other work", "communication",
+                                   "waiting for other ranks", "data wait"},
+                         .note = note};
   std::set<const Point*> shown;
   for (const Row& row : rows) {
     if (std::isnan(row.factors.load_balance) || !shown.insert(row.point).second) continue;
@@ -115,7 +115,7 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
          {phases.forward, phases.backward, phases.update, phases.other + own, sums - own,
           std::max(0.0, phases.exposed - sums), phases.data}});
   }
-  return svg(chart);
+  return report::svg(chart);
 }
 
 std::string target_chart(const Study& study, const std::vector<Row>& rows, int ranks_per_node,
@@ -125,7 +125,7 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
   return size_chart({.title = "Time to " + study.target,
                      .y_label = "seconds",
                      .lines = curve_lines(rows, [](const Row& row) { return row.target.seconds; }).lines,
-                     .y_scale = YScale::logarithmic,
+                     .y_scale = report::YScale::logarithmic,
                      .note = note},
                     ranks_per_node, rows.front().target.seconds.value, -1);
 }
@@ -136,18 +136,18 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
                                        const std::string& note) {
   const int ranks_per_node = uniform_ranks_per_node(study, rows);
   const CurveLines speedups = speedup_lines(study, rows);
-  const LineChart speedup{.title = "Speed-up",
-                          .y_label = "throughput / reference",
-                          .lines = speedups.lines,
-                          .y_scale = YScale::logarithmic,
-                          .note = note};
-  LineChart efficiency{.title = "Efficiency",
-                       .y_label = "speed-up / ideal",
-                       .lines = speedups.lines,
-                       .y_scale = YScale::fraction,
-                       .note = note};
+  const report::LineChart speedup{.title = "Speed-up",
+                                  .y_label = "throughput / reference",
+                                  .lines = speedups.lines,
+                                  .y_scale = report::YScale::logarithmic,
+                                  .note = note};
+  report::LineChart efficiency{.title = "Efficiency",
+                               .y_label = "speed-up / ideal",
+                               .lines = speedups.lines,
+                               .y_scale = report::YScale::fraction,
+                               .note = note};
   for (std::size_t i = 0; i < efficiency.lines.size(); ++i)
-    for (Mark& mark : efficiency.lines[i].marks)
+    for (report::Mark& mark : efficiency.lines[i].marks)
       mark.y = mark.y.times(speedups.references[i]->point->ranks / mark.x);
   return {{"speedup.svg", size_chart(speedup, ranks_per_node, 1, 1),
            "Throughput relative to the reference, on logarithmic axes. Error bars are 95 % confidence "

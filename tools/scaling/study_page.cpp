@@ -32,20 +32,22 @@ growing.</li></ul>
 
 std::string study_page(const Study& study, const StudyReport& report) {
   std::string body;
-  if (!report.disclosures.empty()) body = "<p class=\"caveat\">" + html_text(report.disclosures) + "</p>\n";
-  body += html_list(report.findings);
-  for (const Table& table : report.tables) body += html_table(table);
+  if (!report.disclosures.empty())
+    body = "<p class=\"caveat\">" + report::html_text(report.disclosures) + "</p>\n";
+  body += report::html_list(report.findings);
+  for (const Table& table : report.tables) body += report::html_table(table);
   body += "<div class=\"figures\">\n";
-  for (const StudyFigure& figure : report.figures) body += html_figure(figure.svg, figure.caption);
-  body +=
-      "</div>\n<h2>Method</h2>\n" + html_list(report.method) + "<h2>System</h2>\n" + html_list(report.system);
-  if (!report.placement.rows.empty()) body += html_table(report.placement);
+  for (const StudyFigure& figure : report.figures) body += report::html_figure(figure.svg, figure.caption);
+  body += "</div>\n<h2>Method</h2>\n" + report::html_list(report.method) + "<h2>System</h2>\n" +
+          report::html_list(report.system);
+  if (!report.placement.rows.empty()) body += report::html_table(report.placement);
   body += "<section class=\"advice\"><h2>Diagnosis and advice (not for the proposal)</h2>\n" +
-          html_list(report.advice);
-  for (const Table& table : report.advice_tables) body += html_table(table);
+          report::html_list(report.advice);
+  for (const Table& table : report.advice_tables) body += report::html_table(table);
   body += kFactorsExplained;
-  body += html_details("all launches", launches_text(study)) + html_details("all settings", study.config);
-  return html_page(report.title, body + "</section>\n");
+  body += report::html_details("all launches", launches_text(study)) +
+          report::html_details("all settings", study.config);
+  return report::html_page(report.title, body + "</section>\n");
 }
 
 }  // namespace lockstep::scaling

@@ -76,19 +76,20 @@ std::vector<std::string> system_of(const Study& study) {
 
 std::string markdown_list(const std::vector<std::string>& sentences) {
   std::string text;
-  for (const std::string& sentence : sentences) text += "- " + markdown_cell(sentence) + "\n";
+  for (const std::string& sentence : sentences) text += "- " + report::markdown_cell(sentence) + "\n";
   return text;
 }
 
 std::string markdown_report(const StudyReport& report) {
-  std::string text = "# " + markdown_cell(report.title) + "\n\n";
-  if (!report.disclosures.empty()) text += "> " + markdown_cell(report.disclosures) + "\n\n";
+  std::string text = "# " + report::markdown_cell(report.title) + "\n\n";
+  if (!report.disclosures.empty()) text += "> " + report::markdown_cell(report.disclosures) + "\n\n";
   text += markdown_list(report.findings);
-  for (const Table& table : report.tables) text += "\n" + markdown_table(table);
+  for (const Table& table : report.tables) text += "\n" + report::markdown_table(table);
   for (const StudyFigure& figure : report.figures)
-    if (!figure.svg.empty()) text += "\n![" + markdown_cell(figure.caption) + "](" + figure.file + ")\n";
+    if (!figure.svg.empty())
+      text += "\n![" + report::markdown_cell(figure.caption) + "](" + figure.file + ")\n";
   text += "\n## Method\n\n" + markdown_list(report.method) + "\n## System\n\n" + markdown_list(report.system);
-  return report.placement.rows.empty() ? text : text + "\n" + markdown_table(report.placement);
+  return report.placement.rows.empty() ? text : text + "\n" + report::markdown_table(report.placement);
 }
 
 std::string latex_report(const StudyReport& report) {
@@ -104,7 +105,7 @@ std::string latex_report(const StudyReport& report) {
     if (intervals && !table.title.starts_with("Forecast"))
       notes.insert(notes.begin(), "Parentheses show 95 % confidence intervals.");
     std::erase(notes, "");
-    text += "\n" + latex_table(table, fmt::format("{}", fmt::join(notes, " ")));
+    text += "\n" + report::latex_table(table, fmt::format("{}", fmt::join(notes, " ")));
   }
   return text;
 }
@@ -132,12 +133,12 @@ StudyReport study_report(const Study& study) {
 }
 
 std::string terminal_text(const StudyReport& report) {
-  const auto line = [](const std::string& sentence) { return terminal_table({sentence, {}, {}}); };
+  const auto line = [](const std::string& sentence) { return report::terminal_table({sentence, {}, {}}); };
   std::string text;
-  for (const Table& table : report.tables) text += "\n" + terminal_table(table);
+  for (const Table& table : report.tables) text += "\n" + report::terminal_table(table);
   text += "\n" + (report.disclosures.empty() ? "" : line(report.disclosures));
   for (const std::string& finding : report.findings) text += line(finding);
-  for (const Table& table : report.advice_tables) text += "\n" + terminal_table(table);
+  for (const Table& table : report.advice_tables) text += "\n" + report::terminal_table(table);
   if (!report.advice.empty()) text += '\n';
   for (const std::string& sentence : report.advice) text += line(sentence);
   return text;
@@ -150,7 +151,7 @@ std::vector<ReportFile> report_files(const Study& study, const StudyReport& repo
                                 {"scaling.csv", csv_text(rows_of(study), report.disclosures)},
                                 {"forecast.csv", forecast_csv_text(study.outlook, report.disclosures)}};
   for (const StudyFigure& figure : report.figures)
-    files.push_back({figure.file, figure.svg.empty() ? "" : svg_file(figure.svg)});
+    files.push_back({figure.file, figure.svg.empty() ? "" : report::svg_file(figure.svg)});
   return files;
 }
 

@@ -63,6 +63,10 @@ RunEvent noise_line(std::int64_t step, const NoiseScale& scale) {
           .gradient_variance = scale.variance};
 }
 
+std::string model_text(const RunFacts& facts) {
+  return fmt::format("{}, {} parameters, on {}", facts.model, facts.parameters, facts.device);
+}
+
 std::string target_text(const TargetEnd& target) {
   if (!target.reached) return target.text + " was not reached";
   const SpentTime& spent = target.spent;

@@ -14,6 +14,8 @@ using LogLine = nlohmann::ordered_json;
 [[nodiscard]] RunEvent step_line(const StepRecord& record, const RunFacts& facts);
 [[nodiscard]] RunEvent noise_line(std::int64_t step, const NoiseScale& scale);
 
+/// "mlp, 1234 parameters, on cpu".
+[[nodiscard]] std::string model_text(const RunFacts& facts);
 /// The line on the terminal.
 [[nodiscard]] std::string target_text(const TargetEnd& target);
 

@@ -5,7 +5,6 @@
 #include <iterator>
 
 #include "core/config/yaml_text.h"
-#include "core/error.h"
 
 namespace lockstep::trainer {
 
@@ -99,6 +98,11 @@ void list_fields(JsonFields& field, RunOutcome& outcome) {
   field.when(failed, "failed_host", outcome.failed_host);
   field("host", outcome.host);
   field("job", outcome.job);
+}
+
+RunOutcome failed_outcome(const Error& error) {
+  return {"failed", error.exit_code(), std::string(fault_name(error.fault())) + " error: " + error.what(),
+          error.what(), error.hint()};
 }
 
 static void list_fields(JsonFields& field, RunEvent::Bucket& bucket) {

@@ -13,6 +13,7 @@
 #include <string>
 #include <vector>
 
+#include "core/error.h"
 #include "trainer/report/json_fields.h"
 #include "trainer/report/run_log.h"
 
@@ -69,6 +70,8 @@ struct RunOutcome {
   double save_s = 0;
   std::string launch, failed_host, host, job;
 };
+/// Sets the fields up to `hint`.
+[[nodiscard]] RunOutcome failed_outcome(const Error& error);
 
 /// A line of metrics.jsonl.
 struct RunEvent {

@@ -58,8 +58,7 @@ class TerminalLog final : public RunLog {
     metrics_.open(directory_ + "/metrics.jsonl");
     if (!facts.config.empty() && replace_file(directory_ + "/config.yaml", facts.config))
       log::warn("cannot update {}/config.yaml", directory_);
-    print("model    " + facts.model + ", " + std::to_string(facts.parameters) + " parameters, on " +
-          facts.device);
+    print("model    " + model_text(facts));
     print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) + " steps an epoch");
     print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world +
           "; all-reduce algorithm: " + facts.schedule + ", compression: " + facts.compressor +

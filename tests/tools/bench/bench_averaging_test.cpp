@@ -13,8 +13,10 @@
 #include "core/error.h"
 #include "tests/comm/broken.h"
 
-namespace lockstep::comm::bench_averaging_test {
+namespace lockstep::bench::bench_averaging_test {
 namespace {
+
+using namespace comm;
 
 AveragingBench bench_of(const std::vector<std::string>& compressors, std::int64_t bytes) {
   return {.common = {.min_bytes = bytes,
@@ -204,4 +206,4 @@ TEST(TimeSummary, medians_and_quartiles_of_known_times) {
 }
 
 }  // namespace
-}  // namespace lockstep::comm::bench_averaging_test
+}  // namespace lockstep::bench::bench_averaging_test

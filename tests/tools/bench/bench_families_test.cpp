@@ -9,8 +9,10 @@
 #include "tests/models/model_support.h"
 #include "tests/models/needs_cpu_backend.h"
 
-namespace lockstep::models::bench_families_test {
+namespace lockstep::bench::bench_families_test {
 namespace {
+
+using namespace models;
 
 StepBench measure(const Graph& graph, StepBenchOptions options) {
   const auto backend = make_backend("cpu", {});  // the peak alone would take the reference seconds
@@ -19,7 +21,7 @@ StepBench measure(const Graph& graph, StepBenchOptions options) {
 }
 
 Graph small_gpt() {
-  const Given gpt{{"layers", "2"}, {"heads", "1"}, {"width", "8"}};
+  const models::Given gpt{{"layers", "2"}, {"heads", "1"}, {"width", "8"}};
   return graph_of("gpt2", gpt, tokens(6, 7), 2);
 }
 
@@ -114,4 +116,4 @@ TEST(StepPieces, table_and_json_tell_them) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::bench_families_test
+}  // namespace lockstep::bench::bench_families_test

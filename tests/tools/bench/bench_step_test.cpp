@@ -13,8 +13,10 @@
 #include "tests/models/model_support.h"
 #include "tests/models/needs_cpu_backend.h"
 
-namespace lockstep::models::bench_step_test {
+namespace lockstep::bench::bench_step_test {
 namespace {
+
+using namespace models;
 
 const Graph& small_cnn() {
   static const Graph graph =
@@ -97,7 +99,7 @@ TEST_F(StepBenchTest, sums_each_kind_from_the_kernels_that_are_of_it) {
   };
   const auto norm = [](GraphBuilder& b, int x) { return b.batch_norm(x, "n", {}); };
   const auto rectified = [](GraphBuilder& b, int x) { return b.apply(Relu{}, {x}, "r"); };
-  const Given gpt{{"layers", "1"}, {"heads", "1"}, {"width", "8"}};
+  const models::Given gpt{{"layers", "1"}, {"heads", "1"}, {"width", "8"}};
   for (const Case& each :
        {Case{"conv2d", one_of(conv), true, false, false},
         Case{"conv_transpose2d", one_of(up), true, false, false},
@@ -215,4 +217,4 @@ TEST(StepReport, columns_stay_in_line_under_names_of_any_length) {
 }
 
 }  // namespace
-}  // namespace lockstep::models::bench_step_test
+}  // namespace lockstep::bench::bench_step_test

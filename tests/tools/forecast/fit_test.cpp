@@ -10,8 +10,10 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer::forecast_fit_test {
+namespace lockstep::forecast::forecast_fit_test {
 namespace {
+
+using namespace trainer;
 
 constexpr comm::Line kLink{1e-3, 1e-8};
 
@@ -22,8 +24,8 @@ StepLoad ring_load(const std::vector<std::string>& overrides = {}) {
                     "test.yaml", overrides, config_schema()));
 }
 
-LinkTimes swaps_of(const comm::Line& line, int sharing = 1) {
-  LinkTimes times{.sharing = sharing};
+bench::LinkTimes swaps_of(const comm::Line& line, int sharing = 1) {
+  bench::LinkTimes times{.sharing = sharing};
   for (const double bytes : {1e-9, 1e3, 1e5, 1e6}) times.swaps.emplace_back(bytes, line.at(sharing * bytes));
   return times;
 }
@@ -37,7 +39,7 @@ double step_s(const StepLoad& load, int ranks, double batch) {
 
 /// Weak scaling on 1, 2 and 4 nodes, with `extra_s` on 4.
 Measurements on_nodes(const StepLoad& load, double extra_s = 0) {
-  Measurements measured{.network = NetworkTimes{.ranks = 4, .nodes = 4, .across = swaps_of(kLink)}};
+  Measurements measured{.network = bench::NetworkTimes{.ranks = 4, .nodes = 4, .across = swaps_of(kLink)}};
   for (const int batch : {1, 2, 64}) measured.curve.set(batch, compute_s(batch));
   for (const int ranks : {1, 2, 4})
     measured.points.push_back({.ranks = ranks,
@@ -146,7 +148,7 @@ TEST(ForecastFit, a_partly_filled_node_does_not_lower_the_ranks_per_node) {
   const StepLoad load = ring_load();
   Measurements measured = alone(64, 1);
   measured.points.push_back({.ranks = 6, .nodes = 2, .batch = 384, .step_s = 1.1});
-  measured.network = NetworkTimes{.ranks = 6, .nodes = 2, .ranks_per_node = 4};
+  measured.network = bench::NetworkTimes{.ranks = 6, .nodes = 2, .ranks_per_node = 4};
   EXPECT_EQ(row_at(Forecaster(load, measured, {}), load, 24).nodes, 6);
 }
 
@@ -191,8 +193,8 @@ TEST(Calibration, takes_few_steps_of_a_slow_model) {
 }
 
 TEST(Calibration, a_fixed_cost_is_not_charged_per_byte) {
-  EXPECT_DOUBLE_EQ(marginal_s_per_byte({1, 102}, {8, 116}), 2);
-  EXPECT_DOUBLE_EQ(marginal_s_per_byte({1, 20}, {8, 16}), 2);
+  EXPECT_DOUBLE_EQ(bench::marginal_s_per_byte({1, 102}, {8, 116}), 2);
+  EXPECT_DOUBLE_EQ(bench::marginal_s_per_byte({1, 20}, {8, 16}), 2);
 }
 
 TEST(ForecastFit, another_model_than_the_measured_one_is_rejected) {
@@ -221,7 +223,7 @@ TEST(Calibration, batch_sizes_can_be_trained) {
 }
 
 TEST(Calibration, a_link_belongs_to_the_node_and_keeps_a_change_of_protocol) {
-  LinkTimes times = swaps_of(kLink, 4);
+  bench::LinkTimes times = swaps_of(kLink, 4);
   for (std::size_t i = 1; i < times.swaps.size(); ++i) times.swaps[i].second += 2e-3;
   const FittedLink link = fit_link(times);
   EXPECT_NEAR(link.line.s_per_byte, kLink.s_per_byte, 1e-15);
@@ -244,4 +246,4 @@ TEST(Calibration, survives_its_file_and_a_damaged_file_is_rejected) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer::forecast_fit_test
+}  // namespace lockstep::forecast::forecast_fit_test

@@ -11,8 +11,10 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/builtin/config_schema.h"
 
-namespace lockstep::trainer::forecast_test {
+namespace lockstep::forecast::forecast_test {
 namespace {
+
+using namespace trainer;
 
 Config config(const Overrides& overrides = {}) {
   return Config::parse(
@@ -179,4 +181,4 @@ TEST(Forecast, refuses_what_does_not_exist_or_fit) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer::forecast_test
+}  // namespace lockstep::forecast::forecast_test

@@ -7,8 +7,10 @@
 #include "trainer/builtin/config_schema.h"
 #include "trainer/sync/registry.h"
 
-namespace lockstep::trainer::forecast_rules_test {
+namespace lockstep::forecast::forecast_rules_test {
 namespace {
+
+using namespace trainer;
 
 /// Eight equal layers of 64 x 64 weights and 64 biases.
 StepLoad load_with(const std::vector<std::string>& overrides) {
@@ -122,4 +124,4 @@ TEST(ForecastRules, strong_scaling_needs_a_sample_for_every_rank) {
 }
 
 }  // namespace
-}  // namespace lockstep::trainer::forecast_rules_test
+}  // namespace lockstep::forecast::forecast_rules_test

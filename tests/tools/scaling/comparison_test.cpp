@@ -7,8 +7,10 @@
 
 #include "tools/report/runs_page.h"
 
-namespace lockstep::scaling::comparison_test {
+namespace lockstep::report::comparison_test {
 namespace {
+
+using scaling::holds;
 
 Side side(const std::string& name, const std::vector<double>& speeds, double accuracy, bool seeds = true) {
   Side all{name, {}};
@@ -100,4 +102,4 @@ TEST(Comparison, names_stay_text_on_the_page) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling::comparison_test
+}  // namespace lockstep::report::comparison_test

@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-namespace lockstep::scaling::escape_test {
+namespace lockstep::report::escape_test {
 namespace {
 
 TEST(Cells, html_holds_no_markup_of_the_text) {
@@ -23,4 +23,4 @@ TEST(Cells, terminal_columns_are_in_line_and_control_nothing) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling::escape_test
+}  // namespace lockstep::report::escape_test

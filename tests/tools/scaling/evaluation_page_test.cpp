@@ -7,7 +7,7 @@
 
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::scaling::evaluation_page_test {
+namespace lockstep::report::evaluation_page_test {
 namespace {
 
 EvaluationRecord read_text(const std::string& text) {
@@ -63,4 +63,4 @@ TEST(EvaluationPart, of_many_classes_shows_the_worst) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling::evaluation_page_test
+}  // namespace lockstep::report::evaluation_page_test

@@ -7,8 +7,10 @@
 
 #include "tests/tools/scaling/made_study.h"
 
-namespace lockstep::scaling::ranking_test {
+namespace lockstep::report::ranking_test {
 namespace {
+
+using scaling::holds;
 
 RunRecord finished(const std::string& name, const std::string& metric, double value) {
   RunRecord run;
@@ -69,4 +71,4 @@ TEST(Ranking, shows_what_differs_and_every_reason_within_100_columns) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling::ranking_test
+}  // namespace lockstep::report::ranking_test

@@ -11,20 +11,8 @@
 #include "tests/support/scratch_directory.h"
 #include "tools/report/runs_page.h"
 
-namespace lockstep::scaling::run_record_test {
+namespace lockstep::report::run_record_test {
 namespace {
-
-TEST(Settings, are_read_from_a_resolved_config) {
-  const auto settings = settings_in(
-      "train:\n  steps: 15  # a.yaml:3\n  epochs: 0  # default\nmodel:\n  name: mlp  # --set\n  mlp:\n    "
-      "hidden: [8, 4]  # default\nnonsense\n        deep: 1  # x\nrate:\n  peak: \"a  # b\"  # --set\n");
-  const std::map<std::string, std::string> expected{{"train.steps", "15"},
-                                                    {"train.epochs", "0"},
-                                                    {"model.name", "mlp"},
-                                                    {"model.mlp.hidden", "[8, 4]"},
-                                                    {"rate.peak", "\"a  # b\""}};
-  EXPECT_EQ(settings, expected);
-}
 
 TEST(RunRecord, of_a_killed_run_has_what_is_there) {
   const ScratchDirectory scratch;
@@ -107,4 +95,4 @@ TEST(Differences, are_the_settings_that_some_runs_have_otherwise) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling::run_record_test
+}  // namespace lockstep::report::run_record_test

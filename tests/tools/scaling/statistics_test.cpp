@@ -7,7 +7,7 @@
 #include <numeric>
 #include <random>
 
-namespace lockstep::scaling::statistics_test {
+namespace lockstep::report::statistics_test {
 namespace {
 
 constexpr int kTrials = 1000;
@@ -175,4 +175,4 @@ TEST(Statistics, drift_is_found_where_it_is) {
 }
 
 }  // namespace
-}  // namespace lockstep::scaling::statistics_test
+}  // namespace lockstep::report::statistics_test

@@ -167,7 +167,7 @@ TEST(Placement, counts_a_shared_gpu_once) {
 }
 
 TEST(Latex, special_characters_stay_text) {
-  EXPECT_EQ(latex_text("a_b 5% & #$ {x} \\ ~^ <|> [1]* --x é 日"),
+  EXPECT_EQ(report::latex_text("a_b 5% & #$ {x} \\ ~^ <|> [1]* --x é 日"),
             R"(a\_b 5\% \& \#\$ \{x\} \textbackslash{} \~{}\^{} $<$$|$$>$ {[}1]{*} -{}-x é ?)");
 }
 

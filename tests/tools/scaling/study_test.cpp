@@ -86,6 +86,15 @@ TEST(StudyFile, reads_back_what_was_written) {
   EXPECT_EQ(larger.points[3].ranks, 2);  // nothing measured is lost
 }
 
+TEST(StudyFile, has_the_parameter_count_also_if_an_earlier_version_wrote_it) {
+  Study study = made_study();
+  EXPECT_EQ(read_study(study_text(study), "a").parameters, 0);
+  study.machine = {"model: mlp, 16468 parameters, on cpu"};
+  EXPECT_EQ(read_study(study_text(study), "a").parameters, 16468);
+  study.parameters = 7;
+  EXPECT_EQ(read_study(study_text(study), "a").parameters, 7);
+}
+
 TEST(StudyFile, anything_else_is_refused_by_name) {
   const auto refuse = [](const std::string& text) {
     expect_error(Fault::config, {"'file.json'"}, [&] { static_cast<void>(read_study(text, "file.json")); });

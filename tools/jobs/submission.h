@@ -3,10 +3,9 @@
 
 #include <string>
 
-#include "cli/slurm_checks.h"
-#include "cli/slurm_request.h"
+#include "tools/jobs/checks.h"
 
-namespace lockstep::cli {
+namespace lockstep::jobs {
 
 void print_warning(const std::string& text);
 
@@ -23,4 +22,4 @@ void leave_out_bad_nodes(Job& job);
 /// Throws Fault::config if the file cannot be written.
 void write_script(const std::string& file, const std::string& script);
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::jobs

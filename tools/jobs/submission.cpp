@@ -1,4 +1,4 @@
-#include "cli/slurm_submission.h"
+#include "tools/jobs/submission.h"
 
 #include <algorithm>
 #include <cstdio>
@@ -12,7 +12,7 @@
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
 
-namespace lockstep::cli {
+namespace lockstep::jobs {
 
 void print_warning(const std::string& text) { std::fprintf(stderr, "warning: %s\n", readable(text).c_str()); }
 
@@ -62,4 +62,4 @@ void write_script(const std::string& file, const std::string& script) {
     throw Error(Fault::config, "cannot write the batch script '" + file + "'", "choose another file with -o");
 }
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::jobs

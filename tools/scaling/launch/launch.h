@@ -8,7 +8,7 @@
 #include "slurm/launcher.h"
 #include "trainer/run/signals.h"
 
-namespace lockstep::cli {
+namespace lockstep::scaling {
 
 /// The launcher, "mpirun" or "srun", and its arguments other than the rank count.
 struct RankLauncher {
@@ -20,14 +20,15 @@ struct RankLauncher {
   std::optional<JobLauncher::Kind> placement = {};
   int cores_per_rank = 1;                 ///< to which Open MPI binds a rank, with `placement`
   std::vector<std::string> prefix = {};   ///< a command that executes each rank
-  std::vector<std::string> command = {};  ///< starts `lockstep` in a container; empty: this executable
+  std::vector<std::string> command = {};  ///< starts `lockstep`, perhaps in a container
   bool checkpoints = false;               ///< on a stop request, the ranks get time to save a checkpoint
 };
 
-/// Runs `lockstep` with the given arguments on `ranks` ranks and blocks until it exits; output goes to the
-/// file `log`. Stop requests are forwarded to it. Throws the child's error (with its hint) if it fails, and
-/// Fault::config if the launcher cannot be executed.
-void run_launch(const RankLauncher& starter, int ranks, const std::vector<std::string>& words,
-                const std::string& log, const trainer::SignalWatch& signals);
+/// Runs `lockstep` with the given arguments on `ranks` ranks and blocks until it exits. Its output goes to
+/// launch.log in `directory`, which exists; a training must use it as its run directory. Stop requests are
+/// forwarded. Throws the error that the ranks recorded if they fail, and Fault::config if the launcher cannot
+/// be executed.
+void run_launch(const RankLauncher& launcher, int ranks, const std::vector<std::string>& arguments,
+                const std::string& directory, const trainer::SignalWatch& signals);
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::scaling

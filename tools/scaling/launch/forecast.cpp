@@ -1,19 +1,13 @@
-#include "cli/scale/scale_forecast.h"
+#include "tools/scaling/launch/forecast.h"
 
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
 #include <map>
 
-#include "cli/config_file.h"
-#include "cli/scale/scale_arguments.h"
-#include "comm/forecast/link_text.h"
-
-namespace lockstep::cli {
+namespace lockstep::scaling {
 
 namespace {
-
-using scaling::Mode;
 
 /// Settings to try if communication is the bottleneck.
 const std::vector<std::vector<std::string>> kAlternatives = {
@@ -27,19 +21,18 @@ const std::vector<std::vector<std::string>> kAlternatives = {
 /// Continues one curve of the study.
 class CurveForecast {
  public:
-  CurveForecast(const ForecastRequest& request, const scaling::Curve& curve,
-                const trainer::Measurements& measured)
+  CurveForecast(const ForecastRequest& request, const Curve& curve, const forecast::Measurements& measured)
       : request_(request),
         curve_(curve),
-        scaling_(curve.mode == Mode::strong ? trainer::Scaling::strong : trainer::Scaling::weak),
-        load_(trainer::load_of(load_config(*request.words, curve.settings))),
+        scaling_(curve.mode == Mode::strong ? forecast::Scaling::strong : forecast::Scaling::weak),
+        load_(forecast::load_of(request.config_with(curve.settings))),
         forecaster_(load_, measured, request.overrides) {
-    load_.batch = trainer::scaled_batch(measured.points.front(), *load_.config, scaling_);
+    load_.batch = forecast::scaled_batch(measured.points.front(), *load_.config, scaling_);
   }
 
   /// Returns the notes on what was measured and assumed, which other curves may share.
-  [[nodiscard]] std::vector<std::string> add_to(scaling::StudyForecast& outlook) const {
-    std::vector<trainer::ForecastRow> rows;
+  [[nodiscard]] std::vector<std::string> add_to(StudyForecast& outlook) const {
+    std::vector<forecast::ForecastRow> rows;
     for (const int ranks : request_.ranks) {
       try {
         rows.push_back(forecaster_.forecast(load_, scaling_, ranks, {.configured = true}, true).front());
@@ -50,9 +43,9 @@ class CurveForecast {
                                             mode_name(curve_.mode), ranks, error.what()));
       }
     }
-    std::vector<std::string> notes = trainer::batch_notes(load_, rows);
+    std::vector<std::string> notes = forecast::batch_notes(load_, rows);
     std::ranges::move(forecaster_.notes(rows), std::back_inserter(notes));
-    for (const trainer::PointCheck& check : forecaster_.checks())
+    for (const forecast::PointCheck& check : forecaster_.checks())
       outlook.checks.push_back(
           {curve_.mode, check.measured.ranks, 1e3 * check.measured.step_s, 1e3 * check.simulated.step_s});
     if (outlook.machine.empty()) outlook.machine = machine_text();
@@ -62,14 +55,14 @@ class CurveForecast {
 
  private:
   [[nodiscard]] std::string machine_text() const {
-    const trainer::Machine machine = forecaster_.machine(load_, scaling_);
+    const forecast::Machine machine = forecaster_.machine(load_, scaling_);
     const std::string link = machine.across_costs.gap_s
-                                 ? "measured network of " + trainer::describe_link(machine.across)
+                                 ? "measured network of " + forecast::describe_link(machine.across)
                                  : "network " + request_.link + " (assumed)";
-    return fmt::format("{}, {} per node", link, scaling::ranks_text(machine.ranks_per_node));
+    return fmt::format("{}, {} per node", link, ranks_text(machine.ranks_per_node));
   }
 
-  [[nodiscard]] scaling::Predicted predicted(const trainer::ForecastRow& row) const {
+  [[nodiscard]] Predicted predicted(const forecast::ForecastRow& row) const {
     return {.mode = curve_.mode,
             .ranks = row.ranks,
             .batch = row.batch,
@@ -85,42 +78,41 @@ class CurveForecast {
             .default_link = forecaster_.uses_default_link(row)};
   }
 
-  [[nodiscard]] double samples_per_s(const trainer::StepLoad& load, int ranks) const {
-    const trainer::ForecastRow row =
+  [[nodiscard]] double samples_per_s(const forecast::StepLoad& load, int ranks) const {
+    const forecast::ForecastRow row =
         forecaster_.forecast(load, scaling_, ranks, {.configured = true}, false).front();
     return static_cast<double>(row.batch) / row.step_s;
   }
 
   /// Gains at `last`, the best first. Settings that conflict with the config are left out.
-  void add_alternatives(const trainer::ForecastRow& last, scaling::StudyForecast& outlook) const {
+  void add_alternatives(const forecast::ForecastRow& last, StudyForecast& outlook) const {
     const double before = samples_per_s(load_, last.ranks);
-    std::vector<scaling::Alternative> found;
+    std::vector<Alternative> found;
     for (const std::vector<std::string>& settings : kAlternatives) try {
         std::vector<std::string> all = curve_.settings;
         all.insert(all.end(), settings.begin(), settings.end());
-        trainer::StepLoad load = trainer::load_of(load_config(*request_.words, all));
+        forecast::StepLoad load = forecast::load_of(request_.config_with(all));
         load.batch = load_.batch;
         if (load.conflicts.empty())
-          found.push_back(
-              {curve_.mode, scaling::settings_text(settings), samples_per_s(load, last.ranks) / before});
+          found.push_back({curve_.mode, settings_text(settings), samples_per_s(load, last.ranks) / before});
       } catch (const Error&) {
         continue;
       }
-    trainer::StepLoad doubled = load_;
+    forecast::StepLoad doubled = load_;
     doubled.batch *= 2;
     found.push_back(
         {curve_.mode,
          fmt::format("batch.{}={}", curve_.mode == Mode::strong ? "global" : "per_rank", doubled.batch),
          samples_per_s(doubled, last.ranks) / before});
-    std::ranges::stable_sort(found, std::greater(), &scaling::Alternative::gain);
+    std::ranges::stable_sort(found, std::greater(), &Alternative::gain);
     std::ranges::move(found, std::back_inserter(outlook.alternatives));
   }
 
   const ForecastRequest& request_;
-  const scaling::Curve& curve_;
-  trainer::Scaling scaling_;
-  trainer::StepLoad load_;
-  trainer::Forecaster forecaster_;
+  const Curve& curve_;
+  forecast::Scaling scaling_;
+  forecast::StepLoad load_;
+  forecast::Forecaster forecaster_;
 };
 
 /// A note that all modes share appears once. The others start with their mode.
@@ -138,60 +130,30 @@ void add_mode_notes(const std::map<Mode, std::vector<std::string>>& by_mode,
 
 }  // namespace
 
-void add_forecast_options(cxxopts::Options& options) {
-  options.add_options()  //
-      ("forecast", "also extrapolate the measurements to these rank counts, e.g. 64,1024",
-       cxxopts::value<std::string>()->default_value(""))  //
-      ("link",
-       "forecast only: inter-node bandwidth and latency, per node (default: as measured; 100Gbit,2us if the "
-       "study has one node)",
-       cxxopts::value<std::string>())  //
-      ("ranks-per-node",
-       "ranks per node, which share its network link: with --nodes for the launches, and for the forecast "
-       "(default: as in the study)",
-       cxxopts::value<int>()->default_value("1"));
-}
-
-ForecastRequest parse_forecast_request(const cxxopts::ParseResult& words) {
-  ForecastRequest request{.link = trainer::kAssumedLink, .words = &words};
-  const std::string ranks = words["forecast"].as<std::string>();
-  if (ranks.empty()) return request;
-  request.ranks = parse_rank_counts("--forecast", ranks, 100'000);
-  if (words.count("link") > 0) {
-    request.link = words["link"].as<std::string>();
-    request.overrides.across = comm::parse_link(request.link);
-  }
-  if (words.count("ranks-per-node") > 0) request.overrides.ranks_per_node = words["ranks-per-node"].as<int>();
-  if (request.overrides.ranks_per_node.value_or(1) > 0) return request;
-  throw Error(Fault::config, "--ranks-per-node must be at least 1",
-              "omit it to use the ranks per node of the study");
-}
-
 void check_forecast(const ForecastRequest& request, const Config& config) try {
-  if (!request.ranks.empty()) static_cast<void>(trainer::load_of(config));
+  if (!request.ranks.empty()) static_cast<void>(forecast::load_of(config));
 } catch (const Error& error) {
   if (error.fault() != Fault::data)
     throw;  // data may yet be generated; otherwise the first launch reports it
 }
 
-scaling::StudyForecast outlook_of(const ForecastRequest& request, const scaling::Study& study,
-                                  const std::string& folder) {
-  scaling::StudyForecast outlook;
+StudyForecast outlook_of(const ForecastRequest& request, const Study& study, const std::string& folder) {
+  StudyForecast outlook;
   if (request.ranks.empty()) return outlook;
-  const trainer::Calibration calibration = trainer::read_calibration(folder);
+  const forecast::Calibration calibration = forecast::read_calibration(folder);
   std::map<Mode, std::vector<std::string>> notes;
   for (const Mode mode : {Mode::strong, Mode::weak}) {
-    const auto curve = std::ranges::find(study.curves, mode, &scaling::Curve::mode);
+    const auto curve = std::ranges::find(study.curves, mode, &Curve::mode);
     if (curve == study.curves.end()) continue;
-    const trainer::Measurements measured = trainer::study_measurements(study, *curve, calibration);
+    const forecast::Measurements measured = forecast::study_measurements(study, *curve, calibration);
     if (measured.points.empty()) continue;
     if (outlook.machine.empty() && !curve->settings.empty())
       outlook.notes.push_back("The forecast uses the first configuration of the sweep, " +
-                              scaling::settings_text(curve->settings) + ".");
+                              settings_text(curve->settings) + ".");
     notes[mode] = CurveForecast(request, *curve, measured).add_to(outlook);
   }
   add_mode_notes(notes, outlook.notes);
   return outlook;
 }
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::scaling

@@ -4,10 +4,10 @@
 #include <string>
 #include <vector>
 
-#include "cli/slurm_request.h"
 #include "core/error.h"
+#include "tools/jobs/request.h"
 
-namespace lockstep::cli {
+namespace lockstep::jobs {
 
 /// Each finding appears once, however many members of a sweep share it.
 struct JobFindings {
@@ -19,4 +19,4 @@ struct JobFindings {
 /// Throws Fault::config for settings that training would reject on any machine.
 [[nodiscard]] JobFindings check_job(const SlurmRequest& request);
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::jobs

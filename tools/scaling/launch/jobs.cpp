@@ -1,4 +1,4 @@
-#include "cli/scale/scale_jobs.h"
+#include "tools/scaling/launch/jobs.h"
 
 #include <spdlog/fmt/fmt.h>
 
@@ -12,20 +12,20 @@
 #include <regex>
 #include <thread>
 
-#include "cli/scale/scale_folder.h"
-#include "cli/scale/scale_target.h"
-#include "cli/slurm_submission.h"
 #include "core/system/output.h"
 #include "core/system/slurm_queue.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
 #include "slurm/site.h"
+#include "tools/jobs/submission.h"
+#include "tools/jobs/times.h"
+#include "tools/scaling/launch/folder.h"
 #include "tools/scaling/plan.h"
 #include "tools/scaling/study_report.h"
 #include "tools/scaling/tables.h"
 
-namespace lockstep::cli {
+namespace lockstep::scaling {
 
 namespace {
 
@@ -98,17 +98,16 @@ std::map<fs::path, QueuedJob> queued_jobs(const std::string& folder) {
 }
 
 /// Checks the job like `lockstep slurm`, once for each of its points.
-Job study_job(const ScaleRequest& request, const Rounds& rounds, const scaling::Study& study, int nodes,
-              JobFindings& findings) {
-  SlurmRequest slurm = slurm_request_for(request.slurm, nodes);
+Job study_job(const StudyJobs& request, const Rounds& rounds, const Study& study, int nodes,
+              jobs::JobFindings& findings) {
+  jobs::SlurmRequest slurm = request.request_for(nodes);
   const Config recipe = slurm.runs.front().config;
   slurm.runs.clear();
-  for (const std::size_t at : scaling::wanted_points(study))
+  for (const std::size_t at : wanted_points(study))
     if (study.points[at].ranks == nodes * request.ranks_per_node)
-      slurm.runs.push_back({recipe.with(scaling::timing_settings(recipe, rounds.steps))
-                                .with(scaling::training_settings(study.points[at])),
-                            ""});
-  const JobFindings found = check_job(slurm);
+      slurm.runs.push_back(
+          {recipe.with(timing_settings(recipe, rounds.steps)).with(training_settings(study.points[at])), ""});
+  const jobs::JobFindings found = check_job(slurm);
   for (const std::string& warning : found.warnings)
     if (std::ranges::count(findings.warnings, warning) == 0) findings.warnings.push_back(warning);
   if (findings.failures.empty()) findings.failures = found.failures;
@@ -116,7 +115,7 @@ Job study_job(const ScaleRequest& request, const Rounds& rounds, const scaling::
   job.name += "-scaling";
   job.run_directory = rounds.folder;
   if (effective_value(job, "time").empty()) job.time = kDefaultStudyTime;
-  if (job.lead_s == 0) job.lead_s = lead_time_s(0, time_limit_s(effective_value(job, "time")));
+  if (job.lead_s == 0) job.lead_s = jobs::lead_time_s(0, jobs::time_limit_s(effective_value(job, "time")));
   const std::string after = sbatch_value(job.options, "dependency").value_or("singleton");
   if (after.find('?') != std::string::npos)
     throw Error(Fault::config,
@@ -128,18 +127,17 @@ Job study_job(const ScaleRequest& request, const Rounds& rounds, const scaling::
   const std::string logs = std::regex_replace(rounds.folder, std::regex("%"), "%%") + "/jobs/%j.out";
   job.options.insert(job.options.begin(), "--output=" + sbatch_quote(logs));
   job.options.push_back("--dependency=" + sbatch_quote(after == "singleton" ? after : after + ",singleton"));
-  job.study = request.for_job;
+  job.study = request.arguments;
   job.study.insert(job.study.end(), {"--output=" + rounds.folder, "--study-name=" + study.recipe,
-                                     "--launcher=" + request.words["launcher"].as<std::string>(),
                                      fmt::format("--ranks-per-node={}", request.ranks_per_node),
                                      fmt::format("--only-nodes={}", nodes)});
   return job;
 }
 
-std::vector<StudyJob> plan_jobs(const ScaleRequest& request, Rounds rounds, const scaling::Study& study,
+std::vector<StudyJob> plan_jobs(const StudyJobs& request, Rounds rounds, const Study& study,
                                 const std::map<fs::path, QueuedJob>& queued) {
   std::vector<StudyJob> jobs;
-  JobFindings findings;
+  jobs::JobFindings findings;
   for (const int nodes : request.nodes) {
     rounds.only_ranks = nodes * request.ranks_per_node;
     const fs::path record = job_record(rounds.folder, rounds.only_ranks);
@@ -152,28 +150,27 @@ std::vector<StudyJob> plan_jobs(const ScaleRequest& request, Rounds rounds, cons
   const auto first = std::ranges::find(jobs, true, &StudyJob::needed);
   if (first == jobs.end()) return jobs;
   // Only the user's own dependency may excuse a missing file.
-  report_findings(findings, slurm_request_for(request.slurm, first->nodes).job,
-                  request.words.count("submit") > 0 && !request.force);
-  leave_out_bad_nodes(first->job);
+  report_findings(findings, request.request_for(first->nodes).job, request.submit && !request.force);
+  jobs::leave_out_bad_nodes(first->job);
   for (StudyJob& each : jobs) each.job.exclude = first->job.exclude;
   return jobs;
 }
 
-std::string cost_text(const std::vector<StudyJob>& jobs, const scaling::Study& study) {
-  scaling::Table table{"Slurm jobs of the study, one after another",
-                       {"nodes", "ranks", "launches", "trainings", "time limit", "node-hours at most", "job"},
-                       {},
-                       true};
+std::string cost_text(const std::vector<StudyJob>& jobs, const Study& study) {
+  Table table{"Slurm jobs of the study, one after another",
+              {"nodes", "ranks", "launches", "trainings", "time limit", "node-hours at most", "job"},
+              {},
+              true};
   double node_hours = 0, core_hours = 0, gpu_hours = 0;
   int trainings = 0;
   for (const StudyJob& each : jobs) {
     const std::string time = each.needed ? effective_value(each.job, "time") : "-";
-    const std::optional<long> limit_s = each.needed ? time_limit_s(time) : 0;
-    const double hours = limit_s ? each.nodes * static_cast<double>(*limit_s) / 3600 : scaling::kUnknown;
+    const std::optional<long> limit_s = each.needed ? jobs::time_limit_s(time) : 0;
+    const double hours = limit_s ? each.nodes * static_cast<double>(*limit_s) / 3600 : kUnknown;
     table.rows.push_back({std::to_string(each.nodes), std::to_string(each.ranks),
                           std::to_string(each.launches), std::to_string(each.trainings),
-                          each.needed && limit_s ? scaling::time_text(static_cast<double>(*limit_s)) : time,
-                          scaling::amount_text(hours),
+                          each.needed && limit_s ? time_text(static_cast<double>(*limit_s)) : time,
+                          amount_text(hours),
                           each.needed              ? "new"
                           : each.queued.id.empty() ? "complete"
                                                    : each.queued.id + ", already submitted"});
@@ -184,15 +181,14 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const scaling::Study& s
     gpu_hours += hours * allocation.gpus_per_node;
     trainings += each.trainings;
   }
-  std::string text = scaling::terminal_table(table);
+  std::string text = report::terminal_table(table);
   if (trainings > 0) text += "Each training runs until " + study.target + "; --timing-only skips them.\n";
   if (!(node_hours >= 0))
     return text + "The cost has no bound, because the jobs have no time limit (--time).\n";
   if (node_hours == 0) return text;
   return text +
          fmt::format("Cost: at most {} node-hours ({} {}-hours). A job ends as soon as its work is done.\n",
-                     scaling::amount_text(node_hours),
-                     scaling::amount_text(gpu_hours > 0 ? gpu_hours : core_hours),
+                     amount_text(node_hours), amount_text(gpu_hours > 0 ? gpu_hours : core_hours),
                      gpu_hours > 0 ? "GPU" : "core");
 }
 
@@ -203,14 +199,14 @@ int submit_one(StudyJob& each, const std::string& folder, bool parsable) {
     return submit_passthrough(batch_script(job), sbatch_arguments(job));
   std::erase_if(job.options, wants_sbatch_output);
   each.queued = {submit(batch_script(job), sbatch_arguments(job)), cluster_of(job)};
-  if (const std::error_code refusal =
+  if (const std::error_code failure =
           replace_file(job_record(folder, each.ranks), each.queued.id + "\n" + each.queued.cluster))
-    print_warning("cannot record job " + each.queued.id + " in '" + folder + "': " + refusal.message());
+    jobs::print_warning("cannot record job " + each.queued.id + " in '" + folder + "': " + failure.message());
   if (parsable)
     std::printf("%s\n", each.queued.id.c_str());
   else
     std::printf("submitted job %s on %s, log %s\n", each.queued.id.c_str(),
-                scaling::count_text(each.nodes, "node").c_str(), log_file(job, each.queued.id).c_str());
+                count_text(each.nodes, "node").c_str(), log_file(job, each.queued.id).c_str());
   std::fflush(stdout);
   return 0;
 }
@@ -227,8 +223,8 @@ int wait_for_jobs(const std::vector<StudyJob>& jobs, const std::string& folder,
     if (std::ifstream(job_record(folder, each.ranks))) unfinished += " " + each.queued.id;
   }
   if (const auto study = stored_study(folder))
-    std::fprintf(out, "%sresults  %s/report.html\n",
-                 scaling::terminal_text(scaling::study_report(*study)).c_str(), folder.c_str());
+    std::fprintf(out, "%sresults  %s/report.html\n", terminal_text(study_report(*study)).c_str(),
+                 folder.c_str());
   if (unfinished.empty()) return 0;
   std::fprintf(out,
                "unfinished jobs:%s; see their logs in %s/jobs, and run the same command again to resume\n",
@@ -241,18 +237,16 @@ void write_job_scripts(const std::vector<StudyJob>& jobs, const std::string& dir
   fs::create_directories(directory, reported_below);
   for (const StudyJob& each : jobs)
     if (each.needed)
-      write_script(fmt::format("{}/nodes-{}.sbatch", directory, each.nodes), batch_script(each.job));
+      jobs::write_script(fmt::format("{}/nodes-{}.sbatch", directory, each.nodes), batch_script(each.job));
 }
 
 }  // namespace
 
-std::optional<int> submit_study(const ScaleRequest& request, const Rounds& rounds,
-                                const trainer::SignalWatch& signals, const scaling::Study& planned) {
+std::optional<int> submit_study(const StudyJobs& request, const Rounds& rounds,
+                                const trainer::SignalWatch& signals, const Study& planned) {
   const std::string& folder = rounds.folder;
-  const auto asks = [&](const char* option) {
-    return sbatch_value(request.slurm.sbatch, option).has_value();
-  };
-  const bool submits = request.words.count("submit") > 0 && request.words.count("dry-run") == 0;
+  const auto asks = [&](const char* option) { return sbatch_value(request.sbatch, option).has_value(); };
+  const bool submits = request.submit && !request.dry_run;
   std::FILE* const out = asks("parsable") ? stderr : stdout;
   auto submission = std::make_unique<trainer::RunLock>();  // against a second submission at the same time
   if (submits || !request.script_directory.empty()) {      // Slurm does not create the directory of a log
@@ -263,8 +257,8 @@ std::optional<int> submit_study(const ScaleRequest& request, const Rounds& round
   const auto queued = queued_jobs(folder);
   // Later submissions are compared with this study even before a job has measured anything.
   auto claim = submits && queued.empty() ? claim_study_folder(folder, true) : nullptr;
-  scaling::Study study = planned;
-  take_earlier(folder, !queued.empty(), study);
+  Study study = planned;
+  merge_stored_study(folder, !queued.empty(), study);
   std::vector<StudyJob> jobs = plan_jobs(request, rounds, study, queued);
   const bool complete = queued.empty() && std::ranges::none_of(jobs, &StudyJob::needed);
   if (claim && !complete) save_study(study, folder);
@@ -293,4 +287,4 @@ void mark_job_complete(const Rounds& rounds) {
   fs::remove(job_record(rounds.folder, rounds.only_ranks), absent);
 }
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::scaling

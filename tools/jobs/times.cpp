@@ -1,19 +1,21 @@
-// How long a job may take, and how much of that saving the model needs.
+#include "tools/jobs/times.h"
+
 #include <strings.h>
 
 #include <algorithm>
 #include <cmath>
-#include <fstream>
-#include <limits>
+#include <filesystem>
 #include <sstream>
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "core/json_text.h"
-#include "slurm/job.h"
+#include "slurm/sbatch_options.h"
+#include "trainer/report/run_files.h"
 
-namespace lockstep {
+namespace lockstep::jobs {
 namespace {
+
+namespace fs = std::filesystem;
 
 /// For a run that was never measured.
 constexpr int kUsualLead_s = 120;
@@ -36,6 +38,35 @@ std::vector<long> fields(const std::string& text, const std::string& time) {
   }
   if (numbers.empty() || numbers.size() > 3 || text.ends_with(':')) throw no_time(time);
   return numbers;
+}
+
+/// The run directories that jobs of this name chose themselves: NAME-<number of the job>.
+std::vector<fs::path> runs_of(const std::string& name) {
+  std::vector<fs::path> runs;
+  std::error_code none;
+  for (const auto& entry : fs::directory_iterator("runs", none)) {
+    const std::string folder = entry.path().filename();
+    if (folder.starts_with(name + "-") && folder.size() > name.size() + 1 &&
+        folder.find_first_not_of("0123456789", name.size() + 1) == std::string::npos)
+      runs.push_back(entry.path());
+  }
+  return runs;
+}
+
+/// The most recently trained run among `folders` and their subdirectories (for sweeps); empty if none.
+std::string newest_run(std::vector<fs::path> folders) {
+  std::error_code none;
+  for (std::size_t i = folders.size(); i-- > 0;)
+    for (const auto& entry : fs::directory_iterator(folders[i], none)) folders.push_back(entry.path());
+  fs::path last;
+  fs::file_time_type newest = fs::file_time_type::min();
+  for (const fs::path& run : folders) {
+    const fs::file_time_type written = fs::last_write_time(run / "metrics.jsonl", none);
+    if (none || written < newest) continue;
+    newest = written;
+    last = run;
+  }
+  return last.string();
 }
 
 }  // namespace
@@ -64,16 +95,17 @@ int lead_time_s(double save_s, std::optional<long> limit_s) {
 }
 
 double measured_save_s(const std::string& run_directory) {
-  std::ifstream log(run_directory + "/metrics.jsonl");
-  double longest = 0;
-  for (std::string line; std::getline(log, line);) {
-    if (line.find("\"checkpoint\"") == std::string::npos) continue;
-    const auto event = parse_json(line);
-    if (!event.is_object() || event.value("event", nlohmann::json()) != "checkpoint") continue;
-    const auto seconds = event.value("seconds", nlohmann::json());
-    if (seconds.is_number()) longest = std::max(longest, seconds.get<double>());
-  }
-  return longest;
+  const std::vector<double> saves = trainer::read_save_seconds(run_directory);
+  return saves.empty() ? 0 : std::ranges::max(saves);
 }
 
-}  // namespace lockstep
+void add_lead_time(Job& job) {
+  const std::string time = effective_value(job, "time");
+  const std::optional<long> limit_s = time.empty() ? std::nullopt : time_limit_s(time);
+  if (job.lead_s > 0) return;
+  const std::string run =
+      newest_run(job.run_directory.empty() ? runs_of(job.name) : std::vector<fs::path>{job.run_directory});
+  job.lead_s = lead_time_s(measured_save_s(run), limit_s);
+}
+
+}  // namespace lockstep::jobs

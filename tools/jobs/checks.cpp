@@ -1,11 +1,11 @@
-#include "cli/slurm_checks.h"
+#include "tools/jobs/checks.h"
 
 #include <algorithm>
 #include <bit>
 #include <filesystem>
 #include <set>
 
-#include "cli/config_source.h"
+#include "core/config/config_text.h"
 #include "core/device/backends.h"
 #include "core/system/host_clock.h"
 #include "core/system/input_file.h"
@@ -25,7 +25,7 @@
 #include "trainer/setup/input_paths.h"
 #include "trainer/weights/weight_file.h"
 
-namespace lockstep::cli {
+namespace lockstep::jobs {
 namespace {
 
 bool build_supports(const std::string& device) {
@@ -281,6 +281,18 @@ class JobChecker {
 
 }  // namespace
 
+std::string threads_key(const Config& config) {
+  const std::string device = config.part_name("device");
+  return device == "cuda" ? "" : "device." + device + ".threads";
+}
+
+bool threads_unset(const Config& config) {
+  if (threads_key(config).empty()) return false;
+  const Options device = config.part("device");
+  return !device.given("threads") ||
+         device.where("threads").ends_with(std::string(" (") + kAutomaticOrigin + ")");
+}
+
 JobFindings check_job(const SlurmRequest& request) {
   JobChecker checker(request.job);
   for (const RequestedRun& run : request.runs) checker.check(run);
@@ -291,4 +303,4 @@ JobFindings check_job(const SlurmRequest& request) {
   return checker.findings();
 }
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::jobs

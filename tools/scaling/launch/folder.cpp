@@ -1,0 +1,149 @@
+#include "tools/scaling/launch/folder.h"
+
+#include <algorithm>
+#include <chrono>
+#include <cstdio>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+#include <thread>
+#include <utility>
+
+#include "comm/worlds.h"
+#include "core/system/host_clock.h"
+#include "tools/scaling/launch/jobs.h"
+#include "tools/scaling/launch/rounds.h"
+#include "tools/scaling/plan.h"
+#include "tools/scaling/study_report.h"
+#include "trainer/builtin/config_schema.h"
+#include "trainer/builtin/generated_data.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr const char* kOtherDirectory = "choose another directory with --output, or delete this one";
+
+/// Job options may change: a longer time limit, another account. So may data.generate, which only matters
+/// while the data is missing.
+void require_same_config(const std::string& folder, const std::string& before, const std::string& now) {
+  const auto parsed = [&](const std::string& text) {
+    return Config::parse(text, folder + "/scaling.json", {}, trainer::config_schema());
+  };
+  for (const std::string& change : parsed(now).changes_since(parsed(before)))
+    if (!change.starts_with("slurm.") && !change.starts_with("data.generate "))
+      throw Error(Fault::config, "'" + folder + "' contains a study with different settings: " + change,
+                  kOtherDirectory);
+}
+
+/// Writes the report, tables and figures, and prints the results.
+void publish_report(const Study& study, const std::string& folder) {
+  const StudyReport report = study_report(study);
+  const std::string files = write_report(study, report, folder);
+  std::printf("%sresults  %s, scaling.json\n", terminal_text(report).c_str(), files.c_str());
+  std::fflush(stdout);
+}
+
+}  // namespace
+
+void open_study_folder(const std::string& folder) {
+  std::error_code failure;
+  fs::create_directories(folder, failure);
+  if (!failure && (fs::exists(folder + "/scaling.json") || fs::exists(folder + "/jobs/.claim") ||
+                   fs::is_empty(folder, failure)))
+    return;
+  throw Error(Fault::config,
+              "'" + folder + "' cannot be used for a scaling study: " +
+                  (failure ? failure.message() : "the directory is not empty"),
+              "choose another directory with --output");
+}
+
+std::unique_ptr<trainer::RunLock> claim_study_folder(const std::string& folder, bool patient) {
+  constexpr double kEndsWithin_s = 180;  // a cancelled job may still be writing its report
+  open_study_folder(folder);
+  bool announced = false;
+  for (const double began = now_s();; std::this_thread::sleep_for(std::chrono::seconds(2))) try {
+      auto claim = std::make_unique<trainer::RunLock>();
+      claim->take(folder);
+      return claim;
+    } catch (const Error& error) {
+      if (error.fault() != Fault::busy) throw;
+      if (patient && !std::exchange(announced, true)) std::fprintf(stderr, "waiting: %s\n", error.what());
+      if (!patient || now_s() - began > kEndsWithin_s)
+        throw Error(Fault::busy, error.what(),
+                    "run the same command again when it has ended, or choose another --output");
+    }
+}
+
+std::optional<Study> stored_study(const std::string& folder) {
+  const std::string file = folder + "/scaling.json";
+  std::ifstream in(file);
+  if (!in) return std::nullopt;
+  return read_study({std::istreambuf_iterator<char>(in), {}}, file);
+}
+
+void merge_stored_study(const std::string& folder, bool queued, Study& study) {
+  const std::optional<Study> before = stored_study(folder);
+  const auto measured = [](const Point& point) { return !point.launches.empty(); };
+  if (!before || (!queued && std::ranges::none_of(before->points, measured))) return;
+  require_same_config(folder, before->config, study.config);
+  const bool trained =
+      std::ranges::any_of(before->points, [](const auto& point) { return !point.target_runs.empty(); });
+  if (!before->training.empty() && (queued || trained || fs::exists(fs::path(folder) / kTrainingsDirectory)))
+    require_same_config(folder, before->training, study.training);
+  if (!before->launcher.empty() && before->launcher != study.launcher)
+    throw Error(Fault::config,
+                "'" + folder + "' contains a study launched with '" + before->launcher + "', not '" +
+                    study.launcher + "'",
+                kOtherDirectory);
+  study.launcher = before->launcher;
+  take_launches(*before, study);
+  study.machine = before->machine;
+  study.parameters = before->parameters;
+  study.min_efficiency = before->min_efficiency;
+  study.separate_jobs = study.separate_jobs || before->separate_jobs;
+  for (const std::string& note : before->notes) study.add_note(note);
+}
+
+int run_study(const Rounds& rounds, const ForecastRequest& forecast, const trainer::SignalWatch& signals,
+              Study& study) {
+  if (const std::string made = trainer::generate_missing_data(*rounds.config, *comm::make_self_world());
+      !made.empty())
+    std::printf("%s\n", made.c_str());
+  std::vector<Error> failures;
+  const auto attempt = [&](const auto& work) {
+    try {
+      work();
+    } catch (const Error& error) {
+      failures.push_back(error);
+    }
+  };
+  bool running = measure(rounds, signals, study, failures);
+  int largest = 0;
+  for (const Row& row : rows_of(study))
+    if (rounds.covers(*row.point)) largest = std::max(largest, row.point->ranks);
+  const auto write_interim_report = [&] {
+    if (!running || largest == 0 || rounds.minutes <= 0) return;
+    save_study(study, rounds.folder);
+    static_cast<void>(write_report(study, study_report(study), rounds.folder));
+  };
+  attempt(write_interim_report);
+  if (running && largest > 0) attempt([&] { running = calibrate(rounds, signals, study, largest); });
+  const bool measured = !rows_of(study).empty();
+  if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });
+  if (missing_trainings(rounds, study) > 0) attempt(write_interim_report);
+  if (running) running = train_to_target(rounds, signals, study, failures);
+  save_study(study, rounds.folder);
+  if (measured || study.separate_jobs) publish_report(study, rounds.folder);
+  if (!running) {
+    std::printf("stopped by %s: run the same command again to resume\n", signals.name().c_str());
+    return trainer::kStoppedExitCode;
+  }
+  if (!failures.empty()) throw Error(failures.front());
+  if (rounds.only_ranks > 0) mark_job_complete(rounds);
+  return 0;
+}
+
+}  // namespace lockstep::scaling

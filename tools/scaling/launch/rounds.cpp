@@ -1,0 +1,255 @@
+#include "tools/scaling/launch/rounds.h"
+
+#include <algorithm>
+#include <cstdio>
+#include <cstdlib>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
+#include <set>
+
+#include "core/error.h"
+#include "core/system/host_clock.h"
+#include "core/system/output.h"
+#include "slurm/sweep.h"
+#include "tools/scaling/analysis.h"
+#include "tools/scaling/machine.h"
+#include "tools/scaling/plan.h"
+#include "tools/scaling/run_times.h"
+#include "trainer/report/log_lines.h"
+#include "trainer/report/progress.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+namespace fs = std::filesystem;
+
+/// Records what a launch trained, on which data and where.
+void describe_launch(const fs::path& folder, Point& point, Study& study) {
+  const auto summary = trainer::read_summary(folder);
+  if (!summary)
+    throw Error(Fault::communication, "the launch in '" + folder.string() + "' ended without a summary",
+                "see launch.log there");
+  const trainer::RunFacts& facts = summary->facts;
+  point.algorithm = facts.schedule;
+  point.steps_per_epoch = facts.steps_per_epoch;
+  auto settings = trainer::read_settings(folder);
+  const long threads =
+      std::strtol(settings["device." + settings["device.name"] + ".threads"].c_str(), nullptr, 10);
+  const bool gpu = facts.device == "cuda";
+  GpuSharing sharing{.allowed = settings["device.cuda.share"] == "true"};
+  if (const auto index = settings.find("device.cuda.index"); index != settings.end())
+    sharing.index = static_cast<int>(std::strtol(index->second.c_str(), nullptr, 10));
+  study.add_facts(
+      read_placement(folder / "ranks", gpu ? 0 : static_cast<int>(std::max(1L, threads)), point, sharing));
+  if (const char* const cores = std::getenv("SLURM_CPUS_PER_TASK"))
+    point.placement.allocated_cores = point.ranks * static_cast<int>(std::strtol(cores, nullptr, 10));
+  if (study.parameters == 0) study.parameters = facts.parameters;
+  study.add_facts({"model: " + trainer::model_text(facts), "data: " + facts.data});
+}
+
+/// It is kept if the launch fails.
+fs::path fresh_launch_folder(const Rounds& rounds, const Point& point) {
+  const fs::path folder = fs::path(rounds.folder) / "launch" / point_directory(point);
+  fs::remove_all(folder);
+  fs::create_directories(folder / "ranks");
+  return folder;
+}
+
+void remove_launch_folder(const fs::path& folder) {
+  std::error_code in_use;
+  fs::remove_all(folder, in_use);
+  fs::remove(folder.parent_path(), in_use);
+}
+
+Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, Point& point, Study& study) {
+  const fs::path folder = fresh_launch_folder(rounds, point);
+  std::vector<std::string> arguments = with_settings(rounds.arguments, point_settings(*rounds.config, point));
+  arguments.insert(arguments.end(), {"--run-dir", folder});
+  RankLauncher launcher = rounds.launcher;
+  std::ranges::move(placement_recorder(fs::absolute(folder / "ranks")), std::back_inserter(launcher.prefix));
+  run_launch(launcher, point.ranks, arguments, folder, signals);
+  Launch times;
+  if (signals.name().empty()) {
+    times = read_launch_times(folder, point.ranks, rounds.steps);
+    describe_launch(folder, point, study);
+  }
+  remove_launch_folder(folder);
+  return times;
+}
+
+/// Asks `lockstep train --dry-run`, once per model. It runs where the ranks run, because this process may
+/// lack their container or GPU. The count stays unknown if it fails.
+void add_flops(const Rounds& rounds, const trainer::SignalWatch& signals, Point& point, const Study& study) {
+  for (const Point& other : study.points)
+    if (other.flops_per_sample > 0 && local_settings(other) == local_settings(point))
+      point.flops_per_sample = other.flops_per_sample;
+  if (point.flops_per_sample > 0) return;
+  const fs::path folder = fresh_launch_folder(rounds, point);
+  std::vector<std::string> arguments = with_settings(rounds.arguments, point_settings(*rounds.config, point));
+  arguments.insert(arguments.end(), {"--dry-run", "--flops-file", folder / "flops"});
+  try {
+    run_launch(rounds.launcher, point.ranks, arguments, folder, signals);
+    std::ifstream(folder / "flops") >> point.flops_per_sample;
+  } catch (const Error& error) {
+    std::printf("cannot count the model's FLOPs: %s\n", error.what());
+  }
+  remove_launch_folder(folder);
+}
+
+bool lacks_round(const Point& point, int round) {
+  return std::ranges::find(point.launches, round, &Launch::round) == point.launches.end();
+}
+
+/// Whether at least three rounds determine every efficiency to within 1 %.
+bool precise_enough(const Rounds& rounds, const Study& study) {
+  constexpr std::size_t kFewest = 3;
+  constexpr double kWidth = 0.01;
+  std::vector<Row> rows = rows_of(study);
+  std::erase_if(rows, [&](const Row& row) { return !rounds.covers(*row.point); });
+  return std::ranges::count(rows, false, &Row::reference) > 0 &&
+         std::ranges::all_of(rows, [](const Row& row) {
+           const Estimate& found = row.efficiency;
+           return row.reference || (row.point->launches.size() >= kFewest &&
+                                    found.high - found.low < 2 * kWidth * found.value);
+         });
+}
+
+/// The points to measure in a round. Odd rounds run in reverse, so that a drift in the machine's speed
+/// favours no point.
+std::vector<std::size_t> order_of(const Rounds& rounds, const Study& study, int round) {
+  std::vector<std::size_t> order = wanted_points(study);
+  std::erase_if(order, [&](std::size_t at) { return !rounds.covers(study.points[at]); });
+  if (round % 2 == 1) std::ranges::reverse(order);
+  return order;
+}
+
+/// The time budget of a study, and the last duration of each point.
+class Budget {
+ public:
+  Budget(const Rounds& rounds, std::size_t points) : rounds_(rounds), durations_s_(points) {}
+  void record(std::size_t point, double seconds) { durations_s_[point] = seconds; }
+  /// Whether another launch of the point would end in time, if it takes as long as its last one.
+  [[nodiscard]] bool fits(std::size_t point) const { return durations_s_[point] < left_s(); }
+  /// The time of all missing launches. Points that have not run yet count as the longest one.
+  [[nodiscard]] double eta_s(const Study& study) const {
+    const double longest = std::ranges::max(durations_s_);
+    double sum = 0;
+    for (const std::size_t at : order_of(rounds_, study, 0))
+      for (int round = 0; round < rounds_.repeat; ++round)
+        if (lacks_round(study.points[at], round)) sum += durations_s_[at] > 0 ? durations_s_[at] : longest;
+    return std::min(sum, std::max(0.0, left_s()));
+  }
+
+ private:
+  [[nodiscard]] double left_s() const { return begin_s_ + 60 * rounds_.minutes - now_s(); }
+
+  const Rounds& rounds_;
+  std::vector<double> durations_s_;  ///< by point; 0: not started yet
+  double begin_s_ = now_s();
+};
+
+/// The number of this invocation: one more than any in `study`.
+int next_call(const Study& study) {
+  int last = 0;
+  for (const Point& point : study.points)
+    for (const Launch& launch : point.launches) last = std::max(last, launch.call);
+  return last + 1;
+}
+
+/// Whether launches are disabled. Then the study must already have results.
+bool report_only(const Rounds& rounds, const Study& study) {
+  if (rounds.minutes > 0) return false;
+  if (!rows_of(study).empty()) return true;
+  throw Error(
+      Fault::config,
+      "--minutes 0 only reports existing results, but '" + rounds.folder + "' has none for these rank counts",
+      "omit --minutes, or point --output to an existing study");
+}
+
+void print_launch(const Point& point, const Launch& times, int repeat, double seconds, double eta_s) {
+  const std::string settings = settings_text(point.settings);
+  std::printf("round %d/%d  %9s  batch %lld%s  %.4g ms per step  (took %s, ETA at most %s)\n",
+              times.round + 1, repeat, ranks_text(point.ranks).c_str(), static_cast<long long>(point.batch),
+              settings.empty() ? "" : ("  " + settings).c_str(), times.step_ms,
+              trainer::duration_text(seconds).c_str(), trainer::duration_text(eta_s).c_str());
+  std::fflush(stdout);
+}
+
+}  // namespace
+
+void save_study(const Study& study, const std::string& folder) {
+  const std::string file = folder + "/scaling.json";
+  if (const std::error_code failure = replace_file(file, study_text(study)))
+    throw Error(Fault::config, "cannot write '" + file + "': " + failure.message(),
+                "choose another --output");
+}
+
+std::string point_directory(const Point& point) {
+  constexpr std::size_t kLongestName = 200;
+  std::string text = "ranks=" + std::to_string(point.ranks) + ",batch=" + std::to_string(point.batch);
+  for (const std::string& setting : point.settings) text += "," + setting;
+  const std::string name = folder_name(text).substr(0, kLongestName);
+  return name == text ? name : name + "-" + std::to_string(std::hash<std::string>()(text) % 1'000'000);
+}
+
+std::vector<std::string> with_settings(std::vector<std::string> arguments,
+                                       const std::vector<std::string>& settings) {
+  for (const std::string& setting : settings) arguments.insert(arguments.end(), {"--set", setting});
+  return arguments;
+}
+
+void record_failure(const Error& error, const Rounds& rounds, Point& point, const Study& study,
+                    std::vector<Error>& failures) {
+  point.failure = error.what();
+  save_study(study, rounds.folder);
+  std::printf("skipping %s after a failure\n", point_directory(point).c_str());
+  std::fflush(stdout);
+  failures.push_back(error);
+}
+
+int missing_launches(const Rounds& rounds, const Study& study) {
+  int missing = 0;
+  for (int round = 0; round < (precise_enough(rounds, study) ? 1 : rounds.repeat); ++round)
+    for (const std::size_t at : order_of(rounds, study, round))
+      missing += lacks_round(study.points[at], round) ? 1 : 0;
+  return missing;
+}
+
+bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
+             std::vector<Error>& failures) {
+  if (report_only(rounds, study)) return true;
+  Budget budget(rounds, study.points.size());
+  const int call = next_call(study);
+  std::set<std::size_t> failed;
+  for (int round = 0; round < rounds.repeat && (round == 0 || !precise_enough(rounds, study)); ++round) {
+    for (const std::size_t at : order_of(rounds, study, round)) try {
+        Point& point = study.points[at];
+        if (!lacks_round(point, round) || failed.contains(at)) continue;
+        if (!point.launches.empty() && !budget.fits(at)) continue;
+        const double started = now_s();
+        const CoreUse others = rounds.local_only ? core_use() : CoreUse{};
+        Launch times = timed_launch(rounds, signals, point, study);
+        if (!signals.name().empty()) return false;
+        times.round = round;
+        times.call = call;
+        times.other_cores = others.busy;
+        times.idle_cores = others.idle;
+        point.launches.push_back(times);
+        point.failure.clear();
+        save_study(study, rounds.folder);
+        budget.record(at, now_s() - started);
+        print_launch(point, times, rounds.repeat, now_s() - started, budget.eta_s(study));
+      } catch (const Error& error) {
+        failed.insert(at);
+        record_failure(error, rounds, study.points[at], study, failures);
+      }
+  }
+  for (const std::size_t at : order_of(rounds, study, 0))
+    if (!study.points[at].launches.empty() && !failed.contains(at) && signals.name().empty())
+      add_flops(rounds, signals, study.points[at], study);
+  return signals.name().empty();
+}
+
+}  // namespace lockstep::scaling
