@@ -255,12 +255,7 @@ int bench_links(Context& context) {
   return 0;
 }
 
-struct Bench {
-  std::string_view name;
-  std::string_view summary;
-  int (*run)(Context& context);
-};
-const Bench kBenches[] = {
+const Command kBenches[] = {
     {"allreduce", "benchmark and verify all-reduce algorithms", bench_allreduce},
     {"compress", "benchmark gradient compression", bench_compress},
     {"network", "measure latency and bandwidth within and between nodes", bench_links},
@@ -269,7 +264,7 @@ const Bench kBenches[] = {
 
 void print_benches() {
   std::printf("usage: lockstep bench NAME ...\n");
-  for (const Bench& bench : kBenches) {
+  for (const Command& bench : kBenches) {
     std::printf("  %-10s %s\n", std::string(bench.name).c_str(), std::string(bench.summary).c_str());
   }
   std::printf(
@@ -286,7 +281,7 @@ int run_bench(Context& context) {
     return 0;
   }
   std::vector<std::string> names;
-  for (const Bench& bench : kBenches) {
+  for (const Command& bench : kBenches) {
     if (bench.name == name) {
       context.shift();
       return bench.run(context);

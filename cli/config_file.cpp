@@ -68,6 +68,10 @@ std::optional<cxxopts::ParseResult> parse_words(cxxopts::Options options, const 
   return std::nullopt;
 }
 
+std::vector<std::string> overrides_of(const cxxopts::ParseResult& words) {
+  return words.count("set") > 0 ? words["set"].as<std::vector<std::string>>() : std::vector<std::string>();
+}
+
 std::string path_word(const cxxopts::ParseResult& words, const std::string& name) {
   if (words.count(name) == 0 && !words[name].has_default())
     throw Error(Fault::config, "--" + name + " is missing", "--help lists the options");
@@ -115,8 +119,7 @@ Config load_config(const ConfigSource& source, std::vector<std::string> override
 }
 
 Config load_config(const cxxopts::ParseResult& words, const std::vector<std::string>& more) {
-  std::vector<std::string> overrides;
-  if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
+  std::vector<std::string> overrides = overrides_of(words);
   overrides.insert(overrides.end(), more.begin(), more.end());
   return load_config(config_source(words), overrides);
 }

@@ -15,6 +15,9 @@ namespace lockstep::cli {
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_words(cxxopts::Options options,
                                                               const Context& context);
 
+/// The values of --set.
+[[nodiscard]] std::vector<std::string> overrides_of(const cxxopts::ParseResult& words);
+
 /// The path that an option names, with `~` and variables expanded. Throws Fault::config when one is unknown,
 /// or when an option that has no default is missing.
 [[nodiscard]] std::string path_word(const cxxopts::ParseResult& words, const std::string& name);

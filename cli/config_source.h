@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "core/config/options.h"
-#include "tools/jobs/request.h"
+#include "tools/jobs/checks.h"
 
 namespace lockstep::cli {
 

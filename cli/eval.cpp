@@ -80,8 +80,7 @@ int run_eval_of_detections(const cxxopts::ParseResult& words) {
                 "--detections needs an HDF5 file, a config or a run, and no --weights or --predictions",
                 "use `lockstep eval DATA.h5 --detections FILE.csv`");
   const std::string place = path_word(words, "config");
-  std::vector<std::string> overrides;
-  if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
+  std::vector<std::string> overrides = overrides_of(words);
   overrides.insert(overrides.end(), {"metric.name=average_precision", "data.normalise=false"});
   const bool is_data = std::ranges::any_of(data::kHdf5Extensions,
                                            [&](std::string_view each) { return place.ends_with(each); });

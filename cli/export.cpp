@@ -71,8 +71,7 @@ int run_export(Context& context) {
   const std::string named = path_word(*words, "config");
   const std::string config_file = named.empty() ? checkpoint_config(checkpoint) : named;
   const auto format = (*words)["format"].as<std::string>();
-  const auto overrides =
-      words->count("set") > 0 ? (*words)["set"].as<std::vector<std::string>>() : std::vector<std::string>();
+  const auto overrides = overrides_of(*words);
   const Config config = ConfigSource::stored(config_file).resolve(overrides);
   const std::string run = std::filesystem::path(config_file).parent_path().string();
   load_python_model(context, config,

@@ -2,8 +2,6 @@
 
 #include <algorithm>
 #include <filesystem>
-#include <fstream>
-#include <iterator>
 
 #include "cli/config_file.h"
 #include "trainer/builtin/config_schema.h"
@@ -30,8 +28,7 @@ void take_locations(SettingList& overrides, SettingList& measured) {
 
 ForecastSource study_source(const std::filesystem::path& file, SettingList overrides,
                             std::optional<Scaling> mode) {
-  std::ifstream in(file);
-  const scaling::Study study = scaling::read_study({std::istreambuf_iterator<char>(in), {}}, file);
+  const scaling::Study study = scaling::load_study(file);
   const forecast::Calibration calibration =
       forecast::read_calibration(std::filesystem::absolute(file).parent_path());
   const scaling::Curve* curve = nullptr;
@@ -68,7 +65,7 @@ ForecastSource study_source(const std::filesystem::path& file, SettingList overr
 
 ForecastSource forecast_source(const cxxopts::ParseResult& words, std::optional<Scaling> mode) {
   const std::filesystem::path path = config_word(words);
-  const SettingList overrides = words.count("set") > 0 ? words["set"].as<SettingList>() : SettingList{};
+  const SettingList overrides = overrides_of(words);
   std::error_code unknown;
   if (path.filename() == "scaling.json") return study_source(path, overrides, mode);
   if (std::filesystem::exists(path / "scaling.json", unknown))

@@ -2,13 +2,11 @@
 #include <algorithm>
 #include <cstdio>
 #include <filesystem>
-#include <fstream>
 #include <iterator>
 
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
-#include "core/system/output.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
 #include "tools/report/page.h"
@@ -45,11 +43,6 @@ cxxopts::Options report_usage() {
       ("h,help", "show this help");
   options.parse_positional({"runs"});
   return options;
-}
-
-std::string text_in(const std::string& file) {
-  std::ifstream in(file);
-  return {std::istreambuf_iterator<char>(in), {}};
 }
 
 /// The run itself, or the runs in the folder, by name.
@@ -102,9 +95,7 @@ std::string page_of_comparison(const std::vector<std::string>& folders) {
 /// Replaces the page that stands there, but no file of others.
 void write_page(const std::string& output, const std::string& page) {
   data::check_output(output, Fault::config);
-  if (const std::error_code refusal = replace_file(output, page))
-    throw Error(Fault::config, "cannot write '" + output + "': " + refusal.message(),
-                "choose another --output");
+  scaling::write_output(output, page);
 }
 
 /// A page, and what the terminal is told of it.
@@ -129,8 +120,7 @@ bool is_study(const std::string& directory) { return fs::exists(directory + "/sc
 
 /// With --output, only the page is written.
 void report_study(const std::string& folder, const std::string& output, const cxxopts::ParseResult& words) {
-  const std::string file = folder + "/scaling.json";
-  scaling::Study study = scaling::read_study(text_in(file), file);
+  scaling::Study study = scaling::load_study(folder + "/scaling.json");
   study.min_efficiency = min_efficiency_of(words).value_or(study.min_efficiency);
   const scaling::StudyReport report = scaling::study_report(study);
   write_page(output, scaling::study_page(study, report));

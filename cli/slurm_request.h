@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "tools/jobs/request.h"
+#include "tools/jobs/checks.h"
 
 namespace lockstep::cli {
 

@@ -75,8 +75,7 @@ TrainedModel find_trained_model(const Context& context, const cxxopts::ParseResu
     load_python_model(context, named, {purpose});
     return with_weights_normalisation({named, path_word(words, "weights"), "", ""});
   }
-  std::vector<std::string> overrides;
-  if (words.count("set") > 0) overrides = words["set"].as<std::vector<std::string>>();
+  std::vector<std::string> overrides = overrides_of(words);
   // Files named on the command line replace the run's evaluation files.
   const auto sets = [&](const char* key) {
     return std::ranges::any_of(overrides, [&](const std::string& each) { return each.starts_with(key); });

@@ -96,10 +96,8 @@ scaling::Rounds rounds_for(const ScaleRequest& request, const Study& study,
   const cxxopts::ParseResult& words = request.words;
   scaling::Rounds rounds = rounds_of(words, study.recipe);
   place_on_nodes(request, rounds);
-  rounds.training_arguments = {"train", find_recipe(path_word(words, "config")).file};
-  if (words.count("set") > 0)
-    rounds.training_arguments =
-        scaling::with_settings(rounds.training_arguments, words["set"].as<std::vector<std::string>>());
+  rounds.training_arguments =
+      scaling::with_settings({"train", find_recipe(path_word(words, "config")).file}, overrides_of(words));
   rounds.arguments = scaling::with_settings(rounds.training_arguments, timing);
   if (study.target.empty() && words.count("seeds") > 0)
     throw Error(Fault::config, "--seeds needs a target to train to",

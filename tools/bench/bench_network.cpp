@@ -175,25 +175,17 @@ NetworkTimes bench_network(const Config& config, comm::World& world) {
   return NetworkBench(config, world).measure();
 }
 
-static void list_fields(trainer::JsonFields& field, LinkTimes& link) {
-  field.required("swaps", link.swaps);
-  field.required("gap_s", link.gap_s);
-  field.required("sharing", link.sharing);
-  field.check(link.sharing > 0 && link.gap_s >= 0 && (link.swaps.empty() || link.swaps.size() > 2));
-  for (std::size_t i = 0; i < link.swaps.size(); ++i)
-    field.check(link.swaps[i].second > 0 && link.swaps[i].first > (i == 0 ? 0 : link.swaps[i - 1].first));
+static void list_fields(trainer::JsonFields& field, LinkTimes& self) {
+  LOCKSTEP_REQUIRED_FIELDS(swaps, gap_s, sharing);
+  field.check(self.sharing > 0 && self.gap_s >= 0 && (self.swaps.empty() || self.swaps.size() > 2));
+  for (std::size_t i = 0; i < self.swaps.size(); ++i)
+    field.check(self.swaps[i].second > 0 && self.swaps[i].first > (i == 0 ? 0 : self.swaps[i - 1].first));
 }
 
-void list_fields(trainer::JsonFields& field, NetworkTimes& times) {
-  field.required("ranks", times.ranks);
-  field.required("nodes", times.nodes);
-  field.required("ranks_per_node", times.ranks_per_node);
-  field.required("inside", times.inside);
-  field.required("across", times.across);
-  field.required("all_reduce_s", times.all_reduce_s);
-  field.required("add_s_per_byte", times.add_s_per_byte);
-  field.required("encode_s_per_byte", times.encode_s_per_byte);
-  field.check(std::min({times.ranks, times.nodes, times.ranks_per_node}) > 0);
+void list_fields(trainer::JsonFields& field, NetworkTimes& self) {
+  LOCKSTEP_REQUIRED_FIELDS(ranks, nodes, ranks_per_node, inside, across, all_reduce_s, add_s_per_byte,
+                           encode_s_per_byte);
+  field.check(std::min({self.ranks, self.nodes, self.ranks_per_node}) > 0);
 }
 
 }  // namespace lockstep::bench

@@ -32,7 +32,7 @@ struct NetworkTimes {
 /// Collective; blocks for up to a few seconds. All ranks get the same result.
 [[nodiscard]] NetworkTimes bench_network(const Config& config, comm::World& world);
 
-void list_fields(trainer::JsonFields& field, NetworkTimes& times);
+void list_fields(trainer::JsonFields& field, NetworkTimes& self);
 
 struct TimedSize {
   double bytes = 0, seconds = 0;

@@ -65,12 +65,9 @@ int sharing_rank(int rank, const std::vector<std::string>& identities, const Pla
 
 /// Collective. `bad` with the first of the ranks' problems; nothing if there is none.
 std::optional<Finding> gather_problems(Job& job, const std::optional<Error>& own) {
-  const auto problems = job.control.gather(std::string(own ? own->what() : ""));
-  const auto first = std::ranges::find_if_not(problems, &std::string::empty);
-  if (first == problems.end()) return std::nullopt;
-  const std::string hint = own ? own->hint() : "";
-  Finding found{.state = State::bad, .value = *first, .limit = "GPUs that work with this build"};
-  found.cure = job.control.broadcast(hint, static_cast<int>(first - problems.begin()));
+  const auto first = job.control.first_error(own);
+  if (!first) return std::nullopt;
+  Finding found{State::bad, first->what(), "GPUs that work with this build", first->hint()};
   for (const int rank : job.control.ranks_where(own && own->fault() == Fault::unfit))
     found.avoid.push_back(job.places.host(rank));
   return found;

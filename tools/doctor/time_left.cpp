@@ -23,15 +23,12 @@ Times own_times(const std::string& run_directory) {
     if (const auto record = query_slurm_job(job->id)) end = record->end;
   }
   if (!end) return {};
-  return {static_cast<double>(*end - std::time(nullptr)), save_seconds(run_directory)};
+  const std::vector<double> saves = trainer::read_save_seconds(run_directory);
+  return {static_cast<double>(*end - std::time(nullptr)),
+          saves.empty() ? std::nullopt : std::optional(saves.back())};
 }
 
 }  // namespace
-
-std::optional<double> save_seconds(const std::string& run_directory) {
-  const std::vector<double> saves = trainer::read_save_seconds(run_directory);
-  return saves.empty() ? std::nullopt : std::optional(saves.back());
-}
 
 Finding assess_time(std::optional<double> left_s, std::optional<double> save_s) {
   if (!left_s) return {.value = "no job time limit"};

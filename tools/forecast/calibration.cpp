@@ -8,7 +8,7 @@
 #include <iterator>
 
 #include "core/error.h"
-#include "core/system/output.h"
+#include "tools/scaling/study.h"
 
 namespace lockstep::forecast {
 
@@ -43,18 +43,14 @@ double ComputeCurve::at(std::int64_t batch) const {
       static_cast<double>(batch - below->first) / static_cast<double>(above->first - below->first));
 }
 
-static void list_fields(trainer::JsonFields& field, ComputeTime& time) {
-  field.required("settings", time.settings);
-  field.required("batch", time.batch);
-  field.required("step_s", time.step_s);
-  field.required("jitter", time.jitter);
-  field.check(time.batch > 0);
+static void list_fields(trainer::JsonFields& field, ComputeTime& self) {
+  LOCKSTEP_REQUIRED_FIELDS(settings, batch, step_s, jitter);
+  field.check(self.batch > 0);
 }
 
-static void list_fields(trainer::JsonFields& field, Calibration& calibration) {
+static void list_fields(trainer::JsonFields& field, Calibration& self) {
   field.format("lockstep-calibration", 1);
-  field.required("compute", calibration.compute);
-  field.required("networks", calibration.networks);
+  LOCKSTEP_REQUIRED_FIELDS(compute, networks);
 }
 
 Calibration read_calibration(const std::string& folder) {
@@ -69,10 +65,7 @@ Calibration read_calibration(const std::string& folder) {
 }
 
 void save_calibration(const Calibration& calibration, const std::string& folder) {
-  const std::string file = calibration_file(folder);
-  if (const std::error_code refusal = replace_file(file, trainer::JsonFields::text(calibration)))
-    throw Error(Fault::config, "cannot write '" + file + "': " + refusal.message(),
-                "choose another --output");
+  scaling::write_output(calibration_file(folder), trainer::JsonFields::text(calibration));
 }
 
 // Kernels change most between the smallest sizes, so 1 and 2 are always included.

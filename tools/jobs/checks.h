@@ -1,13 +1,34 @@
-// Pre-submission checks. They use this machine and this build, which may differ from the job's.
+// A Slurm job with its training runs, and the checks before it is submitted. They use this machine and this
+// build, which may differ from the job's.
 #pragma once
 
 #include <string>
 #include <vector>
 
+#include "core/config/options.h"
 #include "core/error.h"
-#include "tools/jobs/request.h"
+#include "slurm/job.h"
 
 namespace lockstep::jobs {
+
+/// One training run of a job; a sweep has several.
+struct RequestedRun {
+  Config config;
+  std::string directory;  ///< empty: named after the job id
+};
+
+struct SlurmRequest {
+  Job job;               ///< without cluster-dependent fields; `lead_s` is 0 unless it was set
+  std::string launcher;  ///< auto, srun or mpirun
+  std::string mpi;       ///< auto, or a plugin of srun
+  std::vector<RequestedRun> runs;
+  std::vector<std::string> notes;
+};
+
+/// The thread-count setting of the config's device ("device.cpu.threads"); empty when it has none.
+[[nodiscard]] std::string threads_key(const Config& config);
+/// Whether the device has a thread count that the user did not set.
+[[nodiscard]] bool threads_unset(const Config& config);
 
 /// Each finding appears once, however many members of a sweep share it.
 struct JobFindings {

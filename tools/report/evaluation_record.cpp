@@ -1,11 +1,9 @@
 #include "tools/report/evaluation_record.h"
 
 #include <algorithm>
-#include <fstream>
-#include <iterator>
 #include <numeric>
 
-#include "core/json_text.h"
+#include "trainer/report/json_fields.h"
 
 namespace lockstep::report {
 
@@ -16,21 +14,13 @@ using Stored = nlohmann::ordered_json;
 /// The value of a key, or `otherwise` where it is missing or of another type.
 template <class Value>
 Value value_at(const Stored& object, const char* key, Value otherwise) {
-  const auto found = object.is_object() ? object.find(key) : object.end();
-  if (!object.is_object() || found == object.end()) return otherwise;
-  if constexpr (std::is_same_v<Value, std::string>) {
-    return found->is_string() ? found->template get<std::string>() : otherwise;
-  } else if constexpr (std::is_same_v<Value, bool>) {
-    return found->is_boolean() ? found->template get<bool>() : otherwise;
-  } else {
-    return found->is_number() ? found->template get<double>() : otherwise;
-  }
+  if (object.contains(key)) trainer::JsonFields::read(object.at(key), otherwise);
+  return otherwise;
 }
 
 const Stored& list_at(const Stored& object, const char* key) {
   static const Stored kNone = Stored::array();
-  const auto found = object.is_object() ? object.find(key) : object.end();
-  return object.is_object() && found != object.end() && found->is_array() ? *found : kNone;
+  return object.contains(key) && object.at(key).is_array() ? object.at(key) : kNone;
 }
 
 bool is_base64(const std::string& text) {
@@ -84,8 +74,7 @@ bool is_square(const Stored& matrix, std::size_t classes) {
 }  // namespace
 
 EvaluationRecord read_evaluation(const std::string& file) {
-  std::ifstream in(file);
-  const auto json = parse_json<Stored>(std::string(std::istreambuf_iterator<char>(in), {}));
+  const Stored json = trainer::read_json_file(file);
   EvaluationRecord record{.weights = value_at(json, "weights", std::string())};
   const Stored &names = list_at(json, "classes"), &matrix = list_at(json, "confusion");
   const bool named = std::ranges::all_of(names, [](const Stored& name) { return name.is_string(); });

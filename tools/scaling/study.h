@@ -145,5 +145,8 @@ struct Study {
 /// Serialise and parse scaling.json. The parser throws Fault::config, naming `file`, for invalid input.
 [[nodiscard]] std::string study_text(const Study& study);
 [[nodiscard]] Study read_study(const std::string& text, const std::string& file);
+[[nodiscard]] Study load_study(const std::string& file);
+/// Replaces a file in the --output directory atomically. Throws Fault::config if it cannot be written.
+void write_output(const std::string& file, const std::string& text);
 
 }  // namespace lockstep::scaling

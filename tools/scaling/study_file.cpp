@@ -1,9 +1,11 @@
 // scaling.json.
 #include "tools/scaling/study.h"
 
+#include <fstream>
 #include <regex>
 
 #include "core/error.h"
+#include "core/system/output.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/caveats.h"
 #include "trainer/report/json_fields.h"
@@ -63,142 +65,91 @@ std::int64_t parameters_of_old_study(const Study& study) {
 
 }  // namespace
 
-static void list_fields(JsonFields& field, Phases& phases) {
-  field.required("data", phases.data);
-  field.required("forward", phases.forward);
-  field.required("backward", phases.backward);
-  field.required("update", phases.update);
-  field.required("exposed", phases.exposed);
-  field.required("other", phases.other);
-  field.required("encoding", phases.encoding);
-  field.required("communication", phases.communication);
+static void list_fields(JsonFields& field, Phases& self) {
+  LOCKSTEP_REQUIRED_FIELDS(data, forward, backward, update, exposed, other, encoding, communication);
 }
 
-static void list_fields(JsonFields& field, Waits& waits) {
-  field.required("communication", waits.communication);
-  field.required("samples", waits.samples);
-  field.required("uneven_samples", waits.uneven_samples);
-  field.required("uneven_work", waits.uneven_work);
+static void list_fields(JsonFields& field, Waits& self) {
+  LOCKSTEP_REQUIRED_FIELDS(communication, samples, uneven_samples, uneven_work);
 }
 
-static void list_fields(JsonFields& field, RankWork& rank) {
-  field.required("busy_ms", rank.busy_ms);
-  field.required("samples_ms", rank.samples_ms);
-  field.required("last", rank.last);
+static void list_fields(JsonFields& field, RankWork& self) {
+  LOCKSTEP_REQUIRED_FIELDS(busy_ms, samples_ms, last);
 }
 
-static void list_fields(JsonFields& field, Launch& launch) {
-  field.required("round", launch.round);
-  field("call", launch.call);
-  field.required("other_cores", launch.other_cores);
-  field.required("idle_cores", launch.idle_cores);
-  field.required("step_ms", launch.step_ms);
-  field.required("p95_ms", launch.p95_ms);
-  field.required("steps", launch.steps);
-  field.required("left_out", launch.left_out);
-  field.required("wire_bytes", launch.wire_bytes);
-  field("exposed_ms", launch.exposed_ms);
-  field.required("traced_ms", launch.traced_ms);
-  field.required("ranks", launch.ranks);
-  field.required("least_work_ms", launch.least_work_ms);
-  field.required("waits_ms", launch.waits);
-  field.required("phases_ms", launch.phases);
-  field.check(launch.step_ms > 0);
+static void list_fields(JsonFields& field, Launch& self) {
+  LOCKSTEP_REQUIRED_FIELDS(round);
+  LOCKSTEP_FIELDS(call);
+  LOCKSTEP_REQUIRED_FIELDS(other_cores, idle_cores, step_ms, p95_ms, steps, left_out, wire_bytes);
+  LOCKSTEP_FIELDS(exposed_ms);
+  LOCKSTEP_REQUIRED_FIELDS(traced_ms, ranks, least_work_ms);
+  field.required("waits_ms", self.waits);
+  field.required("phases_ms", self.phases);
+  field.check(self.step_ms > 0);
 }
 
-static void list_fields(JsonFields& field, TargetRun& run) {
-  field.required("seed", run.seed);
-  field.required("reached", run.reached);
-  field.required("diverged", run.diverged);
-  field.required("steps", run.steps);
-  field.required("samples", run.samples);
-  field.required("seconds", run.seconds);
+static void list_fields(JsonFields& field, TargetRun& self) {
+  LOCKSTEP_REQUIRED_FIELDS(seed, reached, diverged, steps, samples, seconds);
 }
 
-static void list_fields(JsonFields& field, Point& point) {
-  field.required("ranks", point.ranks);
-  field.required("global_batch", point.batch);
-  field.required("settings", point.settings);
-  field("nodes", point.nodes);
-  field("hosts", point.placement.hosts);
-  field("machines", point.placement.machines);
-  field("threads", point.placement.threads);
-  field("cores", point.placement.cores);
-  field("gpus", point.placement.gpus);
-  field("allocated_cores", point.placement.allocated_cores);
-  field("hardware", point.placement.hardware);
-  field("algorithm", point.algorithm);
-  field("flops_per_sample", point.flops_per_sample);
-  field("steps_per_epoch", point.steps_per_epoch);
-  field("failure", point.failure);
-  field("target_runs", point.target_runs);
-  field.required("launches", point.launches);
-  field.check(point.ranks > 0 && point.batch > 0);
+static void list_fields(JsonFields& field, Placement& self) {
+  LOCKSTEP_FIELDS(hosts, machines, threads, cores, gpus, allocated_cores, hardware);
 }
 
-static void list_fields(JsonFields& field, Curve& curve) {
-  list_mode(field, curve.mode);
-  field.required("settings", curve.settings);
-  field.required("points", curve.points);
+static void list_fields(JsonFields& field, Point& self) {
+  LOCKSTEP_REQUIRED_FIELDS(ranks);
+  field.required("global_batch", self.batch);
+  LOCKSTEP_REQUIRED_FIELDS(settings);
+  LOCKSTEP_FIELDS(nodes);
+  list_fields(field, self.placement);  // not nested
+  LOCKSTEP_FIELDS(algorithm, flops_per_sample, steps_per_epoch, failure, target_runs);
+  LOCKSTEP_REQUIRED_FIELDS(launches);
+  field.check(self.ranks > 0 && self.batch > 0);
 }
 
-static void list_fields(JsonFields& field, Predicted& point) {
-  list_mode(field, point.mode);
-  field.required("ranks", point.ranks);
-  field.required("global_batch", point.batch);
-  field.required("schedule", point.schedule);
-  field.required("step_ms", point.step_ms);
-  field.required("compute_ms", point.compute_ms);
-  field.required("even_compute_ms", point.even_ms);
-  field.required("speedup", point.speedup);
-  field.derived("efficiency", [&] { return point.efficiency(); });
-  field("nodes", point.nodes);
-  field("speedup_low", point.speedup_low);
-  field("speedup_high", point.speedup_high);
-  field("unexplained_ms", point.unexplained_ms);
-  field("default_link", point.default_link);
+static void list_fields(JsonFields& field, Curve& self) {
+  list_mode(field, self.mode);
+  LOCKSTEP_REQUIRED_FIELDS(settings, points);
 }
 
-static void list_fields(JsonFields& field, CheckedPoint& point) {
-  list_mode(field, point.mode);
-  field.required("ranks", point.ranks);
-  field.required("measured_ms", point.measured_ms);
-  field.required("model_ms", point.model_ms);
+static void list_fields(JsonFields& field, Predicted& self) {
+  list_mode(field, self.mode);
+  LOCKSTEP_REQUIRED_FIELDS(ranks);
+  field.required("global_batch", self.batch);
+  LOCKSTEP_REQUIRED_FIELDS(schedule, step_ms, compute_ms);
+  field.required("even_compute_ms", self.even_ms);
+  LOCKSTEP_REQUIRED_FIELDS(speedup);
+  field.derived("efficiency", [&] { return self.efficiency(); });
+  LOCKSTEP_FIELDS(nodes, speedup_low, speedup_high, unexplained_ms, default_link);
 }
 
-static void list_fields(JsonFields& field, Alternative& alternative) {
-  list_mode(field, alternative.mode);
-  field.required("settings", alternative.settings);
-  field.required("gain", alternative.gain);
+static void list_fields(JsonFields& field, CheckedPoint& self) {
+  list_mode(field, self.mode);
+  LOCKSTEP_REQUIRED_FIELDS(ranks, measured_ms, model_ms);
 }
 
-static void list_fields(JsonFields& field, StudyForecast& outlook) {
-  field.required("machine", outlook.machine);
-  field.required("points", outlook.points);
-  field.required("alternatives", outlook.alternatives);
-  field.required("notes", outlook.notes);
-  field("checks", outlook.checks);
+static void list_fields(JsonFields& field, Alternative& self) {
+  list_mode(field, self.mode);
+  LOCKSTEP_REQUIRED_FIELDS(settings, gain);
 }
 
-static void list_fields(JsonFields& field, Study& study) {
+static void list_fields(JsonFields& field, StudyForecast& self) {
+  LOCKSTEP_REQUIRED_FIELDS(machine, points, alternatives, notes);
+  LOCKSTEP_FIELDS(checks);
+}
+
+static void list_fields(JsonFields& field, Study& self) {
   field.format("lockstep-scaling", 1);
-  field.required("recipe", study.recipe);
-  field.derived("results", [&] { return results_json(study); });
-  field.required("notes", study.notes);
-  field.required("machine", study.machine);
-  field.required("curves", study.curves);
-  field.required("points", study.points);
-  field.required("config", study.config);
-  field("training_config", study.training);
-  field("target", study.target);
-  field("parameters", study.parameters);
-  field("min_efficiency", study.min_efficiency);
-  field("separate_jobs", study.separate_jobs);
-  field.derived("disclosures", [&] { return disclosures_of(study); });
-  field.when(!study.launcher.empty(), "launcher", study.launcher);
-  field.when(!study.outlook.machine.empty(), "forecast", study.outlook);
-  for (const Curve& curve : study.curves)
-    for (const std::size_t point : curve.points) field.check(point < study.points.size());
+  LOCKSTEP_REQUIRED_FIELDS(recipe);
+  field.derived("results", [&] { return results_json(self); });
+  LOCKSTEP_REQUIRED_FIELDS(notes, machine, curves, points, config);
+  field("training_config", self.training);
+  LOCKSTEP_FIELDS(target, parameters, min_efficiency, separate_jobs);
+  field.derived("disclosures", [&] { return disclosures_of(self); });
+  field.when(!self.launcher.empty(), "launcher", self.launcher);
+  field.when(!self.outlook.machine.empty(), "forecast", self.outlook);
+  for (const Curve& curve : self.curves)
+    for (const std::size_t point : curve.points) field.check(point < self.points.size());
 }
 
 std::string study_text(const Study& study) { return JsonFields::text(study); }
@@ -210,6 +161,17 @@ Study read_study(const std::string& text, const std::string& file) {
                 "pass the directory or the scaling.json that `lockstep scale` wrote");
   if (study.parameters == 0) study.parameters = parameters_of_old_study(study);
   return study;
+}
+
+Study load_study(const std::string& file) {
+  std::ifstream in(file);
+  return read_study({std::istreambuf_iterator<char>(in), {}}, file);
+}
+
+void write_output(const std::string& file, const std::string& text) {
+  if (const std::error_code failure = replace_file(file, text))
+    throw Error(Fault::config, "cannot write '" + file + "': " + failure.message(),
+                "choose another --output");
 }
 
 }  // namespace lockstep::scaling

@@ -8,8 +8,6 @@
 #include <filesystem>
 #include <iterator>
 
-#include "core/error.h"
-#include "core/system/output.h"
 #include "tools/report/chart.h"
 #include "tools/scaling/caveats.h"
 #include "tools/scaling/findings.h"
@@ -164,10 +162,7 @@ std::string write_report(const Study& study, const StudyReport& report, const st
       std::filesystem::remove(file, refusal);  // of an earlier report
       continue;
     }
-    refusal = replace_file(file, text);
-    if (refusal)
-      throw Error(Fault::config, "cannot write '" + file.string() + "': " + refusal.message(),
-                  "choose another --output");
+    write_output(file, text);
     names.push_back(names.empty() ? file.string() : name);
   }
   return fmt::format("{}", fmt::join(names, ", "));

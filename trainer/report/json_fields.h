@@ -1,7 +1,10 @@
 // Converts structs to and from JSON with one list of fields for both directions, like a Boost.Serialization
 // archive. Define the list in the namespace of the struct:
 //
-//   void list_fields(JsonFields& field, Curve& curve) { field("points", curve.points); }
+//   void list_fields(JsonFields& field, Point& self) {
+//     LOCKSTEP_FIELDS(ranks, nodes);  // the keys are the names of the members
+//     field("global_batch", self.batch);
+//   }
 //
 // JSON has no NaN or Inf. A double that is not finite is written as null, which means unknown. Where the
 // value matters, as for a loss, use std::optional<double>: it is written as "nan", "inf" or "-inf".
@@ -14,6 +17,11 @@
 #include <vector>
 
 #include "core/json_text.h"
+
+#define LOCKSTEP_FIELD(name) field(#name, self.name);
+#define LOCKSTEP_REQUIRED_FIELD(name) field.required(#name, self.name);
+#define LOCKSTEP_FIELDS(...) NLOHMANN_JSON_PASTE(LOCKSTEP_FIELD, __VA_ARGS__)
+#define LOCKSTEP_REQUIRED_FIELDS(...) NLOHMANN_JSON_PASTE(LOCKSTEP_REQUIRED_FIELD, __VA_ARGS__)
 
 namespace lockstep::trainer {
 

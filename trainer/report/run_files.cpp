@@ -10,94 +10,61 @@ namespace lockstep::trainer {
 
 // The lists are static because argument-dependent lookup does not search anonymous namespaces.
 
-static void list_fields(JsonFields& field, RunSummary::Best& best) {
-  field("step", best.step);
-  field(best.metric.c_str(), best.value);
+static void list_fields(JsonFields& field, RunSummary::Best& self) {
+  LOCKSTEP_FIELDS(step);
+  field(self.metric.c_str(), self.value);
 }
 
-static void list_fields(JsonFields& field, RunSummary::StepTime& time) {
-  field("median", time.median);
-  field("p95", time.p95);
+static void list_fields(JsonFields& field, RunSummary::StepTime& self) { LOCKSTEP_FIELDS(median, p95); }
+
+static void list_fields(JsonFields& field, RunSummary::Straggler& self) {
+  LOCKSTEP_FIELDS(rank, last_in, cost_ms);
 }
 
-static void list_fields(JsonFields& field, RunSummary::Straggler& straggler) {
-  field("rank", straggler.rank);
-  field("last_in", straggler.last_in);
-  field("cost_ms", straggler.cost_ms);
+static void list_fields(JsonFields& field, SpentTime& self) {
+  field("start_s", self.start);
+  field("data_s", self.data);
+  field("steps_s", self.steps);
+  field("evaluation_s", self.evaluation);
+  field("saving_s", self.saving);
 }
 
-static void list_fields(JsonFields& field, SpentTime& spent) {
-  field("start_s", spent.start);
-  field("data_s", spent.data);
-  field("steps_s", spent.steps);
-  field("evaluation_s", spent.evaluation);
-  field("saving_s", spent.saving);
+static void list_fields(JsonFields& field, RunSummary::Target& self) {
+  LOCKSTEP_FIELDS(until, reached);
+  if (!self.reached) return;
+  LOCKSTEP_FIELDS(step, seconds, run_s, parts);
 }
 
-static void list_fields(JsonFields& field, RunSummary::Target& target) {
-  field("until", target.until);
-  field("reached", target.reached);
-  if (!target.reached) return;
-  field("step", target.step);
-  field("seconds", target.seconds);
-  field("run_s", target.run_s);
-  field("parts", target.parts);
+static void list_fields(JsonFields& field, RunFacts& self) {
+  LOCKSTEP_FIELDS(ranks, model, parameters, data, device, compressor, global_batch, microbatch,
+                  steps_per_epoch);
+  field("allreduce", self.schedule);
 }
 
-void list_fields(JsonFields& field, RunSummary& summary) {
-  RunFacts& facts = summary.facts;
-  field("status", summary.status);
-  field("steps", summary.steps);
-  field("samples", summary.samples);
-  field("ranks", facts.ranks);
-  field("model", facts.model);
-  field("parameters", facts.parameters);
-  field("data", facts.data);
-  field("device", facts.device);
-  field("allreduce", facts.schedule);
-  field("compressor", facts.compressor);
-  field("global_batch", facts.global_batch);
-  field("microbatch", facts.microbatch);
-  field("steps_per_epoch", facts.steps_per_epoch);
-  field("final_train_loss", summary.final_train_loss);
-  field("eval", summary.eval);
-  field("best", summary.best);
-  field("samples_per_s", summary.samples_per_s);
-  field("mean_samples_per_s", summary.mean_samples_per_s);
-  field("step_ms", summary.step_ms);
-  field("exposed_comm_ms", summary.exposed_comm_ms);
-  field("latecomers", summary.stragglers);
-  field("wire_bytes_per_step", summary.wire_bytes_per_step);
-  field("wire_bytes_total", summary.wire_bytes_total);
-  field("wire_bytes_nominal", facts.nominal_bytes);
-  field("seconds", summary.seconds);
-  field("restarts", summary.restarts);
-  field("lost_steps", summary.lost_steps);
-  field("goodput", summary.goodput);
-  field("parameter_hash", summary.parameter_hash);
-  field("state_hash", summary.state_hash);
-  field("checkpoint", summary.checkpoint);
-  field.when(!summary.staleness_histogram.empty(), "staleness_histogram", summary.staleness_histogram);
-  field.when(summary.energy_j >= 0, "energy_j", summary.energy_j);
-  field.when(summary.target.has_value(), "target", summary.target);
-  field.when(!summary.microbatches_per_rank.empty(), "microbatches_per_rank", summary.microbatches_per_rank);
-  field.when(summary.noise_scale.has_value(), "noise_scale", summary.noise_scale);
+void list_fields(JsonFields& field, RunSummary& self) {
+  LOCKSTEP_FIELDS(status, steps, samples);
+  list_fields(field, self.facts);  // not nested
+  LOCKSTEP_FIELDS(final_train_loss, eval, best, samples_per_s, mean_samples_per_s, step_ms, exposed_comm_ms);
+  field("latecomers", self.stragglers);
+  LOCKSTEP_FIELDS(wire_bytes_per_step, wire_bytes_total);
+  field("wire_bytes_nominal", self.facts.nominal_bytes);
+  LOCKSTEP_FIELDS(seconds, restarts, lost_steps, goodput, parameter_hash, state_hash, checkpoint);
+  field.when(!self.staleness_histogram.empty(), "staleness_histogram", self.staleness_histogram);
+  field.when(self.energy_j >= 0, "energy_j", self.energy_j);
+  field.when(self.target.has_value(), "target", self.target);
+  field.when(!self.microbatches_per_rank.empty(), "microbatches_per_rank", self.microbatches_per_rank);
+  field.when(self.noise_scale.has_value(), "noise_scale", self.noise_scale);
 }
 
-void list_fields(JsonFields& field, RunOutcome& outcome) {
-  field("status", outcome.status);
-  field("exit_code", outcome.exit_code);
-  field("reason", outcome.reason);
-  const bool failed = outcome.status == "failed";
-  field.when(failed, "error", outcome.error);
-  field.when(failed, "hint", outcome.hint);
-  field("step", outcome.step);
-  field("checkpoint", outcome.checkpoint);
-  field("save_s", outcome.save_s);
-  field.when(failed || outcome.status == "running", "launch", outcome.launch);
-  field.when(failed, "failed_host", outcome.failed_host);
-  field("host", outcome.host);
-  field("job", outcome.job);
+void list_fields(JsonFields& field, RunOutcome& self) {
+  LOCKSTEP_FIELDS(status, exit_code, reason);
+  const bool failed = self.status == "failed";
+  field.when(failed, "error", self.error);
+  field.when(failed, "hint", self.hint);
+  LOCKSTEP_FIELDS(step, checkpoint, save_s);
+  field.when(failed || self.status == "running", "launch", self.launch);
+  field.when(failed, "failed_host", self.failed_host);
+  LOCKSTEP_FIELDS(host, job);
 }
 
 RunOutcome failed_outcome(const Error& error) {
@@ -105,52 +72,35 @@ RunOutcome failed_outcome(const Error& error) {
           error.what(), error.hint()};
 }
 
-static void list_fields(JsonFields& field, RunEvent::Bucket& bucket) {
-  field("bucket", bucket.bucket);
-  field("compressor", bucket.compressor);
-  field("wire_bytes", bucket.wire_bytes);
-  field("ratio", bucket.ratio);
-  field("encode_ms", bucket.encode_ms);
-  field("wire_ms", bucket.wire_ms);
-  field("decode_ms", bucket.decode_ms);
-  field("exposed_ms", bucket.exposed_ms);
-  field.when(bucket.relative_error.has_value(), "relative_error", bucket.relative_error);
-  field.when(bucket.cosine.has_value(), "cosine", bucket.cosine);
-  field.when(bucket.residual_norm.has_value(), "residual_norm", bucket.residual_norm);
+static void list_fields(JsonFields& field, RunEvent::Bucket& self) {
+  LOCKSTEP_FIELDS(bucket, compressor, wire_bytes, ratio, encode_ms, wire_ms, decode_ms, exposed_ms);
+  field.when(self.relative_error.has_value(), "relative_error", self.relative_error);
+  field.when(self.cosine.has_value(), "cosine", self.cosine);
+  field.when(self.residual_norm.has_value(), "residual_norm", self.residual_norm);
 }
 
-void list_fields(JsonFields& field, RunEvent& line) {
-  field("event", line.event);
-  field.when(line.step >= 0, "step", line.step);
-  if (line.event == "step") {
-    field("epoch", line.epoch);
-    field("samples", line.samples);
-    field("loss", line.loss);
-    field("rate", line.rate);
-    field("gradient_norm", line.gradient_norm);
-    field("step_ms", line.step_ms);
-    field("exposed_comm_ms", line.exposed_comm_ms);
-    field("data_wait_ms", line.data_wait_ms);
-    field("wire_bytes", line.wire_bytes);
-    field.when(line.staleness > 0, "staleness", line.staleness);
-    field.when(line.asynchronous, "asynchronous", line.asynchronous);
-    field.when(!line.sent, "sent", line.sent);
-    field.when(!line.agreed, "agreed", line.agreed);
-    field.when(!line.compression.empty(), "compression", line.compression);
-  } else if (line.event == "evaluation") {
-    field("eval", line.eval);
-    field("best", line.best);
-  } else if (line.event == "checkpoint") {
-    field("path", line.path);
-  } else if (line.event == "noise_scale") {
-    field("noise_scale", line.noise_scale);
-    field("gradient_square", line.gradient_square);
-    field("gradient_variance", line.gradient_variance);
-  } else if (line.event == "note") {
-    field("text", line.text);
+void list_fields(JsonFields& field, RunEvent& self) {
+  LOCKSTEP_FIELDS(event);
+  field.when(self.step >= 0, "step", self.step);
+  if (self.event == "step") {
+    LOCKSTEP_FIELDS(epoch, samples, loss, rate, gradient_norm, step_ms, exposed_comm_ms, data_wait_ms,
+                    wire_bytes);
+    field.when(self.staleness > 0, "staleness", self.staleness);
+    field.when(self.asynchronous, "asynchronous", self.asynchronous);
+    field.when(!self.sent, "sent", self.sent);
+    field.when(!self.agreed, "agreed", self.agreed);
+    field.when(!self.compression.empty(), "compression", self.compression);
+  } else if (self.event == "evaluation") {
+    LOCKSTEP_FIELDS(eval, best);
+  } else if (self.event == "checkpoint") {
+    LOCKSTEP_FIELDS(path);
+  } else if (self.event == "noise_scale") {
+    LOCKSTEP_FIELDS(noise_scale, gradient_square, gradient_variance);
+  } else if (self.event == "note") {
+    LOCKSTEP_FIELDS(text);
   }
-  field.when(!std::isnan(line.seconds), "seconds", line.seconds);
-  field.when(!std::isnan(line.elapsed_s), "elapsed_s", line.elapsed_s);
+  field.when(!std::isnan(self.seconds), "seconds", self.seconds);
+  field.when(!std::isnan(self.elapsed_s), "elapsed_s", self.elapsed_s);
 }
 
 std::optional<RunSummary> read_summary(const std::string& directory) {

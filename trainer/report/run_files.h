@@ -103,9 +103,9 @@ struct RunEvent {
   std::string text;
 };
 
-void list_fields(JsonFields& field, RunSummary& summary);
-void list_fields(JsonFields& field, RunOutcome& outcome);
-void list_fields(JsonFields& field, RunEvent& line);
+void list_fields(JsonFields& field, RunSummary& self);
+void list_fields(JsonFields& field, RunOutcome& self);
+void list_fields(JsonFields& field, RunEvent& self);
 
 /// Empty if the run has no summary.
 [[nodiscard]] std::optional<RunSummary> read_summary(const std::string& directory);

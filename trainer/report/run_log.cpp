@@ -278,16 +278,6 @@ class TerminalLog final : public RunLog {
   RunSummary summary_;  ///< until the end, only the last loss and the evaluations
 };
 
-class SilentLog final : public RunLog {
- public:
-  void start(const RunFacts&) override {}
-  void step(const StepRecord&) override {}
-  void evaluation(std::int64_t, const Evaluation&, bool) override {}
-  void checkpoint(std::int64_t, const std::string&, double) override {}
-  void note(std::string_view) override {}
-  void finish(const RunEnd&) override {}
-};
-
 }  // namespace
 
 std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every) {
@@ -297,7 +287,5 @@ std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t 
 std::unique_ptr<RunLog> make_file_log(const std::string& directory, std::int64_t log_every) {
   return std::make_unique<TerminalLog>(directory, log_every, /*quiet=*/true);
 }
-
-std::unique_ptr<RunLog> make_silent_log() { return std::make_unique<SilentLog>(); }
 
 }  // namespace lockstep::trainer

@@ -8,30 +8,23 @@ namespace {
 
 class AllLogs final : public RunLog {
  public:
-  explicit AllLogs(std::vector<std::unique_ptr<RunLog>> logs) : logs_(std::move(logs)) {}
-  void start(const RunFacts& facts) override {
-    for (const auto& log : logs_) log->start(facts);
-  }
-  void step(const StepRecord& record) override {
-    for (const auto& log : logs_) log->step(record);
-  }
+  explicit AllLogs(std::vector<std::unique_ptr<RunLog>> logs = {}) : logs_(std::move(logs)) {}
+  void start(const RunFacts& facts) override { each(&RunLog::start, facts); }
+  void step(const StepRecord& record) override { each(&RunLog::step, record); }
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
-    for (const auto& log : logs_) log->evaluation(step, evaluation, best);
+    each(&RunLog::evaluation, step, evaluation, best);
   }
-  void noise(std::int64_t step, const NoiseScale& scale) override {
-    for (const auto& log : logs_) log->noise(step, scale);
-  }
+  void noise(std::int64_t step, const NoiseScale& scale) override { each(&RunLog::noise, step, scale); }
   void checkpoint(std::int64_t step, const std::string& path, double seconds) override {
-    for (const auto& log : logs_) log->checkpoint(step, path, seconds);
+    each(&RunLog::checkpoint, step, path, seconds);
   }
-  void note(std::string_view sentence) override {
-    for (const auto& log : logs_) log->note(sentence);
-  }
-  void finish(const RunEnd& end) override {
-    for (const auto& log : logs_) log->finish(end);
-  }
+  void note(std::string_view sentence) override { each(&RunLog::note, sentence); }
+  void finish(const RunEnd& end) override { each(&RunLog::finish, end); }
 
  private:
+  void each(auto event, const auto&... arguments) {
+    for (const auto& log : logs_) (*log.*event)(arguments...);
+  }
   std::vector<std::unique_ptr<RunLog>> logs_;
 };
 
@@ -56,6 +49,8 @@ const Setting& sinks_setting() {
   static const Setting kSetting{"sinks", SettingType::texts, "[]", kWords.second, kWords.first};
   return kSetting;
 }
+
+std::unique_ptr<RunLog> make_silent_log() { return std::make_unique<AllLogs>(); }
 
 std::unique_ptr<RunLog> with_sinks(std::unique_ptr<RunLog> first, const std::vector<std::string>& names,
                                    const SinkContext& place) {

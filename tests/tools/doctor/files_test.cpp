@@ -13,6 +13,7 @@
 #include "tools/doctor/input.h"
 #include "tools/doctor/report.h"
 #include "tools/doctor/time_left.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::doctor::files_test {
 namespace {
@@ -103,9 +104,9 @@ TEST(JudgeTime, a_limit_too_short_for_saving_is_bad) {
   EXPECT_EQ(assess_time(3600, 300).state, State::ok);
 }
 
-TEST(SaveSeconds, are_those_of_the_newest_checkpoint) {
+TEST(SaveSeconds, are_those_of_the_checkpoints_in_order) {
   const ScratchDirectory folder;
-  EXPECT_FALSE(save_seconds(folder.path()));
+  EXPECT_TRUE(trainer::read_save_seconds(folder.path()).empty());
   std::ofstream(folder.path() + "/metrics.jsonl")
       << R"({"event":"checkpoint","step":5,"path":"a","seconds":1.5})"
       << "\n"
@@ -113,7 +114,7 @@ TEST(SaveSeconds, are_those_of_the_newest_checkpoint) {
       << "\n"
       << R"({"event":"checkpoint","step":10,"path":"b","seconds":2.5})"
       << "\n{\"checkpoint\"";
-  EXPECT_EQ(save_seconds(folder.path()), 2.5);
+  EXPECT_EQ(trainer::read_save_seconds(folder.path()), (std::vector{1.5, 2.5}));
 }
 
 TEST(Report, tells_the_exit_code_and_the_nodes_to_leave_out) {

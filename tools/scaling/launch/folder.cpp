@@ -5,7 +5,6 @@
 #include <cstdio>
 #include <filesystem>
 #include <fstream>
-#include <iterator>
 #include <thread>
 #include <utility>
 
@@ -79,9 +78,7 @@ std::unique_ptr<trainer::RunLock> claim_study_folder(const std::string& folder, 
 
 std::optional<Study> stored_study(const std::string& folder) {
   const std::string file = folder + "/scaling.json";
-  std::ifstream in(file);
-  if (!in) return std::nullopt;
-  return read_study({std::istreambuf_iterator<char>(in), {}}, file);
+  return std::ifstream(file) ? std::optional(load_study(file)) : std::nullopt;
 }
 
 void merge_stored_study(const std::string& folder, bool queued, Study& study) {

@@ -10,7 +10,7 @@
 #include <string>
 #include <vector>
 
-#include "tools/jobs/request.h"
+#include "tools/jobs/checks.h"
 #include "tools/scaling/launch/rounds.h"
 
 namespace lockstep::scaling {

@@ -10,7 +10,6 @@
 
 #include "core/error.h"
 #include "core/system/host_clock.h"
-#include "core/system/output.h"
 #include "slurm/sweep.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/machine.h"
@@ -180,10 +179,7 @@ void print_launch(const Point& point, const Launch& times, int repeat, double se
 }  // namespace
 
 void save_study(const Study& study, const std::string& folder) {
-  const std::string file = folder + "/scaling.json";
-  if (const std::error_code failure = replace_file(file, study_text(study)))
-    throw Error(Fault::config, "cannot write '" + file + "': " + failure.message(),
-                "choose another --output");
+  write_output(folder + "/scaling.json", study_text(study));
 }
 
 std::string point_directory(const Point& point) {
