@@ -3,7 +3,6 @@
 
 #include <cstdio>
 #include <cxxopts.hpp>
-#include <fstream>
 
 #include "cli/bench_compress.h"
 #include "cli/config_file.h"

@@ -19,6 +19,7 @@
 #include "core/excerpt.h"
 #include "core/system/path_text.h"
 #include "tools/forecast/report.h"
+#include "tools/scaling/plan.h"
 #include "trainer/setup/config_change.h"
 
 namespace lockstep::cli {
@@ -158,7 +159,7 @@ forecast::MachineOverrides machine_overrides(const Options& options, bool measur
 
 /// On what was changed after the measurement.
 std::vector<std::string> source_notes(const ForecastSource& source) {
-  std::vector<std::string> notes, changes = forecast::compute_settings(source.changes);
+  std::vector<std::string> notes, changes = scaling::compute_settings(source.changes);
   if (!source.sweep.empty())
     notes.push_back("The forecast starts from the measurements with " + scaling::settings_text(source.sweep) +
                     ".");

@@ -13,10 +13,6 @@ namespace {
 using SettingList = std::vector<std::string>;
 using forecast::Scaling;
 
-Scaling scaling_of(const scaling::Curve& curve) {
-  return curve.mode == scaling::Mode::weak ? Scaling::weak : Scaling::strong;
-}
-
 /// Moves the overrides that only locate the data to `measured`.
 void take_locations(SettingList& overrides, SettingList& measured) {
   const auto rest = std::ranges::stable_partition(overrides, [](const std::string& setting) {
@@ -37,7 +33,7 @@ ForecastSource study_source(const std::filesystem::path& file, SettingList overr
   for (const scaling::Curve& each : study.curves) {
     const auto shared = std::ranges::count_if(
         each.settings, [&](const auto& setting) { return std::ranges::count(overrides, setting) > 0; });
-    const std::pair fit{static_cast<int>(shared), mode == scaling_of(each)};
+    const std::pair fit{static_cast<int>(shared), mode == each.mode};
     forecast::Measurements found = forecast::study_measurements(study, each, calibration);
     if (fit <= best || found.points.empty()) continue;
     best = fit;
@@ -58,7 +54,7 @@ ForecastSource study_source(const std::filesystem::path& file, SettingList overr
           .measured = measured,
           .changes = overrides,
           .sweep = curve->settings,
-          .scaling = mode.value_or(scaling_of(*curve))};
+          .scaling = mode.value_or(curve->mode)};
 }
 
 }  // namespace

@@ -174,7 +174,7 @@ class RequestReader {
  public:
   explicit RequestReader(const cxxopts::ParseResult& words)
       : words_(words),
-        set_(words.count("set") > 0 ? words["set"].as<Strings>() : Strings{}),
+        set_(overrides_of(words)),
         typed_(concatenated(set_, typed_job_settings(words))),
         reload_(words.count("reload-recipe") > 0) {
     if (words.count("config") > 0 || words.count("run-dir") == 0 || reload_) recipe_ = config_source(words);

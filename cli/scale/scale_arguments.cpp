@@ -34,30 +34,25 @@ std::vector<Mode> modes_of(const std::string& name) {
   throw unknown_name("mode", name, {"strong", "weak", "both"});
 }
 
-/// The ranks that `srun` should put on a node. By default it would spread even a few over all nodes.
-int ranks_per_node(const std::vector<std::string>& options) {
-  const bool given = std::ranges::any_of(options, [](const std::string& option) {
-    return option.starts_with("-N") || option.starts_with("--nodes") || option.starts_with("-w") ||
-           option.starts_with("--nodelist") || option.starts_with("--ntasks-per-node");
-  });
+bool has_option(const std::vector<std::string>& options, std::initializer_list<const char*> names) {
+  return std::ranges::find_first_of(options, names, [](const std::string& option, const char* name) {
+           return option.starts_with(name);
+         }) != options.end();
+}
+
+/// Adds what `srun` needs, unless the user gave it.
+void complete_srun(scaling::RankLauncher& srun) {
+  std::vector<std::string>& options = srun.options;
+  // By default it would spread even a few ranks over all nodes.
   const char* const ranks = std::getenv("SLURM_NTASKS_PER_NODE");
-  return given || ranks == nullptr ? 0 : static_cast<int>(std::strtol(ranks, nullptr, 10));
-}
-
-/// Since Slurm 22.05, `srun` does not inherit --cpus-per-task from the job.
-void pass_cores_on(std::vector<std::string>& options) {
-  const bool given = std::ranges::any_of(options, [](const std::string& option) {
-    return option.starts_with("-c") || option.starts_with("--cpus-per-task");
-  });
+  if (ranks != nullptr && !has_option(options, {"-N", "--nodes", "-w", "--nodelist", "--ntasks-per-node"}))
+    srun.ranks_per_node = static_cast<int>(std::strtol(ranks, nullptr, 10));
+  if (!has_option(options, {"--mpi"}))
+    options.push_back("--mpi=" + choose_launcher(inspect_mpi_site(comm::mpi_library()), "srun", "auto").mpi);
+  // Since Slurm 22.05, it does not inherit this from the job.
   const char* const cores = std::getenv("SLURM_CPUS_PER_TASK");
-  if (!given && cores != nullptr) options.push_back("--cpus-per-task=" + std::string(cores));
-}
-
-/// Selects the srun plugin that the linked MPI library needs, unless the user chose one.
-void add_mpi_type(std::vector<std::string>& options) {
-  if (std::ranges::any_of(options, [](const std::string& option) { return option.starts_with("--mpi"); }))
-    return;
-  options.push_back("--mpi=" + choose_launcher(inspect_mpi_site(comm::mpi_library()), "srun", "auto").mpi);
+  if (cores != nullptr && !has_option(options, {"-c", "--cpus-per-task"}))
+    options.push_back("--cpus-per-task=" + std::string(cores));
 }
 
 scaling::RankLauncher starter_of(const cxxopts::ParseResult& words) {
@@ -68,10 +63,7 @@ scaling::RankLauncher starter_of(const cxxopts::ParseResult& words) {
   if (launcher == "mpirun") starter.options = {"--bind-to", "none"};
   std::istringstream options(text_of(words, "launcher-options"));
   for (std::string word; options >> word;) starter.options.push_back(word);
-  if (launcher != "srun") return starter;
-  starter.ranks_per_node = ranks_per_node(starter.options);
-  add_mpi_type(starter.options);
-  pass_cores_on(starter.options);
+  if (launcher == "srun") complete_srun(starter);
   return starter;
 }
 

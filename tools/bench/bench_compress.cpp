@@ -1,7 +1,6 @@
 #include "tools/bench/bench_compress.h"
 
 #include <algorithm>
-#include <chrono>
 #include <cmath>
 
 #include "comm/bench/bench_sweep.h"
@@ -12,11 +11,10 @@
 #include "core/config/setting_value.h"
 #include "core/error.h"
 #include "core/random.h"
+#include "core/system/host_clock.h"
 
 namespace lockstep::bench {
 namespace {
-
-using Clock = std::chrono::steady_clock;
 
 void add_layer(std::vector<SlotSpec>& specs, const std::string& name, Shape weight) {
   const std::int64_t outputs = weight[0];
@@ -106,7 +104,7 @@ class Bench {
     copy(given_.span, gradients_.span, *compute_);
     compute_->synchronize();
     control_.barrier();
-    const auto start = Clock::now();
+    const double start = now_s();
     // 10^6: behind every warm-up that a compressor may have.
     exchange_->begin(gradients_.span,
                      {.step = 1000000 + number, .rate = 0.1f, .scale = 1.0f / static_cast<float>(ranks_)});
@@ -114,7 +112,7 @@ class Bench {
     exchange_->finish(*compute_);
     exchange_->compression().accept_unless(static_cast<const std::int32_t*>(skip_.span.data), *compute_);
     compute_->synchronize();
-    return std::chrono::duration<double>(Clock::now() - start).count();
+    return now_s() - start;
   }
 
   const CompressBench& options_;

@@ -7,19 +7,18 @@
 
 #include <algorithm>
 #include <cerrno>
-#include <chrono>
 #include <cstddef>
 #include <filesystem>
 #include <fstream>
 #include <optional>
 
 #include "core/device/memory.h"
+#include "core/system/host_clock.h"
 
 namespace lockstep::doctor {
 namespace {
 
 namespace fs = std::filesystem;
-using Clock = std::chrono::steady_clock;
 
 /// A slow disk is known as such after this.
 constexpr double kEnough_s = 2;
@@ -106,15 +105,14 @@ Disk test_write(const std::string& folder) {
   Disk disk = room(path.string());
   const TestFile file(path);
   const std::vector<char> piece(1 << 20, 'x');
-  const auto start = Clock::now();
-  const auto seconds = [&] { return std::chrono::duration<double>(Clock::now() - start).count(); };
+  const double start = now_s();
   double written = 0;
-  while (written < static_cast<double>(kTestWrite) && seconds() < kEnough_s) {
+  while (written < static_cast<double>(kTestWrite) && now_s() - start < kEnough_s) {
     file.write(piece);
     written += static_cast<double>(piece.size());
   }
   file.flush();
-  disk.bytes_per_s = written / seconds();
+  disk.bytes_per_s = written / (now_s() - start);
   return disk;
 }
 

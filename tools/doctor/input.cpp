@@ -4,7 +4,6 @@
 
 #include <algorithm>
 #include <cerrno>
-#include <chrono>
 #include <cstddef>
 #include <cstring>
 #include <filesystem>
@@ -13,6 +12,7 @@
 #include <optional>
 
 #include "core/device/memory.h"
+#include "core/system/host_clock.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/hdf5_file.h"
 #include "tools/bench/bench_rig.h"
@@ -28,18 +28,16 @@
 namespace lockstep::doctor {
 namespace {
 
-using Clock = std::chrono::steady_clock;
 constexpr double kMeasured_s = 1;
 
 /// How often `work` is done in a second, after it was done `before` times.
 template <class Work>
 double rate_of(int before, const Work& work) {
   for (int i = 0; i < before; ++i) work();
-  const auto start = Clock::now();
-  const auto seconds = [&] { return std::chrono::duration<double>(Clock::now() - start).count(); };
+  const double start = now_s();
   int done = 0;
-  for (; done == 0 || seconds() < kMeasured_s; ++done) work();
-  return done / seconds();
+  for (; done == 0 || now_s() - start < kMeasured_s; ++done) work();
+  return done / (now_s() - start);
 }
 
 /// Microbatches a second that the loader of a rank delivers to somebody who only waits for them.

@@ -4,16 +4,14 @@
 #include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
-#include <chrono>
 #include <cstddef>
 #include <limits>
 
 #include "core/device/memory.h"
+#include "core/system/host_clock.h"
 
 namespace lockstep::doctor {
 namespace {
-
-using Clock = std::chrono::steady_clock;
 
 /// Large enough for the rate of 10 Gbit/s, and for a quarter of a second over 100 Mbit/s.
 constexpr std::int64_t kBytes = 2 << 20;
@@ -47,12 +45,12 @@ class Exchange {
   double seconds(int partner, std::int64_t bytes, int messages) {
     const comm::Send send{partner, out_.memory.view(Dtype::u8, bytes)};
     const comm::Recv receive{partner, in_.memory.view(Dtype::u8, bytes)};
-    const auto start = Clock::now();
+    const double start = now_s();
     for (int i = 0; i < messages; ++i)
       transport_->transfer({&send, 1}, {&receive, 1},
                            {.name = "link bandwidth test", .sequence = sequence_, .bytes = bytes}, *stream_);
     stream_->synchronize();
-    return std::chrono::duration<double>(Clock::now() - start).count();
+    return now_s() - start;
   }
 
   std::unique_ptr<comm::Transport> transport_;
@@ -106,12 +104,11 @@ std::vector<Link> meet(Job& job, Exchange& exchange, int round) {
 }
 
 /// Collective. Every measured pair once, as far as the time goes; always in the same order.
-std::vector<Link> meet_all(Job& job, Exchange& exchange, Clock::time_point start) {
+std::vector<Link> meet_all(Job& job, Exchange& exchange, double start) {
   std::vector<Link> links;
   for (const int round : measured_rounds(job.places.nodes.nodes())) {
     std::ranges::copy(meet(job, exchange, round), std::back_inserter(links));
-    const double spent = std::chrono::duration<double>(Clock::now() - start).count();
-    if (job.control.maximum(spent) > kBudget_s) break;
+    if (job.control.maximum(now_s() - start) > kBudget_s) break;
   }
   return links;
 }
@@ -185,7 +182,7 @@ Finding check_links(Job& job) {
   Exchange exchange(job.world);
   std::vector<Link> links;
   Finding found;
-  const auto start = Clock::now();
+  const double start = now_s();
   for (int pass = 0; pass < kPasses; ++pass) {
     keep_best(meet_all(job, exchange, start), links);
     found = assess_links(links, job.places);

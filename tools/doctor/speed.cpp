@@ -6,7 +6,6 @@
 #include <chrono>
 #include <cstddef>
 #include <ctime>
-#include <memory>
 
 #include "tools/bench/bench_rig.h"
 #include "tools/doctor/gpus.h"

@@ -80,15 +80,6 @@ std::vector<std::int64_t> calibration_batches(std::int64_t batch, std::int64_t m
   return batches;
 }
 
-std::vector<std::string> compute_settings(std::vector<std::string> settings) {
-  std::erase_if(settings, [](const std::string& setting) {
-    const std::string section = setting.substr(0, setting.find_first_of(".="));
-    return section == "allreduce" || section == "compress" || section == "exchange" || section == "sync" ||
-           section == "transport";
-  });
-  return settings;
-}
-
 std::vector<std::string> link_settings(std::vector<std::string> settings) {
   std::erase_if(settings, [](const std::string& setting) {
     const std::string section = setting.substr(0, setting.find_first_of(".="));

@@ -49,8 +49,6 @@ void save_calibration(const Calibration& calibration, const std::string& folder)
 /// The batch sizes at which to measure a rank whose batch size is `batch`, descending. They are multiples of
 /// `microbatch` (0: none is set) unless they are smaller.
 [[nodiscard]] std::vector<std::int64_t> calibration_batches(std::int64_t batch, std::int64_t microbatch);
-/// The `settings` that can change the compute time of a rank.
-[[nodiscard]] std::vector<std::string> compute_settings(std::vector<std::string> settings);
 /// The `settings` that can change the measured links.
 [[nodiscard]] std::vector<std::string> link_settings(std::vector<std::string> settings);
 /// How many steps of about `step_s` to time: for a second, but at least 8, or 3 if they take seconds.

@@ -12,11 +12,12 @@
 #include "core/error.h"
 #include "tools/forecast/calibration.h"
 #include "tools/forecast/load.h"
+#include "tools/scaling/study_forecast.h"
 
 namespace lockstep::forecast {
 
 /// weak: constant work per rank; strong: constant total work.
-enum class Scaling : std::uint8_t { weak, strong };
+using Scaling = scaling::Mode;
 
 /// The simulated cluster.
 struct Machine {

@@ -6,6 +6,7 @@
 #include "core/error.h"
 #include "tools/report/run_record.h"
 #include "tools/scaling/analysis.h"
+#include "tools/scaling/plan.h"
 #include "trainer/report/run_files.h"
 
 namespace lockstep::forecast {
@@ -75,7 +76,7 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     measured.points.back().nodes = nodes_of_point(study, *row.point, calibration);
   }
   for (const ComputeTime& each : calibration.compute) {
-    if (each.settings != compute_settings(curve.settings) || !(each.step_s > 0)) continue;
+    if (each.settings != scaling::compute_settings(curve.settings) || !(each.step_s > 0)) continue;
     // Disturbances only slow a launch down, so the fastest gives the shape of the curve.
     if (measured.curve.points().contains(each.batch) && measured.curve.at(each.batch) < each.step_s) continue;
     measured.curve.set(each.batch, each.step_s);
@@ -92,7 +93,7 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     measured.network->all_reduce_s = 0;
   }
   // A sweep may vary the model.
-  if (compute_settings(curve.settings).empty()) measured.parameters = study.parameters;
+  if (scaling::compute_settings(curve.settings).empty()) measured.parameters = study.parameters;
   return measured;
 }
 

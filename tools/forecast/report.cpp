@@ -13,8 +13,6 @@ namespace {
 
 double gbit_of(const comm::Line& line) { return 8e-9 / line.s_per_byte; }
 
-std::string_view name_of(Scaling scaling) { return scaling == Scaling::weak ? "weak" : "strong"; }
-
 double simulated_s(const StepLoad& load, const Machine& machine, int ranks, ScheduleChoice choice) {
   choice.all = false;
   return forecast(load, machine, ranks, choice).front().step_s;
@@ -46,7 +44,7 @@ std::string checks_table(const std::vector<PointCheck>& checks) {
 std::string head(const StepLoad& load, const Machine& machine) {
   std::string text = fmt::format("# {} parameters in {}; {} scaling; {:.4g} ms of compute per step\n",
                                  load.parameters, scaling::count_text(std::ssize(load.sums) - 1, "bucket"),
-                                 name_of(machine.scaling), machine.compute_s * 1e3);
+                                 mode_name(machine.scaling), machine.compute_s * 1e3);
   text += fmt::format("# {} per node, inter-node link {}", scaling::ranks_text(machine.ranks_per_node),
                       describe_link(machine.across));
   if (machine.ranks_per_node > 1) text += ", intra-node link " + describe_link(machine.inside);
@@ -143,7 +141,7 @@ std::string forecast_json(const StepLoad& load, const Machine& machine, const Fo
            {"buckets", load.sums.size() - 1},
            {"note", load.note},
            {"conflicts", load.conflicts},
-           {"scaling", name_of(machine.scaling)},
+           {"scaling", mode_name(machine.scaling)},
            {"compute_ms", machine.compute_s * 1e3},
            {"jitter", machine.jitter},
            {"ranks_per_node", machine.ranks_per_node},

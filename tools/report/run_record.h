@@ -34,11 +34,6 @@ struct LoggedEvaluation {
 
 inline constexpr const char* kSpeed = "samples/s";
 
-struct LoggedNoise {
-  RunPosition at;
-  double samples = kUnknown;  ///< the gradient noise scale
-};
-
 struct RunRecord {
   std::string name;                                        ///< display name
   std::string status;                                      ///< "done", "stopped", ...; empty: unknown
@@ -52,8 +47,8 @@ struct RunRecord {
   double median_speed = kUnknown;  ///< set if `results` has the mean; older runs record only the median
   std::vector<LoggedStep> steps;
   std::vector<LoggedEvaluation> evaluations;
-  std::vector<LoggedNoise> noise;
-  EvaluationRecord last;  ///< details of the last evaluation
+  std::vector<LoggedEvaluation> noise;  ///< the gradient noise scale; the metric is empty
+  EvaluationRecord last;                ///< details of the last evaluation
   std::vector<std::string> notes;
 };
 

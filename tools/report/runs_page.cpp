@@ -110,9 +110,9 @@ std::string noise_figure(const std::vector<RunRecord>& runs, const Against& agai
   LineChart chart{.title = "Gradient noise scale", .x_label = against.label, .y_label = "samples"};
   for (const RunRecord& run : runs) {
     Line line{.name = run.name};
-    for (const LoggedNoise& each : run.noise)
+    for (const LoggedEvaluation& each : run.noise)
       if (const double x = each.at.*against.place / against.unit; std::isfinite(x))
-        line.marks.push_back({x, {.value = each.samples}});
+        line.marks.push_back({x, {.value = each.value}});
     if (!line.marks.empty()) chart.lines.push_back(line);
   }
   return html_figure(svg(chart),

@@ -27,18 +27,6 @@ Parts mean(const Point& point, Parts Launch::*in, std::initializer_list<double P
   return all;
 }
 
-/// Samples a second of `point` over those of `reference`, in the rounds that have both.
-std::vector<double> speedups(const Point& reference, const Point& point) {
-  std::vector<double> all;
-  for (const Launch& launch : point.launches) {
-    const auto before = std::ranges::find(reference.launches, launch.round, &Launch::round);
-    if (before == reference.launches.end()) continue;
-    all.push_back(before->step_ms / launch.step_ms * static_cast<double>(point.batch) /
-                  static_cast<double>(reference.batch));
-  }
-  return all;
-}
-
 double mean_work(const Point& point) {
   double sum = 0;
   for (const RankWork& rank : ranks_of(point)) sum += rank.busy_ms;
@@ -93,7 +81,7 @@ Row row_of(const Curve& curve, const Point& reference, const Point& point, const
   row.step_ms = report::geometric_mean(steps);
   row.p95_ms = mean(point, [](const Launch& launch) { return launch.p95_ms; });
   row.samples_per_s = 1e3 * static_cast<double>(point.batch) / row.step_ms.value;
-  row.speedup = row.reference ? Estimate{1, 1, 1} : report::geometric_mean(speedups(reference, point));
+  row.speedup = row.reference ? Estimate{1, 1, 1} : speedup_over(reference, point);
   row.efficiency = row.speedup.times(1 / row.ratio);
   row.serial_fraction = serial_fractions(row.speedup, row.ratio);
   row.exposed_ms = exposed(point);
@@ -124,6 +112,17 @@ ToTarget to_target(const Row& baseline, const Row& row) {
 }
 
 }  // namespace
+
+Estimate speedup_over(const Point& reference, const Point& point) {
+  std::vector<double> all;
+  for (const Launch& launch : point.launches) {
+    const auto before = std::ranges::find(reference.launches, launch.round, &Launch::round);
+    if (before == reference.launches.end()) continue;
+    all.push_back(before->step_ms / launch.step_ms * static_cast<double>(point.batch) /
+                  static_cast<double>(reference.batch));
+  }
+  return report::geometric_mean(all);
+}
 
 TrainingTime training_time(const Study& study, const Point& measured, std::int64_t batch, double step_ms) {
   double steps = number_setting(study.training, measured.settings, "train.steps");

@@ -78,6 +78,8 @@ struct Row {
 [[nodiscard]] TrainingTime training_time(const Study& study, const Point& measured, std::int64_t batch,
                                          double step_ms);
 
+/// The throughput of `point` relative to `reference`, in the rounds that have both.
+[[nodiscard]] Estimate speedup_over(const Point& reference, const Point& point);
 /// Means over the launches; empty: nothing was traced.
 [[nodiscard]] std::vector<RankWork> ranks_of(const Point& point);
 

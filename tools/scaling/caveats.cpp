@@ -81,8 +81,7 @@ void add_missing_points(const Study& study, std::vector<std::string>& caveats) {
   for (const std::size_t at : wanted_points(study)) {
     const Point& point = study.points[at];
     if (!point.launches.empty()) continue;
-    const std::string text = ranks_text(point.ranks) +
-                             (point.settings.empty() ? "" : " with " + settings_text(point.settings)) +
+    const std::string text = ranks_text(point.ranks) + settings_text(point.settings, " with ") +
                              (point.failure.empty() ? "" : " (failed)");
     if (std::ranges::count(missing, text) == 0) missing.push_back(text);
   }

@@ -18,25 +18,14 @@ namespace lockstep::scaling {
 namespace {
 
 std::string curve_name(const Curve& curve) {
-  const std::string settings = settings_text(curve.settings);
   return std::string(curve.mode == Mode::weak ? "Weak" : "Strong") + " scaling" +
-         (settings.empty() ? "" : " with " + settings);
+         settings_text(curve.settings, " with ");
 }
 
 std::string verdict(const Row& first, const Row& last) {
   return fmt::format("{}: {} ranks reach {} times the throughput of {}; efficiency {}.",
                      curve_name(*last.curve), last.point->ranks, estimate_text(last.speedup),
                      ranks_text(first.point->ranks), estimate_text(last.efficiency));
-}
-
-/// How much faster `other` is than `base` in the rounds that have both.
-Estimate gain(const Point& base, const Point& other) {
-  std::vector<double> ratios;
-  for (const Launch& launch : other.launches) {
-    const auto before = std::ranges::find(base.launches, launch.round, &Launch::round);
-    if (before != base.launches.end()) ratios.push_back(before->step_ms / launch.step_ms);
-  }
-  return report::geometric_mean(ratios);
 }
 
 /// Of the settings that were swept: the best one at the largest number of ranks.
@@ -48,7 +37,7 @@ std::string best_setting(const std::vector<const Row*>& last) {
   if (&best == &base)
     return fmt::format("None of the {} settings is faster than {} {}.", last.size(),
                        settings_text(base.curve->settings), where);
-  const Estimate faster = gain(*base.point, *best.point);
+  const Estimate faster = speedup_over(*base.point, *best.point);
   const std::string both =
       settings_text(best.curve->settings) + " and " + settings_text(base.curve->settings);
   if (!(faster.low > 1))
@@ -117,9 +106,8 @@ std::string cost_finding(const Row& row) {
       text += ", or " + amount_text(row.training.hours_on(row.point->nodes)) + " node-hours";
   }
   if (text.empty()) return text;
-  const std::string settings = settings_text(row.curve->settings);
   return fmt::format("With {} ({} scaling{}), the training {}.", size_text(*row.point),
-                     mode_name(row.curve->mode), settings.empty() ? "" : ", " + settings, text);
+                     mode_name(row.curve->mode), settings_text(row.curve->settings, ", "), text);
 }
 
 void add_target_findings(const Study& study, const std::vector<Row>& rows,
@@ -161,9 +149,7 @@ void add_outliers(const Study& study, std::vector<std::string>& advice) {
 void add_failures(const Study& study, std::vector<std::string>& advice) {
   for (const std::size_t at : wanted_points(study))
     if (const Point& point = study.points[at]; !point.failure.empty())
-      advice.push_back(fmt::format("Failed{}: {}",
-                                   point.settings.empty() ? "" : " with " + settings_text(point.settings),
-                                   point.failure));
+      advice.push_back(fmt::format("Failed{}: {}", settings_text(point.settings, " with "), point.failure));
 }
 
 const Row& reference_of(const std::vector<Row>& rows, const Row& row) {

@@ -12,17 +12,9 @@ namespace lockstep::scaling {
 
 namespace {
 
-/// Settings of these sections matter between ranks alone.
-bool matters_alone(const std::string& setting) {
-  const std::string section = setting.substr(0, setting.find_first_of(".="));
-  return std::ranges::none_of(
-      std::vector<std::string>{"allreduce", "compress", "exchange", "sync", "transport"},
-      [&](const std::string& each) { return each == section; });
-}
-
 /// Where the study holds this point; it is added when it does not.
 std::size_t position_of(Point point, Study& study) {
-  if (point.ranks == 1) point.settings = local_settings(point);
+  if (point.ranks == 1) point.settings = compute_settings(point.settings);
   const auto found =
       std::ranges::find_if(study.points, [&](const Point& each) { return each.same_as(point); });
   const auto position = static_cast<std::size_t>(found - study.points.begin());
@@ -32,9 +24,12 @@ std::size_t position_of(Point point, Study& study) {
 
 }  // namespace
 
-std::vector<std::string> local_settings(const Point& point) {
-  std::vector<std::string> settings = point.settings;
-  std::erase_if(settings, [](const auto& each) { return !matters_alone(each); });
+std::vector<std::string> compute_settings(std::vector<std::string> settings) {
+  std::erase_if(settings, [](const std::string& setting) {
+    const std::string section = setting.substr(0, setting.find_first_of(".="));
+    return section == "allreduce" || section == "compress" || section == "exchange" || section == "sync" ||
+           section == "transport";
+  });
   return settings;
 }
 

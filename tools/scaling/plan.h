@@ -30,8 +30,8 @@ struct Wanted {
 
 /// The indices of the points that a curve uses; a resumed study may hold others.
 [[nodiscard]] std::vector<std::size_t> wanted_points(const Study& study);
-/// The sweep settings of a point, except those that affect only communication.
-[[nodiscard]] std::vector<std::string> local_settings(const Point& point);
+/// The `settings` that can change the compute time of a rank: all but those of communication.
+[[nodiscard]] std::vector<std::string> compute_settings(std::vector<std::string> settings);
 
 /// Copies the results of matching points from `before` into `study`, and appends the other points of
 /// `before`.

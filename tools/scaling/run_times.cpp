@@ -6,28 +6,12 @@
 
 #include "core/error.h"
 #include "tools/report/statistics.h"
-#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
 namespace {
 
 using Json = nlohmann::ordered_json;
-
-std::vector<StepTimes> logged_steps(const std::string& directory) {
-  std::vector<StepTimes> steps;
-  trainer::read_events(directory, [&](const trainer::RunEvent& line) {
-    if (line.event != "step" || std::isnan(line.step_ms)) return;
-    steps.push_back({.ms = line.step_ms,
-                     .wire_bytes = static_cast<double>(line.wire_bytes),
-                     .sent = line.sent,
-                     .agreed = line.agreed,
-                     .asynchronous = line.asynchronous});
-    for (const auto& bucket : line.compression)
-      steps.back().encoding_ms += bucket.encode_ms + bucket.decode_ms;
-  });
-  return steps;
-}
 
 std::vector<Span> traced_spans(const std::string& file) {
   const Json trace = trainer::read_json_file(file);
@@ -47,10 +31,10 @@ std::vector<Span> traced_spans(const std::string& file) {
 
 /// For each step whether ranks exchanged in it. Older logs have no bytes for `library`, or do not record
 /// in which steps ranks agreed.
-std::vector<bool> exchanges_in(std::span<const StepTimes> steps) {
-  const bool told = std::ranges::find(steps, false, &StepTimes::agreed) != steps.end();
+std::vector<bool> exchanges_in(std::span<const RunEvent> steps) {
+  const bool told = std::ranges::find(steps, false, &RunEvent::agreed) != steps.end();
   std::vector<bool> exchanges;
-  for (const StepTimes& step : steps) exchanges.push_back(told ? step.agreed : step.wire_bytes > 0);
+  for (const RunEvent& step : steps) exchanges.push_back(told ? step.agreed : step.wire_bytes > 0);
   return exchanges;
 }
 
@@ -70,22 +54,23 @@ std::vector<double> period_means(std::span<const double> times, const std::vecto
 
 }  // namespace
 
-Launch launch_of_steps(const std::vector<StepTimes>& steps) {
+Launch launch_of_steps(const std::vector<RunEvent>& steps) {
   std::vector<double> all;
-  for (const StepTimes& step : steps) all.push_back(step.ms);
+  for (const RunEvent& step : steps) all.push_back(step.step_ms);
   const std::size_t cold = report::warm_up(all);
-  const std::span<const StepTimes> warm = std::span(steps).subspan(cold);
+  const std::span<const RunEvent> warm = std::span(steps).subspan(cold);
   const std::span<const double> times = std::span<const double>(all).subspan(cold);
   const auto count = static_cast<double>(std::max<std::size_t>(1, warm.size()));
   Launch launch{.step_ms = report::median(times),
                 .p95_ms = report::quantile(times, 0.95),
                 .steps = static_cast<std::int64_t>(warm.size()),
                 .left_out = static_cast<std::int64_t>(cold)};
-  for (const StepTimes& step : warm) {
-    launch.wire_bytes += step.wire_bytes / count;
-    launch.phases.encoding += step.encoding_ms / count;
+  for (const RunEvent& step : warm) {
+    launch.wire_bytes += static_cast<double>(step.wire_bytes) / count;
+    for (const auto& bucket : step.compression)
+      launch.phases.encoding += (bucket.encode_ms + bucket.decode_ms) / count;
   }
-  if (std::ranges::any_of(warm, &StepTimes::asynchronous)) {
+  if (std::ranges::any_of(warm, &RunEvent::asynchronous)) {
     launch.step_ms = std::accumulate(times.begin(), times.end(), 0.0) / count;
     return launch;
   }
@@ -98,13 +83,13 @@ Launch launch_of_steps(const std::vector<StepTimes>& steps) {
   return launch;
 }
 
-double exposed_of(const std::vector<StepTimes>& steps) {
-  const auto first = std::ranges::find(steps, false, &StepTimes::sent);
-  const auto turn = std::ranges::find(first, steps.end(), true, &StepTimes::sent) - first;
+double exposed_of(const std::vector<RunEvent>& steps) {
+  const auto first = std::ranges::find(steps, false, &RunEvent::sent);
+  const auto turn = std::ranges::find(first, steps.end(), true, &RunEvent::sent) - first;
   if (turn == 0 || first - steps.begin() < turn) return kUnknown;
   std::vector<double> sent, unsent;
   for (auto step = first - turn + 1; step != steps.end(); ++step)
-    if (step->sent == (step - 1)->sent) (step->sent ? sent : unsent).push_back(step->ms);
+    if (step->sent == (step - 1)->sent) (step->sent ? sent : unsent).push_back(step->step_ms);
   return report::median(sent) - report::median(unsent);
 }
 
@@ -120,7 +105,10 @@ std::optional<TargetRun> read_target_run(const std::string& directory) {
 }
 
 Launch read_launch_times(const std::string& directory, int ranks, int timed) {
-  std::vector<StepTimes> steps = logged_steps(directory);
+  std::vector<RunEvent> steps;
+  trainer::read_events(directory, [&](const RunEvent& line) {
+    if (line.step_ms >= 0) steps.push_back(line);
+  });
   const double exposed_ms = exposed_of(steps);
   steps.resize(std::min(steps.size(), static_cast<std::size_t>(timed)));
   if (steps.empty())

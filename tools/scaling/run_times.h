@@ -8,27 +8,20 @@
 #include <vector>
 
 #include "tools/scaling/study.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
-/// One logged step.
-struct StepTimes {
-  double ms = 0;
-  double wire_bytes = 0;
-  double encoding_ms = 0;  ///< encoding and decoding of all buckets
-  bool sent = true;        ///< gradients were sent
-  bool agreed = true;      ///< ranks synchronised; some rules do so only every few steps
-  bool asynchronous = false;
-};
+using trainer::RunEvent;
 
 /// The median step time after warm-up. With periodic synchronisation: the median, over complete periods, of
 /// the mean step time in a period.
-[[nodiscard]] Launch launch_of_steps(const std::vector<StepTimes>& steps);
+[[nodiscard]] Launch launch_of_steps(const std::vector<RunEvent>& steps);
 
 /// Exposed communication time: the median of steps that sent gradients minus the median of steps that did
 /// not. They alternate in blocks at the end of `steps`; the first step of each block is excluded. NaN if all
 /// steps sent gradients.
-[[nodiscard]] double exposed_of(const std::vector<StepTimes>& steps);
+[[nodiscard]] double exposed_of(const std::vector<RunEvent>& steps);
 
 /// A trace span of one rank, in ms; `track` is "compute", "communication" or "host".
 struct Span {

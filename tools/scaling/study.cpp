@@ -27,7 +27,9 @@ std::string sync_rule(const Point& point, const std::string& recipe) {
 
 double number_setting(const std::string& config, const std::vector<std::string>& settings,
                       const std::string& key) {
-  std::string value = trainer::settings_in(config)[key];
+  thread_local std::map<std::string, std::map<std::string, std::string>> parsed;  // reports ask for every row
+  if (!parsed.contains(config)) parsed[config] = trainer::settings_in(config);
+  std::string value = parsed[config][key];
   for (const std::string& each : settings)
     if (each.starts_with(key + "=")) value = each.substr(key.size() + 1);
   return value == "true" ? 1 : std::strtod(value.c_str(), nullptr);
@@ -43,9 +45,9 @@ std::string size_text(const Point& point) {
   return ranks_text(point.ranks) + (point.nodes > 0 ? " on " + count_text(point.nodes, "node") : "");
 }
 
-std::string settings_text(const std::vector<std::string>& settings) {
+std::string settings_text(const std::vector<std::string>& settings, const std::string& prefix) {
   std::string text;
-  for (const std::string& setting : settings) text += (text.empty() ? "" : ", ") + setting;
+  for (const std::string& setting : settings) text += (text.empty() ? prefix : ", ") + setting;
   return text;
 }
 

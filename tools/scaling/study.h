@@ -139,8 +139,9 @@ struct Study {
 [[nodiscard]] std::string size_text(const Point& point);
 /// "1 rank", "2 ranks".
 [[nodiscard]] std::string ranks_text(int ranks);
-/// "allreduce.name=ring, compress.name=int8"; empty for the unmodified config.
-[[nodiscard]] std::string settings_text(const std::vector<std::string>& settings);
+/// `prefix` and "allreduce.name=ring, compress.name=int8"; empty for the unmodified config.
+[[nodiscard]] std::string settings_text(const std::vector<std::string>& settings,
+                                        const std::string& prefix = "");
 
 /// Serialise and parse scaling.json. The parser throws Fault::config, naming `file`, for invalid input.
 [[nodiscard]] std::string study_text(const Study& study);

@@ -52,9 +52,8 @@ CurveLines curve_lines(const std::vector<Row>& rows, Estimate (*value)(const Row
   CurveLines all;
   for (const Row& row : rows) {
     if (row.reference) {
-      const std::string settings = settings_text(row.curve->settings);
       all.lines.push_back(
-          {.name = mode_name(row.curve->mode) + (" scaling" + (settings.empty() ? "" : ", " + settings))});
+          {.name = mode_name(row.curve->mode) + (" scaling" + settings_text(row.curve->settings, ", "))});
       all.references.push_back(&row);
     }
     all.lines.back().marks.push_back({static_cast<double>(row.point->ranks), value(row)});
@@ -106,12 +105,11 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
   for (const Row& row : rows) {
     if (std::isnan(row.factors.load_balance) || !shown.insert(row.point).second) continue;
     const Phases& phases = row.phases;
-    const std::string settings = settings_text(row.point->settings);
     // One rank does not communicate: it waits for its own threads.
     const double sums = row.waits.communication, own = row.point->ranks == 1 ? sums : 0;
     chart.bars.push_back(
         {fmt::format("{} x {}{}", ranks_text(row.point->ranks), row.point->batch / row.point->ranks,
-                     settings.empty() ? "" : ", " + settings),
+                     settings_text(row.point->settings, ", ")),
          {phases.forward, phases.backward, phases.update, phases.other + own, sums - own,
           std::max(0.0, phases.exposed - sums), phases.data}});
   }

@@ -12,7 +12,7 @@ std::string launches_text(const Study& study) {
   std::string text;
   for (const Point& point : study.points) {
     text += fmt::format("{}, batch {}{}:", ranks_text(point.ranks), point.batch,
-                        point.settings.empty() ? "" : ", " + settings_text(point.settings));
+                        settings_text(point.settings, ", "));
     for (const Launch& launch : point.launches)
       text += fmt::format(" {:.4g} ms ({} steps, {} warm-up steps excluded);", launch.step_ms, launch.steps,
                           launch.left_out);

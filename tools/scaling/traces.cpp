@@ -1,6 +1,5 @@
 // Takes steps apart: what the compute track of each rank did, and why it stood still.
 #include <algorithm>
-#include <numeric>
 #include <utility>
 
 #include "tools/scaling/run_times.h"

@@ -5,13 +5,18 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include "core/json_text.h"
 #include "core/system/host_clock.h"
 #include "core/system/launcher.h"
 #include "core/system/output.h"
 #include "trainer/files/run_lock.h"
+#include "trainer/report/json_fields.h"
 
 namespace lockstep::trainer {
+
+static void list_fields(JsonFields& field, LaunchRecord& self) {
+  LOCKSTEP_REQUIRED_FIELDS(began_s, seconds, useful_s, first_step, last_step, allocation, relaunch);
+  field.check(self.first_step >= 0 && self.last_step >= self.first_step);
+}
 
 namespace {
 
@@ -31,14 +36,8 @@ std::vector<LaunchRecord> read_launches(const std::string& path) {
   std::vector<LaunchRecord> launches;
   std::ifstream file(path);
   for (std::string line; std::getline(file, line);) {
-    try {
-      const nlohmann::json json = parse_json(line);
-      const LaunchRecord launch{json.at("began_s"),    json.at("seconds"),   json.at("useful_s"),
-                                json.at("first_step"), json.at("last_step"), json.at("allocation"),
-                                json.at("relaunch")};
-      if (launch.first_step >= 0 && launch.last_step >= launch.first_step) launches.push_back(launch);
-    } catch (const nlohmann::json::exception&) {  // torn by a full disk or a lost node
-    }
+    LaunchRecord launch;  // a full disk or a lost node may have torn its line
+    if (JsonFields::read(parse_json<JsonFields::Json>(line), launch)) launches.push_back(launch);
   }
   return launches;
 }

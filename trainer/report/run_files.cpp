@@ -150,20 +150,18 @@ std::map<std::string, std::string> read_settings(const std::string& directory) {
   return settings_in({std::istreambuf_iterator<char>(file), {}});
 }
 
-std::int64_t done_after(const std::string& directory) {
-  const auto summary = read_summary(directory);
-  return summary && summary->status == "done" ? summary->steps : -1;
+static RunSummary summary_when_done(const std::string& directory) {
+  const RunSummary summary = read_summary(directory).value_or(RunSummary());
+  return summary.status == "done" ? summary : RunSummary();
 }
 
-std::int64_t samples_when_done(const std::string& directory) {
-  const auto summary = read_summary(directory);
-  return summary && summary->status == "done" ? summary->samples : -1;
-}
+std::int64_t done_after(const std::string& directory) { return summary_when_done(directory).steps; }
+
+std::int64_t samples_when_done(const std::string& directory) { return summary_when_done(directory).samples; }
 
 std::string reached_by(const std::string& directory) {
-  const auto summary = read_summary(directory);
-  const bool reached = summary && summary->status == "done" && summary->target && summary->target->reached;
-  return reached ? summary->target->until : "";
+  const auto target = summary_when_done(directory).target;
+  return target && target->reached ? target->until : "";
 }
 
 }  // namespace lockstep::trainer

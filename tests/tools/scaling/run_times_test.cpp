@@ -14,41 +14,41 @@ namespace lockstep::scaling::run_times_test {
 namespace {
 
 TEST(StepTimes, the_median_behind_the_warm_up_counts) {
-  std::vector<StepTimes> steps(50, {.ms = 20, .wire_bytes = 100});
-  for (std::size_t step = 0; step < 10; ++step) steps[step].ms = 500;
-  steps[30].ms = 900;
+  std::vector<RunEvent> steps(50, {.step_ms = 20, .wire_bytes = 100});
+  for (std::size_t step = 0; step < 10; ++step) steps[step].step_ms = 500;
+  steps[30].step_ms = 900;
   const Launch launch = launch_of_steps(steps);
   EXPECT_EQ(launch.step_ms, 20);
   EXPECT_EQ(launch.left_out, 10);
   EXPECT_EQ(launch.steps, 40);
   EXPECT_EQ(launch.wire_bytes, 100);
-  for (StepTimes& step : steps) step.asynchronous = true;
+  for (RunEvent& step : steps) step.asynchronous = true;
   EXPECT_EQ(launch_of_steps(steps).step_ms, 42) << "stalls of asynchronous groups count";
 }
 
 /// Every eighth step exchanges and takes 80 ms longer, which no median of steps shows.
 TEST(StepTimes, exchanges_every_few_steps_are_shared_out) {
-  std::vector<StepTimes> steps;
+  std::vector<RunEvent> steps;
   for (int step = 1; step <= 90; ++step)
-    steps.push_back(step % 8 == 0 ? StepTimes{.ms = 100, .wire_bytes = 800} : StepTimes{.ms = 20});
+    steps.push_back(step % 8 == 0 ? RunEvent{.step_ms = 100, .wire_bytes = 800} : RunEvent{.step_ms = 20});
   EXPECT_NEAR(launch_of_steps(steps).step_ms, 30, 1e-9);
 }
 
 /// The schedule `library` counts no bytes; a group of `hybrid` sends some in every step.
 TEST(StepTimes, exchanges_are_found_by_what_ranks_agreed_on) {
-  for (const double bytes : {0.0, 100.0}) {
-    std::vector<StepTimes> steps;
+  for (const int bytes : {0, 100}) {
+    std::vector<RunEvent> steps;
     for (int step = 1; step <= 90; ++step)
-      steps.push_back({.ms = step % 8 == 0 ? 100.0 : 20, .wire_bytes = bytes, .agreed = step % 8 == 0});
+      steps.push_back({.step_ms = step % 8 == 0 ? 100.0 : 20, .wire_bytes = bytes, .agreed = step % 8 == 0});
     EXPECT_NEAR(launch_of_steps(steps).step_ms, 30, 1e-9) << bytes;
   }
 }
 
 TEST(StepTimes, what_sending_costs_is_the_difference_of_turns) {
-  std::vector<StepTimes> steps(40, {.ms = 90});
+  std::vector<RunEvent> steps(40, {.step_ms = 90});
   for (int step = 0; step < 42; ++step) {
     const bool sent = step / 6 % 2 == 0;
-    steps.push_back({.ms = (sent ? 25.0 : 20.0) + (step % 6 == 0 ? 500 : 0), .sent = sent});
+    steps.push_back({.step_ms = (sent ? 25.0 : 20.0) + (step % 6 == 0 ? 500 : 0), .sent = sent});
   }
   EXPECT_EQ(exposed_of(steps), 5);
   steps.resize(40);

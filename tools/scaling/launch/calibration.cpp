@@ -8,6 +8,7 @@
 #include "core/system/host_clock.h"
 #include "tools/forecast/forecast.h"
 #include "tools/scaling/launch/rounds.h"
+#include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/workload.h"
@@ -55,7 +56,7 @@ class CalibrationLaunches {
     const Config config = config_with(curve.settings);
     const int workers = forecast::workers_of(config, point.ranks);
     const std::int64_t microbatch = config.section("batch").integer("microbatch");
-    const std::vector<std::string> settings = forecast::compute_settings(curve.settings);
+    const std::vector<std::string> settings = compute_settings(curve.settings);
     double step_s = 1e-3 * point.launches.front().step_ms;
     for (const std::int64_t batch :
          forecast::calibration_batches((point.batch - 1) / workers + 1, microbatch)) {

@@ -24,10 +24,9 @@ class CurveForecast {
   CurveForecast(const ForecastRequest& request, const Curve& curve, const forecast::Measurements& measured)
       : request_(request),
         curve_(curve),
-        scaling_(curve.mode == Mode::strong ? forecast::Scaling::strong : forecast::Scaling::weak),
         load_(forecast::load_of(request.config_with(curve.settings))),
         forecaster_(load_, measured, request.overrides) {
-    load_.batch = forecast::scaled_batch(measured.points.front(), *load_.config, scaling_);
+    load_.batch = forecast::scaled_batch(measured.points.front(), *load_.config, curve_.mode);
   }
 
   /// Returns the notes on what was measured and assumed, which other curves may share.
@@ -35,7 +34,7 @@ class CurveForecast {
     std::vector<forecast::ForecastRow> rows;
     for (const int ranks : request_.ranks) {
       try {
-        rows.push_back(forecaster_.forecast(load_, scaling_, ranks, {.configured = true}, true).front());
+        rows.push_back(forecaster_.forecast(load_, curve_.mode, ranks, {.configured = true}, true).front());
         outlook.points.push_back(predicted(rows.back()));
       } catch (const Error& error) {
         if (error.fault() != Fault::config) throw;
@@ -55,7 +54,7 @@ class CurveForecast {
 
  private:
   [[nodiscard]] std::string machine_text() const {
-    const forecast::Machine machine = forecaster_.machine(load_, scaling_);
+    const forecast::Machine machine = forecaster_.machine(load_, curve_.mode);
     const std::string link = machine.across_costs.gap_s
                                  ? "measured network of " + forecast::describe_link(machine.across)
                                  : "network " + request_.link + " (assumed)";
@@ -80,7 +79,7 @@ class CurveForecast {
 
   [[nodiscard]] double samples_per_s(const forecast::StepLoad& load, int ranks) const {
     const forecast::ForecastRow row =
-        forecaster_.forecast(load, scaling_, ranks, {.configured = true}, false).front();
+        forecaster_.forecast(load, curve_.mode, ranks, {.configured = true}, false).front();
     return static_cast<double>(row.batch) / row.step_s;
   }
 
@@ -110,7 +109,6 @@ class CurveForecast {
 
   const ForecastRequest& request_;
   const Curve& curve_;
-  forecast::Scaling scaling_;
   forecast::StepLoad load_;
   forecast::Forecaster forecaster_;
 };

@@ -82,7 +82,7 @@ Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, P
 /// lack their container or GPU. The count stays unknown if it fails.
 void add_flops(const Rounds& rounds, const trainer::SignalWatch& signals, Point& point, const Study& study) {
   for (const Point& other : study.points)
-    if (other.flops_per_sample > 0 && local_settings(other) == local_settings(point))
+    if (other.flops_per_sample > 0 && compute_settings(other.settings) == compute_settings(point.settings))
       point.flops_per_sample = other.flops_per_sample;
   if (point.flops_per_sample > 0) return;
   const fs::path folder = fresh_launch_folder(rounds, point);
@@ -168,10 +168,9 @@ bool report_only(const Rounds& rounds, const Study& study) {
 }
 
 void print_launch(const Point& point, const Launch& times, int repeat, double seconds, double eta_s) {
-  const std::string settings = settings_text(point.settings);
   std::printf("round %d/%d  %9s  batch %lld%s  %.4g ms per step  (took %s, ETA at most %s)\n",
               times.round + 1, repeat, ranks_text(point.ranks).c_str(), static_cast<long long>(point.batch),
-              settings.empty() ? "" : ("  " + settings).c_str(), times.step_ms,
+              settings_text(point.settings, "  ").c_str(), times.step_ms,
               trainer::duration_text(seconds).c_str(), trainer::duration_text(eta_s).c_str());
   std::fflush(stdout);
 }
