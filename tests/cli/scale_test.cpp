@@ -16,13 +16,11 @@ class ScaleCommand : public ProgramTest {
     return "$L scale " + file("q.yaml") + " --steps 30 " + words + " --output " + file(folder);
   }
   /// A study of one launch on one rank, whose launcher prefixes every line and then runs `ending`.
-  [[nodiscard]] Ran scale_with_prefix(const std::string& ending, const std::string& options = "",
-                                      const std::string& folder = "study") const {
+  [[nodiscard]] Ran scale_with_prefix(const std::string& ending, const std::string& options = "") const {
     write_text(file("srun"),
                "#!/bin/bash\nshift 3\n$MPI -n 1 \"$@\" 2>&1 | sed 's/^/[1,0]<stdout>:/'\n" + ending);
-    return shell(
-        "chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; " +
-        scale("--ranks 1 --repeat 1 --launcher srun --launcher-options=--mpi=none " + options, folder));
+    return shell("chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; " +
+                 scale("--ranks 1 --repeat 1 --launcher srun --launcher-options=--mpi=none " + options));
   }
   [[nodiscard]] std::size_t launches(const std::string& folder = "study") const {
     std::size_t all = 0;

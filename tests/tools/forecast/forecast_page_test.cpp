@@ -13,10 +13,8 @@
 #include "tools/forecast/forecast.h"
 #include "trainer/builtin/config_schema.h"
 
-namespace lockstep::forecast::forecast_page_test {
+namespace lockstep::trainer::forecast_page_test {
 namespace {
-
-using namespace trainer;
 
 const std::string kPage = source_path("docs/benchmarks/large-jobs.md");
 const std::string kBegin = "<!-- published -->\n";
@@ -90,4 +88,4 @@ TEST(ForecastPage, holds_the_forecasts_of_published_trainings) {
 }
 
 }  // namespace
-}  // namespace lockstep::forecast::forecast_page_test
+}  // namespace lockstep::trainer::forecast_page_test

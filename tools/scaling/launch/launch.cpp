@@ -37,9 +37,9 @@ if daemon=$(PATH=$bin:$PATH; command -v orted); then export OMPI_MCA_orte_launch
 if daemon=$(PATH=$bin:$PATH; command -v prted); then export PRTE_MCA_prte_launch_agent="$shield $daemon"; fi
 exec $shield "$@")sh";
 
-/// Returns the exit code. Launchers pass SIGUSR1, Slurm's warning of the time limit, to the
-/// ranks, which then have until that limit to save; a launcher may miss it while it starts. On SIGTERM
-/// they kill the ranks, so a launch that `checkpoints` gets SIGUSR1 for every stop request.
+/// Returns the exit code. Launchers pass SIGUSR1, Slurm's warning of the time limit, to the ranks, which then
+/// have until that limit to save; a launcher may miss it while it starts. On SIGTERM they kill the ranks, so
+/// a launch that `checkpoints` gets SIGUSR1 for every stop request.
 int await(Subprocess& child, const trainer::SignalWatch& signals, bool checkpoints) {
   constexpr std::chrono::seconds kWarnEvery{10};
   Clock::time_point first{}, sent{};
