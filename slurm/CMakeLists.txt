@@ -25,6 +25,5 @@ lockstep_library(
           shell_text.cpp
           site.cpp
           sweep.cpp
-          times.cpp
   LINKS lockstep::core
   PRIVATE_LINKS nlohmann_json::nlohmann_json ${CMAKE_DL_LIBS})

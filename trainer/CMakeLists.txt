@@ -64,12 +64,14 @@ lockstep_library(
           report/evaluation_file.cpp
           report/exchange_cost.cpp
           report/goodput.cpp
+          report/json_fields.cpp
           report/log_lines.cpp
           report/mlperf.cpp
           report/noise_scale.cpp
           report/progress.cpp
           report/progress_line.cpp
           report/run_directory.cpp
+          report/run_files.cpp
           report/run_log.cpp
           report/sinks.cpp
           report/step_statistics.cpp

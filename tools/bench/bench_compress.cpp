@@ -1,7 +1,6 @@
 #include "tools/bench/bench_compress.h"
 
 #include <algorithm>
-#include <chrono>
 #include <cmath>
 
 #include "comm/bench/bench_sweep.h"
@@ -12,11 +11,10 @@
 #include "core/config/setting_value.h"
 #include "core/error.h"
 #include "core/random.h"
+#include "core/system/host_clock.h"
 
-namespace lockstep::comm {
+namespace lockstep::bench {
 namespace {
-
-using Clock = std::chrono::steady_clock;
 
 void add_layer(std::vector<SlotSpec>& specs, const std::string& name, Shape weight) {
   const std::int64_t outputs = weight[0];
@@ -52,29 +50,28 @@ SlotLayout gpt() {
 /// One compressor over one schedule.
 class Bench {
  public:
-  Bench(World& world, const CompressBench& options, const BenchSchedule& schedule,
+  Bench(comm::World& world, const CompressBench& options, const comm::BenchSchedule& schedule,
         const std::string& compressor)
       : options_(options),
         ranks_(world.size()),
-        collectives_(make_collectives(
-            transport_of(
+        collectives_(comm::make_collectives(
+            comm::transport_of(
                 world,
                 {.deadline_s = options.deadline_s, .device = options.device, .transport = options.transport},
                 *schedule.schedule),
             schedule.schedule)),
-        control_(make_collectives(world.transport(options.deadline_s),
-                                  schedules().create("recursive_doubling", Options()))),
+        control_(world.transport(options.deadline_s)),
         layout_(gradient_layout(options.gradients)),
         gradients_(make_array(options.device, Dtype::f32, layout_.stored_count())),
         given_(make_array(options.device, Dtype::f32, layout_.stored_count())),
         skip_(make_array(options.device, Dtype::i32, 1)),
         compute_(make_stream(options.device, {.name = "bench"})) {
-    ExchangeOptions exchange{.bucket_bytes = options.bucket_bytes, .device = options.device};
-    const auto [name, settings] = part_called(compressors(), compressor);
+    comm::ExchangeOptions exchange{.bucket_bytes = options.bucket_bytes, .device = options.device};
+    const auto [name, settings] = comm::part_called(comm::compressors(), compressor);
     exchange.compression.name = name;
     exchange.compression.momentum.share = 0.9f;
     exchange.compression.settings = [part = settings](std::string_view) { return part; };
-    exchange_ = std::make_unique<BucketExchange>(layout_, *collectives_, exchange);
+    exchange_ = std::make_unique<comm::BucketExchange>(layout_, *collectives_, exchange);
     const RandomSource source(1, "compress bench", static_cast<std::uint64_t>(world.rank()));
     std::vector<float> x(static_cast<std::size_t>(layout_.stored_count()));
     for (std::size_t i = 0; i < x.size(); ++i) x[i] = i < 100003 ? source.normal(i) : x[i - 100003];
@@ -88,13 +85,13 @@ class Bench {
       const double slowest = control_.maximum(step(i + options_.warmup));
       if (i >= 0) times.push_back(slowest);
     }
-    const TimeSummary time = summary_of(std::move(times));
+    const comm::TimeSummary time = comm::summary_of(std::move(times));
     row.median_s = time.median_s;
     row.min_s = time.min_s;
     row.spread = time.spread;
-    const ExchangeReport report = exchange_->report();
+    const comm::ExchangeReport report = exchange_->report();
     row.wire_bytes = static_cast<std::int64_t>(control_.maximum(static_cast<double>(report.wire_bytes)));
-    for (const BucketReport& bucket : report.compressed) {
+    for (const comm::BucketReport& bucket : report.compressed) {
       row.encode_s += bucket.times.encode_s;
       row.wire_s += bucket.times.wire_s;
       row.decode_s += bucket.times.decode_s;
@@ -107,7 +104,7 @@ class Bench {
     copy(given_.span, gradients_.span, *compute_);
     compute_->synchronize();
     control_.barrier();
-    const auto start = Clock::now();
+    const double start = now_s();
     // 10^6: behind every warm-up that a compressor may have.
     exchange_->begin(gradients_.span,
                      {.step = 1000000 + number, .rate = 0.1f, .scale = 1.0f / static_cast<float>(ranks_)});
@@ -115,18 +112,18 @@ class Bench {
     exchange_->finish(*compute_);
     exchange_->compression().accept_unless(static_cast<const std::int32_t*>(skip_.span.data), *compute_);
     compute_->synchronize();
-    return std::chrono::duration<double>(Clock::now() - start).count();
+    return now_s() - start;
   }
 
   const CompressBench& options_;
   int ranks_;
-  std::unique_ptr<Collectives> collectives_;
-  Control control_;
+  std::unique_ptr<comm::Collectives> collectives_;
+  comm::Control control_;
   SlotLayout layout_;
   FlatArray gradients_, given_;
   FlatArray skip_;  ///< 0: every step counts
   std::unique_ptr<Stream> compute_;
-  std::unique_ptr<BucketExchange> exchange_;
+  std::unique_ptr<comm::BucketExchange> exchange_;
 };
 
 std::vector<std::string> wanted(const CompressBench& options) {
@@ -137,7 +134,7 @@ std::vector<std::string> wanted(const CompressBench& options) {
     }
     return names;
   }
-  for (const auto& row : compressors().rows()) {
+  for (const auto& row : comm::compressors().rows()) {
     if (row.name != "none" && row.name != "auto") names.emplace_back(row.name);
   }
   return names;
@@ -165,13 +162,13 @@ void check_bench(const CompressBench& options) {
                 "use at least 1 iteration");
   static_cast<void>(gradient_layout(options.gradients));
   for (const std::string& compressor : wanted(options))
-    static_cast<void>(part_called(compressors(), compressor));
+    static_cast<void>(comm::part_called(comm::compressors(), compressor));
 }
 
-std::vector<CompressRow> bench_compress(World& world, const CompressBench& options) {
+std::vector<CompressRow> bench_compress(comm::World& world, const CompressBench& options) {
   check_bench(options);
   std::vector<CompressRow> rows;
-  for (const BenchSchedule& schedule : options.schedules) {
+  for (const comm::BenchSchedule& schedule : options.schedules) {
     double exact_s = 0;
     for (const std::string& compressor : wanted(options)) {
       CompressRow row = Bench(world, options, schedule, compressor).row();
@@ -185,4 +182,4 @@ std::vector<CompressRow> bench_compress(World& world, const CompressBench& optio
   return rows;
 }
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::bench

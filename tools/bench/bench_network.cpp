@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <array>
 #include <functional>
-#include <nlohmann/json.hpp>
 #include <optional>
 #include <set>
 
@@ -17,7 +16,7 @@
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
-namespace lockstep::trainer {
+namespace lockstep::bench {
 
 namespace {
 
@@ -35,11 +34,12 @@ class NetworkBench {
  public:
   NetworkBench(const Config& config, comm::World& world)
       : config_(config),
-        device_(device_of(config, world)),
+        device_(trainer::device_of(config, world)),
         topology_(world.transport(config.section("run").real("deadline_s"))->topology()),
-        control_(host_collectives(config, world)),
-        ranks_(connect(config, world, device_,
-                       make_schedule(config, device_, on_one_node(world), world.size()))),
+        control_(trainer::host_collectives(config, world)),
+        ranks_(trainer::connect(
+            config, world, device_,
+            trainer::make_schedule(config, device_, trainer::on_one_node(world), world.size()))),
         stream_(make_stream(device_, {.name = "network"})),
         stopwatch_(make_stopwatch(device_)),
         out_(make_array(device_, Dtype::f32, kLargestSwap / 4)),
@@ -130,11 +130,11 @@ class NetworkBench {
   }
 
   std::optional<TimedSize> time_codec(const std::string& name, std::int64_t count) {
-    comm::CompressionOptions options = exchange_options(config_).compression;
+    comm::CompressionOptions options = trainer::exchange_options(config_).compression;
     options.name = name;
     options.rules.clear();
     options.exact_steps = 0;
-    const SlotLayout layout = comm::gradient_layout(std::to_string(count >> 10) + "K");
+    const SlotLayout layout = gradient_layout(std::to_string(count >> 10) + "K");
     std::unique_ptr<comm::MessageCodec> codec;
     try {
       codec = comm::make_message_codec(layout, device_, options);
@@ -164,19 +164,6 @@ class NetworkBench {
   FlatArray out_, in_;
 };
 
-nlohmann::ordered_json link_times_json(const LinkTimes& link) {
-  return {{"swaps", link.swaps}, {"gap_s", link.gap_s}, {"sharing", link.sharing}};
-}
-
-LinkTimes link_times_from_json(const nlohmann::ordered_json& json) {
-  LinkTimes link{json.at("swaps").get<decltype(link.swaps)>(), json.at("gap_s"), json.at("sharing")};
-  bool valid = link.sharing > 0 && link.gap_s >= 0 && (link.swaps.empty() || link.swaps.size() > 2);
-  for (std::size_t i = 0; i < link.swaps.size(); ++i)
-    valid = valid && link.swaps[i].second > 0 && link.swaps[i].first > (i == 0 ? 0 : link.swaps[i - 1].first);
-  if (!valid) throw nlohmann::ordered_json::other_error::create(501, "invalid link", &json);
-  return link;
-}
-
 }  // namespace
 
 double marginal_s_per_byte(const TimedSize& small, const TimedSize& large) {
@@ -188,28 +175,17 @@ NetworkTimes bench_network(const Config& config, comm::World& world) {
   return NetworkBench(config, world).measure();
 }
 
-nlohmann::ordered_json network_json(const NetworkTimes& times) {
-  return {{"ranks", times.ranks},
-          {"nodes", times.nodes},
-          {"ranks_per_node", times.ranks_per_node},
-          {"inside", link_times_json(times.inside)},
-          {"across", link_times_json(times.across)},
-          {"all_reduce_s", times.all_reduce_s},
-          {"add_s_per_byte", times.add_s_per_byte},
-          {"encode_s_per_byte", times.encode_s_per_byte}};
+static void list_fields(trainer::JsonFields& field, LinkTimes& self) {
+  LOCKSTEP_REQUIRED_FIELDS(swaps, gap_s, sharing);
+  field.check(self.sharing > 0 && self.gap_s >= 0 && (self.swaps.empty() || self.swaps.size() > 2));
+  for (std::size_t i = 0; i < self.swaps.size(); ++i)
+    field.check(self.swaps[i].second > 0 && self.swaps[i].first > (i == 0 ? 0 : self.swaps[i - 1].first));
 }
 
-NetworkTimes network_from_json(const nlohmann::ordered_json& json) {
-  NetworkTimes times{.ranks = json.at("ranks"),
-                     .nodes = json.at("nodes"),
-                     .ranks_per_node = json.at("ranks_per_node"),
-                     .inside = link_times_from_json(json.at("inside")),
-                     .across = link_times_from_json(json.at("across")),
-                     .all_reduce_s = json.at("all_reduce_s"),
-                     .add_s_per_byte = json.at("add_s_per_byte"),
-                     .encode_s_per_byte = json.at("encode_s_per_byte").get<std::map<std::string, double>>()};
-  if (std::min({times.ranks, times.nodes, times.ranks_per_node}) > 0) return times;
-  throw nlohmann::ordered_json::other_error::create(501, "no ranks", &json);
+void list_fields(trainer::JsonFields& field, NetworkTimes& self) {
+  LOCKSTEP_REQUIRED_FIELDS(ranks, nodes, ranks_per_node, inside, across, all_reduce_s, add_s_per_byte,
+                           encode_s_per_byte);
+  field.check(std::min({self.ranks, self.nodes, self.ranks_per_node}) > 0);
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::bench

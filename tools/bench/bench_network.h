@@ -3,15 +3,15 @@
 #pragma once
 
 #include <map>
-#include <nlohmann/json_fwd.hpp>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "comm/transport.h"
 #include "core/config/options.h"
+#include "trainer/report/json_fields.h"
 
-namespace lockstep::trainer {
+namespace lockstep::bench {
 
 struct LinkTimes {
   std::vector<std::pair<double, double>> swaps;  ///< (bytes, seconds) by ascending size; empty: no such link
@@ -32,9 +32,7 @@ struct NetworkTimes {
 /// Collective; blocks for up to a few seconds. All ranks get the same result.
 [[nodiscard]] NetworkTimes bench_network(const Config& config, comm::World& world);
 
-[[nodiscard]] nlohmann::ordered_json network_json(const NetworkTimes& times);
-/// Throws the JSON library's exceptions for invalid input.
-[[nodiscard]] NetworkTimes network_from_json(const nlohmann::ordered_json& json);
+void list_fields(trainer::JsonFields& field, NetworkTimes& self);
 
 struct TimedSize {
   double bytes = 0, seconds = 0;
@@ -43,4 +41,4 @@ struct TimedSize {
 /// slope.
 [[nodiscard]] double marginal_s_per_byte(const TimedSize& small, const TimedSize& large);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::bench

@@ -6,7 +6,6 @@
 #include <chrono>
 #include <cstddef>
 #include <ctime>
-#include <memory>
 
 #include "tools/bench/bench_rig.h"
 #include "tools/doctor/gpus.h"
@@ -47,7 +46,7 @@ double processor_s() {
   return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
 }
 
-Speed round(models::Rig& rig, double flops, bool gpu) {
+Speed round(bench::Rig& rig, double flops, bool gpu) {
   const double worked = processor_s();
   const auto start = Clock::now();
   int products = 0;
@@ -61,7 +60,7 @@ Speed measure(const std::string& backend_name, const models::BackendOptions& opt
   const bool gpu = options.device.kind == DeviceKind::cuda;
   const models::Graph graph = product_graph(gpu);
   const auto backend = models::make_backend(backend_name, options);
-  models::Rig rig(graph, *backend, {.threads = options.threads}, {.fuse = false, .reuse_memory = false});
+  bench::Rig rig(graph, *backend, {.threads = options.threads}, {.fuse = false, .reuse_memory = false});
   const double flops = rig.executor().report()[1].work.forward_flops;
   std::vector<Speed> rounds;
   for (int i = 0; i < kRounds; ++i) {
@@ -123,7 +122,7 @@ Finding check_speed(Job& job) {
   const Device device = own_device(job);
   const std::string backend = trainer::backend_on(device, job.config);
   const auto options = trainer::module_options(job.config, device, 1, false).backend_options;
-  const bool crowded = job.control.maximum(job.world.local_size() > job.world.processors() ? 1 : 0) > 0;
+  const bool crowded = job.control.any(job.world.local_size() > job.world.processors());
   std::vector<Answer<Speed>> best;
   Finding found;
   for (int pass = 0; pass < kAttempts; ++pass) {

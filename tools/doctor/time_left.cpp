@@ -4,10 +4,9 @@
 
 #include <cstdint>
 #include <ctime>
-#include <fstream>
 
-#include "core/json_text.h"
 #include "core/system/slurm_queue.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::doctor {
 namespace {
@@ -24,23 +23,12 @@ Times own_times(const std::string& run_directory) {
     if (const auto record = query_slurm_job(job->id)) end = record->end;
   }
   if (!end) return {};
-  return {static_cast<double>(*end - std::time(nullptr)), save_seconds(run_directory)};
+  const std::vector<double> saves = trainer::read_save_seconds(run_directory);
+  return {static_cast<double>(*end - std::time(nullptr)),
+          saves.empty() ? std::nullopt : std::optional(saves.back())};
 }
 
 }  // namespace
-
-std::optional<double> save_seconds(const std::string& run_directory) {
-  std::ifstream log(run_directory + "/metrics.jsonl");
-  std::optional<double> newest;
-  for (std::string line; std::getline(log, line);) {
-    if (line.find("\"checkpoint\"") == std::string::npos) continue;
-    const auto event = parse_json(line);
-    if (!event.is_object() || event.value("event", nlohmann::json()) != "checkpoint") continue;
-    if (const auto seconds = event.value("seconds", nlohmann::json()); seconds.is_number())
-      newest = seconds.get<double>();
-  }
-  return newest;
-}
 
 Finding assess_time(std::optional<double> left_s, std::optional<double> save_s) {
   if (!left_s) return {.value = "no job time limit"};

@@ -4,18 +4,15 @@
 
 #include <algorithm>
 #include <cmath>
-#include <fstream>
+#include <filesystem>
 #include <iterator>
 
 #include "core/error.h"
-#include "core/json_text.h"
-#include "core/system/output.h"
+#include "tools/scaling/study.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
-
-constexpr const char* kCalibrationFormat = "lockstep-calibration";
 
 std::string calibration_file(const std::string& folder) { return folder + "/calibration.json"; }
 
@@ -46,39 +43,29 @@ double ComputeCurve::at(std::int64_t batch) const {
       static_cast<double>(batch - below->first) / static_cast<double>(above->first - below->first));
 }
 
-Calibration read_calibration(const std::string& folder) try {
-  std::ifstream in(calibration_file(folder));
-  if (!in) return {};
-  const auto json = parse_json<nlohmann::ordered_json>(std::string(std::istreambuf_iterator<char>(in), {}));
-  if (json.at("format") != kCalibrationFormat || json.at("version") != 1)
-    throw nlohmann::ordered_json::other_error::create(501, "another format", &json);
+static void list_fields(trainer::JsonFields& field, ComputeTime& self) {
+  LOCKSTEP_REQUIRED_FIELDS(settings, batch, step_s, jitter);
+  field.check(self.batch > 0);
+}
+
+static void list_fields(trainer::JsonFields& field, Calibration& self) {
+  field.format("lockstep-calibration", 1);
+  LOCKSTEP_REQUIRED_FIELDS(compute, networks);
+}
+
+Calibration read_calibration(const std::string& folder) {
   Calibration calibration;
-  for (const auto& each : json.at("compute")) {
-    calibration.compute.push_back({each.at("settings").get<std::vector<std::string>>(), each.at("batch"),
-                                   each.at("step_s"), each.at("jitter")});
-    if (calibration.compute.back().batch < 1)
-      throw nlohmann::ordered_json::other_error::create(501, "no samples", &each);
-  }
-  for (const auto& each : json.at("networks")) calibration.networks.push_back(network_from_json(each));
-  return calibration;
-} catch (const nlohmann::ordered_json::exception&) {
-  throw Error(Fault::config, "'" + calibration_file(folder) + "' is not a valid calibration",
+  std::error_code unknown;
+  const std::string file = calibration_file(folder);
+  if (!std::filesystem::exists(file, unknown) ||
+      trainer::JsonFields::read(trainer::read_json_file(file), calibration))
+    return calibration;
+  throw Error(Fault::config, "'" + file + "' is not a valid calibration",
               "delete it and run `lockstep scale` again to repeat the calibration");
 }
 
 void save_calibration(const Calibration& calibration, const std::string& folder) {
-  nlohmann::ordered_json json{{"format", kCalibrationFormat}, {"version", 1}};
-  json["compute"] = json["networks"] = nlohmann::ordered_json::array();
-  for (const ComputeTime& each : calibration.compute)
-    json["compute"].push_back({{"settings", each.settings},
-                               {"batch", each.batch},
-                               {"step_s", each.step_s},
-                               {"jitter", each.jitter}});
-  for (const NetworkTimes& each : calibration.networks) json["networks"].push_back(network_json(each));
-  const std::string file = calibration_file(folder);
-  if (const std::error_code refusal = replace_file(file, json.dump(2) + "\n"))
-    throw Error(Fault::config, "cannot write '" + file + "': " + refusal.message(),
-                "choose another --output");
+  scaling::write_output(calibration_file(folder), trainer::JsonFields::text(calibration));
 }
 
 // Kernels change most between the smallest sizes, so 1 and 2 are always included.
@@ -91,15 +78,6 @@ std::vector<std::int64_t> calibration_batches(std::int64_t batch, std::int64_t m
   for (; batch > 0; batch = batch > 2 ? std::max<std::int64_t>(2, batch / 4) : batch - 1)
     if (batches.empty() || batch < batches.back()) batches.push_back(batch);
   return batches;
-}
-
-std::vector<std::string> compute_settings(std::vector<std::string> settings) {
-  std::erase_if(settings, [](const std::string& setting) {
-    const std::string section = setting.substr(0, setting.find_first_of(".="));
-    return section == "allreduce" || section == "compress" || section == "exchange" || section == "sync" ||
-           section == "transport";
-  });
-  return settings;
 }
 
 std::vector<std::string> link_settings(std::vector<std::string> settings) {
@@ -120,7 +98,7 @@ double jitter_from_quantiles(double median, double p95) {
   return std::clamp((p95 / median - 1) / kP95, 0.0, 1.0);
 }
 
-FittedLink fit_link(const LinkTimes& times) {
+FittedLink fit_link(const bench::LinkTimes& times) {
   const auto& [last, last_s] = times.swaps.back();
   const auto& [before, before_s] = *(times.swaps.end() - 3);
   const double mean = last_s / last, slope = (last_s - before_s) / (last - before);
@@ -137,4 +115,4 @@ std::string describe_link(const comm::Line& line) {
          " and " + (us < 999.5 ? fmt::format("{:.3g} us", us) : fmt::format("{:.3g} ms", us / 1e3));
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

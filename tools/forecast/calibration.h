@@ -10,7 +10,7 @@
 #include "comm/forecast/virtual_time.h"
 #include "tools/bench/bench_network.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 /// Seconds per step against the batch size of a rank.
 class ComputeCurve {
@@ -38,7 +38,7 @@ struct ComputeTime {
 
 struct Calibration {
   std::vector<ComputeTime> compute;
-  std::vector<NetworkTimes> networks;  ///< by ascending number of ranks
+  std::vector<bench::NetworkTimes> networks;  ///< by ascending number of ranks
 };
 
 /// Empty if `folder` has no calibration.json. Throws Fault::config if the file is invalid.
@@ -49,8 +49,6 @@ void save_calibration(const Calibration& calibration, const std::string& folder)
 /// The batch sizes at which to measure a rank whose batch size is `batch`, descending. They are multiples of
 /// `microbatch` (0: none is set) unless they are smaller.
 [[nodiscard]] std::vector<std::int64_t> calibration_batches(std::int64_t batch, std::int64_t microbatch);
-/// The `settings` that can change the compute time of a rank.
-[[nodiscard]] std::vector<std::string> compute_settings(std::vector<std::string> settings);
 /// The `settings` that can change the measured links.
 [[nodiscard]] std::vector<std::string> link_settings(std::vector<std::string> settings);
 /// How many steps of about `step_s` to time: for a second, but at least 8, or 3 if they take seconds.
@@ -63,8 +61,8 @@ struct FittedLink {
   comm::MessageCosts costs = {};
 };
 /// The link of one node that reproduces `times`, which must not be empty.
-[[nodiscard]] FittedLink fit_link(const LinkTimes& times);
+[[nodiscard]] FittedLink fit_link(const bench::LinkTimes& times);
 /// "98 Mbit/s and 2.1 ms".
 [[nodiscard]] std::string describe_link(const comm::Line& line);
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -2,16 +2,14 @@
 
 #include <algorithm>
 #include <cmath>
-#include <fstream>
-#include <iterator>
-#include <regex>
 
 #include "core/error.h"
-#include "core/json_text.h"
 #include "tools/report/run_record.h"
 #include "tools/scaling/analysis.h"
+#include "tools/scaling/plan.h"
+#include "trainer/report/run_files.h"
 
-namespace lockstep::trainer {
+namespace lockstep::forecast {
 
 namespace {
 
@@ -30,7 +28,7 @@ int nodes_of_point(const scaling::Study& study, const scaling::Point& point, con
 
 /// Tracing slows a step down, so traces give only fractions of the untraced step time.
 MeasuredPoint measured_point(const scaling::Row& row) {
-  const scaling::Estimate& step = row.step_ms;
+  const report::Estimate& step = row.step_ms;
   MeasuredPoint point{.ranks = row.point->ranks,
                       .batch = row.point->batch,
                       .step_s = 1e-3 * step.value,
@@ -56,18 +54,11 @@ constexpr int kLongRun = 100;
 /// Of the logged steps but the first.
 std::optional<double> logged_jitter(const std::string& directory) {
   std::vector<double> times;
-  for (const scaling::LoggedStep& step : scaling::read_run(directory).steps)
+  for (const report::LoggedStep& step : report::read_run(directory).steps)
     if (step.ms > 0) times.push_back(step.ms);
   if (times.size() < 4) return std::nullopt;
   times.erase(times.begin());
-  return jitter_from_quantiles(scaling::median(times), scaling::quantile(times, 0.95));
-}
-
-std::int64_t parameters_in(const std::vector<std::string>& facts) {
-  static const std::regex kModel(R"(^model: [^,]*, (\d{1,18}) parameters)");
-  for (const std::string& fact : facts)
-    if (std::smatch match; std::regex_search(fact, match, kModel)) return std::stoll(match[1]);
-  return 0;
+  return jitter_from_quantiles(report::median(times), report::quantile(times, 0.95));
 }
 
 }  // namespace
@@ -85,13 +76,13 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     measured.points.back().nodes = nodes_of_point(study, *row.point, calibration);
   }
   for (const ComputeTime& each : calibration.compute) {
-    if (each.settings != compute_settings(curve.settings) || !(each.step_s > 0)) continue;
+    if (each.settings != scaling::compute_settings(curve.settings) || !(each.step_s > 0)) continue;
     // Disturbances only slow a launch down, so the fastest gives the shape of the curve.
     if (measured.curve.points().contains(each.batch) && measured.curve.at(each.batch) < each.step_s) continue;
     measured.curve.set(each.batch, each.step_s);
     if (each.batch == measured.curve.points().rbegin()->first) measured.jitter = each.jitter;
   }
-  for (NetworkTimes network : calibration.networks) {
+  for (bench::NetworkTimes network : calibration.networks) {
     if (measured.network && network.inside.swaps.empty()) network.inside = measured.network->inside;
     if (measured.network && network.across.swaps.empty()) network.across = measured.network->across;
     measured.network = std::move(network);
@@ -102,31 +93,27 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     measured.network->all_reduce_s = 0;
   }
   // A sweep may vary the model.
-  if (compute_settings(curve.settings).empty()) measured.parameters = parameters_in(study.machine);
+  if (scaling::compute_settings(curve.settings).empty()) measured.parameters = study.parameters;
   return measured;
 }
 
-Measurements run_measurements(const std::string& directory) try {
-  std::ifstream in(directory + "/summary.json");
-  const auto summary = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
-  const double batch = summary.at("samples").get<double>() / summary.at("steps").get<double>();
-  const double median_ms = summary.at("step_ms").at("median");
-  MeasuredPoint point{.ranks = summary.at("ranks"),
-                      .step_s = batch / summary.at("samples_per_s").get<double>()};
-  if (!(batch >= 1 && std::isfinite(point.step_s) && point.step_s > 0 && median_ms > 0 && point.ranks > 0))
-    throw nlohmann::json::other_error::create(501, "no time", &summary);
+Measurements run_measurements(const std::string& directory) {
+  const trainer::RunSummary summary = trainer::read_summary(directory).value_or(trainer::RunSummary());
+  const double batch = static_cast<double>(summary.samples) / static_cast<double>(summary.steps);
+  MeasuredPoint point{.ranks = summary.facts.ranks, .step_s = batch / summary.samples_per_s};
+  if (!(summary.steps > 0 && batch >= 1 && std::isfinite(point.step_s) && point.step_s > 0 &&
+        summary.step_ms.median > 0 && summary.exposed_comm_ms >= 0 && point.ranks > 0))
+    throw Error(Fault::config, "'" + directory + "' has no summary.json with step times",
+                "pass a run that has finished or was stopped, or a config with --compute-ms");
   point.batch = std::llround(batch);
   point.nodes = point.ranks == 1 ? 1 : 0;
-  const double waited_s = point.ranks == 1 ? 0 : 1e-3 * summary.at("exposed_comm_ms").get<double>();
+  const double waited_s = point.ranks == 1 ? 0 : 1e-3 * summary.exposed_comm_ms;
   point.work_s = std::max(0.0, point.step_s - waited_s);
   if (point.ranks == 1)
-    point.jitter = summary.at("steps") < kLongRun
+    point.jitter = summary.steps < kLongRun
                        ? logged_jitter(directory)
-                       : jitter_from_quantiles(median_ms, summary.at("step_ms").at("p95"));
-  return {.points = {point}, .parameters = summary.value("parameters", std::int64_t{0})};
-} catch (const nlohmann::json::exception&) {
-  throw Error(Fault::config, "'" + directory + "' has no summary.json with step times",
-              "pass a run that has finished or was stopped, or a config with --compute-ms");
+                       : jitter_from_quantiles(summary.step_ms.median, summary.step_ms.p95);
+  return {.points = {point}, .parameters = std::max<std::int64_t>(0, summary.facts.parameters)};
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep::forecast

@@ -10,7 +10,7 @@
 #include "tools/report/evaluation_record.h"
 #include "tools/report/statistics.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 /// The progress of a run at one point in time.
 struct RunPosition {
@@ -34,11 +34,6 @@ struct LoggedEvaluation {
 
 inline constexpr const char* kSpeed = "samples/s";
 
-struct LoggedNoise {
-  RunPosition at;
-  double samples = kUnknown;  ///< the gradient noise scale
-};
-
 struct RunRecord {
   std::string name;                                        ///< display name
   std::string status;                                      ///< "done", "stopped", ...; empty: unknown
@@ -52,13 +47,10 @@ struct RunRecord {
   double median_speed = kUnknown;  ///< set if `results` has the mean; older runs record only the median
   std::vector<LoggedStep> steps;
   std::vector<LoggedEvaluation> evaluations;
-  std::vector<LoggedNoise> noise;
-  EvaluationRecord last;  ///< details of the last evaluation
+  std::vector<LoggedEvaluation> noise;  ///< the gradient noise scale; the metric is empty
+  EvaluationRecord last;                ///< details of the last evaluation
   std::vector<std::string> notes;
 };
-
-/// The keys and values of a resolved config (Config::resolved()), which may come from another version.
-[[nodiscard]] std::map<std::string, std::string> settings_in(const std::string& resolved);
 
 /// Whether training, or a Slurm job for it, has started in `directory`.
 [[nodiscard]] bool is_run_directory(const std::string& directory);
@@ -66,4 +58,4 @@ struct RunRecord {
 /// Throws Fault::config if `directory` is not a run directory.
 [[nodiscard]] RunRecord read_run(const std::string& directory);
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

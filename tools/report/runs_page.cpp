@@ -8,7 +8,7 @@
 #include "tools/report/evaluation_page.h"
 #include "tools/report/page.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -110,9 +110,9 @@ std::string noise_figure(const std::vector<RunRecord>& runs, const Against& agai
   LineChart chart{.title = "Gradient noise scale", .x_label = against.label, .y_label = "samples"};
   for (const RunRecord& run : runs) {
     Line line{.name = run.name};
-    for (const LoggedNoise& each : run.noise)
+    for (const LoggedEvaluation& each : run.noise)
       if (const double x = each.at.*against.place / against.unit; std::isfinite(x))
-        line.marks.push_back({x, {.value = each.samples}});
+        line.marks.push_back({x, {.value = each.value}});
     if (!line.marks.empty()) chart.lines.push_back(line);
   }
   return html_figure(svg(chart),
@@ -200,4 +200,4 @@ std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comp
   return html_page(runs.size() == 1 ? "Training run " + runs.front().name : "Training runs", body);
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

@@ -3,13 +3,12 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
-#include <array>
 #include <cmath>
 
 #include "tools/report/escape.h"
 #include "tools/report/evaluation_boxes.h"
 
-namespace lockstep::scaling {
+namespace lockstep::report {
 
 namespace {
 
@@ -79,4 +78,4 @@ std::string runs_text(const std::vector<RunRecord>& runs) {
   return text;
 }
 
-}  // namespace lockstep::scaling
+}  // namespace lockstep::report

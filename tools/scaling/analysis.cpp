@@ -4,7 +4,7 @@
 #include <cmath>
 #include <initializer_list>
 
-#include "tools/report/run_record.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
@@ -24,18 +24,6 @@ Parts mean(const Point& point, Parts Launch::*in, std::initializer_list<double P
   Parts all;
   for (double Parts::*part : parts)
     all.*part = mean(point, [&](const Launch& launch) { return launch.*in.*part; });
-  return all;
-}
-
-/// Samples a second of `point` over those of `reference`, in the rounds that have both.
-std::vector<double> speedups(const Point& reference, const Point& point) {
-  std::vector<double> all;
-  for (const Launch& launch : point.launches) {
-    const auto before = std::ranges::find(reference.launches, launch.round, &Launch::round);
-    if (before == reference.launches.end()) continue;
-    all.push_back(before->step_ms / launch.step_ms * static_cast<double>(point.batch) /
-                  static_cast<double>(reference.batch));
-  }
   return all;
 }
 
@@ -75,13 +63,13 @@ Estimate exposed(const Point& point) {
   std::vector<double> all;
   for (const Launch& launch : point.launches)
     if (std::isfinite(launch.exposed_ms)) all.push_back(launch.exposed_ms);
-  return arithmetic_mean(all);
+  return report::arithmetic_mean(all);
 }
 
 /// A higher speed-up leaves a smaller fraction.
 Estimate serial_fractions(const Estimate& speedup, double ratio) {
-  return {serial_fraction(speedup.value, ratio), serial_fraction(speedup.high, ratio),
-          serial_fraction(speedup.low, ratio)};
+  return {report::serial_fraction(speedup.value, ratio), report::serial_fraction(speedup.high, ratio),
+          report::serial_fraction(speedup.low, ratio)};
 }
 
 Row row_of(const Curve& curve, const Point& reference, const Point& point, const std::string& rule) {
@@ -90,10 +78,10 @@ Row row_of(const Curve& curve, const Point& reference, const Point& point, const
   Row row{.curve = &curve, .point = &point, .reference = &point == &reference};
   row.apart = point.ranks > 1 && sync_rule(point, rule) != "bulk";
   row.ratio = static_cast<double>(point.ranks) / reference.ranks;
-  row.step_ms = geometric_mean(steps);
+  row.step_ms = report::geometric_mean(steps);
   row.p95_ms = mean(point, [](const Launch& launch) { return launch.p95_ms; });
   row.samples_per_s = 1e3 * static_cast<double>(point.batch) / row.step_ms.value;
-  row.speedup = row.reference ? Estimate{1, 1, 1} : geometric_mean(speedups(reference, point));
+  row.speedup = row.reference ? Estimate{1, 1, 1} : speedup_over(reference, point);
   row.efficiency = row.speedup.times(1 / row.ratio);
   row.serial_fraction = serial_fractions(row.speedup, row.ratio);
   row.exposed_ms = exposed(point);
@@ -109,7 +97,7 @@ Estimate needed_for_target(const Point& point, double TargetRun::*amount) {
   if (point.target_runs.empty() || !std::ranges::all_of(point.target_runs, &TargetRun::reached)) return {};
   std::vector<double> values;
   for (const TargetRun& run : point.target_runs) values.push_back(run.*amount);
-  return geometric_mean(values);
+  return report::geometric_mean(values);
 }
 
 ToTarget to_target(const Row& baseline, const Row& row) {
@@ -124,6 +112,17 @@ ToTarget to_target(const Row& baseline, const Row& row) {
 }
 
 }  // namespace
+
+Estimate speedup_over(const Point& reference, const Point& point) {
+  std::vector<double> all;
+  for (const Launch& launch : point.launches) {
+    const auto before = std::ranges::find(reference.launches, launch.round, &Launch::round);
+    if (before == reference.launches.end()) continue;
+    all.push_back(before->step_ms / launch.step_ms * static_cast<double>(point.batch) /
+                  static_cast<double>(reference.batch));
+  }
+  return report::geometric_mean(all);
+}
 
 TrainingTime training_time(const Study& study, const Point& measured, std::int64_t batch, double step_ms) {
   double steps = number_setting(study.training, measured.settings, "train.steps");
@@ -153,7 +152,7 @@ std::vector<RankWork> ranks_of(const Point& point) {
 
 std::vector<Row> rows_of(const Study& study) {
   std::vector<Row> rows;
-  const auto settings = settings_in(study.config);
+  const auto settings = trainer::settings_in(study.config);
   const auto rule = settings.find("sync.name");
   const std::string recipe = rule == settings.end() ? "bulk" : rule->second;
   for (const Curve& curve : study.curves) {

@@ -8,9 +8,9 @@
 #include <map>
 #include <set>
 
-#include "tools/report/run_record.h"
 #include "tools/scaling/bottleneck.h"
 #include "tools/scaling/plan.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 
@@ -21,7 +21,7 @@ bool notes_shared_cores(const std::string& note) { return note.find(" ranks shar
 
 void add_simulations(const Study& study, std::vector<std::string>& disclosures) {
   bool straggler = false, shared_gpus = false;
-  const bool knows_stragglers = settings_in(study.config).contains("debug.straggler_rank");
+  const bool knows_stragglers = trainer::settings_in(study.config).contains("debug.straggler_rank");
   for (const Curve& curve : study.curves) {
     const auto value = [&](const char* key) { return number_setting(study.config, curve.settings, key); };
     straggler = straggler || (knows_stragglers && value("debug.straggler_rank") != -1);
@@ -81,8 +81,7 @@ void add_missing_points(const Study& study, std::vector<std::string>& caveats) {
   for (const std::size_t at : wanted_points(study)) {
     const Point& point = study.points[at];
     if (!point.launches.empty()) continue;
-    const std::string text = ranks_text(point.ranks) +
-                             (point.settings.empty() ? "" : " with " + settings_text(point.settings)) +
+    const std::string text = ranks_text(point.ranks) + settings_text(point.settings, " with ") +
                              (point.failure.empty() ? "" : " (failed)");
     if (std::ranges::count(missing, text) == 0) missing.push_back(text);
   }
@@ -99,13 +98,14 @@ void add_disturbances(const Study& study, std::vector<std::string>& caveats) {
       others.push_back(launch.other_cores);
     }
   }
-  if (const double cores = arithmetic_mean(others).value; cores > kFewCores)
+  if (const double cores = report::arithmetic_mean(others).value; cores > kFewCores)
     caveats.push_back(
         fmt::format("Other programs kept {:.1f} cores of the machine busy between launches, which slowed the "
                     "measured runs.",
                     cores));
   const bool apart = spans_invocations(study);
-  if (const Drift change = drift(series); change.chance < 0.05 && std::abs(change.change) > 0.05)
+  if (const report::Drift change = report::drift(series);
+      change.chance < 0.05 && std::abs(change.change) > 0.05)
     caveats.push_back(
         fmt::format("The machine became {:.0f} % {} during the study.{}", 100 * std::abs(change.change),
                     change.change > 0 ? "slower" : "faster",

@@ -1,43 +1,20 @@
 #include "tools/scaling/run_times.h"
 
 #include <algorithm>
-#include <fstream>
+#include <cmath>
 #include <numeric>
 
 #include "core/error.h"
-#include "core/json_text.h"
 #include "tools/report/statistics.h"
 
 namespace lockstep::scaling {
 
 namespace {
 
-using Json = nlohmann::json;
-
-StepTimes step_of(const Json& line) {
-  StepTimes step{.ms = line.value("step_ms", 0.0),
-                 .wire_bytes = line.value("wire_bytes", 0.0),
-                 .sent = line.value("sent", true),
-                 .agreed = line.value("agreed", true),
-                 .asynchronous = line.value("asynchronous", false)};
-  for (const Json& bucket : line.value("compression", Json::array()))
-    step.encoding_ms += bucket.value("encode_ms", 0.0) + bucket.value("decode_ms", 0.0);
-  return step;
-}
-
-std::vector<StepTimes> logged_steps(const std::string& directory) {
-  std::vector<StepTimes> steps;
-  std::ifstream file(directory + "/metrics.jsonl");
-  for (std::string text; std::getline(file, text);) {
-    const Json line = parse_json(text);
-    if (line.is_object() && line.value("event", "") == "step") steps.push_back(step_of(line));
-  }
-  return steps;
-}
+using Json = nlohmann::ordered_json;
 
 std::vector<Span> traced_spans(const std::string& file) {
-  std::ifstream in(file);
-  const Json trace = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
+  const Json trace = trainer::read_json_file(file);
   std::vector<Span> spans;
   if (!trace.is_object()) return spans;
   for (const Json& event : trace.value("traceEvents", Json::array())) {
@@ -54,10 +31,10 @@ std::vector<Span> traced_spans(const std::string& file) {
 
 /// For each step whether ranks exchanged in it. Older logs have no bytes for `library`, or do not record
 /// in which steps ranks agreed.
-std::vector<bool> exchanges_in(std::span<const StepTimes> steps) {
-  const bool told = std::ranges::find(steps, false, &StepTimes::agreed) != steps.end();
+std::vector<bool> exchanges_in(std::span<const RunEvent> steps) {
+  const bool told = std::ranges::find(steps, false, &RunEvent::agreed) != steps.end();
   std::vector<bool> exchanges;
-  for (const StepTimes& step : steps) exchanges.push_back(told ? step.agreed : step.wire_bytes > 0);
+  for (const RunEvent& step : steps) exchanges.push_back(told ? step.agreed : step.wire_bytes > 0);
   return exchanges;
 }
 
@@ -77,22 +54,23 @@ std::vector<double> period_means(std::span<const double> times, const std::vecto
 
 }  // namespace
 
-Launch launch_of_steps(const std::vector<StepTimes>& steps) {
+Launch launch_of_steps(const std::vector<RunEvent>& steps) {
   std::vector<double> all;
-  for (const StepTimes& step : steps) all.push_back(step.ms);
-  const std::size_t cold = warm_up(all);
-  const std::span<const StepTimes> warm = std::span(steps).subspan(cold);
+  for (const RunEvent& step : steps) all.push_back(step.step_ms);
+  const std::size_t cold = report::warm_up(all);
+  const std::span<const RunEvent> warm = std::span(steps).subspan(cold);
   const std::span<const double> times = std::span<const double>(all).subspan(cold);
   const auto count = static_cast<double>(std::max<std::size_t>(1, warm.size()));
-  Launch launch{.step_ms = median(times),
-                .p95_ms = quantile(times, 0.95),
+  Launch launch{.step_ms = report::median(times),
+                .p95_ms = report::quantile(times, 0.95),
                 .steps = static_cast<std::int64_t>(warm.size()),
                 .left_out = static_cast<std::int64_t>(cold)};
-  for (const StepTimes& step : warm) {
-    launch.wire_bytes += step.wire_bytes / count;
-    launch.phases.encoding += step.encoding_ms / count;
+  for (const RunEvent& step : warm) {
+    launch.wire_bytes += static_cast<double>(step.wire_bytes) / count;
+    for (const auto& bucket : step.compression)
+      launch.phases.encoding += (bucket.encode_ms + bucket.decode_ms) / count;
   }
-  if (std::ranges::any_of(warm, &StepTimes::asynchronous)) {
+  if (std::ranges::any_of(warm, &RunEvent::asynchronous)) {
     launch.step_ms = std::accumulate(times.begin(), times.end(), 0.0) / count;
     return launch;
   }
@@ -100,43 +78,37 @@ Launch launch_of_steps(const std::vector<StepTimes>& steps) {
   const auto exchanging = std::ranges::count(exchanges, true);
   if (exchanging == 0 || exchanging == std::ssize(warm)) return launch;
   const std::vector<double> means = period_means(times, exchanges);
-  launch.step_ms = means.empty() ? std::accumulate(times.begin(), times.end(), 0.0) / count : median(means);
+  launch.step_ms =
+      means.empty() ? std::accumulate(times.begin(), times.end(), 0.0) / count : report::median(means);
   return launch;
 }
 
-double exposed_of(const std::vector<StepTimes>& steps) {
-  const auto first = std::ranges::find(steps, false, &StepTimes::sent);
-  const auto turn = std::ranges::find(first, steps.end(), true, &StepTimes::sent) - first;
+double exposed_of(const std::vector<RunEvent>& steps) {
+  const auto first = std::ranges::find(steps, false, &RunEvent::sent);
+  const auto turn = std::ranges::find(first, steps.end(), true, &RunEvent::sent) - first;
   if (turn == 0 || first - steps.begin() < turn) return kUnknown;
   std::vector<double> sent, unsent;
   for (auto step = first - turn + 1; step != steps.end(); ++step)
-    if (step->sent == (step - 1)->sent) (step->sent ? sent : unsent).push_back(step->ms);
-  return median(sent) - median(unsent);
+    if (step->sent == (step - 1)->sent) (step->sent ? sent : unsent).push_back(step->step_ms);
+  return report::median(sent) - report::median(unsent);
 }
 
 std::optional<TargetRun> read_target_run(const std::string& directory) {
-  const auto object_in = [&](const char* name) {
-    std::ifstream in(directory + name);
-    const Json json = parse_json(std::string(std::istreambuf_iterator<char>(in), {}));
-    return json.is_object() ? json : Json::object();
-  };
-  const Json outcome = object_in("/outcome.json"), summary = object_in("/summary.json");
-  try {
-    if (outcome.value("exit_code", Json()) == static_cast<int>(Fault::diverged))
-      return TargetRun{.diverged = true};
-    if (summary.value("status", "") != "done") return std::nullopt;
-    const Json& target = summary.at("target");
-    return TargetRun{.reached = target.at("reached"),
-                     .steps = summary.at("steps"),
-                     .samples = summary.at("samples"),
-                     .seconds = target.value("run_s", summary.at("seconds").get<double>())};
-  } catch (const Json::exception&) {
-    return std::nullopt;
-  }
+  if (trainer::read_outcome(directory).exit_code == static_cast<int>(Fault::diverged))
+    return TargetRun{.diverged = true};
+  const auto summary = trainer::read_summary(directory);
+  if (!summary || summary->status != "done" || !summary->target) return std::nullopt;
+  return TargetRun{.reached = summary->target->reached,
+                   .steps = static_cast<double>(summary->steps),
+                   .samples = static_cast<double>(summary->samples),
+                   .seconds = std::isnan(summary->target->run_s) ? summary->seconds : summary->target->run_s};
 }
 
 Launch read_launch_times(const std::string& directory, int ranks, int timed) {
-  std::vector<StepTimes> steps = logged_steps(directory);
+  std::vector<RunEvent> steps;
+  trainer::read_events(directory, [&](const RunEvent& line) {
+    if (line.step_ms >= 0) steps.push_back(line);
+  });
   const double exposed_ms = exposed_of(steps);
   steps.resize(std::min(steps.size(), static_cast<std::size_t>(timed)));
   if (steps.empty())

@@ -8,10 +8,13 @@
 #include <string>
 #include <vector>
 
+#include "tools/report/escape.h"
 #include "tools/report/statistics.h"
 #include "tools/scaling/study_forecast.h"
 
 namespace lockstep::scaling {
+
+using report::Estimate, report::kUnknown, report::Table;
 
 /// Step time breakdown in ms, averaged over ranks.
 struct Phases {
@@ -119,6 +122,7 @@ struct Study {
   std::string target = {};    ///< of `train.until`: "accuracy 0.94"
   double min_efficiency = 0.8;  ///< the report names the largest size that keeps it
   bool separate_jobs = false;   ///< each node count was measured in its own Slurm job
+  std::int64_t parameters = 0;  ///< of the model that was launched first; 0: unknown
   /// Appends new lines to `machine`; launches on other hosts report different details.
   void add_facts(const std::vector<std::string>& facts);
   void add_note(const std::string& note);  ///< ignores duplicates and empty strings
@@ -135,11 +139,15 @@ struct Study {
 [[nodiscard]] std::string size_text(const Point& point);
 /// "1 rank", "2 ranks".
 [[nodiscard]] std::string ranks_text(int ranks);
-/// "allreduce.name=ring, compress.name=int8"; empty for the unmodified config.
-[[nodiscard]] std::string settings_text(const std::vector<std::string>& settings);
+/// `prefix` and "allreduce.name=ring, compress.name=int8"; empty for the unmodified config.
+[[nodiscard]] std::string settings_text(const std::vector<std::string>& settings,
+                                        const std::string& prefix = "");
 
 /// Serialise and parse scaling.json. The parser throws Fault::config, naming `file`, for invalid input.
 [[nodiscard]] std::string study_text(const Study& study);
 [[nodiscard]] Study read_study(const std::string& text, const std::string& file);
+[[nodiscard]] Study load_study(const std::string& file);
+/// Replaces a file in the --output directory atomically. Throws Fault::config if it cannot be written.
+void write_output(const std::string& file, const std::string& text);
 
 }  // namespace lockstep::scaling

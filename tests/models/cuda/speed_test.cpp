@@ -17,8 +17,8 @@ namespace {
 void print_step(bool tune) {
   const Graph graph = graph_of("gpt2", {{"size", "124M"}, {"dropout", "0"}}, tokens(1024, 50257), 32);
   const auto backend = make_backend("cuda", {.compute = Dtype::bf16, .tune = tune, .sum = {}});
-  const StepBench bench =
-      bench_step(graph, *backend, {.compute = Dtype::bf16, .rounds = 5, .repetitions = 2});
+  const bench::StepBench bench =
+      bench::bench_step(graph, *backend, {.compute = Dtype::bf16, .rounds = 5, .repetitions = 2});
   std::printf("%s%.0f tokens/s without the update\n", table_of(bench).c_str(),
               32 * 1024 / (bench.forward_s + bench.backward_s));
 }

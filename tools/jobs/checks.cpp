@@ -1,15 +1,12 @@
-#include "cli/slurm_checks.h"
+#include "tools/jobs/checks.h"
 
 #include <algorithm>
 #include <bit>
 #include <filesystem>
-#include <fstream>
-#include <iterator>
 #include <set>
 
-#include "cli/config_source.h"
+#include "core/config/config_text.h"
 #include "core/device/backends.h"
-#include "core/json_text.h"
 #include "core/system/host_clock.h"
 #include "core/system/input_file.h"
 #include "core/system/path_text.h"
@@ -23,11 +20,12 @@
 #include "trainer/builtin/workload.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/external/torch_model.h"
+#include "trainer/report/run_files.h"
 #include "trainer/run/resume.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/weights/weight_file.h"
 
-namespace lockstep::cli {
+namespace lockstep::jobs {
 namespace {
 
 bool build_supports(const std::string& device) {
@@ -267,11 +265,10 @@ class JobChecker {
 
   /// The last job may not be the recorded one: scripts get edited, and sbatch takes options of its own.
   void compare_ranks(const std::string& run) {
-    std::ifstream file(run + "/summary.json");
-    const auto summary = parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
-    const auto before = summary.is_object() ? summary.value("ranks", nlohmann::json()) : nlohmann::json();
-    if (before.is_number_integer() && allocation_.ranks > 0 && before != allocation_.ranks)
-      warn("the run last trained on " + before.dump() + " rank(s); this job has " +
+    const auto summary = trainer::read_summary(run);
+    const int before = summary ? summary->facts.ranks : 0;
+    if (before > 0 && allocation_.ranks > 0 && before != allocation_.ranks)
+      warn("the run last trained on " + std::to_string(before) + " rank(s); this job has " +
            std::to_string(allocation_.ranks));
   }
 
@@ -284,6 +281,18 @@ class JobChecker {
 
 }  // namespace
 
+std::string threads_key(const Config& config) {
+  const std::string device = config.part_name("device");
+  return device == "cuda" ? "" : "device." + device + ".threads";
+}
+
+bool threads_unset(const Config& config) {
+  if (threads_key(config).empty()) return false;
+  const Options device = config.part("device");
+  return !device.given("threads") ||
+         device.where("threads").ends_with(std::string(" (") + kAutomaticOrigin + ")");
+}
+
 JobFindings check_job(const SlurmRequest& request) {
   JobChecker checker(request.job);
   for (const RequestedRun& run : request.runs) checker.check(run);
@@ -294,4 +303,4 @@ JobFindings check_job(const SlurmRequest& request) {
   return checker.findings();
 }
 
-}  // namespace lockstep::cli
+}  // namespace lockstep::jobs
