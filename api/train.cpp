@@ -17,9 +17,9 @@
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
-#include "trainer/builtin/workload.h"
 #include "trainer/external/abi.h"
 #include "trainer/external/external_workload.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/run/signals.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
@@ -121,7 +121,7 @@ class TrainingCall {
     if (!generated.empty() && options.quiet == 0) std::printf("%s\n", generated.c_str());
     config = trainer::with_initial_normalisation(config, options.resume != 0 ? options.run_directory : "");
     outcome_ = job_->run(config, world,
-                         options.model == nullptr ? trainer::builtin_workload(config)
+                         options.model == nullptr ? trainer::workload_of(config)
                                                   : std::make_unique<trainer::ExternalWorkload>(
                                                         config, *options.model, options.data));
   }

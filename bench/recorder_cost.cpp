@@ -14,7 +14,7 @@
 #include "comm/flight_records.h"
 #include "comm/worlds.h"
 #include "trainer/builtin/config_schema.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/report/run_log.h"
 
 namespace {

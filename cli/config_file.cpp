@@ -104,10 +104,9 @@ ConfigSource config_source(const cxxopts::ParseResult& words) {
 
 Config load_config(const ConfigSource& source, std::vector<std::string> overrides) {
   Config config = source.resolve(overrides);
-  // The last bucket cannot overlap backward, and on the CPU an all-reduce is cheap to start.
-  if (trainer::is_torch_model(config) && !config.section("exchange").given("bucket_mib") &&
-      !trainer::wants_gpu(config)) {
-    overrides.push_back(std::string("exchange.bucket_mib=4 # ") + kAutomaticOrigin);
+  const int bucket_mib = trainer::workload_of(config)->needs().cpu_bucket_mib;
+  if (bucket_mib > 0 && !config.section("exchange").given("bucket_mib") && !trainer::wants_gpu(config)) {
+    overrides.push_back("exchange.bucket_mib=" + std::to_string(bucket_mib) + " # " + kAutomaticOrigin);
     config = source.resolve(overrides);
   }
   if (!threads_unset(config)) return config;

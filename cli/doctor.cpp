@@ -11,6 +11,7 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "comm/worlds.h"
+#include "core/system/output.h"
 #include "slurm/bad_nodes.h"
 #include "tools/doctor/interfaces.h"
 #include "tools/doctor/process.h"
@@ -43,6 +44,8 @@ cxxopts::Options doctor_usage() {
        cxxopts::value<std::string>()->default_value(""))  //
       ("json", "also write the results to this JSON file",
        cxxopts::value<std::string>()->default_value(""))  //
+      ("verdict", "also write fit=true or fit=false, and exclude=NODE lines, to this file",
+       cxxopts::value<std::string>()->default_value(""))  //
       ("time-limit", "timeout for all checks, in seconds",
        cxxopts::value<double>()->default_value("55"))  //
       ("h,help", "show this help");
@@ -60,7 +63,8 @@ std::string scratch_of(const cxxopts::ParseResult& words) {
 /// What was found; rank 0 prints each line at once, so that a hang costs nothing that came before it.
 class Report {
  public:
-  Report(const Launch& launch, std::string json) : launch_(launch), json_(std::move(json)) {}
+  Report(const Launch& launch, std::string json, std::string verdict)
+      : launch_(launch), json_(std::move(json)), verdict_(std::move(verdict)) {}
 
   void add(const std::string& check, const Finding& finding) {
     const std::lock_guard lock(mutex_);
@@ -82,6 +86,10 @@ class Report {
       std::printf("%s\n", doctor::fit(lines_) ? "passed: ready to run a job"
                                               : "failed: fix the problems above before starting a job");
       write_json(json_, doctor::json_of(lines_, launch_.ranks));
+      if (const auto failure =
+              verdict_.empty() ? std::error_code() : replace_file(verdict_, doctor::verdict_of(lines_)))
+        throw Error(Fault::config, "cannot write '" + verdict_ + "': " + failure.message(),
+                    "choose another path");
     }
     finished_ = true;
     std::fflush(stdout);
@@ -95,8 +103,9 @@ class Report {
     std::printf("bad nodes: %s\n", doctor::exclude_option(nodes).c_str());
     if (!read_slurm_job()) return;
     try {
-      for (const auto& [host, reason] : nodes) record_bad_node(host, reason);
-      std::printf("recorded in %s; `lockstep slurm` will exclude these nodes\n", bad_nodes_file().c_str());
+      for (const auto& [host, reason] : nodes) slurm::record_bad_node(host, reason);
+      std::printf("recorded in %s; `lockstep slurm` will exclude these nodes\n",
+                  slurm::bad_nodes_file().c_str());
     } catch (const Error& error) {
       std::printf("could not record the bad nodes for later submissions: %s\n", error.what());
     }
@@ -104,7 +113,7 @@ class Report {
 
   std::mutex mutex_;
   Launch launch_;
-  std::string json_;
+  std::string json_, verdict_;
   std::vector<doctor::Line> lines_;
   bool several_nodes_ = false;
   bool finished_ = false;
@@ -194,7 +203,7 @@ int run_doctor(Context& context) {
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);
   if (!words) return 0;
-  Report report(launch, path_word(*words, "json"));
+  Report report(launch, path_word(*words, "json"), path_word(*words, "verdict"));
   // Where all ranks hang the first should speak before another ends the job.
   doctor::TimeLimit watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),
                              [&](const std::string& check, const Finding& finding) {

@@ -101,7 +101,7 @@ int run_eval(Context& context) {
   if (!words) return 0;
   if (words->count("detections") > 0) return context.works_alone() ? run_eval_of_detections(*words) : 0;
   const auto [config, weights, run, note, learned] =
-      find_trained_model(context, *words, trainer::TorchUse::Purpose::evaluate);
+      find_trained_model(context, *words, trainer::ModelUse::Purpose::evaluate);
   const std::string predictions = path_word(*words, "predictions");
   if (!predictions.empty()) {
     std::vector<std::string> inputs = config.section("data").texts("files");

@@ -5,7 +5,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/trained_model.h"
-#include "trainer/inference/exported_model.h"
+#include "trainer/builtin/exported_model.h"
 
 namespace lockstep::cli {
 
@@ -45,18 +45,11 @@ std::string checkpoint_config(const std::string& checkpoint) {
               "pass the run's config with --config");
 }
 
-std::string format_of(const std::string& wanted, const std::string& out) {
-  std::error_code unknown;
-  const std::filesystem::path path(out);
-  if (!wanted.empty()) return wanted;
-  if (out.ends_with('/') || std::filesystem::is_directory(path, unknown)) return "transformers";
-  return path.extension() == ".h5" || path.extension() == ".hdf5" ? "hdf5" : "safetensors";
-}
-
 /// Without an ending a name may be meant for a folder, but is that of a file.
-bool may_mean_folder(const Config& config, const std::string& format, const std::string& out) {
-  return config.part_name("model") == "gpt2" && format.empty() && format_of(format, out) == "safetensors" &&
-         !std::filesystem::path(out).has_extension();
+bool may_mean_folder(const Config& config, const trainer::ExportOptions& options) {
+  return config.part_name("model") == "gpt2" && options.format.empty() &&
+         trainer::export_format(options) == "safetensors" &&
+         !std::filesystem::path(options.out).has_extension();
 }
 
 int run_export(Context& context) {
@@ -75,19 +68,14 @@ int run_export(Context& context) {
   const Config config = ConfigSource::stored(config_file).resolve(overrides);
   const std::string run = std::filesystem::path(config_file).parent_path().string();
   load_python_model(context, config,
-                    {trainer::TorchUse::Purpose::infer, run, !sets_key(overrides, "model.torch.file")});
-  const bool pickled = trainer::is_torch_model(config) && format.empty() &&
-                       (out.ends_with(".pt") || out.ends_with(".pth") || out.ends_with(".bin"));
-  const std::size_t tensors =
-      trainer::export_model(config, {.checkpoint = checkpoint,
-                                     .run = run,
-                                     .out = out,
-                                     .format = pickled ? "torch" : format_of(format, out)});
-  if (trainer::is_torch_model(config))
-    for (const std::string& note : trainer::take_torch_notes()) std::printf("note     %s\n", note.c_str());
+                    {trainer::ModelUse::Purpose::infer, run, !sets_key(overrides, "model.torch.file")});
+  const auto workload = trainer::workload_of(config);
+  const trainer::ExportOptions options{.checkpoint = checkpoint, .run = run, .out = out, .format = format};
+  const std::size_t tensors = workload->export_weights(options);
+  for (const std::string& note : workload->take_notes()) std::printf("note     %s\n", note.c_str());
   std::printf("note     weights of %s\n", checkpoint_text(checkpoint).c_str());
   std::printf("wrote %zu tensors to %s\n", tensors, out.c_str());
-  if (may_mean_folder(config, format, out))
+  if (may_mean_folder(config, options))
     std::printf("note     to export a transformers model directory instead, remove this file and pass %s/\n",
                 out.c_str());
   return 0;

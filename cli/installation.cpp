@@ -23,8 +23,7 @@ constexpr const char* kMallocTunables =
     "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:"
     "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=8388608:glibc.malloc.trim_threshold=1073741824";
 
-[[noreturn]] void exec_python(const Context& context, const Config& config) {
-  const std::string python = expand_path(config.part("model").text("python"));
+[[noreturn]] void exec_python(const Context& context, const Config& config, const std::string& python) {
   const std::filesystem::path package = shared_directory("python");
   if (package.empty())
     throw Error(Fault::config, "the Python package of '" + program_path().string() + "' is missing",
@@ -59,10 +58,11 @@ std::filesystem::path shared_directory(const std::string& name) {
   return {};
 }
 
-void load_python_model(const Context& context, const Config& config, const trainer::TorchUse& use) {
-  if (!trainer::is_torch_model(config)) return;
-  if (trainer::python_frontend() == nullptr) exec_python(context, config);
-  trainer::open_torch_model(config, use);
+void load_python_model(const Context& context, const Config& config, const trainer::ModelUse& use) {
+  const auto workload = trainer::workload_of(config);
+  const std::optional<std::string> python = workload->needs().python;
+  if (python && trainer::python_frontend() == nullptr) exec_python(context, config, expand_path(*python));
+  workload->load(use);
 }
 
 }  // namespace lockstep::cli

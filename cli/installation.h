@@ -17,6 +17,6 @@ namespace lockstep::cli {
 
 /// Does nothing for built-in models. Otherwise replaces the process with Python, which runs the command again
 /// from the start; there, this call opens the model's file. Call it before MPI starts and before any output.
-void load_python_model(const Context& context, const Config& config, const trainer::TorchUse& use = {});
+void load_python_model(const Context& context, const Config& config, const trainer::ModelUse& use = {});
 
 }  // namespace lockstep::cli

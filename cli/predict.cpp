@@ -10,8 +10,7 @@
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/prediction_run.h"
-#include "trainer/inference/prediction_writer.h"
-#include "trainer/inference/torch_inference.h"
+#include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::cli {
 
@@ -69,9 +68,9 @@ data::SampleSchema known_samples(const TrainedModel& model) {
 std::int64_t answer(const Context& context, const cxxopts::ParseResult& words,
                     const std::vector<std::string>& files, const trainer::PredictionOptions& options) {
   const TrainedModel model = find_trained_model(context, words);
-  if (trainer::is_torch_model(model.config) && trainer::torch_has_dataset()) {
+  if (const auto workload = trainer::workload_of(model.config); workload->has_own_data()) {
     tell_note(model.note);
-    return trainer::predict_torch(model.config, model.weights, files, options);
+    return workload->predict_own(model.weights, files, options);
   }
   data::SampleSchema samples = known_samples(model);
   const auto word = [&](const char* name) { return words[name].as<std::string>(); };

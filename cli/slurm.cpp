@@ -11,6 +11,7 @@
 #include "cli/installation.h"
 #include "cli/slurm_arguments.h"
 #include "cli/slurm_request.h"
+#include "comm/worlds.h"
 #include "core/excerpt.h"
 #include "core/system/output.h"
 #include "slurm/job.h"
@@ -28,7 +29,7 @@ namespace {
 namespace fs = std::filesystem;
 
 /// As the script chooses it. `lockstep train` numbers its runs too, so the job's number may be taken.
-std::string run_of_job(const Job& job, const std::string& number) {
+std::string run_of_job(const slurm::Job& job, const std::string& number) {
   if (!job.run_directory.empty()) return job.run_directory;
   std::string run = "runs/" + job.name + "-" + number;
   std::error_code unknown;
@@ -39,28 +40,37 @@ std::string run_of_job(const Job& job, const std::string& number) {
 
 /// The job stores its snapshot when it starts. This copy is for one that is cancelled in the queue, and is
 /// skipped where only compute nodes can write to the run directory.
-void record_submission(const Job& job, const std::string& run) {
+void record_submission(const slurm::Job& job, const std::string& run) {
   std::error_code failure;
   fs::create_directories(run, failure);
-  if (!failure) failure = replace_file(run + "/" + kSubmissionFile, job.snapshot);
+  if (!failure) failure = replace_file(run + "/" + slurm::kSubmissionFile, job.snapshot);
   if (failure)
     jobs::print_warning("cannot write to the run directory '" + run +
                         "' from this machine: " + failure.message());
 }
 
 /// Returns the exit code.
-int submit_job(const Job& job, const std::string& script) {
-  if (std::ranges::any_of(job.options, wants_sbatch_output)) {
-    const int code = submit_passthrough(script, sbatch_arguments(job));
-    if (code == 0 && !job.run_directory.empty() && !sbatch_value(job.options, "test-only"))
+int submit_job(const slurm::Job& job, const std::string& script) {
+  if (std::ranges::any_of(job.options, slurm::wants_sbatch_output)) {
+    const int code = slurm::submit_passthrough(script, slurm::sbatch_arguments(job));
+    if (code == 0 && !job.run_directory.empty() && !slurm::sbatch_value(job.options, "test-only"))
       record_submission(job, job.run_directory);
     return code;
   }
-  const std::string number = submit(script, sbatch_arguments(job));
+  const std::string number = slurm::submit(script, slurm::sbatch_arguments(job));
   const std::string run = run_of_job(job, number);
   record_submission(job, run);
   std::printf("submitted job %s: run directory %s, log %s\n", number.c_str(), run.c_str(),
-              log_file(job, number).c_str());
+              slurm::log_file(job, number).c_str());
+  return 0;
+}
+
+int print_runtime(const std::string& launcher) {
+  if (launcher != "srun" && launcher != "mpirun")
+    throw Error(Fault::config, "unknown launcher '" + excerpt(launcher) + "'", "use srun or mpirun");
+  const slurm::JobLauncher chosen =
+      slurm::choose_launcher(slurm::inspect_mpi_site(comm::mpi_library()), launcher, "auto");
+  std::printf("%s", slurm::template_runtime(chosen).c_str());
   return 0;
 }
 
@@ -69,28 +79,29 @@ int run_slurm(Context& context) {
   const SlurmArguments all = split_slurm_arguments({context.argv(), context.argv() + context.argc()});
   const auto words = parse_arguments(slurm_usage(), all.ours);
   if (!words) return 0;
+  if (words->count("print-runtime") > 0) return print_runtime((*words)["print-runtime"].as<std::string>());
   const jobs::SlurmRequest request = read_request(*words, all.sbatch);
   for (const jobs::RequestedRun& run : request.runs)
-    load_python_model(context, run.config, {trainer::TorchUse::Purpose::check});
+    load_python_model(context, run.config, {trainer::ModelUse::Purpose::check});
   for (const std::string& note : request.notes) std::fprintf(stderr, "note: %s\n", readable(note).c_str());
-  Job job = request.job;
+  slurm::Job job = request.job;
   jobs::add_lead_time(job);
   const jobs::JobFindings findings = check_job(request);
   report_findings(findings, job, words->count("submit") > 0 && words->count("force") == 0);
   job.fewer_nodes = findings.fewer_nodes;
   job.launcher = launcher_of(request);
   jobs::leave_out_bad_nodes(job);
-  const std::string script = batch_script(job);
+  const std::string script = slurm::batch_script(job);
   const std::string file = words->count("script") > 0 ? path_word(*words, "script") : "";
   if (!file.empty()) jobs::write_script(file, script);
   if (words->count("submit") > 0) return submit_job(job, script);
-  for (const std::string& variable : overriding_variables(job))
+  for (const std::string& variable : slurm::overriding_variables(job))
     jobs::print_warning(variable +
                         " overrides the script's #SBATCH line: unset it before sbatch, or use --submit");
   if (file.empty())
     std::printf("%s", script.c_str());
   else
-    std::printf("wrote %s; submit it with `sbatch %s`\n", file.c_str(), shell_quote(file).c_str());
+    std::printf("wrote %s; submit it with `sbatch %s`\n", file.c_str(), slurm::shell_quote(file).c_str());
   return 0;
 }
 

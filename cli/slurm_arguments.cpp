@@ -50,6 +50,8 @@ cxxopts::Options slurm_usage() {
   add("reload-recipe",
       "resubmit a run with the current config file, ignoring its stored settings and job options");
   add("o,script", "write the script to this file", cxxopts::value<std::string>());
+  add("print-runtime", "print the shell code that the templates in slurm/ evaluate, for srun or mpirun",
+      cxxopts::value<std::string>());
   add("h,help", "show this help");
   for (const Setting& setting : slurm_settings()) {
     const std::string option = slurm_option(setting);
@@ -96,7 +98,7 @@ SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) 
     const std::string& word = arguments[i];
     if (word.size() < 2 || word[0] != '-') {
       if (value_of_sbatch)
-        words.sbatch.back() += ' ' + sbatch_quote(word);
+        words.sbatch.back() += ' ' + slurm::sbatch_quote(word);
       else
         words.ours.push_back(word);
       value_of_sbatch = false;
@@ -104,7 +106,7 @@ SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) 
     }
     const Known known = look_up(word);
     value_of_sbatch = !known.ours && word.find('=') == std::string::npos;
-    (known.ours ? words.ours : words.sbatch).push_back(known.ours ? word : sbatch_quote(word));
+    (known.ours ? words.ours : words.sbatch).push_back(known.ours ? word : slurm::sbatch_quote(word));
     if (known.value_follows && known.ours && i + 1 < arguments.size()) words.ours.push_back(arguments[++i]);
   }
   return words;

@@ -104,14 +104,14 @@ Strings job_mounts(const Options& job) {
 }
 
 /// The options of `job` as the user would type them: sbatch's node count includes the spares.
-std::string typed_options_of(Job job) {
+std::string typed_options_of(slurm::Job job) {
   std::string text =
       " --nodes=" + (job.fewer_nodes.empty() ? "" : std::to_string(job.fewer_nodes.back()) + "-") +
       std::to_string(job.nodes);
   if (job.spare_nodes > 0) text += " --spare-nodes=" + std::to_string(job.spare_nodes);
   job.spare_nodes = 0;
   job.fewer_nodes.clear();
-  for (const std::string& option : requested_options(job))
+  for (const std::string& option : slurm::requested_options(job))
     if (option != "--nodes=" + std::to_string(job.nodes)) text += " " + option;
   return text;
 }
@@ -126,8 +126,8 @@ std::string snapshot_of(const Config& config) {
     if (setting.type == SettingType::texts) {
       Strings items = setting.key == "mounts" ? job_mounts(job) : job.texts(setting.key);
       if (setting.key == "options") {
-        items = single_options(items);
-        std::erase_if(items, applies_once);
+        items = slurm::single_options(items);
+        std::erase_if(items, slurm::applies_once);
       }
       text += yaml_list(items);
     } else if (setting.type == SettingType::boolean) {
@@ -141,8 +141,8 @@ std::string snapshot_of(const Config& config) {
   return text;
 }
 
-std::vector<SweepTask> sweep_of(const Config& config) {
-  return sweep_tasks(config.section("slurm").texts("array"));
+std::vector<slurm::SweepTask> sweep_of(const Config& config) {
+  return slurm::sweep_tasks(config.section("slurm").texts("array"));
 }
 
 /// The tasks of a job array share one set of sbatch options.
@@ -158,7 +158,7 @@ void refuse_swept_allocation(const Options& job) {
 
 /// One core each for the training loop, communication and NCCL's proxy thread, plus those that load data.
 int gpu_rank_cores(const Config& config) {
-  const std::int64_t workers = trainer::is_torch_model(config) ? config.part("model").integer("workers") : 0;
+  const std::int64_t workers = trainer::workload_of(config)->needs().loader_processes;
   return 3 + static_cast<int>(std::max(workers, config.section("data").integer("threads")));
 }
 
@@ -190,15 +190,15 @@ class RequestReader {
     const Options options = config.section("slurm");
     refuse_swept_allocation(options);
     jobs::SlurmRequest request{job_of(config), options.text("launcher"), options.text("mpi"), {}, {}};
-    for (SweepTask& task : request.job.sweep) request.runs.push_back(member_of(source, config, task));
+    for (slurm::SweepTask& task : request.job.sweep) request.runs.push_back(member_of(source, config, task));
     if (request.runs.empty()) request.runs.push_back({config, run_});
     const bool all_cores = std::ranges::all_of(request.runs, [&](const jobs::RequestedRun& run) {
       return threads_unset(run.config) && threads_key(run.config) == threads_key(config) &&
              !run.config.section("train").boolean("reproducible");
     });
-    if (all_cores && allocation_of(request.job).cpus_per_rank > 1)
+    if (all_cores && slurm::allocation_of(request.job).cpus_per_rank > 1)
       request.job.threads_key = threads_key(config);
-    request.job.mpi_over_tcp = allocation_of(request.job).gpus_per_node > 0 &&
+    request.job.mpi_over_tcp = slurm::allocation_of(request.job).gpus_per_node > 0 &&
                                std::ranges::all_of(request.runs, only_nccl_moves_tensors);
     if (submission_ || (!reload_ && has_started(run_))) request.notes = resubmission_notes(request.job);
     return request;
@@ -207,14 +207,14 @@ class RequestReader {
  private:
   /// The last submission of the run, or of the sweep that it belongs to.
   void find_submission() {
-    if (has_entry(run_, kSubmissionFile)) {
-      submission_ = ConfigSource::stored(fs::path(run_) / kSubmissionFile);
+    if (has_entry(run_, slurm::kSubmissionFile)) {
+      submission_ = ConfigSource::stored(fs::path(run_) / slurm::kSubmissionFile);
       return;
     }
     const fs::path run = normal_run();
-    if (!has_entry(run.parent_path(), kSubmissionFile)) return;
-    const ConfigSource sweep = ConfigSource::stored(run.parent_path() / kSubmissionFile);
-    for (const SweepTask& task : sweep_of(sweep.resolve({}))) {
+    if (!has_entry(run.parent_path(), slurm::kSubmissionFile)) return;
+    const ConfigSource sweep = ConfigSource::stored(run.parent_path() / slurm::kSubmissionFile);
+    for (const slurm::SweepTask& task : sweep_of(sweep.resolve({}))) {
       if (task.folder != run.filename()) continue;
       submission_ = sweep;
       member_ = task.settings;
@@ -235,7 +235,7 @@ class RequestReader {
   }
 
   [[nodiscard]] bool sweep_has_started() const {
-    return std::ranges::any_of(sweep_of(submission_->resolve({})), [&](const SweepTask& task) {
+    return std::ranges::any_of(sweep_of(submission_->resolve({})), [&](const slurm::SweepTask& task) {
       return has_started(fs::path(run_) / task.folder);
     });
   }
@@ -273,59 +273,60 @@ class RequestReader {
                                       {"lead_s", "--signal"}})
       if (sets_key(typed_, std::string("slurm.") + key)) typed.emplace_back(option);
     // The task count of the last job does not fit another number of nodes or ranks.
-    if (submission_ && (sbatch_value(typed, "nodes") || sbatch_value(typed, "ntasks-per-node")))
+    if (submission_ && (slurm::sbatch_value(typed, "nodes") || slurm::sbatch_value(typed, "ntasks-per-node")))
       typed.emplace_back("--ntasks");
     const auto replaced = [&](const std::string& earlier) {
-      return std::ranges::any_of(typed, [&](const std::string& option) { return replaces(option, earlier); });
+      return std::ranges::any_of(typed,
+                                 [&](const std::string& option) { return slurm::replaces(option, earlier); });
     };
     if (replaced("--gpus-per-node") && !sets_key(typed_, "slurm.gpus_per_node"))
       typed_.emplace_back("slurm.gpus_per_node=0");
-    Strings options = single_options(job.texts("options"));
+    Strings options = slurm::single_options(job.texts("options"));
     const bool dropped = !sets_key(typed_, "slurm.options") && std::erase_if(options, replaced) > 0;
     if (dropped || !sbatch.empty())
       typed_.push_back("slurm.options=" + yaml_list(concatenated(options, sbatch)));
   }
 
   [[nodiscard]] std::string job_name() const {
-    if (recipe_) return folder_name(fs::path(words_["config"].as<std::string>()).stem().string());
+    if (recipe_) return slurm::folder_name(fs::path(words_["config"].as<std::string>()).stem().string());
     const std::string stored = submission_ ? read_annotation(submission_->text(), kJobNameLabel) : "";
-    return folder_name(stored.empty() ? normal_run().filename().string() : stored);
+    return slurm::folder_name(stored.empty() ? normal_run().filename().string() : stored);
   }
 
-  [[nodiscard]] Job job_of(const Config& config) const {
+  [[nodiscard]] slurm::Job job_of(const Config& config) const {
     const Options options = config.section("slurm");
     const auto number = [&](const char* key) { return static_cast<int>(options.integer(key)); };
-    Job job{.name = job_name(),
-            .program = program_path().string(),
-            .snapshot = snapshot_of(config) + annotation(kJobNameLabel, job_name()),
-            .folder = trainer::working_directory(),
-            .run_directory = run_,
-            .settings = set_,
-            .sweep = sweep_of(config),
-            .spare_nodes = number("spare_nodes"),
-            .ranks_per_node = number("ranks_per_node"),
-            .cpus_per_rank = number("cpus_per_rank"),
-            .gpus_per_node = number("gpus_per_node"),
-            .time = options.text("time"),
-            .account = options.text("account"),
-            .partition = options.text("partition"),
-            .options = single_options(options.texts("options")),
-            .lead_s = number("lead_s"),
-            .setup = options.texts("setup"),
-            .apptainer = job_text(options, "apptainer"),
-            .pyxis = job_text(options, "pyxis"),
-            .mounts = job_mounts(options),
-            .doctor = options.boolean("doctor")};
-    set_nodes(job, options.text("nodes"));
-    if (job.ranks_per_node == 0) job.ranks_per_node = default_ranks_per_node(job);
-    translate_per_gpu_options(job);
+    slurm::Job job{.name = job_name(),
+                   .program = program_path().string(),
+                   .snapshot = snapshot_of(config) + annotation(kJobNameLabel, job_name()),
+                   .folder = trainer::working_directory(),
+                   .run_directory = run_,
+                   .settings = set_,
+                   .sweep = sweep_of(config),
+                   .spare_nodes = number("spare_nodes"),
+                   .ranks_per_node = number("ranks_per_node"),
+                   .cpus_per_rank = number("cpus_per_rank"),
+                   .gpus_per_node = number("gpus_per_node"),
+                   .time = options.text("time"),
+                   .account = options.text("account"),
+                   .partition = options.text("partition"),
+                   .options = slurm::single_options(options.texts("options")),
+                   .lead_s = number("lead_s"),
+                   .setup = options.texts("setup"),
+                   .apptainer = job_text(options, "apptainer"),
+                   .pyxis = job_text(options, "pyxis"),
+                   .mounts = job_mounts(options),
+                   .doctor = options.boolean("doctor")};
+    slurm::set_nodes(job, options.text("nodes"));
+    if (job.ranks_per_node == 0) job.ranks_per_node = slurm::default_ranks_per_node(job);
+    slurm::translate_per_gpu_options(job);
     if (job.cpus_per_rank == 0)
-      job.cpus_per_rank = allocation_of(job).gpus_per_node > 0 ? gpu_rank_cores(config) : 1;
+      job.cpus_per_rank = slurm::allocation_of(job).gpus_per_node > 0 ? gpu_rank_cores(config) : 1;
     return job;
   }
 
   /// A member that has started keeps its own config.yaml: its differences from the snapshot join `task`.
-  jobs::RequestedRun member_of(const ConfigSource& source, const Config& base, SweepTask& task) const {
+  jobs::RequestedRun member_of(const ConfigSource& source, const Config& base, slurm::SweepTask& task) const {
     const std::string directory = run_.empty() ? "" : run_ + "/" + task.folder;
     Strings unswept = set_;
     std::erase_if(unswept, [&](const std::string& assignment) {
@@ -340,7 +341,7 @@ class RequestReader {
     return {config, directory};
   }
 
-  [[nodiscard]] Strings resubmission_notes(const Job& job) const {
+  [[nodiscard]] Strings resubmission_notes(const slurm::Job& job) const {
     Strings notes{"resubmitting " + run_ + " with" + typed_options_of(job)};
     if (!submission_)
       notes.emplace_back("the run has no record of an earlier job: check its nodes and time limit");

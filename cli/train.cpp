@@ -13,7 +13,7 @@
 #include "tools/forecast/load.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/run/resume.h"
 #include "trainer/run/signals.h"
 #include "trainer/run/time_limit.h"
@@ -127,7 +127,7 @@ int run_train(Context& context) {
                                  .after_setup = [] { signals.renew(); },
                                  .on_lock_loss = give_way});
   try {
-    return training.run(config, world, trainer::builtin_workload(config)).exit_code;
+    return training.run(config, world, trainer::workload_of(config)).exit_code;
   } catch (...) {
     // The rank that had the first error prints it and chooses the exit code.
     constexpr std::chrono::seconds kFirstErrorWithin{2};

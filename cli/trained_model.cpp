@@ -58,7 +58,7 @@ std::string checkpoint_text(const std::string& path) {
 }
 
 TrainedModel find_trained_model(const Context& context, const cxxopts::ParseResult& words,
-                                trainer::TorchUse::Purpose purpose) {
+                                trainer::ModelUse::Purpose purpose) {
   if (words.count("config") == 0)
     throw Error(Fault::config, "no run directory given", "pass a run directory, or a config with --weights");
   const std::string place = path_word(words, "config");

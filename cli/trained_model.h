@@ -22,7 +22,7 @@ struct TrainedModel {
 /// specified. Calls load_python_model().
 [[nodiscard]] TrainedModel find_trained_model(
     const Context& context, const cxxopts::ParseResult& words,
-    trainer::TorchUse::Purpose purpose = trainer::TorchUse::Purpose::infer);
+    trainer::ModelUse::Purpose purpose = trainer::ModelUse::Purpose::infer);
 
 /// Returns RUN/config.yaml given RUN, RUN/checkpoints/step-N or its manifest; empty if there is none.
 [[nodiscard]] std::string find_run_config(const std::string& checkpoint);

@@ -12,7 +12,7 @@ foreach(part constant IN ZIP_LISTS parts constants)
   string(SUBSTRING "${text}" ${header} -1 text)
   string(APPEND definitions "constexpr auto ${constant} = R\"bash(${text})bash\";\n")
 endforeach()
-file(CONFIGURE OUTPUT script_parts.h CONTENT "#pragma once\nnamespace lockstep::script_parts {\n@definitions@}\n" @ONLY)
+file(CONFIGURE OUTPUT script_parts.h CONTENT "#pragma once\nnamespace lockstep::slurm::script_parts {\n@definitions@}\n" @ONLY)
 include_directories(${CMAKE_CURRENT_BINARY_DIR})
 
 lockstep_library(

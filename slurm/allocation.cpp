@@ -11,7 +11,7 @@
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 /// The count that `text` holds, else `fallback`: sbatch itself reports malformed values.
@@ -143,4 +143,4 @@ void translate_per_gpu_options(Job& job) {
     job.cpus_per_rank = std::max(1, saturated(cpus * gpus / std::max(1, allocation_of(job).ranks_per_node)));
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

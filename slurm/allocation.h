@@ -3,7 +3,7 @@
 
 #include "slurm/job.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 struct Allocation {
   int ranks = 0;           ///< 0: Slurm decides, as for a range of nodes
@@ -28,4 +28,4 @@ void set_nodes(Job& job, const std::string& range);
 /// Fault::config for an invalid count or a job without GPUs.
 void translate_per_gpu_options(Job& job);
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -16,7 +16,7 @@
 
 #include "core/error.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 /// By then somebody has repaired the node, or it is no longer part of the cluster.
@@ -87,4 +87,4 @@ std::vector<BadNode> bad_nodes() {
   return nodes;
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

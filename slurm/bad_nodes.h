@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 struct BadNode {
   std::string host;
@@ -26,4 +26,4 @@ void record_bad_node(const std::string& host, const std::string& reason);
 /// The path of the list. Throws Fault::config when neither XDG_STATE_HOME nor HOME is set.
 [[nodiscard]] std::string bad_nodes_file();
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -6,7 +6,7 @@
 
 #include "slurm/launcher.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 /// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
 inline constexpr const char* kSubmissionFile = ".submission.yaml";
@@ -56,4 +56,8 @@ struct Job {
 /// Generates the script. Throws Fault::config for a value that an #SBATCH line cannot represent.
 [[nodiscard]] std::string batch_script(const Job& job);
 
-}  // namespace lockstep
+/// The part of that script which launches, supervises and requeues, for the templates slurm/*.sbatch to
+/// evaluate. Users keep copies of those, so the variables that it reads must not change.
+[[nodiscard]] std::string template_runtime(const JobLauncher& launcher);
+
+}  // namespace lockstep::slurm

@@ -8,7 +8,7 @@
 
 #include "slurm/site.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 bool is_library(const MpiSite& site, const char* name) {
@@ -63,4 +63,4 @@ JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher, co
           .mpirun = own_mpirun(site)};
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

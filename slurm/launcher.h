@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 struct JobLauncher {
   enum class Kind : std::uint8_t { srun, open_mpi, hydra };
@@ -32,4 +32,4 @@ struct MpiSite {
 [[nodiscard]] JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher,
                                           const std::string& mpi);
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -12,7 +12,7 @@
 
 #include "slurm/shell_text.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 /// Splits a line as sbatch does: quotes and backslashes protect characters, and # starts a comment.
@@ -213,4 +213,4 @@ std::string log_file(const Job& job, const std::string& number) {
   return file;
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -8,7 +8,7 @@
 
 #include "slurm/job.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 /// Splits `lines` into one option and its value per entry.
 [[nodiscard]] std::vector<std::string> single_options(const std::vector<std::string>& lines);
@@ -46,4 +46,4 @@ namespace lockstep {
 /// The log file of `job`, given its job ID `number`; "*" replaces the array task ID.
 [[nodiscard]] std::string log_file(const Job& job, const std::string& number);
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -6,7 +6,7 @@
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 constexpr auto kSignals = R"bash(launcher=''
@@ -247,4 +247,4 @@ std::string batch_script(const Job& job) {
   return script.text();
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -7,7 +7,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 bool is_plain(const std::string& text) {
@@ -70,4 +70,4 @@ std::string sbatch_quote(const std::string& text) {
   return word + '"';
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

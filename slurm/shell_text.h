@@ -3,7 +3,7 @@
 
 #include <string>
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 /// Quotes `text` as a single bash word on one line. Text without special characters is unchanged.
 [[nodiscard]] std::string shell_quote(const std::string& text);
@@ -16,4 +16,4 @@ namespace lockstep {
 /// breaks, which cannot be represented.
 [[nodiscard]] std::string sbatch_quote(const std::string& text);
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -1,7 +1,5 @@
 #include "slurm/site.h"
 
-#include <spawn.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -15,8 +13,9 @@
 
 #include "core/error.h"
 #include "core/system/command_output.h"
+#include "core/system/subprocess.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 /// What a command of Slurm prints; 127: it is not there, or took too long.
@@ -113,15 +112,7 @@ int submit_passthrough(const std::string& script, const std::vector<std::string>
   std::vector<std::string> words = kSbatch;
   words.insert(words.end(), flags.begin(), flags.end());
   words.push_back(file.name());
-  std::vector<char*> arguments;
-  for (std::string& word : words) arguments.push_back(word.data());
-  arguments.push_back(nullptr);
-  pid_t child = -1;
-  int status = 0;
-  if (posix_spawnp(&child, arguments[0], nullptr, nullptr, arguments.data(), environ) != 0) return 127;
-  while (::waitpid(child, &status, 0) < 0)
-    if (errno != EINTR) return 127;
-  return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
+  return Subprocess(words).wait();
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 /// The output of `srun --mpi=list`, split at white space; none if Slurm is not installed.
 [[nodiscard]] std::optional<std::vector<std::string>> srun_mpi_types();
@@ -23,4 +23,4 @@ namespace lockstep {
 /// Throws Fault::config if sbatch is not found.
 [[nodiscard]] int submit_passthrough(const std::string& script, const std::vector<std::string>& flags);
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

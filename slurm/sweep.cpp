@@ -5,7 +5,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 namespace {
 
 /// Most file systems take names of 255 bytes.
@@ -80,4 +80,4 @@ std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys) {
   return tasks;
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

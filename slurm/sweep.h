@@ -6,7 +6,7 @@
 
 #include "slurm/job.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 /// Converts `text` to a path component that needs no quoting: characters other than letters, digits and
 /// `._=+,@-` become `_`.
@@ -16,4 +16,4 @@ namespace lockstep {
 /// value. The last key changes fastest. Throws Fault::config for a key without values.
 [[nodiscard]] std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys);
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -93,7 +93,6 @@ lockstep_library(
           run/step_engine.cpp
           run/step_observers.cpp
           run/stop_request.cpp
-          run/straggler.cpp
           run/time_limit.cpp
           run/trace_window.cpp
           run/training.cpp
@@ -124,6 +123,7 @@ lockstep_library(
           step/shard_plan.cpp
           step/split_planner.cpp
           step/step_reduction.cpp
+          step/straggler.cpp
           sync/async/arrival_log.cpp
           sync/async/async_hybrid.cpp
           sync/async/async_plan.cpp

@@ -20,7 +20,7 @@
 #include "core/system/log.h"
 #include "data/hdf5/hdf5_file.h"
 #include "trainer/builtin/config_schema.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 
 namespace lockstep::large_jobs {
 namespace {

@@ -14,8 +14,8 @@
 #include "cli/scale/scale_nodes.h"
 #include "cli/version.h"
 #include "tools/scaling/launch/folder.h"
-#include "trainer/builtin/workload.h"
 #include "trainer/metric/target.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/setup/compression.h"
 
 namespace lockstep::cli {
@@ -121,7 +121,7 @@ int run_scale(Context& context) {
   if (!forecast.ranks.empty())
     load_python_model(context, config);
   else if (request->as_jobs)
-    load_python_model(context, config, {trainer::TorchUse::Purpose::check});
+    load_python_model(context, config, {trainer::ModelUse::Purpose::check});
   signals.renew();
   check_forecast(forecast, load_config(words, study.curves.front().settings));
   scaling::Rounds rounds = rounds_for(*request, study, timing);

@@ -48,7 +48,8 @@ void complete_srun(scaling::RankLauncher& srun) {
   if (ranks != nullptr && !has_option(options, {"-N", "--nodes", "-w", "--nodelist", "--ntasks-per-node"}))
     srun.ranks_per_node = static_cast<int>(std::strtol(ranks, nullptr, 10));
   if (!has_option(options, {"--mpi"}))
-    options.push_back("--mpi=" + choose_launcher(inspect_mpi_site(comm::mpi_library()), "srun", "auto").mpi);
+    options.push_back(
+        "--mpi=" + slurm::choose_launcher(slurm::inspect_mpi_site(comm::mpi_library()), "srun", "auto").mpi);
   // Since Slurm 22.05, it does not inherit this from the job.
   const char* const cores = std::getenv("SLURM_CPUS_PER_TASK");
   if (cores != nullptr && !has_option(options, {"-c", "--cpus-per-task"}))
@@ -165,7 +166,7 @@ scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& 
                          .steps = steps_of(words),
                          .repeat = words["repeat"].as<int>(),
                          .minutes = words["minutes"].as<double>()};
-  if (rounds.folder.empty()) rounds.folder = "runs/" + folder_name(name) + "-scaling";
+  if (rounds.folder.empty()) rounds.folder = "runs/" + slurm::folder_name(name) + "-scaling";
   rounds.local_only =
       rounds.launcher.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
   rounds.seeds = words["seeds"].as<int>();
@@ -241,7 +242,7 @@ scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& confi
   wanted.servers = trainer::sync_options(config, wanted.ranks.back()).traits.server_ranks;
   wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.workers(wanted.ranks.front());
   if (words.count("sweep") == 0) return wanted;
-  for (const SweepTask& task : sweep_tasks(words["sweep"].as<std::vector<std::string>>())) {
+  for (const slurm::SweepTask& task : slurm::sweep_tasks(words["sweep"].as<std::vector<std::string>>())) {
     refuse_batches(task.settings);
     wanted.settings.push_back(task.settings);
   }

@@ -100,10 +100,10 @@ int allocated_gpus_per_node() {
                                          {"SLURM_GPUS", "--gpus="}}) {
     const char* const value = environment_variable(variable);
     if (value == nullptr) continue;
-    Job job;
+    slurm::Job job;
     job.nodes = std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
-    job.options = {option + sbatch_quote(value)};
-    return allocation_of(job).gpus_per_node;
+    job.options = {option + slurm::sbatch_quote(value)};
+    return slurm::allocation_of(job).gpus_per_node;
   }
   return 0;
 }
@@ -115,7 +115,7 @@ int allocated_ranks_per_node(const jobs::SlurmRequest& request) {
   if (ranks <= 0) ranks = slurm_count("SLURM_NTASKS") / std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
   if (ranks <= 0 && request.runs.front().config.section("slurm").integer("ranks_per_node") == 0)
     ranks = cores > 0 ? std::min(gpus, cores / std::max(1, slurm_count("SLURM_CPUS_PER_TASK"))) : gpus;
-  if (ranks <= 0) ranks = allocation_of(request.job).ranks_per_node;
+  if (ranks <= 0) ranks = slurm::allocation_of(request.job).ranks_per_node;
   if (ranks < gpus)
     jobs::print_warning(fmt::format(
         "the study uses {} of the {} GPUs per node: allocate one task per GPU with --ntasks-per-node", ranks,
@@ -138,8 +138,8 @@ jobs::SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes)
   ours.push_back("--nodes=" + std::to_string(nodes));
   jobs::SlurmRequest request = read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch);
   for (const std::string name : {"ntasks", "gpus", "nodelist"})
-    if (name == "gpus" ? !effective_value(request.job, name).empty()
-                       : sbatch_value(request.job.options, name).has_value())
+    if (name == "gpus" ? !slurm::effective_value(request.job, name).empty()
+                       : slurm::sbatch_value(request.job.options, name).has_value())
       throw Error(Fault::config, "the sbatch option --" + name + " does not fit jobs of different sizes",
                   "use --ranks-per-node, --gpus-per-node, --constraint or --exclude");
   return request;
@@ -164,7 +164,7 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   const cxxopts::ParseResult job_words = *parse_arguments(slurm_usage(), slurm.ours);
   refuse_unsupported(job_words);
   const jobs::SlurmRequest largest = slurm_request_for(slurm, request.jobs.nodes.back());
-  const Allocation allocation = allocation_of(largest.job);
+  const slurm::Allocation allocation = slurm::allocation_of(largest.job);
   request.jobs.ranks_per_node = allocation.ranks_per_node;
   request.launcher = launcher_of(largest);
   request.as_jobs = split.has("submit") || split.has("dry-run") || !read_slurm_job();
@@ -182,7 +182,7 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   }
   std::vector<std::int64_t> ranks;
   for (const std::int64_t nodes : request.jobs.nodes) ranks.push_back(nodes * request.jobs.ranks_per_node);
-  const bool srun = request.launcher.kind == JobLauncher::Kind::srun;
+  const bool srun = request.launcher.kind == slurm::JobLauncher::Kind::srun;
   own.insert(own.end(), {fmt::format("--ranks={}", fmt::join(ranks, ",")),
                          srun ? "--launcher=srun" : "--launcher=mpirun",
                          "--config=" + job_words["config"].as<std::string>()});
@@ -218,12 +218,12 @@ void place_on_nodes(const ScaleRequest& request, scaling::Rounds& rounds) {
   starter.ranks_per_node = request.jobs.ranks_per_node;
   starter.cores_per_rank = std::max(1, slurm_count("SLURM_CPUS_PER_TASK"));
   rounds.local_only = false;
-  if (request.launcher.kind != JobLauncher::Kind::srun) {
+  if (request.launcher.kind != slurm::JobLauncher::Kind::srun) {
     starter.program = request.launcher.mpirun;
   } else if (request.launcher.mpi_is_set) {
     starter.options.push_back("--mpi=" + request.launcher.mpi);
   }
-  if (request.launcher.kind == JobLauncher::Kind::open_mpi) {
+  if (request.launcher.kind == slurm::JobLauncher::Kind::open_mpi) {
     starter.options.erase(starter.options.begin(), starter.options.begin() + 2);  // --bind-to none
     // mpirun puts its own prefix first in these paths, which could select another Python.
     starter.prefix = {"env"};

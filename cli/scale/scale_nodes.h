@@ -14,7 +14,7 @@ struct ScaleRequest {
   cxxopts::ParseResult words;  ///< of scale_usage(); with --nodes, --ranks and --launcher are filled in
   // The other fields are set only with --nodes.
   scaling::StudyJobs jobs = {};
-  JobLauncher launcher = {};
+  slurm::JobLauncher launcher = {};
   bool as_jobs = false;  ///< false: the study runs in the current allocation
 };
 

@@ -15,7 +15,7 @@ find core comm data models slurm trainer tools cli api include tests -name '*.h'
   function top(path) { sub(/\/.*/, "", path); return path }
   function namespace_of(path) {
     sub(/^tools\//, "", path)
-    return top(path) ~ /^(core|include|slurm)$/ ? "lockstep" : "lockstep::" top(path)
+    return top(path) ~ /^(core|include)$/ ? "lockstep" : "lockstep::" top(path)
   }
   # The chain of includes from a file to a graph or HDF5 header, or "".
   function leak(file,    i, rest) {

@@ -9,7 +9,7 @@
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
 
-namespace lockstep::allocation_test {
+namespace lockstep::slurm::allocation_test {
 namespace {
 
 Job two_nodes_with(const std::string& line) {
@@ -71,4 +71,4 @@ TEST(SbatchOptions, random_values_survive_quoting_and_random_lines_give_valid_co
 }
 
 }  // namespace
-}  // namespace lockstep::allocation_test
+}  // namespace lockstep::slurm::allocation_test

@@ -11,7 +11,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::bad_nodes_test {
+namespace lockstep::slurm::bad_nodes_test {
 namespace {
 
 class BadNodes : public testing::Test {
@@ -72,4 +72,4 @@ TEST_F(BadNodes, without_a_state_folder_the_list_lies_under_home) {
 }
 
 }  // namespace
-}  // namespace lockstep::bad_nodes_test
+}  // namespace lockstep::slurm::bad_nodes_test

@@ -13,7 +13,7 @@
 #include "tests/slurm/read_file.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 class BatchScript : public testing::Test {
  protected:
@@ -88,4 +88,4 @@ esac)sh");
   ScratchDirectory scratch_;
 };
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

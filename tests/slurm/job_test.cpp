@@ -10,7 +10,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::job_test {
+namespace lockstep::slurm::job_test {
 namespace {
 
 TEST(Sweep, commas_within_brackets_and_quotes_belong_to_a_value) {
@@ -56,4 +56,4 @@ TEST(Exclude, nodes_of_an_option_join_those_that_proved_unfit) {
 }
 
 }  // namespace
-}  // namespace lockstep::job_test
+}  // namespace lockstep::slurm::job_test

@@ -8,7 +8,7 @@
 
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::job_launcher_test {
+namespace lockstep::slurm::job_launcher_test {
 namespace {
 
 using Types = std::vector<std::string>;
@@ -47,4 +47,4 @@ TEST(ChooseLauncher, finds_mpirun_in_the_prefix_of_the_library) {
 }
 
 }  // namespace
-}  // namespace lockstep::job_launcher_test
+}  // namespace lockstep::slurm::job_launcher_test

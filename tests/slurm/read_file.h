@@ -5,11 +5,11 @@
 #include <iterator>
 #include <string>
 
-namespace lockstep {
+namespace lockstep::slurm {
 
 inline std::string read_all(const std::string& file) {
   std::ifstream in(file, std::ios::binary);
   return {std::istreambuf_iterator<char>(in), {}};
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::slurm

@@ -3,7 +3,7 @@
 
 #include "tests/slurm/batch_script.h"
 
-namespace lockstep::relaunch_test {
+namespace lockstep::slurm::relaunch_test {
 namespace {
 
 using Relaunch = BatchScript;
@@ -141,4 +141,4 @@ TEST_F(Relaunch, an_invalid_probe_time_is_rejected) {
 }
 
 }  // namespace
-}  // namespace lockstep::relaunch_test
+}  // namespace lockstep::slurm::relaunch_test

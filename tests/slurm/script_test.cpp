@@ -2,7 +2,7 @@
 #include "slurm/sweep.h"
 #include "tests/slurm/batch_script.h"
 
-namespace lockstep::script_test {
+namespace lockstep::slurm::script_test {
 namespace {
 
 namespace fs = std::filesystem;
@@ -199,4 +199,4 @@ TEST_F(BatchScript, each_task_of_a_sweep_has_its_setting_and_a_folder_named_by_i
 }
 
 }  // namespace
-}  // namespace lockstep::script_test
+}  // namespace lockstep::slurm::script_test

@@ -12,7 +12,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 
-namespace lockstep::shell_text_test {
+namespace lockstep::slurm::shell_text_test {
 namespace {
 
 TEST(ShellText, plain_words_stay_readable) {
@@ -64,4 +64,4 @@ TEST(ShellText, a_line_break_is_refused_where_slurm_takes_none) {
 }
 
 }  // namespace
-}  // namespace lockstep::shell_text_test
+}  // namespace lockstep::slurm::shell_text_test

@@ -4,7 +4,7 @@
 #include "tests/slurm/batch_script.h"
 #include "tests/support/paths.h"
 
-namespace lockstep::templates_test {
+namespace lockstep::slurm::templates_test {
 namespace {
 
 using namespace std::string_literals;
@@ -62,4 +62,4 @@ TEST_F(Templates, give_each_task_of_a_sweep_its_value_and_directory) {
 }
 
 }  // namespace
-}  // namespace lockstep::templates_test
+}  // namespace lockstep::slurm::templates_test

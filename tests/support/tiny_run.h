@@ -8,7 +8,7 @@
 
 #include "core/config/options.h"
 #include "tests/support/scratch_directory.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 
 namespace lockstep::trainer {
 

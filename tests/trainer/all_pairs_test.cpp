@@ -10,7 +10,7 @@
 #include "tests/trainer/saved_runs.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/graph_replica.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/run/resume.h"
 #include "trainer/sync/registry.h"
 #include "trainer/sync/wire_costs.h"

@@ -2,7 +2,7 @@
 
 #include "tests/support/refusal.h"
 #include "tests/trainer/saved_runs.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 
 namespace lockstep::trainer::run_plan_test {
 namespace {

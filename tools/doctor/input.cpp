@@ -20,8 +20,8 @@
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/graph_replica.h"
-#include "trainer/builtin/workload.h"
-#include "trainer/external/torch_data.h"
+#include "trainer/builtin/training_data.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/placement.h"
 
@@ -68,14 +68,15 @@ double step_rate(const Config& config, Device device, int ranks) {
   return rate_of(0, [&] { rig.step(); });
 }
 
-/// Both rates of a PyTorch model, in one call, because Python code must not run on two threads at once.
-Feed torch_rates(const Config& config, Device device, int rank, int ranks) {
-  const trainer::TorchData data(config);
+/// Both rates through the Module interface, in one call, because Python must not run on two threads at once.
+Feed module_rates(const Config& config, Device device, int rank, int ranks) {
+  const auto workload = trainer::workload_of(config);
+  const trainer::TrainingData data(config, *workload);
   const trainer::RunPlan run = trainer::require_plan(config, {ranks});
   const trainer::BatchPlan plan = trainer::plan_of(config, data.source(), rank, ranks, run.batch);
   models::ModuleOptions options = trainer::module_options(config, device, plan.microbatch, true);
   options.backend_options.ranks = ranks;
-  trainer::Replica replica(trainer::make_torch_module(config, data.task(), options), options);
+  trainer::Replica replica = workload->make_replica(data.inputs(), options, {});
   trainer::require_none(trainer::model_conflicts(config, run, replica.spec().parameters, ranks));
   const auto loader = trainer::open_training_loader(config, data.source(), plan, device);
   const double loaded = rate_of(1, [&] { static_cast<void>(loader->next()); });
@@ -197,9 +198,9 @@ Finding check_loader(Job& job) {
   if (!pending_file(job).empty()) return {.value = "not measured: the data is not generated yet"};
   const int rank = job.world.rank(), ranks = job.world.size();
   const Device device = own_device(job);
-  if (trainer::is_torch_model(job.config))
+  if (!trainer::workload_of(job.config)->needs().builtin_kernels)
     return assess_feed(ask(job, CheckScope::ranks,
-                           [=, config = job.config] { return torch_rates(config, device, rank, ranks); }),
+                           [=, config = job.config] { return module_rates(config, device, rank, ranks); }),
                        job.places);
   auto feeds = ask(job, CheckScope::ranks, [=, config = job.config] {
     return Feed{.loaded = loader_rate(config, device, rank, ranks)};

@@ -149,7 +149,7 @@ Finding assess_cores(const std::vector<Answer<Cores>>& cores, const Places& plac
 }
 
 int gpu_helper_threads(const Config& config, int ranks) {
-  const std::int64_t workers = trainer::is_torch_model(config) ? config.part("model").integer("workers") : 0;
+  const std::int64_t workers = trainer::workload_of(config)->needs().loader_processes;
   return static_cast<int>(std::max(workers, config.section("data").integer("threads"))) + (ranks > 1 ? 1 : 0);
 }
 

@@ -68,4 +68,10 @@ std::string json_of(const std::vector<Line>& lines, int ranks) {
   return all.dump(2, ' ', false, Json::error_handler_t::replace);  // paths may hold any byte
 }
 
+std::string verdict_of(const std::vector<Line>& lines) {
+  std::string text = fit(lines) ? "fit=true\n" : "fit=false\n";
+  for (const Avoided& node : avoided(lines)) text += "exclude=" + node.host + "\n";
+  return text;
+}
+
 }  // namespace lockstep::doctor

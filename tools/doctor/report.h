@@ -34,5 +34,7 @@ struct Avoided {
 /// {"ranks": 4, "fit": false, "exit_code": 77, "exclude": ["n4"], "checks": [{"check", "state", "value",
 /// "limit", "cure", "details"}, ...]}
 [[nodiscard]] std::string json_of(const std::vector<Line>& lines, int ranks);
+/// For shell scripts: "fit=false", and a line "exclude=n4" per node.
+[[nodiscard]] std::string verdict_of(const std::vector<Line>& lines);
 
 }  // namespace lockstep::doctor

@@ -117,7 +117,7 @@ Finding check_step(Job& job) {
   models::BackendOptions& options = module.backend_options;
   options.tune = options.fp8 = false;  // fp8 rounds too coarsely to tell right from wrong
   // PyTorch has its own convolutions and mixed precision, which may work where ours are unavailable.
-  const bool builtin = !trainer::is_torch_model(job.config);
+  const bool builtin = trainer::workload_of(job.config)->needs().builtin_kernels;
   if (!builtin) options.compute = Dtype::f32;
   // Without cuDNN, the loader check reports a config whose own model needs it.
   const bool convolves = builtin && !(module.backend == "cuda" && models::lacks_cudnn());

@@ -7,9 +7,8 @@
 
 #include "comm/buckets.h"
 #include "core/dtype.h"
-#include "trainer/builtin/graph_replica.h"
-#include "trainer/builtin/workload.h"
-#include "trainer/external/torch_data.h"
+#include "trainer/builtin/training_data.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/synchronisation.h"
@@ -21,44 +20,6 @@ namespace {
 
 /// Shares of the work do not depend on it; batch norms need more than one value.
 constexpr std::int64_t kPlannedSamples = 2;
-
-/// By name of a parameter: the part of backward after which its gradient is complete. A shared one waits for
-/// the first layer that uses it.
-std::map<std::string, double> completion_of(const trainer::GraphReplica& replica) {
-  const std::vector<models::NodeReport> kernels = replica.executor().report();
-  std::map<std::string, double> done_after;  // by kernel
-  double done = 0;
-  for (auto kernel = kernels.rbegin(); kernel != kernels.rend(); ++kernel) {
-    done += kernel->work.backward_flops + (kernel->repeated ? kernel->work.forward_flops : 0);
-    done_after[kernel->name] = done;
-  }
-  std::map<std::string, double> complete;
-  double after = done;
-  for (const models::Node& node : replica.graph().nodes()) {
-    if (const auto kernel = done_after.find(node.name); kernel != done_after.end()) after = kernel->second;
-    for (const int parameter : node.parameters) {
-      double& latest = complete[replica.graph().parameters()[static_cast<std::size_t>(parameter)].name];
-      latest = std::max(latest, done > 0 ? after / done : 1);
-    }
-  }
-  return complete;
-}
-
-double forward_share(const trainer::GraphReplica& replica) {
-  double forward = 0, all = 0;
-  for (const models::NodeReport& kernel : replica.executor().report()) {
-    forward += kernel.work.forward_flops;
-    all += kernel.work.forward_flops * (kernel.repeated ? 2 : 1) + kernel.work.backward_flops;
-  }
-  return all > 0 ? forward / all : 0;
-}
-
-double flops_of(const trainer::GraphReplica& replica) {
-  double flops = 0;
-  for (const models::NodeReport& kernel : replica.executor().report())
-    flops += kernel.work.forward_flops + kernel.work.backward_flops;
-  return flops;
-}
 
 /// Statistics of normalisation layers and the step's own numbers, which go out before all gradients.
 StepLoad::Sum agreement_of(const models::ModuleSpec& spec) {
@@ -73,31 +34,22 @@ struct ModelTimeline {
   std::string note;
 };
 
-ModelTimeline graph_timeline(const Config& config, const GivenSamples& given, std::int64_t microbatch) {
-  const PlannedSamples samples = planned_samples(config, given);
-  const trainer::GraphReplica replica = trainer::plan_model(config, samples.spec, microbatch);
-  return {replica.spec(), completion_of(replica), forward_share(replica), flops_of(replica), samples.note};
-}
-
-/// Runs the model once, on its data or on zeros of the given shape.
-ModelTimeline torch_timeline(const Config& config, const GivenSamples& given, std::int64_t microbatch) {
-  std::optional<trainer::TorchData> data;
+ModelTimeline timeline_of(const Config& config, const GivenSamples& given, std::int64_t microbatch) {
+  const auto workload = trainer::workload_of(config);
+  // A static graph needs only shapes. Another model runs once, on its data or on zeros of the given shape.
+  std::optional<trainer::TrainingData> data;
   PlannedSamples samples;
-  if (given.input.rank() == 0 && given.classes == 0)
-    data.emplace(config);
+  if (!workload->needs().builtin_kernels && given.input.rank() == 0 && given.classes == 0)
+    data.emplace(config, *workload);
   else
     samples = planned_samples(config, given);
-  const auto model = trainer::make_torch_module(
-      config, data ? data->task() : trainer::ExternalTask{data::features_of(samples.spec)},
-      trainer::planning_options(config, microbatch, 1));
-  const trainer::TorchProfile profile = trainer::torch_profile();
-  return {model->spec(), profile.ready,
-          profile.forward_flops / std::max(1.0, profile.forward_flops + profile.backward_flops),
-          profile.forward_flops + profile.backward_flops, samples.note};
-}
-
-ModelTimeline timeline_of(const Config& config, const GivenSamples& given, std::int64_t microbatch) {
-  return (trainer::is_torch_model(config) ? torch_timeline : graph_timeline)(config, given, microbatch);
+  const trainer::Replica replica =
+      workload->make_replica(data ? data->inputs() : trainer::ModelInputs{&samples.spec},
+                             trainer::planning_options(config, microbatch, 1), {});
+  const trainer::ModelProfile profile = workload->profile(replica);
+  const double flops = profile.forward_flops + profile.backward_flops;
+  return {replica.spec(), profile.ready,
+          profile.forward_flops / std::max(1.0, flops + profile.recomputed_flops), flops, samples.note};
 }
 
 }  // namespace

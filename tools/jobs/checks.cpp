@@ -17,9 +17,8 @@
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
 #include "trainer/builtin/generated_data.h"
-#include "trainer/builtin/workload.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/external/torch_model.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/report/run_files.h"
 #include "trainer/run/resume.h"
 #include "trainer/setup/input_paths.h"
@@ -44,7 +43,7 @@ bool sums_in_fixed_order(const trainer::BatchSize& batch, int ranks) {
 
 class JobChecker {
  public:
-  explicit JobChecker(const Job& job) : allocation_(allocation_of(job)) {
+  explicit JobChecker(const slurm::Job& job) : allocation_(slurm::allocation_of(job)) {
     findings_.fewer_nodes = job.fewer_nodes;
   }
 
@@ -58,17 +57,18 @@ class JobChecker {
     if (!run.directory.empty()) compare_ranks(run.directory);
   }
   /// Slurm ends a job without any output when it cannot open the log.
-  void check_log(const Job& job, const std::string& option) {
-    const std::filesystem::path directory = std::filesystem::path(effective_value(job, option)).parent_path();
+  void check_log(const slurm::Job& job, const std::string& option) {
+    const std::filesystem::path directory =
+        std::filesystem::path(slurm::effective_value(job, option)).parent_path();
     if (directory.empty() || directory.string().find('%') != std::string::npos) return;
     std::error_code unknown;
-    if (!std::filesystem::is_directory(effective_value(job, "chdir") / directory, unknown))
+    if (!std::filesystem::is_directory(slurm::effective_value(job, "chdir") / directory, unknown))
       warn("the directory '" + directory.string() + "' of --" + option +
            " does not exist: create it before the job starts");
   }
-  void check_gpu_binding(const Job& job) {
+  void check_gpu_binding(const slurm::Job& job) {
     for (const std::string option : {"gpus-per-task", "tres-per-task", "gpu-bind", "tres-bind"}) {
-      const std::string value = effective_value(job, option);
+      const std::string value = slurm::effective_value(job, option);
       const bool of_gpus =
           option.starts_with("gpu") ? !value.empty() : value.find("gpu") != std::string::npos;
       if (of_gpus && !value.ends_with("none") && allocation_.ranks_per_node > 1)
@@ -77,12 +77,12 @@ class JobChecker {
     }
   }
   void check_mpi_plugin(const std::string& mpi) {
-    const auto types = srun_mpi_types();
+    const auto types = slurm::srun_mpi_types();
     if (types && std::ranges::count(*types, mpi) == 0)
       reject(Fault::config, "slurm.mpi: srun has no plugin '" + mpi + "'",
              "choose one from `srun --mpi=list`");
   }
-  void check_container(const Job& job) {
+  void check_container(const slurm::Job& job) {
     std::string image = job.apptainer.empty() ? job.pyxis : job.apptainer;
     if (image.empty() && !job.mounts.empty())
       reject(Fault::config, "slurm.mounts needs a container",
@@ -165,25 +165,16 @@ class JobChecker {
       return warn("only the first runs of the sweep were checked against the dataset");
     std::vector<Error> conflicts;
     try {
-      if (trainer::is_torch_model(config))
-        check_torch_file(config);
-      else if (trainer::file_to_generate(config).empty())
-        conflicts = trainer::model_conflicts(config, plan, allocation_.ranks);
+      conflicts = trainer::workload_of(config)->check(plan, allocation_.ranks);
     } catch (const Error& error) {
       reject(error.fault(), error.what(), error.hint());
     }
     trainer::require_none(conflicts);
   }
 
-  /// A login node may be too small for the model and its dataset, so the file is only imported.
-  static void check_torch_file(const Config& config) {
-    trainer::open_torch_model(config, {trainer::TorchUse::Purpose::check});
-    if (!trainer::torch_has_dataset()) static_cast<void>(trainer::torch_source(config, true));
-  }
-
   void check_inputs(const RequestedRun& run) {
     const std::vector<trainer::InputSetting> settings = trainer::input_settings(run.config);
-    if (!trainer::is_torch_model(run.config) &&
+    if (trainer::workload_of(run.config)->needs().data_files &&
         std::ranges::count(settings, "data.files", &trainer::InputSetting::key) == 0)
       reject(Fault::config, "data.files is empty", "set it to the files of the dataset");
     // Initial weights are not read once there is a checkpoint.
@@ -219,7 +210,8 @@ class JobChecker {
   void check_device(const Config& config) {
     const std::string named = config.part_name("device");
     const std::string device = named != "auto" ? named : allocation_.gpus_per_node > 0 ? "cuda" : "cpu";
-    if (!build_supports(device) && (device == "cuda" || !trainer::is_torch_model(config)))
+    if (!build_supports(device) &&
+        (device == "cuda" || trainer::workload_of(config)->needs().builtin_kernels))
       reject(Fault::device, "this build of lockstep does not support device " + device,
              device == "cuda"
                  ? "install the CUDA build with LOCKSTEP_CUDA=on (docs/guides/install.md), or train on CPUs"
@@ -235,7 +227,7 @@ class JobChecker {
   }
 
   void check_gpu_job(const Config& config) {
-    if (models::lacks_cudnn() && !trainer::is_torch_model(config) && config.part_name("model") != "mlp") {
+    if (models::lacks_cudnn() && trainer::workload_of(config)->needs().cudnn) {
       const Error error = models::missing_cudnn();
       reject(error.fault(), error.what(), error.hint());
     }
@@ -272,7 +264,7 @@ class JobChecker {
            std::to_string(allocation_.ranks));
   }
 
-  Allocation allocation_;
+  slurm::Allocation allocation_;
   JobFindings findings_;
   bool inputs_found_ = true;
   double began_s_ = now_s();

@@ -18,7 +18,7 @@ struct RequestedRun {
 };
 
 struct SlurmRequest {
-  Job job;               ///< without cluster-dependent fields; `lead_s` is 0 unless it was set
+  slurm::Job job;        ///< without cluster-dependent fields; `lead_s` is 0 unless it was set
   std::string launcher;  ///< auto, srun or mpirun
   std::string mpi;       ///< auto, or a plugin of srun
   std::vector<RequestedRun> runs;

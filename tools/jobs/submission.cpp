@@ -16,13 +16,13 @@ namespace lockstep::jobs {
 
 void print_warning(const std::string& text) { std::fprintf(stderr, "warning: %s\n", readable(text).c_str()); }
 
-void report_findings(const JobFindings& findings, const Job& job, bool strict) {
+void report_findings(const JobFindings& findings, const slurm::Job& job, bool strict) {
   std::ranges::for_each(findings.warnings, print_warning);
   std::optional<Fault> fault;
   std::string what, hint;
   for (const Error& failure : findings.failures) {
     const bool of_file = failure.fault() == Fault::data || failure.fault() == Fault::checkpoint;
-    if (!strict || (of_file && sbatch_value(job.options, "dependency"))) {
+    if (!strict || (of_file && slurm::sbatch_value(job.options, "dependency"))) {
       print_warning(failure.what());
       continue;
     }
@@ -35,25 +35,25 @@ void report_findings(const JobFindings& findings, const Job& job, bool strict) {
                 hint + "if the compute nodes have what is missing here, add --force");
 }
 
-void leave_out_bad_nodes(Job& job) {
+void leave_out_bad_nodes(slurm::Job& job) {
   std::vector<std::string> hosts;
-  const std::vector<BadNode> bad = bad_nodes();
-  for (const BadNode& node : bad) hosts.push_back(node.host);
-  job.exclude = nodes_of_cluster(hosts);
-  for (const BadNode& node : bad)
+  const std::vector<slurm::BadNode> bad = slurm::bad_nodes();
+  for (const slurm::BadNode& node : bad) hosts.push_back(node.host);
+  job.exclude = slurm::nodes_of_cluster(hosts);
+  for (const slurm::BadNode& node : bad)
     if (std::count(job.exclude.begin(), job.exclude.end(), node.host) > 0)
       std::fprintf(stderr, "excluding node %s, which failed a health check: %s\n", node.host.c_str(),
                    node.reason.c_str());
 }
 
-JobLauncher launcher_of(const SlurmRequest& request) {
-  const Job& job = request.job;
+slurm::JobLauncher launcher_of(const SlurmRequest& request) {
+  const slurm::Job& job = request.job;
   if (!job.pyxis.empty() && (!job.apptainer.empty() || request.launcher == "mpirun"))
     throw Error(Fault::config, "slurm.pyxis cannot be combined with slurm.apptainer or the launcher mpirun",
                 "remove one of the two settings");
-  MpiSite site = inspect_mpi_site(comm::mpi_library());
+  slurm::MpiSite site = slurm::inspect_mpi_site(comm::mpi_library());
   if (!job.apptainer.empty()) site.library_file.clear();  // this process may be in the image; mpirun is not
-  return choose_launcher(site, job.pyxis.empty() ? request.launcher : "srun", request.mpi);
+  return slurm::choose_launcher(site, job.pyxis.empty() ? request.launcher : "srun", request.mpi);
 }
 
 void write_script(const std::string& file, const std::string& script) {

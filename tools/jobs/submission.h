@@ -11,13 +11,13 @@ void print_warning(const std::string& text);
 
 /// Prints the warnings. If `strict`, throws for failures, except for files that a job of --dependency may
 /// still write. Otherwise they are warnings too: a script may run on another machine.
-void report_findings(const JobFindings& findings, const Job& job, bool strict);
+void report_findings(const JobFindings& findings, const slurm::Job& job, bool strict);
 
 /// Excludes the nodes that failed a health check, and prints them.
-void leave_out_bad_nodes(Job& job);
+void leave_out_bad_nodes(slurm::Job& job);
 
 /// Throws Fault::config for a launcher that cannot start the container.
-[[nodiscard]] JobLauncher launcher_of(const SlurmRequest& request);
+[[nodiscard]] slurm::JobLauncher launcher_of(const SlurmRequest& request);
 
 /// Throws Fault::config if the file cannot be written.
 void write_script(const std::string& file, const std::string& script);

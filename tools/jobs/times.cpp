@@ -99,8 +99,8 @@ double measured_save_s(const std::string& run_directory) {
   return saves.empty() ? 0 : std::ranges::max(saves);
 }
 
-void add_lead_time(Job& job) {
-  const std::string time = effective_value(job, "time");
+void add_lead_time(slurm::Job& job) {
+  const std::string time = slurm::effective_value(job, "time");
   const std::optional<long> limit_s = time.empty() ? std::nullopt : time_limit_s(time);
   if (job.lead_s > 0) return;
   const std::string run =

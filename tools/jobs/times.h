@@ -20,6 +20,6 @@ namespace lockstep::jobs {
 [[nodiscard]] double measured_save_s(const std::string& run_directory);
 
 /// Validates the time limit. Unless `job.lead_s` is set, derives it from the newest run of the same config.
-void add_lead_time(Job& job);
+void add_lead_time(slurm::Job& job);
 
 }  // namespace lockstep::jobs

@@ -18,10 +18,10 @@ namespace lockstep::trainer {
 
 /// What a model needs from the build, the job and the config. Known without loading it.
 struct ModelNeeds {
-  bool builtin_kernels = false;  ///< it computes with Lockstep's kernels for the device
-  bool cudnn = false;            ///< on a GPU, those include cuDNN's
-  bool data_files = false;       ///< it cannot bring its own dataset
-  std::string python = {};       ///< the interpreter in which the command must run; empty: none
+  bool builtin_kernels = false;            ///< it computes with Lockstep's kernels for the device
+  bool cudnn = false;                      ///< on a GPU, those include cuDNN's
+  bool data_files = false;                 ///< it cannot bring its own dataset
+  std::optional<std::string> python = {};  ///< the interpreter in which the command must run
   std::int64_t loader_processes = 0;
   int cpu_bucket_mib = 0;  ///< a better default for exchange.bucket_mib on CPUs; 0: none
 };

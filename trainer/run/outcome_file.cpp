@@ -1,57 +1,48 @@
 #include "trainer/run/outcome_file.h"
 
-#include <fstream>
 #include <system_error>
 #include <utility>
 
-#include "comm/collectives.h"
-#include "core/error.h"
-#include "core/json_text.h"
+#include "comm/shared_error.h"
 #include "core/system/host_name.h"
 #include "core/system/launcher.h"
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/report/run_files.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 /// Appended by core/cuda/check.cpp and by the Python package, whose errors cross the C API as text.
 constexpr auto kContextLostMark = "(the CUDA context is lost)";
 
-std::string place_of(const std::string& directory) { return directory + "/outcome.json"; }
+/// The fields on which the batch script acts, which cannot parse JSON.
+std::string key_value_lines(const RunOutcome& outcome) {
+  std::string lines = "status=" + outcome.status + "\n";
+  if (outcome.exit_code) lines += "exit_code=" + std::to_string(*outcome.exit_code) + "\n";
+  if (!outcome.failed_host.empty()) lines += "failed_host=" + outcome.failed_host + "\n";
+  if (outcome.error.find(kContextLostMark) != std::string::npos) lines += "context_lost=true\n";
+  return lines;
+}
 
 /// A write error, such as a full disk, does not fail the run.
-void write(const std::string& directory, Json outcome) {
+void write_outcome_files(const std::string& directory, RunOutcome outcome, RunStatus at) {
+  if (at.step == 0) {  // this process ran no step, so the checkpoint of an earlier one counts
+    const auto step = newest_step(checkpoints_of(directory));
+    at = step ? RunStatus{*step, checkpoint_name(*step)} : RunStatus{};
+  }
   const auto job = read_slurm_job();
-  outcome.emplace("host", this_host());
-  outcome["job"] = job ? job->id : "";
-  std::error_code failure = replace_file(place_of(directory), outcome.dump(2) + "\n");
-  // The batch script cannot parse JSON. It acts on this file, which must therefore be written second.
-  std::string lines;
-  for (const char* key : {"status", "exit_code", "failed_host", "context_lost"})
-    if (const Json value = outcome.value(key, Json()); !value.is_null())
-      lines += std::string(key) + "=" + (value.is_string() ? value.get<std::string>() : value.dump()) + "\n";
-  if (!failure) failure = replace_file(directory + "/.outcome", lines);
-  if (failure) log::warn("cannot write {}: {}", place_of(directory), failure.message());
-}
-
-/// The status of the newest checkpoint on disk.
-RunStatus kept_in(const std::string& directory) {
-  const auto step = newest_step(checkpoints_of(directory));
-  if (!step) return {};
-  return {*step, checkpoint_name(*step)};
-}
-
-/// `at` is empty where this process did no step.
-Json outcome_json(const std::string& directory, const std::string& status, const Json& exit_code,
-                  const std::string& reason, RunStatus at) {
-  if (at.step == 0) at = kept_in(directory);
-  return {{"status", status}, {"exit_code", exit_code},      {"reason", reason},
-          {"step", at.step},  {"checkpoint", at.checkpoint}, {"save_s", at.save_s}};
+  outcome.step = at.step;
+  outcome.checkpoint = at.checkpoint;
+  outcome.save_s = at.save_s;
+  outcome.job = job ? job->id : "";
+  if (outcome.host.empty()) outcome.host = this_host();
+  std::error_code failure = replace_file(directory + "/outcome.json", JsonFields::text(outcome));
+  // Second, because the script may end the job as soon as it sees this file.
+  if (!failure) failure = replace_file(directory + "/.outcome", key_value_lines(outcome));
+  if (failure) log::warn("cannot write {}/outcome.json: {}", directory, failure.message());
 }
 
 std::string host_of_current_failure() {
@@ -67,39 +58,32 @@ std::string host_of_current_failure() {
 }  // namespace
 
 void open_outcome(const std::string& directory, const std::string& launch) {
-  Json outcome = outcome_json(directory, "running", nullptr, "", {});
-  outcome["launch"] = launch;
-  write(directory, outcome);
+  write_outcome_files(directory, {.status = "running", .launch = launch}, {});
 }
 
 void write_outcome(const std::string& directory, const Outcome& outcome, const RunStatus& at) {
-  write(directory, outcome_json(directory, outcome.end.status, outcome.exit_code, outcome.reason, at));
+  write_outcome_files(
+      directory, {.status = outcome.end.status, .exit_code = outcome.exit_code, .reason = outcome.reason},
+      at);
 }
 
 bool write_failure(const std::string& directory, const RunStatus& at, const std::string& launch,
                    const std::string& lost_host) noexcept {
   if (directory.empty()) return true;
   try {
-    const Error error = comm::current_error();
-    std::ifstream file(place_of(directory));
-    Json now = parse_json<Json>(std::string(std::istreambuf_iterator<char>(file), {}));
-    if (!now.is_object() || now.value("launch", Json()) != launch) return true;
-    if (now.at("status") == "failed") {
-      if (at.checkpoint != checkpoint_name(at.step) || now.at("checkpoint") == at.checkpoint) return false;
-      now.update({{"step", at.step}, {"checkpoint", at.checkpoint}});
-      write(directory, now);
+    const RunOutcome recorded = read_outcome(directory);
+    const bool has_launch = recorded.status == "running" || recorded.status == "failed";
+    if (!has_launch || recorded.launch != launch) return true;
+    if (recorded.status == "failed") {
+      if (at.checkpoint == checkpoint_name(at.step) && at.checkpoint != recorded.checkpoint)
+        write_outcome_files(directory, recorded, {at.step, at.checkpoint, recorded.save_s});
       return false;
     }
-    const std::string what = error.what();
-    const std::string reason =
-        what == "out of memory" ? what : std::string(fault_name(error.fault())) + " error: " + what;
-    Json outcome = outcome_json(directory, "failed", error.exit_code(), reason, at);
-    outcome.update({{"error", what},
-                    {"hint", error.hint()},
-                    {"launch", launch},
-                    {"failed_host", error.fault() == Fault::unfit ? host_of_current_failure() : lost_host},
-                    {"context_lost", what.find(kContextLostMark) != std::string::npos}});
-    write(directory, outcome);
+    const Error error = comm::current_error();
+    RunOutcome outcome = failed_outcome(error);
+    outcome.launch = launch;
+    outcome.failed_host = error.fault() == Fault::unfit ? host_of_current_failure() : lost_host;
+    write_outcome_files(directory, std::move(outcome), at);
   } catch (const std::exception& error) {
     log::warn("cannot record the outcome of the run: {}", error.what());
   }

@@ -10,9 +10,9 @@
 #include "core/system/host_clock.h"
 #include "core/system/host_name.h"
 #include "trainer/report/exchange_cost.h"
-#include "trainer/run/straggler.h"
 #include "trainer/run/trace_window.h"
 #include "trainer/setup/balancing.h"
+#include "trainer/step/straggler.h"
 
 namespace lockstep::trainer {
 

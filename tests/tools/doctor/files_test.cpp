@@ -129,6 +129,8 @@ TEST(Report, tells_the_exit_code_and_the_nodes_to_leave_out) {
   EXPECT_EQ(avoided(bad).front().reason, "links: n4 is slow");
   EXPECT_EQ(text_of(bad[2]), "bad   links       n4 is slow\n                  hint: leave it out\n");
   const auto json = nlohmann::json::parse(json_of(bad, 2));
+  EXPECT_EQ(verdict_of(bad), "fit=false\nexclude=n4\nexclude=n2\n");
+  EXPECT_EQ(verdict_of(good), "fit=true\n");
   EXPECT_EQ(json["exit_code"], 77);
   EXPECT_EQ(json["exclude"], (nlohmann::json{"n4", "n2"}));
   EXPECT_EQ(json["checks"][2]["state"], "bad");

@@ -83,7 +83,7 @@ TEST_F(OutcomeFile, repeats_its_main_fields_for_the_batch_script) {
   open_outcome(directory());
   EXPECT_EQ(lines(), "status=running\n");
   fail_with(Error(Fault::device, "a kernel\nstatus=done (the CUDA context is lost)", "resume"));
-  EXPECT_EQ(lines(), "status=failed\nexit_code=5\nfailed_host=\ncontext_lost=true\n");
+  EXPECT_EQ(lines(), "status=failed\nexit_code=5\ncontext_lost=true\n");
   EXPECT_EQ(now().at("hint"), "resume");
 }
 

@@ -182,7 +182,7 @@ TEST(Progress, an_evaluation_that_is_no_number_is_never_the_best) {
 
 TEST(Progress, best_of_another_metric_or_split_is_forgotten) {
   Progress at;
-  at.judged_by = "accuracy of test";
+  at.criterion = "accuracy of test";
   at.done = 8;
   EXPECT_TRUE(at.note_evaluation(0.9, true));
   StateMap state;
@@ -190,11 +190,11 @@ TEST(Progress, best_of_another_metric_or_split_is_forgotten) {
   at.save(writer);
   for (const char* judge : {"accuracy of test", "accuracy of train", "iou of test"}) {
     Progress back;
-    back.judged_by = judge;
+    back.criterion = judge;
     back.load(StateReader(state), 8);
     EXPECT_EQ(back.best_step, 8) << "its checkpoint is kept until there is a better one";
     back.done = 9;
-    EXPECT_EQ(back.note_evaluation(0.5, true), judge != at.judged_by) << judge;
+    EXPECT_EQ(back.note_evaluation(0.5, true), judge != at.criterion) << judge;
   }
 }
 

@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "comm/transport/report.h"
+#include "comm/diagnosis/report.h"
 #include "comm/worlds.h"
 
 namespace lockstep::trainer::stragglers_test {

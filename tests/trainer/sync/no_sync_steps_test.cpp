@@ -9,7 +9,7 @@
 #include "comm/worlds.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/report/run_log.h"
 
 namespace lockstep::trainer::no_sync_steps_test {

@@ -7,7 +7,7 @@
 #include "core/device/stream.h"
 #include "tests/support/untouched_stream.h"
 #include "trainer/builtin/config_schema.h"
-#include "trainer/run/straggler.h"
+#include "trainer/step/straggler.h"
 
 namespace lockstep::trainer::straggler_test {
 namespace {

@@ -11,7 +11,7 @@
 #include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
 #include "trainer/builtin/config_schema.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 #include "trainer/report/progress.h"
 
 namespace lockstep::scaling {

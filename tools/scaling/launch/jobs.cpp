@@ -45,7 +45,7 @@ struct StudyJob {
   int launches = 0, trainings = 0;  ///< that are missing
   QueuedJob queued;                 ///< its queued or running job
   bool needed = false;
-  Job job = {};  ///< set if it is needed
+  slurm::Job job = {};  ///< set if it is needed
 };
 
 fs::path job_record(const std::string& folder, int ranks) {
@@ -53,8 +53,9 @@ fs::path job_record(const std::string& folder, int ranks) {
 }
 
 /// The one that --clusters or a variable selects; empty: the local one.
-std::string cluster_of(const Job& job) {
-  const std::string cluster = sbatch_value(job.options, "cluster").value_or(effective_value(job, "clusters"));
+std::string cluster_of(const slurm::Job& job) {
+  const std::string cluster =
+      slurm::sbatch_value(job.options, "cluster").value_or(slurm::effective_value(job, "clusters"));
   const char* const variable = std::getenv("SLURM_CLUSTERS");
   return cluster.empty() && variable != nullptr ? variable : cluster;
 }
@@ -98,8 +99,8 @@ std::map<fs::path, QueuedJob> queued_jobs(const std::string& folder) {
 }
 
 /// Checks the job like `lockstep slurm`, once for each of its points.
-Job study_job(const StudyJobs& request, const Rounds& rounds, const Study& study, int nodes,
-              jobs::JobFindings& findings) {
+slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study& study, int nodes,
+                     jobs::JobFindings& findings) {
   jobs::SlurmRequest slurm = request.request_for(nodes);
   const Config recipe = slurm.runs.front().config;
   slurm.runs.clear();
@@ -111,12 +112,13 @@ Job study_job(const StudyJobs& request, const Rounds& rounds, const Study& study
   for (const std::string& warning : found.warnings)
     if (std::ranges::count(findings.warnings, warning) == 0) findings.warnings.push_back(warning);
   if (findings.failures.empty()) findings.failures = found.failures;
-  Job job = slurm.job;
+  slurm::Job job = slurm.job;
   job.name += "-scaling";
   job.run_directory = rounds.folder;
-  if (effective_value(job, "time").empty()) job.time = kDefaultStudyTime;
-  if (job.lead_s == 0) job.lead_s = jobs::lead_time_s(0, jobs::time_limit_s(effective_value(job, "time")));
-  const std::string after = sbatch_value(job.options, "dependency").value_or("singleton");
+  if (slurm::effective_value(job, "time").empty()) job.time = kDefaultStudyTime;
+  if (job.lead_s == 0)
+    job.lead_s = jobs::lead_time_s(0, jobs::time_limit_s(slurm::effective_value(job, "time")));
+  const std::string after = slurm::sbatch_value(job.options, "dependency").value_or("singleton");
   if (after.find('?') != std::string::npos)
     throw Error(Fault::config,
                 "--dependency with '?' cannot be combined with the 'singleton' dependency of a study's jobs",
@@ -125,8 +127,9 @@ Job study_job(const StudyJobs& request, const Rounds& rounds, const Study& study
     throw Error(Fault::config, "the jobs of a study must run on one cluster",
                 "name only one with --clusters");
   const std::string logs = std::regex_replace(rounds.folder, std::regex("%"), "%%") + "/jobs/%j.out";
-  job.options.insert(job.options.begin(), "--output=" + sbatch_quote(logs));
-  job.options.push_back("--dependency=" + sbatch_quote(after == "singleton" ? after : after + ",singleton"));
+  job.options.insert(job.options.begin(), "--output=" + slurm::sbatch_quote(logs));
+  job.options.push_back("--dependency=" +
+                        slurm::sbatch_quote(after == "singleton" ? after : after + ",singleton"));
   job.study = request.arguments;
   job.study.insert(job.study.end(), {"--output=" + rounds.folder, "--study-name=" + study.recipe,
                                      fmt::format("--ranks-per-node={}", request.ranks_per_node),
@@ -164,7 +167,7 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const Study& study) {
   double node_hours = 0, core_hours = 0, gpu_hours = 0;
   int trainings = 0;
   for (const StudyJob& each : jobs) {
-    const std::string time = each.needed ? effective_value(each.job, "time") : "-";
+    const std::string time = each.needed ? slurm::effective_value(each.job, "time") : "-";
     const std::optional<long> limit_s = each.needed ? jobs::time_limit_s(time) : 0;
     const double hours = limit_s ? each.nodes * static_cast<double>(*limit_s) / 3600 : kUnknown;
     table.rows.push_back({std::to_string(each.nodes), std::to_string(each.ranks),
@@ -175,7 +178,7 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const Study& study) {
                           : each.queued.id.empty() ? "complete"
                                                    : each.queued.id + ", already submitted"});
     if (!each.needed) continue;
-    const Allocation allocation = allocation_of(each.job);
+    const slurm::Allocation allocation = slurm::allocation_of(each.job);
     node_hours += hours;
     core_hours += hours * allocation.ranks_per_node * allocation.cpus_per_rank;
     gpu_hours += hours * allocation.gpus_per_node;
@@ -194,11 +197,11 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const Study& study) {
 
 /// Returns the exit code of sbatch --test-only, else 0.
 int submit_one(StudyJob& each, const std::string& folder, bool parsable) {
-  Job& job = each.job;
-  if (sbatch_value(job.options, "test-only"))
-    return submit_passthrough(batch_script(job), sbatch_arguments(job));
-  std::erase_if(job.options, wants_sbatch_output);
-  each.queued = {submit(batch_script(job), sbatch_arguments(job)), cluster_of(job)};
+  slurm::Job& job = each.job;
+  if (slurm::sbatch_value(job.options, "test-only"))
+    return slurm::submit_passthrough(slurm::batch_script(job), slurm::sbatch_arguments(job));
+  std::erase_if(job.options, slurm::wants_sbatch_output);
+  each.queued = {slurm::submit(slurm::batch_script(job), slurm::sbatch_arguments(job)), cluster_of(job)};
   if (const std::error_code failure =
           replace_file(job_record(folder, each.ranks), each.queued.id + "\n" + each.queued.cluster))
     jobs::print_warning("cannot record job " + each.queued.id + " in '" + folder + "': " + failure.message());
@@ -206,7 +209,7 @@ int submit_one(StudyJob& each, const std::string& folder, bool parsable) {
     std::printf("%s\n", each.queued.id.c_str());
   else
     std::printf("submitted job %s on %s, log %s\n", each.queued.id.c_str(),
-                count_text(each.nodes, "node").c_str(), log_file(job, each.queued.id).c_str());
+                count_text(each.nodes, "node").c_str(), slurm::log_file(job, each.queued.id).c_str());
   std::fflush(stdout);
   return 0;
 }
@@ -237,7 +240,8 @@ void write_job_scripts(const std::vector<StudyJob>& jobs, const std::string& dir
   fs::create_directories(directory, reported_below);
   for (const StudyJob& each : jobs)
     if (each.needed)
-      jobs::write_script(fmt::format("{}/nodes-{}.sbatch", directory, each.nodes), batch_script(each.job));
+      jobs::write_script(fmt::format("{}/nodes-{}.sbatch", directory, each.nodes),
+                         slurm::batch_script(each.job));
 }
 
 }  // namespace
@@ -245,7 +249,9 @@ void write_job_scripts(const std::vector<StudyJob>& jobs, const std::string& dir
 std::optional<int> submit_study(const StudyJobs& request, const Rounds& rounds,
                                 const trainer::SignalWatch& signals, const Study& planned) {
   const std::string& folder = rounds.folder;
-  const auto asks = [&](const char* option) { return sbatch_value(request.sbatch, option).has_value(); };
+  const auto asks = [&](const char* option) {
+    return slurm::sbatch_value(request.sbatch, option).has_value();
+  };
   const bool submits = request.submit && !request.dry_run;
   std::FILE* const out = asks("parsable") ? stderr : stdout;
   auto submission = std::make_unique<trainer::RunLock>();  // against a second submission at the same time

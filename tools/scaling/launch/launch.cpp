@@ -63,8 +63,8 @@ std::vector<std::string> placement_options(const RankLauncher& launcher, int ran
   const std::string nodes = "--nodes=" + std::to_string((ranks + each - 1) / each),
                     count = std::to_string(each);
   if (!launcher.placement) return {nodes};
-  if (launcher.placement == JobLauncher::Kind::srun) return {nodes, "--ntasks-per-node=" + count};
-  if (launcher.placement == JobLauncher::Kind::hydra) return {"-ppn", count};
+  if (launcher.placement == slurm::JobLauncher::Kind::srun) return {nodes, "--ntasks-per-node=" + count};
+  if (launcher.placement == slurm::JobLauncher::Kind::hydra) return {"-ppn", count};
   return {"--map-by", "ppr:" + count + ":node:PE=" + std::to_string(launcher.cores_per_rank)};
 }
 

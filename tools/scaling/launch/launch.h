@@ -17,7 +17,7 @@ struct RankLauncher {
   /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
   int ranks_per_node = 0;
   /// Set for --nodes: the launcher places exactly `ranks_per_node` ranks on each node.
-  std::optional<JobLauncher::Kind> placement = {};
+  std::optional<slurm::JobLauncher::Kind> placement = {};
   int cores_per_rank = 1;                 ///< to which Open MPI binds a rank, with `placement`
   std::vector<std::string> prefix = {};   ///< a command that executes each rank
   std::vector<std::string> command = {};  ///< starts `lockstep`, perhaps in a container

@@ -185,7 +185,7 @@ std::string point_directory(const Point& point) {
   constexpr std::size_t kLongestName = 200;
   std::string text = "ranks=" + std::to_string(point.ranks) + ",batch=" + std::to_string(point.batch);
   for (const std::string& setting : point.settings) text += "," + setting;
-  const std::string name = folder_name(text).substr(0, kLongestName);
+  const std::string name = slurm::folder_name(text).substr(0, kLongestName);
   return name == text ? name : name + "-" + std::to_string(std::hash<std::string>()(text) % 1'000'000);
 }
 

@@ -9,7 +9,7 @@
 #include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
 #include "tools/scaling/tables.h"
-#include "trainer/builtin/workload.h"
+#include "trainer/recipe/recipe.h"
 
 namespace lockstep::scaling {
 

@@ -1,4 +1,4 @@
-#include "trainer/run/straggler.h"
+#include "trainer/step/straggler.h"
 
 #include <algorithm>
 #include <chrono>
