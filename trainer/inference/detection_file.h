@@ -4,6 +4,7 @@
 #include <string>
 
 #include "core/config/options.h"
+#include "data/dataset.h"
 #include "trainer/metric/evaluate.h"
 
 namespace lockstep::trainer {
