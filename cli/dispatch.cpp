@@ -73,10 +73,10 @@ constexpr std::chrono::milliseconds kLetLauncherSee{4000};
 
 /// For the program that started this one, such as `lockstep scale`, which cannot rely on the launcher's
 /// output.
-void record_error(const Error& error) {
+void record_error(const Error& error, const std::string& where) {
   const char* const file = environment_variable("LOCKSTEP_ERROR_FILE");
   if (file == nullptr || ::access(file, F_OK) == 0) return;  // later errors are consequences of the first
-  static_cast<void>(replace_file(file, trainer::JsonFields::text(trainer::failed_outcome(error))));
+  static_cast<void>(replace_file(file, trainer::JsonFields::text(trainer::failed_outcome(error, where))));
 }
 
 void print_error(const Error& error, const std::string& origin) {
@@ -85,7 +85,7 @@ void print_error(const Error& error, const std::string& origin) {
   std::fprintf(stderr, "\nlockstep: %s error%s: %s\n", fault_name(error.fault()), where.c_str(),
                (traceback ? what : readable(what)).c_str());
   if (!error.hint().empty()) std::fprintf(stderr, "  hint: %s\n", error.hint().c_str());
-  record_error(error);
+  record_error(error, where);
 }
 
 [[noreturn]] void fail(Context& context, const Error& error) {

@@ -86,7 +86,7 @@ Known look_up(const std::string& word) {
   for (const Setting& setting : slurm_settings())
     if (is_option(setting) && slurm_option(setting) == name)
       return {true, separate && setting.type != SettingType::boolean};
-  return {name == "set" || name == "script", separate};
+  return {name == "set" || name == "script" || name == "print-runtime", separate};
 }
 
 }  // namespace

@@ -19,7 +19,8 @@ export SLURM_OVERLAP=1 # a job step with a dead node holds its cores and GPUs fo
 
 constexpr auto kTemplateDefaults =
     R"bash(# Runtime of the templates slurm/*.sbatch, which set program, recipe, run, settings, doctor, warned and terminated.
-trap - ERR; eval "$("$BASH" -c 'set +o | grep -v xtrace; shopt -p')"; IFS=$' \t\n' # undo `set -euo pipefail` and the like
+# They may also set node_counts, mpirun, mpi and srun_options.
+trap - ERR; set +eufC +o pipefail; shopt -u nullglob failglob; IFS=$' \t\n' # undo what the setup may have changed
 cpus=${SLURM_CPUS_PER_TASK:-1}
 [ -n "${node_counts+set}" ] || node_counts=("$SLURM_JOB_NUM_NODES") # to train on, largest first; further nodes are spares
 )bash";
@@ -141,16 +142,10 @@ void add_launcher(const Job& job, Script& script) {
   const JobLauncher& launcher = job.launcher;
   script.line("\n# ---- The launcher.");
   if (job.mpi_over_tcp) script.raw(kMpiOverTcp);
-  if (launcher.kind != JobLauncher::Kind::srun) {
-    script.line("mpirun=" + shell_quote(launcher.mpirun));
-    script.raw(script_parts::kMpirun);
-    return script.raw(launcher.kind == JobLauncher::Kind::hydra ? script_parts::kHydra
-                                                                : script_parts::kOpenMpi);
-  }
+  if (launcher.kind != JobLauncher::Kind::srun) return script.line("mpirun=" + shell_quote(launcher.mpirun));
   const std::string mpi = shell_quote(launcher.mpi);
   script.line("mpi=" + (launcher.mpi_is_set ? mpi : "${SLURM_MPI_TYPE:-" + mpi + "}"));
   add_srun_options(job, script);
-  script.raw(script_parts::kSrun);
 }
 
 void add_settings(const Job& job, Script& script) {
@@ -215,9 +210,13 @@ std::string study_script(const Job& job, Script& script) {
   return script.text();
 }
 
-void add_supervision(const Job& job, Script& script) {
-  add_snapshot(job, script);
-  add_launcher(job, script);
+void add_supervision(JobLauncher::Kind launcher, Script& script) {
+  if (launcher == JobLauncher::Kind::srun) {
+    script.raw(script_parts::kSrun);
+  } else {
+    script.raw(script_parts::kMpirun);
+    script.raw(launcher == JobLauncher::Kind::hydra ? script_parts::kHydra : script_parts::kOpenMpi);
+  }
   for (const char* part : {script_parts::kNodes, script_parts::kLaunch, script_parts::kJob}) script.raw(part);
 }
 
@@ -227,7 +226,10 @@ std::string template_runtime(const JobLauncher& launcher) {
   Script script;
   script.raw(kTemplateDefaults);
   script.raw(kSignals);
-  add_supervision({.launcher = launcher}, script);
+  script.raw(kCopyRecipe);
+  script.line(R"(mpirun=${mpirun:-mpirun} srun_options=(--job-name=lockstep "${srun_options[@]}"))");
+  script.line("mpi=${mpi:-${SLURM_MPI_TYPE:-" + shell_quote(launcher.mpi) + "}}");
+  add_supervision(launcher.kind, script);
   return script.text();
 }
 
@@ -243,7 +245,9 @@ std::string batch_script(const Job& job) {
   add_setup(job, script);
   add_run(job, script);
   add_program(job, script);
-  add_supervision(job, script);
+  add_snapshot(job, script);
+  add_launcher(job, script);
+  add_supervision(job.launcher.kind, script);
   return script.text();
 }
 

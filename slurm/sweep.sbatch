@@ -41,6 +41,7 @@ if [ -z "${OMPI_MCA_pml:-}" ]; then
   export OMPI_MCA_pml=ob1 OMPI_MCA_btl=${OMPI_MCA_btl:-^ofi,openib,uct,usnic} OMPI_MCA_coll=${OMPI_MCA_coll:-^hcoll,ucc}
 fi
 
-# ---- Launch, supervise and requeue. Run this command in a terminal to read the code.
+# ---- Launch, supervise and requeue. To read that code, run `lockstep slurm --print-runtime srun`.
+srun_options=()                     # further options of srun
 runtime=$("${program[@]}" slurm --print-runtime srun) || exit 2
 eval "$runtime"

@@ -3,6 +3,7 @@
 Any Python 3 must be able to parse this file, so that an old one gets a clear error.
 """
 
+import json
 import os
 import signal
 import sys
@@ -19,6 +20,12 @@ def reject(problem: str, hint: str) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
     sys.stderr.write("\nlockstep: config error: %s\n  hint: %s\n" % (problem, hint))
+    try:  # as cli/dispatch.cpp does, for `lockstep scale`
+        with open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
+            reason = "config error: " + problem
+            json.dump({"status": "failed", "exit_code": 2, "reason": reason, "error": problem, "hint": hint}, file)
+    except (KeyError, OSError):
+        pass
     sys.exit(2)
 
 

@@ -171,6 +171,14 @@ TEST_F(ScaleCommand, an_early_error_survives_a_launcher_that_hides_it) {
                  {"failed with exit code 3: data error", "none.h5"});
 }
 
+TEST_F(ScaleCommand, reports_that_python_lacks_pytorch) {
+  if (shell("command -v python3").code != 0) GTEST_SKIP() << "python3 is not installed";
+  write_text(file("torch.py"), "raise ImportError('not here')\n");
+  write_text(file("net.py"), "");
+  expect_refused(shell("cd " + file("") + "; PYTHONPATH=$PWD $L scale net.py --ranks 1 --output python"), 2,
+                 {"cannot import PyTorch: not here", "pip install"});
+}
+
 TEST_F(ScaleCommand, keeps_the_exit_code_of_every_fault) {
   for (const auto& [code, expected] : {std::pair{70, 70}, {73, 73}, {77, 77}, {1, 4}}) {
     write_text(file("srun"), "#!/bin/sh\necho last line; exit " + std::to_string(code) + "\n");

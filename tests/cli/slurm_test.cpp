@@ -87,6 +87,16 @@ TEST_F(SlurmCommand, a_job_is_submitted_and_says_where_its_files_are) {
   EXPECT_PRED2(holds, text_of(file("submitted")), "run+=/rate.peak=0.2 settings+=(--set rate.peak=0.2)");
 }
 
+TEST_F(SlurmCommand, prints_the_runtime_of_the_templates_without_a_config) {
+  for (const std::string launcher : {"srun", "mpirun"}) {
+    const Ran ran = shell("$L slurm --print-runtime " + launcher + " >" + file("runtime") + " && bash -n " +
+                          file("runtime"));
+    EXPECT_EQ(ran.code, 0) << ran.output;
+    EXPECT_EQ(holds(text_of(file("runtime")), "launch=(srun "), launcher == "srun");
+  }
+  EXPECT_EQ(shell("$L slurm --print-runtime jsrun").code, 2);
+}
+
 /// With these options people want to know what sbatch says; that of a job that failed is no refusal.
 TEST_F(SlurmCommand, answers_of_sbatch_itself_are_passed_on) {
   write_text(file("sbatch"),

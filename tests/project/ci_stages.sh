@@ -72,6 +72,7 @@ slurm comm/diagnosis/pmix_keeper trainer/files/ python/ -models/.*[.]cu$ -docs/ 
 tsan:trainer comm/collectives comm/mailbox -cli/
 chaos comm/collectives comm/mailbox
 asan:data tests/data/import/ core/ -trainer/
+packages docs/reference/run-files.md -docs/guides
 asan:api api/ include/ trainer/
 conda cmake/ core/system/launcher comm/transport/mpi_world -models/
 END

@@ -39,7 +39,7 @@ TEST_F(Templates, train_on_a_copy_of_the_config_with_either_launcher) {
 }
 
 TEST_F(Templates, requeue_a_stopped_run_even_after_strict_shell_options) {
-  EXPECT_EQ(submit("train.sbatch", "CODE=75", "set -euo pipefail; shopt -s nullglob"), 75);
+  EXPECT_EQ(submit("train.sbatch", "CODE=75", "set -euo pipefail; shopt -s nullglob; export SHELLOPTS"), 75);
   EXPECT_EQ(calls(), "requeue 7\n");
 }
 

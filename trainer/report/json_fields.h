@@ -17,6 +17,7 @@
 #include <vector>
 
 #include "core/json_text.h"
+#include "trainer/report/run_log.h"
 
 #define LOCKSTEP_FIELD(name) field(#name, self.name);
 #define LOCKSTEP_REQUIRED_FIELD(name) field.required(#name, self.name);
@@ -24,9 +25,6 @@
 #define LOCKSTEP_REQUIRED_FIELDS(...) NLOHMANN_JSON_PASTE(LOCKSTEP_REQUIRED_FIELD, __VA_ARGS__)
 
 namespace lockstep::trainer {
-
-/// A JSON object of numbers, in order.
-using NamedValues = std::vector<std::pair<std::string, double>>;
 
 [[nodiscard]] nlohmann::ordered_json json_number(double value);
 /// A discarded value unless `path` is a regular file with valid JSON.

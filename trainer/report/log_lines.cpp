@@ -55,14 +55,6 @@ RunEvent step_line(const StepRecord& record, const RunFacts& facts) {
   return line;
 }
 
-RunEvent noise_line(std::int64_t step, const NoiseScale& scale) {
-  return {.event = "noise_scale",
-          .step = step,
-          .noise_scale = scale.samples(),
-          .gradient_square = scale.gradient_square,
-          .gradient_variance = scale.variance};
-}
-
 std::string model_text(const RunFacts& facts) {
   return fmt::format("{}, {} parameters, on {}", facts.model, facts.parameters, facts.device);
 }

@@ -12,7 +12,6 @@ using LogLine = nlohmann::ordered_json;
 [[nodiscard]] bool has_line(std::int64_t step, std::int64_t log_every, const RunFacts& facts);
 
 [[nodiscard]] RunEvent step_line(const StepRecord& record, const RunFacts& facts);
-[[nodiscard]] RunEvent noise_line(std::int64_t step, const NoiseScale& scale);
 
 /// "mlp, 1234 parameters, on cpu".
 [[nodiscard]] std::string model_text(const RunFacts& facts);

@@ -67,9 +67,10 @@ void list_fields(JsonFields& field, RunOutcome& self) {
   LOCKSTEP_FIELDS(host, job);
 }
 
-RunOutcome failed_outcome(const Error& error) {
-  return {"failed", error.exit_code(), std::string(fault_name(error.fault())) + " error: " + error.what(),
-          error.what(), error.hint()};
+RunOutcome failed_outcome(const Error& error, const std::string& where) {
+  return {"failed", error.exit_code(),
+          std::string(fault_name(error.fault())) + " error" + where + ": " + error.what(), error.what(),
+          error.hint()};
 }
 
 static void list_fields(JsonFields& field, RunEvent::Bucket& self) {
@@ -94,10 +95,12 @@ void list_fields(JsonFields& field, RunEvent& self) {
     LOCKSTEP_FIELDS(eval, best);
   } else if (self.event == "checkpoint") {
     LOCKSTEP_FIELDS(path);
-  } else if (self.event == "noise_scale") {
-    LOCKSTEP_FIELDS(noise_scale, gradient_square, gradient_variance);
   } else if (self.event == "note") {
     LOCKSTEP_FIELDS(text);
+  } else {
+    for (const auto& each : self.values)
+      field.derived(each.first.c_str(), [&] { return json_number(each.second); });
+    field.when(false, "noise_scale", self.noise_scale);
   }
   field.when(!std::isnan(self.seconds), "seconds", self.seconds);
   field.when(!std::isnan(self.elapsed_s), "elapsed_s", self.elapsed_s);

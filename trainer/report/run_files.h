@@ -70,8 +70,8 @@ struct RunOutcome {
   double save_s = 0;
   std::string launch, failed_host, host, job;
 };
-/// Sets the fields up to `hint`.
-[[nodiscard]] RunOutcome failed_outcome(const Error& error);
+/// Sets the fields up to `hint`. `where`, such as " [rank 1 on n2]", becomes part of the reason.
+[[nodiscard]] RunOutcome failed_outcome(const Error& error, const std::string& where = "");
 
 /// A line of metrics.jsonl.
 struct RunEvent {
@@ -97,8 +97,9 @@ struct RunEvent {
   bool best = false;
   std::string path;
   double seconds = kNotRecorded;
-  // "noise_scale"
-  std::optional<double> noise_scale, gradient_square, gradient_variance;
+  // RunLog::statistic(). Its values are written as fields of the line; a reader declares those that it needs.
+  NamedValues values;
+  std::optional<double> noise_scale;
   // "note"
   std::string text;
 };

@@ -99,9 +99,8 @@ class TerminalLog final : public RunLog {
     print("eval     step " + std::to_string(step) + ": " + text(evaluation) + (best ? "  (best)" : ""));
   }
 
-  void noise(std::int64_t step, const NoiseScale& scale) override {
-    put(noise_line(step, scale));
-    noise_ = scale;
+  void statistic(std::int64_t step, const std::string& event, const NamedValues& values) override {
+    put({.event = event, .step = step, .values = values});
   }
 
   void checkpoint(std::int64_t step, const std::string& path, double seconds) override {
@@ -130,7 +129,6 @@ class TerminalLog final : public RunLog {
     for (const StragglerCost& late : end.late.worst(1))
       if (end.late.share(late) >= kPersistentStraggler)
         print("slowest  " + straggler_text(late, "", end.late));
-    if (noise_) note(noise_text(*noise_, facts_.global_batch));
     print("hash     parameters " + hash_text(end.parameter_hash) +
           (end.state_hash == 0 ? "" : ", buffers " + hash_text(end.state_hash)));
     print("results  " + directory_ + "/summary.json, metrics.jsonl, " +
@@ -197,7 +195,7 @@ class TerminalLog final : public RunLog {
     summary.staleness_histogram = end.staleness;
     summary.energy_j = end.energy_j;
     summary.microbatches_per_rank = end.split;
-    if (noise_) summary.noise_scale = noise_->samples();
+    summary.noise_scale = end.noise_scale;
     if (end.target) {
       const auto& [until, reached, spent] = *end.target;
       summary.target = {until, reached, end.steps, spent.total(), spent.total() - spent.start, spent};
@@ -272,8 +270,7 @@ class TerminalLog final : public RunLog {
   std::vector<float> losses_;  ///< of logged steps
   double before_s_ = 0;        ///< that the run took before it was resumed
   double shown_s_ = -1;        ///< when the terminal was told last
-  std::optional<NoiseScale> noise_;
-  bool waits_ = false;  ///< the disk takes no lines, and that was said
+  bool waits_ = false;         ///< the disk takes no lines, and that was said
   StepStatistics figures_;
   RunSummary summary_;  ///< until the end, only the last loss and the evaluations
 };

@@ -11,12 +11,14 @@
 #include <vector>
 
 #include "trainer/metric/evaluate.h"
-#include "trainer/report/noise_scale.h"
 #include "trainer/report/progress.h"
 #include "trainer/report/stragglers.h"
 #include "trainer/step/options.h"
 
 namespace lockstep::trainer {
+
+/// Numbers by name, in order.
+using NamedValues = std::vector<std::pair<std::string, double>>;
 
 /// What the run is, for the header on the terminal and the summary.
 struct RunFacts {
@@ -77,6 +79,7 @@ struct RunEnd {
   double energy_j = -1;  ///< of all devices that computed, since the job began to train; negative: unknown
   std::vector<std::int64_t> staleness = {};  ///< on rank 0: asynchronous updates by their staleness
   std::vector<std::int64_t> split = {};      ///< Progress::split
+  std::optional<double> noise_scale = {};    ///< in samples
 };
 
 class RunLog {
@@ -85,7 +88,9 @@ class RunLog {
   virtual void start(const RunFacts& facts) = 0;
   virtual void step(const StepRecord& record) = 0;
   virtual void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) = 0;
-  virtual void noise(std::int64_t /*step*/, const NoiseScale& /*scale*/) {}
+  /// Writes a line of metrics.jsonl with this `event` and these values, and their TensorBoard scalars.
+  virtual void statistic(std::int64_t /*step*/, const std::string& /*event*/, const NamedValues& /*values*/) {
+  }
   virtual void checkpoint(std::int64_t step, const std::string& path, double seconds) = 0;
   /// A sentence worth a line on the terminal and in the log file.
   virtual void note(std::string_view sentence) = 0;

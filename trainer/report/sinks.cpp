@@ -14,7 +14,9 @@ class AllLogs final : public RunLog {
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
     each(&RunLog::evaluation, step, evaluation, best);
   }
-  void noise(std::int64_t step, const NoiseScale& scale) override { each(&RunLog::noise, step, scale); }
+  void statistic(std::int64_t step, const std::string& event, const NamedValues& values) override {
+    each(&RunLog::statistic, step, event, values);
+  }
   void checkpoint(std::int64_t step, const std::string& path, double seconds) override {
     each(&RunLog::checkpoint, step, path, seconds);
   }

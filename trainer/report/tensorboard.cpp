@@ -89,8 +89,8 @@ class TensorboardLog final : public RunLog {
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool /*best*/) override {
     put(step, "eval/", JsonFields::write(evaluation.values));
   }
-  void noise(std::int64_t step, const NoiseScale& scale) override {
-    put(step, "noise/", JsonFields::write(noise_line(step, scale)));
+  void statistic(std::int64_t step, const std::string& event, const NamedValues& values) override {
+    put(step, (event == "noise_scale" ? "noise" : event) + "/", JsonFields::write(values));  // a released tag
   }
   void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
   void note(std::string_view /*sentence*/) override {}

@@ -116,7 +116,7 @@ void Checkpointer::start_writing(bool periodic, bool waits) {
       const Held until_copied(*run_.engine);
       checkpoint = gather(at, periodic, false, {.spare = std::move(spare_)});
     }
-    ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kWriterNiceness);  // of this thread alone
+    ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kWriterNiceness);  // Linux: per thread
     const double seconds = write(at, checkpoint);
     if (!checkpoint.shared.borrows) spare_ = std::move(checkpoint.shared.entries);
     return seconds;

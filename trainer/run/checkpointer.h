@@ -39,8 +39,8 @@ class Checkpointer {
   /// Counts work before a periodic save, such as averaging the replicas, towards its cost.
   void prepared_in(double seconds) noexcept { prepare_s_ = std::max(prepare_s_, seconds); }
   /// Collective; no step may be in flight. Waits for the previous write, then starts saving the last
-  /// completed step unless it is already saved. The final save blocks and throws on failure; other failures
-  /// are logged by finish_writing(), and training continues.
+  /// completed step unless it is already saved. The final save blocks and throws on failure; other write
+  /// errors are logged by finish_writing(), and training continues.
   void save(SaveReason reason) { save_timed(reason, !background_); }
   /// save() and finish_writing(), which together need no copy of the model.
   void save_and_wait(SaveReason reason) { save_timed(reason, true); }
@@ -95,10 +95,11 @@ class Checkpointer {
   double save_s_ = 0, prepare_s_ = 0;
   double blocked_s_ = 0;
   mutable std::mutex mutex_;  ///< protects the state that save_concurrently() reads
-  std::optional<Writing> writing_;
   std::int64_t newest_ = -1;
   StateMap::Entries spare_;  ///< reused buffers; owned by the writer thread while it runs
   Clock::time_point last_ = Clock::now();
+  std::optional<Writing>
+      writing_;  ///< last, because its destructor waits for the thread that uses the others
 };
 
 }  // namespace lockstep::trainer

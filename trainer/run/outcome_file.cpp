@@ -42,7 +42,7 @@ void write_outcome_files(const std::string& directory, RunOutcome outcome, RunSt
   std::error_code failure = replace_file(directory + "/outcome.json", JsonFields::text(outcome));
   // Second, because the script may end the job as soon as it sees this file.
   if (!failure) failure = replace_file(directory + "/.outcome", key_value_lines(outcome));
-  if (failure) log::warn("cannot write {}/outcome.json: {}", directory, failure.message());
+  if (failure) log::warn("cannot write outcome.json or .outcome in {}: {}", directory, failure.message());
 }
 
 std::string host_of_current_failure() {

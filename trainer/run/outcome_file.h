@@ -1,5 +1,6 @@
 // outcome.json in the run directory records how a run ended, since launchers often report the exit codes of
 // ranks they killed. The status is "running" from the start, so a killed run keeps that status.
+// .outcome repeats the main fields as KEY=VALUE lines for the batch script.
 #pragma once
 
 #include <optional>

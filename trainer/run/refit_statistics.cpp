@@ -15,7 +15,7 @@ constexpr std::int64_t kRefitSteps = 20, kRefitSamples = 4096;
 }  // namespace
 
 bool EmaRefit::due(bool stopping) const {
-  constexpr std::int64_t kRarely = 100;  // steps; a refit costs at most about seven
+  constexpr std::int64_t kRarely = 100;  // steps; a refit takes as long as at most seven steps
   const Progress& progress = run_.progress;
   if (run_.engine->ema().state().count == 0) return false;
   if (refitted_ == progress.done && run_.engine->keeps_one_model()) return false;

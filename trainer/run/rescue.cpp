@@ -6,7 +6,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Covers the time for which ranks leave the report of an error to the rank that had it.
+/// Added to both timeouts, because ranks pause for seconds to let the failed rank report its error first.
 constexpr double kRescueSlack_s = 10;
 
 enum class Rescuer { this_rank, other_rank, nobody };

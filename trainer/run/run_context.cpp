@@ -25,7 +25,7 @@ std::unique_ptr<Workload> opened(std::unique_ptr<Workload> workload, comm::World
   return workload;
 }
 
-// The next three may be called during construction, once the members that they read exist.
+// The next two run in the initialiser list, so they may read only members that precede their result.
 
 /// Collective. Whether the microbatches of a step may differ in how many of their labels count.
 bool counts_labels(RunContext& run) {

@@ -44,7 +44,7 @@ class RunContext {
   [[nodiscard]] bool survivors_save() const { return engine->saves_alone() && !peers_write_gradients_; }
 
   // Members are constructed in this order, collectively, and each may use those above it until it is
-  // destroyed. Those without a value from the constructor are set by start().
+  // destroyed. `log`, `options`, `engine` and `constants` are set by start().
   const Config& config;
   comm::World& world;
   RunLog* log = nullptr;

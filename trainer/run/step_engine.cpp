@@ -125,7 +125,7 @@ void StepEngine::close_record(const std::shared_ptr<Record>& record) {
 }
 
 void StepEngine::enqueue(std::int64_t step, float rate, data::Loader& loader, const StepRequests& requests) {
-  // A launcher leaves a second to stop, so on the CPU the request is polled just before the all-reduce.
+  // A launcher may kill the ranks within 1 s, so a CPU step polls for a stop just before its all-reduce.
   const bool polls_late = context_.replica.device() == Device{};
   const bool stop = !polls_late && requests.stop && requests.stop();
   const std::int64_t not_taken = asynchronous() != nullptr ? step - asynchronous()->local_steps() : 0;
@@ -182,7 +182,8 @@ StepResult StepEngine::collect() {
   flight.done.wait();
   StepResult& result = flight.record->result;
   const auto& scalars = *static_cast<const StepScalars*>(flight.record->scalars.data());
-  // On a GPU the event also carries the failures of later steps, so the scalars decide.
+  // On a GPU the event also carries the failures of later steps, so only the scalars show whether this
+  // step was applied.
   const auto failure = flight.done.state()->failure();
   const bool intact = !failure || (saves_alone() && failure->fault() == Fault::communication);
   if (!flight.record->finished || !intact || scalars.step != result.step || scalars.skip == kSkipFailed) {

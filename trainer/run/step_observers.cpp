@@ -1,5 +1,5 @@
-// To add a per-step statistic, derive from StepObserver and list it in make_step_observers() below. Report it
-// with run.note(), or through RunLog and RunEnd (trainer/report/run_log.h) to store it in the run directory.
+// To add a per-step statistic, derive from StepObserver as NoiseScaleObserver does, and list the class in
+// make_step_observers() below. RunLog::statistic() stores its values in metrics.jsonl and TensorBoard.
 #include "trainer/run/step_observers.h"
 
 #include <algorithm>
@@ -10,6 +10,7 @@
 #include "core/system/host_clock.h"
 #include "core/system/host_name.h"
 #include "trainer/report/exchange_cost.h"
+#include "trainer/report/noise_scale.h"
 #include "trainer/run/trace_window.h"
 #include "trainer/setup/balancing.h"
 #include "trainer/step/straggler.h"
@@ -28,15 +29,27 @@ class NoiseScaleObserver final : public StepObserver {
     meter_.note(result.own_square, static_cast<double>(result.gradient_norm));
     report(false);
   }
-  void finish(RunEnd& /*end*/) override { report(true); }
+  void finish(RunEnd& end) override {
+    report(true);
+    if (!latest_) return;
+    end.noise_scale = latest_->samples();
+    run_.note(noise_text(*latest_, run_.plan.global));
+  }
 
  private:
   void report(bool last) {
-    if (const auto scale = meter_.estimate(run_.control, last)) run_.log->noise(run_.progress.done, *scale);
+    const auto scale = meter_.estimate(run_.control, last);
+    if (!scale) return;
+    latest_ = scale;
+    run_.log->statistic(run_.progress.done, "noise_scale",
+                        {{"noise_scale", scale->samples()},
+                         {"gradient_square", scale->gradient_square},
+                         {"gradient_variance", scale->variance}});
   }
 
   RunContext& run_;
   NoiseMeter meter_;
+  std::optional<NoiseScale> latest_;
 };
 
 /// Suggests a period for a rule with local steps, from the cost of its first exchanges.
@@ -134,7 +147,8 @@ StepObservers make_step_observers(RunContext& run) {
   observers.push_back(make_trace_window(run));  // first, so that a trace includes the simulated delay
   observers.push_back(std::make_unique<SimulatedDelay>(run));
   observers.push_back(std::make_unique<EnergyObserver>(run));
-  if (run.engine->asynchronous() != nullptr) return observers;  // the others compare ranks step by step
+  // The following ones communicate between steps, which asynchronous ranks cannot do.
+  if (run.engine->asynchronous() != nullptr) return observers;
   observers.push_back(std::make_unique<ExchangeCostObserver>(run));
   observers.push_back(std::make_unique<StragglerObserver>(run));
   if (run.config.section("run").boolean("noise_scale"))

@@ -19,7 +19,7 @@ class StepObserver {
   /// Before `step` is enqueued; the previous step may still run. `load` is this rank's number of microbatches
   /// relative to an even split.
   virtual void before_step(std::int64_t /*step*/, double /*load*/) {}
-  /// After a step has completed and was logged. A step that all ranks skip for NaN or Inf is left out.
+  /// After a step has completed. A step that all ranks skip together for NaN or Inf is left out.
   virtual void after_step(const StepResult& /*result*/, double /*seconds*/) {}
   /// At a checkpoint or evaluation, where the ranks wait for each other anyway.
   virtual void between_steps() {}

@@ -41,7 +41,7 @@ class StopRequest {
   void end_steps();
   /// Records a completed step, and reserves enough time to stop before the time limit.
   void after_step(double seconds);
-  /// The same for an asynchronous rule, under which stopping takes as long as the slowest group's update.
+  /// The same, given how long the next update of the slowest rank or group takes. For asynchronous rules.
   void after_updates(double slowest_update_s);
   /// The duration of the slowest recent step.
   [[nodiscard]] double step_s() const noexcept { return step_s_; }

@@ -4,11 +4,11 @@
 //   restore                 RunContext::start(): the newest checkpoint, or the initial weights
 //   until the last step:
 //     run_steps()           up to a boundary; StepEngine does forward, backward, all-reduce and update
-//     run_periodic_tasks()  evaluation and checkpoint, while no step is in flight
+//     run_scheduled_tasks() evaluation and checkpoint, while no step is in flight
 //   evaluate, save, report
 //
 // All ranks must take the same branches, or their collectives would not match. So the loop acts on a stop
-// request, the checkpoint timer or a NaN only once a step's all-reduce has carried it to every rank.
+// request, the checkpoint timer or a NaN only once every rank knows of it, usually from a step's all-reduce.
 //
 // Measurements do not belong here: add a StepObserver in step_observers.cpp.
 #include "trainer/run/training.h"
@@ -34,17 +34,17 @@ namespace {
 
 class TrainingLoop {
   /// The body of run(), which adds the handling of errors.
-  Outcome train() {
+  Outcome run_to_end() {
     stop_.poll();  // set-up takes time, and a request that arrived meanwhile should not wait for a step
     // A resumed run may have been interrupted between its checkpoint and the evaluation of the same step.
-    if (!stop_.agreed() && progress_.evaluated != progress_.done) run_periodic_tasks();
+    if (!stop_.agreed() && progress_.evaluated != progress_.done) run_scheduled_tasks();
 
     while (progress_.done < run_.plan.steps && !stop_.agreed() && early_stopping_.reason(progress_).empty()) {
       const std::int64_t boundary = next_boundary();
       run_steps(boundary);
       if (stop_.agreed()) break;
       if (timer_expired_) save_periodic_checkpoint();
-      if (progress_.done == boundary) run_periodic_tasks();
+      if (progress_.done == boundary) run_scheduled_tasks();
     }
 
     average_replicas();
@@ -95,7 +95,7 @@ class TrainingLoop {
     progress_.wire_bytes += result.wire_bytes;
     // Count the step before anything can throw, because a rescue saves the weights under this number.
     if (!result.skipped || !result.agreed) progress_.done = result.step + 1;
-    // A delayed rule may still deliver a request that the last periodic checkpoint has served.
+    // Under a delayed rule, a request can arrive after the save that it asked for, and is then ignored.
     if (result.save && result.reported >= last_periodic_save_) timer_expired_ = true;
     if (result.stop) stop_.agree();
     if (result.skipped && !first_nonfinite_) first_nonfinite_ = result.reported;
@@ -121,7 +121,7 @@ class TrainingLoop {
     return boundary;
   }
 
-  void run_periodic_tasks() {
+  void run_scheduled_tasks() {
     if (progress_.done == 0) return;
     average_replicas();
     check_replicas_agree(run_.replica.store(), progress_.done, run_.control);
@@ -253,7 +253,7 @@ class TrainingLoop {
                    error.hint() + (error.hint().empty() ? "" : "; ") + checkpointer_.newest_text());
     };
     try {
-      Outcome outcome = train();
+      Outcome outcome = run_to_end();
       rescue_.not_needed();
       return outcome;
     } catch (const comm::SharedError& error) {  // all ranks are here, and have saved what they could

@@ -35,7 +35,9 @@ class JobLog final : public RunLog {
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
     locked().evaluation(step, evaluation, best);
   }
-  void noise(std::int64_t step, const NoiseScale& scale) override { locked().noise(step, scale); }
+  void statistic(std::int64_t step, const std::string& event, const NamedValues& values) override {
+    locked().statistic(step, event, values);
+  }
   void checkpoint(std::int64_t step, const std::string& path, double seconds) override {
     locked().checkpoint(step, path, seconds);
   }
@@ -62,7 +64,7 @@ TrainingJob::TrainingJob(JobOptions options)
       }}) {
   TrainingOptions& training = options_.training;
   training.status = &status_;
-  // A stop request would write a checkpoint.
+  // Without the lock, stop requests are ignored: they would write a checkpoint into another job's run.
   training.asked_to_stop = [this, asked = training.asked_to_stop] {
     return asked && !lock_lost_ ? asked() : std::string();
   };

@@ -132,10 +132,10 @@ void run_launch(const RankLauncher& launcher, int ranks, const std::vector<std::
                 "install it or load its module; --launcher takes mpirun or srun");
   const int code = await(child, signals, launcher.checkpoints);
   if (code == 0 || !signals.name().empty()) return;
-  // outcome.json has the first error of all ranks, but only from the moment they own the run directory.
-  trainer::RunOutcome outcome = trainer::read_outcome(directory);
-  if (outcome.status != "failed" || outcome.launch == earlier_launch)
-    outcome = trainer::read_outcome(directory, "error.json");
+  // error.json has the error that the ranks printed. The launcher may have killed them before that.
+  trainer::RunOutcome outcome = trainer::read_outcome(directory, "error.json");
+  const trainer::RunOutcome of_run = trainer::read_outcome(directory);
+  if (outcome.status != "failed" && of_run.launch != earlier_launch) outcome = of_run;
   throw launch_error(code, outcome, ranks, log);
 }
 
