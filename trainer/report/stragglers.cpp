@@ -8,8 +8,8 @@
 #include <span>
 #include <utility>
 
-#include "comm/flight_records.h"
 #include "comm/diagnosis/report.h"
+#include "comm/flight_records.h"
 #include "core/system/host_name.h"
 
 namespace lockstep::trainer {
