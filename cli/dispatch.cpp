@@ -76,7 +76,9 @@ constexpr std::chrono::milliseconds kLetLauncherSee{4000};
 void record_error(const Error& error, const std::string& where) {
   const char* const file = environment_variable("LOCKSTEP_ERROR_FILE");
   if (file == nullptr || ::access(file, F_OK) == 0) return;  // later errors are consequences of the first
-  static_cast<void>(replace_file(file, trainer::JsonFields::text(trainer::failed_outcome(error, where))));
+  if (const auto failure =
+          replace_file(file, trainer::JsonFields::text(trainer::failed_outcome(error, where))))
+    std::fprintf(stderr, "  cannot write %s: %s\n", file, failure.message().c_str());
 }
 
 void print_error(const Error& error, const std::string& origin) {
