@@ -20,9 +20,10 @@ foreach(program compat_collectives compat_fit_line)
   target_link_libraries(${program} PRIVATE lockstep_shared MPI::MPI_CXX)
 endforeach()
 
+# The python3 on PATH when the tests run, which may be another environment than when CMake ran.
 foreach(suite Release_bb44092 Release_36d80bb Release_c98c6eed Programs PyTorch_run PyTorch_own_loop Controls)
   string(TOLOWER compat.${suite} test)
-  add_test(NAME ${test} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/check.py ${suite} --program $<TARGET_FILE:lockstep>
+  add_test(NAME ${test} COMMAND env python3 ${CMAKE_CURRENT_SOURCE_DIR}/check.py ${suite} --program $<TARGET_FILE:lockstep>
                                 --build ${CMAKE_CURRENT_BINARY_DIR} --mpiexec ${MPIEXEC_EXECUTABLE} --build-type $<CONFIG>)
   lockstep_mpi_properties(${test} 1)
 endforeach()

@@ -16,6 +16,7 @@
 #include "block.h"
 #include "runtime.h"
 
+// NOLINTBEGIN(bugprone-reserved-identifier): CUDA's own names
 // A block's threads run on one thread of the host, one block after another.
 #undef __shared__
 #define __shared__ thread_local
@@ -165,3 +166,4 @@ template <class T>
 T __ldcs(const T* from) {
   return *from;
 }
+// NOLINTEND(bugprone-reserved-identifier)

@@ -59,6 +59,7 @@ constexpr Epilogue kGelu{Activation::gelu_tanh};
 template <class Pointer>
 Pointer step(Pointer data, std::int64_t elements, std::size_t bytes) {
   if (data == nullptr) return nullptr;
+  // NOLINTNEXTLINE(performance-no-int-to-ptr): serves const and mutable pointers alike
   return reinterpret_cast<Pointer>(reinterpret_cast<std::uintptr_t>(data) +
                                    static_cast<std::size_t>(elements) * bytes);
 }

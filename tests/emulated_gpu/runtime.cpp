@@ -63,12 +63,13 @@ using emulated_gpu::enqueue;
 using emulated_gpu::hardware;
 
 // What the project calls, as the headers of CUDA declare it.
+// NOLINTBEGIN(readability-identifier-naming): the parameter names of CUDA's header
 extern "C" {
 
 cudaError_t cudaGetLastError() { return std::exchange(last_error, cudaSuccess); }
-const char* cudaGetErrorString(cudaError_t status) {
-  if (status == cudaErrorInvalidConfiguration) return "invalid configuration argument";
-  return status == cudaErrorMemoryAllocation ? "out of memory" : "refused by the emulated GPU";
+const char* cudaGetErrorString(cudaError_t error) {
+  if (error == cudaErrorInvalidConfiguration) return "invalid configuration argument";
+  return error == cudaErrorMemoryAllocation ? "out of memory" : "refused by the emulated GPU";
 }
 
 cudaError_t cudaGetDeviceCount(int* count) {
@@ -101,47 +102,47 @@ cudaError_t cudaRuntimeGetVersion(int* version) { return cudaDriverGetVersion(ve
 
 constexpr std::size_t kMemory = std::size_t{8} << 30, kAlignment = 256;
 
-cudaError_t cudaMalloc(void** data, std::size_t bytes) {
-  if (bytes > kMemory) return answer(cudaErrorMemoryAllocation);
-  *data = std::aligned_alloc(kAlignment, (bytes + kAlignment - 1) / kAlignment * kAlignment);
-  return answer(*data == nullptr ? cudaErrorMemoryAllocation : cudaSuccess);
+cudaError_t cudaMalloc(void** devPtr, std::size_t size) {
+  if (size > kMemory) return answer(cudaErrorMemoryAllocation);
+  *devPtr = std::aligned_alloc(kAlignment, (size + kAlignment - 1) / kAlignment * kAlignment);
+  return answer(*devPtr == nullptr ? cudaErrorMemoryAllocation : cudaSuccess);
 }
-cudaError_t cudaFree(void* data) {
-  std::free(data);
+cudaError_t cudaFree(void* devPtr) {
+  std::free(devPtr);
   return cudaSuccess;
 }
-cudaError_t cudaHostAlloc(void** data, std::size_t bytes, unsigned /*flags*/) {
-  return cudaMalloc(data, bytes);
+cudaError_t cudaHostAlloc(void** pHost, std::size_t size, unsigned /*flags*/) {
+  return cudaMalloc(pHost, size);
 }
-cudaError_t cudaFreeHost(void* data) { return cudaFree(data); }
+cudaError_t cudaFreeHost(void* ptr) { return cudaFree(ptr); }
 cudaError_t cudaMemGetInfo(std::size_t* free, std::size_t* total) {
   *free = *total = kMemory;
   return cudaSuccess;
 }
-cudaError_t cudaMemcpyAsync(void* to, const void* from, std::size_t bytes, cudaMemcpyKind /*kind*/,
+cudaError_t cudaMemcpyAsync(void* dst, const void* src, std::size_t count, cudaMemcpyKind /*kind*/,
                             cudaStream_t stream) {
-  enqueue(stream, [=] { std::memmove(to, from, bytes); });
+  enqueue(stream, [=] { std::memmove(dst, src, count); });
   return cudaSuccess;
 }
-cudaError_t cudaMemcpy(void* to, const void* from, std::size_t bytes, cudaMemcpyKind kind) {
-  return cudaMemcpyAsync(to, from, bytes, kind, nullptr);
+cudaError_t cudaMemcpy(void* dst, const void* src, std::size_t count, cudaMemcpyKind kind) {
+  return cudaMemcpyAsync(dst, src, count, kind, nullptr);
 }
-cudaError_t cudaMemcpy2DAsync(void* to, std::size_t to_step, const void* from, std::size_t from_step,
+cudaError_t cudaMemcpy2DAsync(void* dst, std::size_t dpitch, const void* src, std::size_t spitch,
                               std::size_t width, std::size_t height, cudaMemcpyKind /*kind*/,
                               cudaStream_t stream) {
   enqueue(stream, [=] {
     for (std::size_t row = 0; row < height; ++row)
-      std::memcpy(static_cast<char*>(to) + row * to_step, static_cast<const char*>(from) + row * from_step,
+      std::memcpy(static_cast<char*>(dst) + row * dpitch, static_cast<const char*>(src) + row * spitch,
                   width);
   });
   return cudaSuccess;
 }
-cudaError_t cudaMemsetAsync(void* data, int value, std::size_t bytes, cudaStream_t stream) {
-  enqueue(stream, [=] { std::memset(data, value, bytes); });
+cudaError_t cudaMemsetAsync(void* devPtr, int value, std::size_t count, cudaStream_t stream) {
+  enqueue(stream, [=] { std::memset(devPtr, value, count); });
   return cudaSuccess;
 }
-cudaError_t cudaMemset(void* data, int value, std::size_t bytes) {
-  return cudaMemsetAsync(data, value, bytes, nullptr);
+cudaError_t cudaMemset(void* devPtr, int value, std::size_t count) {
+  return cudaMemsetAsync(devPtr, value, count, nullptr);
 }
 cudaError_t cudaIpcGetMemHandle(cudaIpcMemHandle_t* /*handle*/, void* /*data*/) {
   return answer(cudaErrorNotSupported);
@@ -161,8 +162,8 @@ cudaError_t cudaStreamDestroy(cudaStream_t stream) {
 }
 cudaError_t cudaStreamSynchronize(cudaStream_t /*stream*/) { return answer(hardware.fault); }
 cudaError_t cudaStreamQuery(cudaStream_t /*stream*/) { return answer(hardware.fault); }
-cudaError_t cudaLaunchHostFunc(cudaStream_t stream, cudaHostFn_t work, void* data) {
-  enqueue(stream, [=] { work(data); });
+cudaError_t cudaLaunchHostFunc(cudaStream_t stream, cudaHostFn_t fn, void* data) {
+  enqueue(stream, [=] { fn(data); });
   return cudaSuccess;
 }
 
@@ -181,8 +182,8 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
 }
 cudaError_t cudaEventQuery(cudaEvent_t /*event*/) { return cudaSuccess; }
 cudaError_t cudaEventSynchronize(cudaEvent_t /*event*/) { return answer(hardware.fault); }
-cudaError_t cudaEventElapsedTime(float* milliseconds, cudaEvent_t from, cudaEvent_t to) {
-  *milliseconds = std::chrono::duration<float, std::milli>(to->at - from->at).count();
+cudaError_t cudaEventElapsedTime(float* ms, cudaEvent_t start, cudaEvent_t end) {
+  *ms = std::chrono::duration<float, std::milli>(end->at - start->at).count();
   return cudaSuccess;
 }
 /// A stream that waits for a captured one is captured with it.
@@ -205,17 +206,17 @@ cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t* graph) {
   *graph = new CUgraph_st{std::move(stream->recording->work)};
   return cudaSuccess;
 }
-cudaError_t cudaGraphInstantiate(cudaGraphExec_t* executable, cudaGraph_t graph,
+cudaError_t cudaGraphInstantiate(cudaGraphExec_t* pGraphExec, cudaGraph_t graph,
                                  unsigned long long /*flags*/) {
-  *executable = new CUgraphExec_st{graph->work};
+  *pGraphExec = new CUgraphExec_st{graph->work};
   return cudaSuccess;
 }
-cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream) {
-  for (const auto& work : executable->work) enqueue(stream, work);
+cudaError_t cudaGraphLaunch(cudaGraphExec_t graphExec, cudaStream_t stream) {
+  for (const auto& work : graphExec->work) enqueue(stream, work);
   return cudaSuccess;
 }
-cudaError_t cudaGraphExecDestroy(cudaGraphExec_t executable) {
-  delete executable;
+cudaError_t cudaGraphExecDestroy(cudaGraphExec_t graphExec) {
+  delete graphExec;
   return cudaSuccess;
 }
 cudaError_t cudaGraphDestroy(cudaGraph_t graph) {
@@ -224,3 +225,4 @@ cudaError_t cudaGraphDestroy(cudaGraph_t graph) {
 }
 
 }  // extern "C"
+// NOLINTEND(readability-identifier-naming)

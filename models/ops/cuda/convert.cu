@@ -59,11 +59,11 @@ __global__ void store_views_kernel(Cutting c, const ImageView* views, T* stored,
     const std::uint8_t* from = from_row < 0 || from_col < 0
                                    ? nullptr
                                    : c.pixels + static_cast<std::int64_t>(w.image) * c.channels * plane +
-                                         from_row * c.width + from_col;
+                                         std::int64_t{from_row} * c.width + from_col;
     const bool blank = c.blanks(w, row, col);
     const int offset_in_plane = c.rows_last ? col * c.seen_height + row : pixel;
     for (int k = 0; k < c.channels; ++k) {
-      const float value = from == nullptr ? 0.0F : static_cast<float>(from[k * plane]);
+      const float value = from == nullptr ? 0.0F : static_cast<float>(from[std::int64_t{k} * plane]);
       const float number = __fadd_rn(__fmul_rn(value, c.scale[k]), c.offset[k]);  // as the host rounds it
       stored[c.channels_last ? static_cast<std::int64_t>(i) * c.channels + k
                              : (static_cast<std::int64_t>(sample) * c.channels + k) * seen +

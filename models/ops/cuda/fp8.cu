@@ -175,10 +175,11 @@ __device__ __forceinline__ void store_transposed(const std::uint32_t (&columns)[
     tile[k * kPacks + threadIdx.x % kPacks][threadIdx.x / kPacks] = columns[k / 4][k % 4];
   __syncthreads();
   const int part = static_cast<int>(threadIdx.x) % 8;  // 16 rows
+  const int first_of_part = part * 16;
 #pragma unroll
   for (int column = static_cast<int>(threadIdx.x) / 8; column < kEach * kPacks; column += kBlockThreads / 8) {
-    if (column >= left.columns || part * 16 >= left.rows) continue;
-    *reinterpret_cast<uint4*>(to + column * rows + part * 16) =
+    if (column >= left.columns || first_of_part >= left.rows) continue;
+    *reinterpret_cast<uint4*>(to + column * rows + first_of_part) =
         *reinterpret_cast<const uint4*>(&tile[column % kEach * kPacks + column / kEach][part * 4]);
   }
 }
@@ -193,8 +194,8 @@ __global__ void __launch_bounds__(kBlockThreads) fp8_kernel(Pair pair) {
   const auto across = static_cast<unsigned>((width + kTileColumns - 1) / kTileColumns);
   const std::int64_t first_row = static_cast<std::int64_t>(tile / across) * kTileRows;
   const std::int64_t first_column = static_cast<std::int64_t>(tile % across) * kTileColumns;
-  const std::int64_t row = first_row + threadIdx.x / kPacks * kRows;
-  const std::int64_t column = first_column + threadIdx.x % kPacks * 8;
+  const std::int64_t row = first_row + std::int64_t{threadIdx.x / kPacks} * kRows;
+  const std::int64_t column = first_column + std::int64_t{threadIdx.x % kPacks} * 8;
   Block block = {};
   float sums[8] = {};
   if (column < width && row < rows) block = load_block<kFormat>(copy, row * width + column, sums);
@@ -215,8 +216,8 @@ __global__ void __launch_bounds__(kBlockThreads)
   constexpr int kEach = 16;
   const std::int64_t first_row = static_cast<std::int64_t>(blockIdx.y) * kTileRows;
   const std::int64_t first_column = static_cast<std::int64_t>(blockIdx.x) * kEach * kPacks;
-  const std::int64_t row = first_row + threadIdx.x / kPacks * kRows;
-  const std::int64_t column = first_column + threadIdx.x % kPacks * kEach;
+  const std::int64_t row = first_row + std::int64_t{threadIdx.x / kPacks} * kRows;
+  const std::int64_t column = first_column + std::int64_t{threadIdx.x % kPacks} * kEach;
   uint4 given[kRows] = {};
   if (column < rows.width && row < rows.count)
 #pragma unroll

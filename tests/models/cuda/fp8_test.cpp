@@ -101,12 +101,12 @@ TEST(Fp8Copies, hold_every_number_rounded_once_as_it_lies_and_turned) {
 TEST(Fp8Copies, bound_outliers_and_keep_what_is_not_finite) {
   LOCKSTEP_NEEDS_FP8();
   std::vector<float> x(std::size_t{4096} * 16, 1);
-  x[5 * 16] = 1e6F;  // in a row that the scale does not see
+  x[std::size_t{5} * 16] = 1e6F;  // in a row that the scale does not see
   x[5 * 16 + 1] = INFINITY;
   x[5 * 16 + 2] = NAN;
   const Copies copies = copies_of(x, {4096, 16}, cuda::Fp8::e4m3);
   EXPECT_EQ(copies.same[0], __nv_cvt_float_to_fp8(16, __NV_SATFINITE, __NV_E4M3));
-  EXPECT_EQ(copies.same[5 * 16], 0x7e) << "448";
+  EXPECT_EQ(copies.same[std::size_t{5} * 16], 0x7e) << "448";
   EXPECT_EQ(copies.same[5 * 16 + 1] & 0x7f, 0x7f) << "NaN";
   EXPECT_EQ(copies.same[5 * 16 + 2] & 0x7f, 0x7f);
   std::vector<float> late(std::size_t{4096} * 16);

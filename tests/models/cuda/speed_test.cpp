@@ -69,7 +69,7 @@ class Fp8Speed {
   }
 
  private:
-  static constexpr Rows kRows{32 * 1024, 3072};
+  static constexpr Rows kRows{32768, 3072};
   static constexpr std::size_t kBytes = std::size_t{32} * 1024 * 3072;
   Device device_{DeviceKind::cuda, 0};
   std::unique_ptr<Stream> stream_ = make_stream(device_, {});

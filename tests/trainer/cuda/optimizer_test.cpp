@@ -190,11 +190,14 @@ INSTANTIATE_TEST_SUITE_P(iterations, GpuMuon, ::testing::Values("4", "5"));
 
 TEST_P(GpuMuon, matrices_agree_with_the_host) {
   LOCKSTEP_NEEDS_VISIBLE_GPU();
-  const std::vector<SlotSpec> matrices{
-      {"a.weight", Shape{96, 40}, {}, true, 1},     {"b.weight", Shape{40, 96}, {}, true, 1},
-      {"c.weight", Shape{3 * 33, 17}, {}, true, 3}, {"d.weight", Shape{128, 512}, {}, true, 1, 0.5f},
-      {"e.weight", Shape{128, 512}, {}, true, 1},   {"f.weight", Shape{50, 7}},
-      {"g.weight", Shape{24, 24}, {}, true, 1},     {"h.weight", Shape{9, 200}, {}, true, 1}};
+  const std::vector<SlotSpec> matrices{{"a.weight", Shape{96, 40}, {}, true, 1},
+                                       {"b.weight", Shape{40, 96}, {}, true, 1},
+                                       {"c.weight", Shape{std::int64_t{3} * 33, 17}, {}, true, 3},
+                                       {"d.weight", Shape{128, 512}, {}, true, 1, 0.5f},
+                                       {"e.weight", Shape{128, 512}, {}, true, 1},
+                                       {"f.weight", Shape{50, 7}},
+                                       {"g.weight", Shape{24, 24}, {}, true, 1},
+                                       {"h.weight", Shape{9, 200}, {}, true, 1}};
   const Pairs settings{{"weight_decay", "0.3"}, {"iterations", GetParam()}};
   const RateFactors factors{1, 2, 1, 1, 0, 1, 1, 1};
   OptimizerRig host(matrices, "muon", settings, {}, factors), gpu(matrices, "muon", settings, kGpu, factors);

@@ -47,6 +47,7 @@ bool survives(comm::World& world, const fs::path& directory, const Overrides& ov
 }  // namespace
 }  // namespace lockstep::trainer
 
+// NOLINTNEXTLINE(bugprone-exception-escape): an exception should abort this rank, and so fail the test
 int main(int argc, char** argv) {
   using namespace lockstep;
   const auto world = comm::make_mpi_world(&argc, &argv);

@@ -29,14 +29,14 @@ __global__ void rms_forward(const T* x, const float* weight, T* y, float* invers
   for_rows(rows.count, [&](std::int64_t row, int lane) {
     const T* from = x + row * rows.width;
     float squares = 0;
-    for (std::int64_t at = lane * kCount; at < rows.width; at += 32 * kCount) {
+    for (std::int64_t at = std::int64_t{lane} * kCount; at < rows.width; at += std::int64_t{32} * kCount) {
       const auto v = AlignedVector<T, kCount>::load(from + at);
 #pragma unroll
       for (int i = 0; i < kCount; ++i) squares += to_float(v.values[i]) * to_float(v.values[i]);
     }
     const float inverse = 1.0F / sqrtf(warp_sum(squares) / static_cast<float>(rows.width) + epsilon);
     if (lane == 0) inverses[row] = inverse;
-    for (std::int64_t at = lane * kCount; at < rows.width; at += 32 * kCount) {
+    for (std::int64_t at = std::int64_t{lane} * kCount; at < rows.width; at += std::int64_t{32} * kCount) {
       auto v = AlignedVector<T, kCount>::load(from + at);
 #pragma unroll
       for (int i = 0; i < kCount; ++i)
@@ -54,7 +54,7 @@ __global__ void rms_backward(const T* x, const T* dy, const float* weight, const
     const std::int64_t first = row * rows.width;
     const float inverse = inverses[row];
     float product = 0;
-    for (std::int64_t at = lane * kCount; at < rows.width; at += 32 * kCount) {
+    for (std::int64_t at = std::int64_t{lane} * kCount; at < rows.width; at += std::int64_t{32} * kCount) {
       const auto v = AlignedVector<T, kCount>::load(x + first + at);
       const auto g = AlignedVector<T, kCount>::load(dy + first + at);
 #pragma unroll
@@ -62,7 +62,7 @@ __global__ void rms_backward(const T* x, const T* dy, const float* weight, const
         product += to_float(g.values[i]) * weight_at(weight, at + i) * to_float(v.values[i]);
     }
     const float mean = warp_sum(product) * inverse / static_cast<float>(rows.width);
-    for (std::int64_t at = lane * kCount; at < rows.width; at += 32 * kCount) {
+    for (std::int64_t at = std::int64_t{lane} * kCount; at < rows.width; at += std::int64_t{32} * kCount) {
       const auto v = AlignedVector<T, kCount>::load(x + first + at);
       const auto g = AlignedVector<T, kCount>::load(dy + first + at);
       AlignedVector<T, kCount> to{};

@@ -29,8 +29,8 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int, ncclUniqueId, int, nc
   if (config->minCTAs > config->maxCTAs) return ncclInvalidArgument;  // also if the latter is unset
   return create(comm, 0);
 }
-ncclResult_t ncclCommSplit(ncclComm_t, int colour, int, ncclComm_t* comm, ncclConfig_t*) {
-  return create(comm, colour);
+ncclResult_t ncclCommSplit(ncclComm_t, int color, int, ncclComm_t* comm, ncclConfig_t*) {
+  return create(comm, color);
 }
 ncclResult_t ncclCommUserRank(const ncclComm_t, int*) { return ncclSuccess; }
 ncclResult_t ncclGroupStart() { return ncclSuccess; }
@@ -50,14 +50,14 @@ ncclResult_t ncclReduceScatter(const void*, void*, size_t, ncclDataType_t, ncclR
 ncclResult_t ncclAllGather(const void*, void*, size_t, ncclDataType_t, ncclComm_t comm, cudaStream_t) {
   return count_collective(comm);
 }
-ncclResult_t ncclMemAlloc(void** data, size_t bytes) {
-  return cudaMalloc(data, bytes) == cudaSuccess ? ncclSuccess : ncclUnhandledCudaError;
+ncclResult_t ncclMemAlloc(void** ptr, size_t size) {
+  return cudaMalloc(ptr, size) == cudaSuccess ? ncclSuccess : ncclUnhandledCudaError;
 }
-ncclResult_t ncclMemFree(void* data) {
-  return cudaFree(data) == cudaSuccess ? ncclSuccess : ncclUnhandledCudaError;
+ncclResult_t ncclMemFree(void* ptr) {
+  return cudaFree(ptr) == cudaSuccess ? ncclSuccess : ncclUnhandledCudaError;
 }
-ncclResult_t ncclCommWindowRegister(ncclComm_t, void* data, size_t, ncclWindow_t* window, int) {
-  *window = static_cast<ncclWindow_t>(data);
+ncclResult_t ncclCommWindowRegister(ncclComm_t, void* buff, size_t, ncclWindow_t* window, int) {
+  *window = static_cast<ncclWindow_t>(buff);
   return ++fake_nccl->registered, ncclSuccess;
 }
 ncclResult_t ncclCommDestroy(ncclComm_t) { return ++fake_nccl->destroyed, ncclSuccess; }
