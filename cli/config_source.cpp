@@ -40,7 +40,8 @@ ConfigSource ConfigSource::recipe(const std::string& file) {
   keep_piped_text(file, source.text_);
   if (file.ends_with(".py"))
     source.text_ = "model: {name: torch, torch: {file: " + to_text(YamlScalar{file, true}) +
-                   "}}\noptimizer: adamw\nrate: {peak: 0.001}\nbatch: {per_rank: 32}\ntrain: {epochs: 10}\n";
+                   "}}\noptimizer:\n  name: adamw # automatic\nrate:\n  peak: 0.001 # automatic\n"
+                   "batch: {per_rank: 32}\ntrain: {epochs: 10}\n";
   return source;
 }
 

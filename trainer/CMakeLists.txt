@@ -31,7 +31,10 @@ lockstep_library(
           external/external_spec.cpp
           external/external_workload.cpp
           external/python.cpp
+          external/torch_data.cpp
+          external/torch_metrics.cpp
           external/torch_model.cpp
+          external/torch_optimizer.cpp
           files/file_broadcast.cpp
           files/line_file.cpp
           files/png.cpp

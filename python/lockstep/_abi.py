@@ -130,6 +130,7 @@ class Pass(Structure):
         ("bucket_ends", POINTER(c_int64)),
         ("bucket_count", c_int64),
         ("log", CFUNCTYPE(None, c_void_p, c_char_p)),
+        ("step", c_int64),
     ]
 
     def note(self, text: str) -> None:

@@ -135,6 +135,14 @@ class Datasets:
                 differing = sorted(set(names) ^ set(expected)) or names
                 raise LockstepError(f"{message}: {listing(differing)}", "give all splits the same classes", DATA)
 
+    def spread(self, training: bool, count: int) -> list[Any]:
+        """Samples from all over the split for a trial pass, the same on all ranks. There may be fewer than `count`."""
+        size = len(self.splits[training])
+        count = min(count, size)
+        indices = tuple(i * (size - 1) // max(count - 1, 1) for i in range(count))
+        with self.script.setting_up():
+            return self.samples(Request(training, 0, 0, indices))
+
     def samples(self, request: Request) -> list[Any]:
         fetched = self._fetch(request, reads_batches(self.splits[request.training]))
         return fetched if isinstance(fetched, list) else list(self._fetch(request, False))

@@ -5,49 +5,48 @@ from __future__ import annotations
 import ctypes
 import io
 import json
+import operator
 import os
 import sys
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import torch
 
-from . import _abi, _export, _flags
-from ._datasets import Datasets
+from . import _abi, _export, _flags, _pass_collectives
+from ._data import Data
 from ._library import CONFIG, LockstepError, library
 from ._loader import Loader, request_of
-from ._messages import as_error, note, notes, with_status
+from ._messages import as_error, findings, note, notes, recipe, with_status
 from ._predict import Predictor
 from ._replica import Replica
 from ._runner import Runner
-from ._script import Arguments, Script, Task
+from ._script import Script, replacing
 from ._settings import Settings
+from ._task import Arguments, Plan, Task
 
 
 class Frontend:
-    """Its public methods are the requests."""
+    """Its public methods are the requests, and so are those of its attributes, such as "data.split"."""
 
     script: Script
     runner: Runner
 
     def __init__(self) -> None:
-        self.loader: Loader | None = None
+        self.data: Data | None = None
+        self.plan: Plan | None = None
         self.failure: LockstepError | None = None
-        self.data_failure = LockstepError("the file defines no dataset()")
         self.opened = ""
+        self.replies = threading.local()  # an emergency checkpoint is saved by another thread
+
+    @property
+    def loader(self) -> Loader | None:
+        return self.data.loader if self.data else None
 
     def open(
-        self,
-        file: str,
-        args: dict[str, Any],
-        workers: int,
-        seed: int,
-        purpose: str,
-        run: str,
-        run_copy: bool,
-        train_split: str,
-        eval_split: str,
+        self, file: str, args: dict[str, Any], seed: int, purpose: str, run: str, run_copy: bool, data: dict[str, Any]
     ) -> None:
         """Runs before MPI starts. Its errors are raised by later requests, when ranks can agree on them."""
         if purpose == "check" and file == self.opened:
@@ -55,45 +54,32 @@ class Frontend:
         self.opened, self.failure = file, None
         torch.set_num_threads(1)  # as in the workers
         _flags.watch_benchmark()
+        _pass_collectives.take_over()
         try:
             self.script = Script(file, Task(Arguments.from_paths(args), seed), run, run_copy)
             if purpose != "train" and self.script.record:
                 self.script.restore_task()
-            if self.script.defines("dataset") and purpose != "check":
-                self._open_data(purpose, workers, train_split, eval_split)
-            elif not self.script.defines("dataset"):
-                self._check_without_dataset(workers)
+            self.data = Data(self.script, purpose, **data)
         except BaseException as error:
             self.failure = as_error(error, CONFIG, f"importing '{file}' raised ")
-
-    def _check_without_dataset(self, workers: int) -> None:
-        if self.script.defines("collate"):
-            raise LockstepError("the file defines collate() but no dataset()", "transform HDF5 batches in loss()")
-        if workers:
-            note("model.torch.workers has no effect without dataset(): data.threads applies to the HDF5 loader")
-
-    def _open_data(self, purpose: str, workers: int, train_split: str, eval_split: str) -> None:
-        known = purpose != "train" and bool(self.script.record)
-        try:
-            datasets = Datasets(self.script, train_split, eval_split, needs_training=not known)
-        except LockstepError as error:
-            if not (known and purpose == "infer"):
-                raise
-            self.data_failure = error
-            return
-        # Only a worker can stay in the run's working directory.
-        self.loader = Loader(datasets, 0 if purpose == "infer" else max(workers, self.script.moved))
-        if not known:
-            datasets.fill_task()
 
     def has_dataset(self) -> bool:
         return self.script.defines("dataset")
 
-    def split(self, training: bool) -> dict[str, Any]:
-        assert self.loader
-        datasets = self.loader.datasets
-        name = f"dataset('{datasets.names[training]}')"
-        return {"name": name, "samples": len(datasets.splits[training]), "prefetch": 2 * len(self.loader.workers)}
+    def set_plan(self, **plan: Any) -> None:
+        assert self.data
+        self.plan = Plan(**plan)
+        self.script.task.steps, self.script.task.steps_per_epoch = self.plan.steps, self.plan.steps_per_epoch
+        self.data.set_plan(self.plan)
+
+    def make_optimizer(self, **settings: Any) -> None:
+        return None
+
+    def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
+        pass
+
+    def recipe(self) -> dict[str, str]:
+        return recipe
 
     def configure(self, args: dict[str, Any], **settings: Any) -> None:
         self.settings, task = Settings(**settings), self.script.task
@@ -103,6 +89,8 @@ class Frontend:
 
     def keep_copy(self, run: str) -> None:
         self.script.keep_copy(run)
+        with replacing(Path(run, "checks.json")) as partial:
+            partial.write_text(json.dumps({"findings": findings}, indent=2) + "\n")
         note(f"PyTorch {torch.__version__} in {sys.executable}")
 
     def take_notes(self) -> list[str]:
@@ -114,7 +102,8 @@ class Frontend:
         return self.runner.profile
 
     def predict(self, inputs: list[str], output: str) -> dict[str, Any]:
-        self.predictor = Predictor(self.runner, self.loader.datasets if self.loader else self.data_failure, inputs)
+        assert self.data
+        self.predictor = Predictor(self.runner, self.loader.datasets if self.loader else self.data.failure, inputs)
         return self.predictor.begin(output)
 
     def next_prediction(self) -> dict[str, Any]:
@@ -132,17 +121,19 @@ class Frontend:
     def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
         if self.failure and method != b"open":
             raise self.failure
-        self.reply = json.dumps(getattr(self, method.decode())(**json.loads(arguments) or {})).encode()
-        reply[0] = self.reply
+        result = operator.attrgetter(method.decode())(self)(**json.loads(arguments) or {})
+        reply[0] = self.replies.last = json.dumps(result).encode()
 
     def _describe(self, _: int, task: Any, spec: Any) -> None:
         kind = Replica if self.settings.training else Runner
-        self.runner = kind(self.script, self.loader, self.settings, task.contents)
+        self.runner = kind(self.script, self.loader, self.settings, task.contents, self.plan)
         spec[0] = self.spec = self.runner.describe(task.contents)
 
     def _on_pass(self, method: str) -> Any:
         def callback(_: int, call: Any) -> None:
-            with self.runner.on_stream(call.contents):
+            if self.plan:
+                self.script.task.step = call.contents.step
+            with self.runner.on_stream(call.contents.stream):
                 getattr(self.runner, method)(call.contents)
 
         return _abi.OnPass(with_status(callback))
@@ -178,5 +169,5 @@ def run_command(arguments: list[str]) -> int:
     try:
         return int(library().lockstep_private_main(len(words), argv, ctypes.byref(callbacks)))
     finally:
-        if frontend.loader:
-            frontend.loader.close()
+        if frontend.data:
+            frontend.data.close()

@@ -45,6 +45,10 @@ class Loader:
         del self.results[request]
         return result.result()
 
+    def size(self, request: Request) -> int | None:
+        """The number of samples in a microbatch that has been read, if that is not always what the trainer asks for."""
+        return None
+
     def _result(self, request: Request) -> Future[Any]:
         self.prefetch(request)
         if request not in self.results:

@@ -7,7 +7,7 @@ import os
 import re
 import traceback
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Literal
 
 import torch
 
@@ -26,11 +26,31 @@ CONTEXT_LOSS = re.compile(
 )
 
 notes: list[str] = []
+recipe: dict[str, str] = {}  # for the start-up summary; see Workload::recipe() in trainer/run/workload.h
+findings: list[dict[str, str]] = []  # the results of the checks before step 1, which `lockstep check` prints
 
 
 def note(text: str) -> None:
     if text not in notes:
         notes.append(text)
+
+
+def warn(text: str) -> None:
+    """For what probably makes the result differ from that of the user's own loop."""
+    note("warning: " + text)
+
+
+def finding(topic: str, level: Literal["ok", "skipped", "corrected", "warning"], text: str) -> None:
+    """Records the result of a check, and logs it if Lockstep or the user has to act on it."""
+    if (entry := {"topic": topic, "level": level, "text": text}) not in findings:
+        findings.append(entry)
+    if level in ("corrected", "warning"):
+        (warn if level == "warning" else note)(text)
+
+
+def chosen(text: str) -> str:
+    """Marks an entry of `recipe` that neither the file nor the config has set."""
+    return text + " (chosen by Lockstep)"
 
 
 def listing(names: Iterable[str]) -> str:

@@ -79,8 +79,6 @@ def reject_aliases(model: nn.Module) -> None:
 def reject_unsupported(model: nn.Module) -> None:
     for name, module in model.named_modules():
         where = f"'{name}'" if name else "the model"
-        if isinstance(module, nn.SyncBatchNorm):
-            raise LockstepError(f"SyncBatchNorm ({where}) is not supported", "use BatchNorm or GroupNorm")
         if isinstance(module, (nn.DataParallel, nn.parallel.DistributedDataParallel)):
             raise LockstepError(
                 f"{type(module).__name__} ({where}) is not supported", "return the module that it wraps"

@@ -12,7 +12,7 @@ import torch.nn.functional as F
 
 from ._library import DATA, LockstepError
 from ._messages import note
-from ._nested import map_leaves, tensors_in
+from ._nested import tensors_in
 from ._script import Script
 from ._settings import Settings
 
@@ -68,6 +68,7 @@ class Objective:
         self.output: Any = None
         self.rows: Any = None
         self.builtin_metrics = bool(self.hdf5) and not self.own
+        self.needs_graph = False  # the count of the loss is read from its autograd graph
         self.soft_labels: bool | None = None
         self.detectors: list[torch.nn.Module] = []  # in training mode for the loss, unlike their layers
         self.shifts_labels = any(
@@ -91,8 +92,15 @@ class Objective:
             raise LockstepError("class_weights has no effect, because the model computes its loss", OWN_LOSS)
         return Loss(self._checked(mean).mean)
 
-    def inspect(self, batch: Any) -> float | None:
-        """Checks the targets of a default loss while the batch is on the host, and returns the number of labels."""
+    def inspect(self, batch: Any, size: int | None = None) -> float | None:
+        """Checks the targets of a default loss while the batch is on the host, and returns the number of labels.
+
+        `size` is the number of samples, if that varies between microbatches.
+        """
+        labels = self._count_labels(batch)
+        return size if labels is None else labels
+
+    def _count_labels(self, batch: Any) -> float | None:
         if self.own:
             return None
         if is_pair(batch):
@@ -204,47 +212,6 @@ class Objective:
     def _mismatch(self, output: torch.Tensor, target: torch.Tensor) -> LockstepError:
         shapes = f"an output of shape {list(output.shape)} with targets of shape {list(target.shape)}"
         return LockstepError(f"the loss {self.options['name']} cannot compare {shapes}", OWN_LOSS, DATA)
-
-    def evaluate(self, batch: Any, samples: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
-        """Returns the loss, and a sum and a count per metric."""
-        self.model.eval()  # the file's functions may have called train()
-        for detector in self.detectors:
-            detector.training = True
-        outputs = []
-        if self.script.defines("metrics"):
-            untouched = map_leaves(lambda leaf: leaf.clone() if isinstance(leaf, torch.Tensor) else leaf, batch)
-            return self.loss(batch, False), self._own_metrics(untouched, samples)
-        if self.builtin_metrics or isinstance(self.model, torch.jit.ScriptModule):
-            return self.loss(batch, False), {}
-        target = batch[1] if is_pair(batch) else batch.get("labels") if isinstance(batch, Mapping) else None
-        with self.model.register_forward_hook(lambda _model, _inputs, output: outputs.append(main_output(output))):
-            loss = self.loss(batch, False)
-        return loss, self._accuracy(outputs[0], target) if len(outputs) == 1 else {}
-
-    def _own_metrics(self, batch: Any, samples: int) -> dict[str, tuple[float, float]]:
-        self.model.eval()
-        metrics, sums = self.script.module.metrics(self.model, batch), {}
-        if not isinstance(metrics, Mapping) or "loss" in metrics or "samples" in metrics:
-            message = "metrics() must return a dict, without the keys 'loss' and 'samples'"
-            raise LockstepError(message, "return {name: mean} or {name: (sum, count)}")
-        for name, value in metrics.items():
-            what = f"the metric '{name}'"
-            if isinstance(value, (tuple, list)) and len(value) == 2:
-                sums[str(name)] = scalar(value[0], what), scalar(value[1], what)
-            else:
-                sums[str(name)] = scalar(value, what) * samples, samples
-        return sums
-
-    def _accuracy(self, output: Any, target: Any) -> dict[str, tuple[float, float]]:
-        """Only for a classifier. Under the user's loss, an output of another width may be an embedding."""
-        if not (isinstance(output, torch.Tensor) and isinstance(target, torch.Tensor)) or target.is_floating_point():
-            return {}
-        if output.ndim != 2 or output.shape[1] < 2 or output.shape[:1] != target.shape:
-            return {}
-        if self.own and output.shape[1] != self.script.task.classes:
-            return {}
-        counted = target.long() != self.options["ignore_index"]
-        return {"accuracy": (float(((output.argmax(1) == target) & counted).sum()), float(counted.sum()))}
 
     def warn_of_padding(self, batch: Any, loss: Loss) -> None:
         if self.own and loss.labels is None:

@@ -20,6 +20,7 @@ from ._loader import request_of
 from ._messages import listing, note
 from ._objective import Loss
 from ._parameters import Parameters
+from ._pass_collectives import PassCollectives
 from ._probe import Probe, restore, snapshot
 from ._runner import Batch, Runner
 from ._seeds import derive, seed_host
@@ -41,10 +42,12 @@ class Replica(Runner):
     def describe(self, task: _abi.Task) -> _abi.Spec:
         model, settings = self.model, self.settings
         _model.reject_unsupported(model)
+        self.collectives = PassCollectives(model, settings, self.plan)
         self.compute_loss = functools.partial(self.objective.loss, training=True)
         self.keeps_gpu_seed = False
         if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
-            self._eager_loss(self.example(task, 0), 0)
+            with self.collectives.active():
+                self._eager_loss(self.example(task, 0), 0)
         stored = self._select_parameters(task)
         if settings.recompute:
             _model.recompute_blocks(model)
@@ -53,7 +56,8 @@ class Replica(Runner):
         def trial(i: int) -> Loss:
             return self._eager_loss(self.example(task, i), i * self.microbatch)
 
-        probe = Probe(model, stored, trial, settings)
+        with self.collectives.active():
+            probe = Probe(model, stored, trial, settings)
         self.objective.warn_of_padding(self.example(task, 0).data, probe.loss)
         relaxed = settings.local_steps or settings.delayed
         self.state = State(probe.plan, self.device, settings.rule if relaxed else "")
@@ -166,10 +170,12 @@ class Replica(Runner):
         self.parameters.load(call)
         self.state.load(call.buffers)
         if call.mode == _abi.TRAIN:
-            self._train(call)
+            with self.collectives.active():
+                self._train(call)
             return
         if training:
-            self._count(call)
+            with self.collectives.active():
+                self._count(call)
         else:
             super().forward(call)
         self.parameters.check_bound()
@@ -178,10 +184,11 @@ class Replica(Runner):
         """Leaves the batch in the loader for the pass that follows."""
         request = call.batch.contents
         data = None if self.loader is None else self.loader.peek(request_of(request))
+        size = None if self.loader is None else self.loader.size(request_of(request))
         if self.objective.own:
-            batch = self.batch(request) if data is None else self._prepare(copy.deepcopy(data))
+            batch = self.batch(request) if data is None else self._prepare(copy.deepcopy(data), size)
             self.report_loss(self._eager_loss(batch, request.position), call)
-        elif (count := self.objective.inspect(data)) is not None:
+        elif (count := self.objective.inspect(data, size)) is not None:
             call.count[0] = count
 
     def _train(self, call: _abi.Pass) -> None:
@@ -205,7 +212,8 @@ class Replica(Runner):
         reports = self.settings.overlap and self.settings.ranks > 1
         ready = functools.partial(call.ready, ctypes.addressof(call)) if reports else None
         backward = Backward(self.parameters.gradient_views(call), bool(call.accumulate), ready)
-        self.gradients.run(mean, self.scalar_at(call.scale), backward)
+        with self.collectives.active():
+            self.gradients.run(mean, self.scalar_at(call.scale), backward)
         if self.gradients.order:
             self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
         if not all(backward.used):
@@ -214,6 +222,7 @@ class Replica(Runner):
 
     def release(self) -> None:
         self.mean = None
+        self.collectives.release()
         self.gradients.release()
         self.parameters.release()
         super().release()

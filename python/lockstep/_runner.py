@@ -15,11 +15,13 @@ from ._datasets import Request
 from ._library import LockstepError
 from ._loader import Loader, request_of
 from ._messages import listing
+from ._metrics import Metrics
 from ._objective import Loss, Objective, apply, is_detector, scalar
 from ._script import Script
 from ._seeds import derive, seed_all
 from ._settings import Settings
 from ._staging import Uploader
+from ._task import Plan
 
 AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
 
@@ -39,8 +41,10 @@ class Batch(NamedTuple):
 
 
 class Runner:
-    def __init__(self, script: Script, loader: Loader | None, settings: Settings, task: _abi.Task) -> None:
-        self.script, self.loader, self.settings = script, loader, settings
+    def __init__(
+        self, script: Script, loader: Loader | None, settings: Settings, task: _abi.Task, plan: Plan | None
+    ) -> None:
+        self.script, self.loader, self.settings, self.plan = script, loader, settings, plan
         self.microbatch, self.precision = task.microbatch, task.precision.decode()
         self.device = _model.select_device(task.gpu, task.threads, settings.reproducible)
         seed_all(task.seed, self.device)
@@ -61,6 +65,7 @@ class Runner:
             _weights.load(self.model, settings.weights, prefix="" if settings.init_weights else settings.init_prefix)
         self.model.to(self.device).eval()
         self.objective = Objective(script, self.model, settings)
+        self.evaluation = Metrics(script, self.model, self.objective)
         self.predicts = task.example_count == 0 and not settings.training
         self.evaluates_gradients = False
         self.metrics: list[str] = []
@@ -116,15 +121,16 @@ class Runner:
 
     def batch(self, batch: _abi.Batch) -> Batch:
         if self.loader is not None:
-            return self._prepare(self.loader.take(request_of(batch)))
+            request = request_of(batch)
+            return self._prepare(self.loader.take(request), self.loader.size(request))
         # The HDF5 loader reuses its memory. A GPU copies straight from it; see release_batch().
         views = (batch.tensors[i].view() for i in range(batch.tensor_count))
         data, labels = self._prepare(tuple(views))
         copies = self.uploader is None
         return Batch(tuple(each.to(input_dtype(each), copy=copies) for each in data), labels)
 
-    def _prepare(self, data: Any) -> Batch:
-        labels = None if self.predicts else self.objective.inspect(data)
+    def _prepare(self, data: Any, size: int | None = None) -> Batch:
+        labels = None if self.predicts else self.objective.inspect(data, size)
         return Batch(self.upload(data), labels)
 
     def upload(self, data: Any) -> Any:
@@ -152,11 +158,11 @@ class Runner:
             yield
 
     @contextlib.contextmanager
-    def on_stream(self, call: _abi.Pass) -> Iterator[None]:
+    def on_stream(self, stream: int | None) -> Iterator[None]:
         """Enqueues PyTorch's kernels on the trainer's compute stream."""
-        if call.stream and call.stream not in self.streams:
-            self.streams[call.stream] = torch.cuda.ExternalStream(call.stream, self.device)
-        with torch.cuda.stream(self.streams[call.stream]) if call.stream else contextlib.nullcontext(), torch.no_grad():
+        if stream and stream not in self.streams:
+            self.streams[stream] = torch.cuda.ExternalStream(stream, self.device)
+        with torch.cuda.stream(self.streams[stream]) if stream else contextlib.nullcontext(), torch.no_grad():
             try:
                 yield
             finally:
@@ -180,8 +186,8 @@ class Runner:
 
     def _evaluate(self, batch: Batch, samples: int, position: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
         self.seed(False, position)
-        with self.computing(self.evaluates_gradients):
-            loss, metrics = self.objective.evaluate(batch.data, samples)
+        with self.computing(self.evaluates_gradients or self.objective.needs_graph):
+            loss, metrics = self.evaluation.evaluate(batch.data, samples)
         return batch.counted(loss), metrics
 
     def forward(self, call: _abi.Pass) -> None:

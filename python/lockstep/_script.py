@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import inspect
 import itertools
 import json
@@ -12,7 +13,6 @@ import shutil
 import sys
 import types
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -21,45 +21,15 @@ from torch import nn
 from ._library import LockstepError
 from ._messages import note
 from ._seeds import seed_host
+from ._task import Task
 
 RECORD = "torch.json"
-
-
-class Arguments(dict[str, Any]):
-    """model.torch.args, readable as args["width"] or args.width."""
-
-    def __getattr__(self, name: str) -> Any:
-        if name not in self:
-            raise AttributeError(f"model.torch.args has no '{name}'")
-        return self[name]
-
-    @classmethod
-    def from_paths(cls, values: dict[str, Any]) -> Arguments:
-        root = cls()
-        for path, value in values.items():
-            *parents, name = path.split(".")
-            node = root
-            for parent in parents:
-                node = node.setdefault(parent, cls())
-            node[name] = value
-        return root
-
-
-@dataclass
-class Task:
-    """What model(task) receives. Shapes are those of one sample; unknown values are empty or 0."""
-
-    args: Arguments
-    seed: int
-    input: tuple[int, ...] = ()
-    target: tuple[int, ...] = ()
-    classes: int = 0
-    class_names: list[str] = field(default_factory=list)
 
 
 class Script:
     def __init__(self, file: str, task: Task, run: str, run_copy: bool) -> None:
         self.task, self.path, self.directory = task, Path(os.path.abspath(file)), os.getcwd()
+        self.run = run  # the directory of the run that is resumed or evaluated; otherwise empty
         self.record: dict[str, Any] = {}
         if run and Path(run, RECORD).exists():
             self.record = json.loads(Path(run, RECORD).read_text())
@@ -111,6 +81,11 @@ class Script:
         with self.setting_up():
             exec(compile(self.source, origin, "exec", dont_inherit=True), module.__dict__)
         return module
+
+    @property
+    def digest(self) -> str:
+        """Changes with the user's code."""
+        return hashlib.sha256(self.source).hexdigest()
 
     @property
     def moved(self) -> bool:

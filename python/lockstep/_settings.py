@@ -10,6 +10,11 @@ from typing import Any
 class Settings:
     hdf5: dict[str, Any] | None  # the shapes and classes of the HDF5 loader's samples
     loss: dict[str, Any]
+    metric: str  # metric.name
+    evaluates: bool  # eval.split is not `none`
+    deadline_s: float
+    balanced: bool  # batch.balance
+    clip_norm: float
     training: bool
     plan_only: bool
     weights: str  # trained weights, for evaluation, prediction and export

@@ -1,4 +1,5 @@
 #include "trainer/builtin/configured_workload.h"
+#include "trainer/setup/parts.h"
 
 #include <spdlog/fmt/fmt.h>
 
@@ -42,6 +43,12 @@ std::string memory_text(double bytes) {
   std::size_t unit = 0;
   for (; bytes >= 1024 && unit + 1 < kUnits.size(); ++unit) bytes /= 1024;
   return fmt::format("{:.{}f} {}", bytes, unit == 0 ? 0 : 1, kUnits.at(unit));
+}
+
+std::map<std::string, std::string> ConfiguredWorkload::recipe() const {
+  return {{"loss", set_by_user(config_, "loss") ? config_.part_name("loss") : "of the model"},
+          {"split", with_origin(evaluation_data().spec().name,
+                                set_by_user(config_, "eval.split") || set_by_user(config_, "eval.files"))}};
 }
 
 ModelNeeds ConfiguredWorkload::needs() const {

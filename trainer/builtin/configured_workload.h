@@ -84,6 +84,7 @@ class ConfiguredWorkload : public Workload {
   /// `config` must outlive the workload.
   explicit ConfiguredWorkload(const Config& config) : config_(config) {}
 
+  [[nodiscard]] std::map<std::string, std::string> recipe() const override;
   [[nodiscard]] virtual ModelNeeds needs() const;
   /// Loads the model's code, if it has any. Call it before MPI starts, because it may fork data workers,
   /// which is unsafe later on InfiniBand. The methods below throw its errors, when ranks can agree on them.
@@ -94,6 +95,9 @@ class ConfiguredWorkload : public Workload {
 
   /// Whether the model brings its own dataset in place of HDF5 files.
   [[nodiscard]] virtual bool has_own_data() const { return false; }
+  /// Collective. Opens that dataset in an order that lets it build a cache. Without this call, own_source()
+  /// opens it.
+  virtual void open_own_data(comm::World& /*world*/, comm::Control& /*control*/) const {}
   /// Null if it does not. Throws Fault::config if there is no other data either.
   [[nodiscard]] virtual std::unique_ptr<data::DataSource> own_source(bool /*training*/) const {
     return nullptr;

@@ -77,6 +77,7 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   comm::Control control(host_collectives(config, world));
   const auto workload = workload_of(config);
   std::unique_ptr<data::DataSource> own;
+  workload->open_own_data(world, control);
   control.run_on_all([&] { own = workload->own_source(false); });
   if (own && !predictions.empty()) throw no_predictions();
   const auto dataset = own ? nullptr : open_evaluated(config, file, known);
@@ -97,6 +98,7 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   Replica& replica = *loaded;
   const auto compute = compute_stream(config, replica.device());
   EvaluationOptions options = evaluation_options(config, microbatch);
+  options.model_metrics = [&] { return workload->make_metrics(); };
   if (dataset) {
     if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
       notes.push_back(std::move(other));

@@ -22,7 +22,9 @@ namespace {
 class Evaluator {
  public:
   Evaluator(const Replica& replica, const data::SourceSpec& data, const EvaluationOptions& options)
-      : module_(replica.module()), own_sums_(2 * replica.spec().metrics.size() + 1) {
+      : module_(replica.module()),
+        model_metrics_(options.model_metrics ? options.model_metrics() : nullptr),
+        own_sums_(2 * replica.spec().metrics.size() + 1) {
     heads_.reserve(replica.spec().heads.size());
     for (std::size_t head = 0; head < replica.spec().heads.size(); ++head) {
       if (replica.spec().heads[head].auxiliary) continue;
@@ -46,6 +48,7 @@ class Evaluator {
     for (HeadEvaluation& head : heads_) head.add(batch);
     std::ranges::transform(module_.metric_sums(), own_sums_, own_sums_.begin(), std::plus<>());
     own_sums_.back() += static_cast<double>(batch.rows);
+    if (model_metrics_ && batch.rows > 0 && !module_.failure()) model_metrics_->add();
   }
 
   /// Collective, unless `control` is null: then the results are those of this rank.
@@ -53,20 +56,26 @@ class Evaluator {
     Evaluation all = head_results(control);
     const std::vector<std::string>& names = module_.spec().metrics;
     const bool only_loss = all.values.size() == 1;
-    if (names.empty() && !only_loss) return all;
+    if (names.empty() && !only_loss && !model_metrics_) return all;
+    const auto find = [&](const std::string& name) {
+      return std::ranges::find(all.values, name, &NamedValues::value_type::first);
+    };
+    const auto put = [&](const std::string& name, double value) {
+      (find(name) != all.values.end() ? *find(name) : all.values.emplace_back(name, 0)).second = value;
+    };
     std::vector<double> sums = own_sums_;
     if (control != nullptr) control->sum(sums);
-    for (std::size_t i = 0; i < names.size(); ++i) {
-      const double mean = sums[2 * i] / sums[2 * i + 1];
-      const auto known = std::ranges::find(all.values, names[i], &std::pair<std::string, double>::first);
-      const bool selects_best = only_loss && names[i] == "accuracy";
-      all.larger_is_better = all.larger_is_better || selects_best;
-      if (known != all.values.end())
-        known->second = mean;
-      else
-        all.values.emplace(selects_best ? all.values.begin() : all.values.end(), names[i], mean);
+    for (std::size_t i = 0; i < names.size(); ++i) put(names[i], sums[2 * i] / sums[2 * i + 1]);
+    std::pair<std::string, bool> first{only_loss ? "accuracy" : "", true};
+    if (model_metrics_) {
+      for (const auto& [name, value] : model_metrics_->results(control)) put(name, value);
+      if (!model_metrics_->criterion().first.empty()) first = model_metrics_->criterion();
     }
-    if (only_loss) all.values.emplace_back("samples", sums.back());
+    if (const auto found = find(first.first); found != all.values.end()) {
+      std::rotate(all.values.begin(), found, found + 1);
+      all.larger_is_better = first.second;
+    }
+    if (only_loss) put("samples", sums.back());
     return all;
   }
 
@@ -106,6 +115,7 @@ class Evaluator {
   }
 
   models::Module& module_;
+  std::unique_ptr<ModelMetrics> model_metrics_;
   std::vector<double> own_sums_;  ///< Module::metric_sums(), then the number of samples
   std::vector<HeadEvaluation> heads_;
   const HeadEvaluation* primary_ = nullptr;

@@ -14,6 +14,7 @@
 #include "data/source.h"
 #include "trainer/metric/example.h"
 #include "trainer/metric/metric.h"
+#include "trainer/metric/model_metrics.h"
 #include "trainer/step/replica.h"
 
 namespace lockstep::trainer {
@@ -42,6 +43,8 @@ struct EvaluationOptions {
   bool refuse_nan = false;        ///< as in LoaderOptions
   /// Called on rank 0 with its number of microbatches. May be empty or return null.
   std::function<std::unique_ptr<ExampleObserver>(std::int64_t)> examples = {};
+  /// Called once per evaluation. May be empty or return null.
+  std::function<std::unique_ptr<ModelMetrics>()> model_metrics = {};
   /// Shown every microbatch of this rank beside the metric; empty: nobody looks.
   std::function<void(const Evaluated&)> show = {};
   /// Asked before every microbatch; true gives the evaluation up, on all ranks.

@@ -79,7 +79,18 @@ class Optimizer {
   /// Saves those buffers; nothing unless sharded().
   virtual void save_shard(StateWriter& writer) const = 0;
   virtual void load(const StateReader& reader) = 0;
+
+  /// Whether it is the user's code, whose state cannot be averaged, sharded or counted. Under a rule with
+  /// local steps each replica then keeps its own state.
+  [[nodiscard]] virtual bool opaque() const noexcept { return false; }
+  /// Called before each step with the config's learning rate. Returns the one that step() will use.
+  [[nodiscard]] virtual float learning_rate(std::int64_t /*step*/, float scheduled) { return scheduled; }
+  /// False after step() has thrown in the middle of an update: the weights must then not be saved.
+  [[nodiscard]] virtual bool intact() const noexcept { return true; }
 };
+
+/// The checkpoint scope and the state kind of an opaque optimizer. The scope "optimizer" is resharded.
+inline constexpr const char* kOpaqueOptimizer = "own_optimizer";
 
 }  // namespace lockstep::trainer
 

@@ -45,6 +45,11 @@ void Progress::save(StateWriter& writer) const {
   if (!reached.empty()) writer.text("reached", reached);
   writer.integer("worse", worse);  // also 0: later.h5 hides the count from before the evaluation
   if (!criterion.empty()) writer.text("judged_by", criterion);
+  for (std::size_t i = 0; i < latest.size(); ++i) {
+    StateWriter result = writer.scope("latest").scope(std::to_string(i));
+    result.text("name", latest[i].first);
+    result.real("value", latest[i].second);
+  }
   if (best) writer.real("best", *best);
   if (best_step) writer.integer("best_step", *best_step);
 }
@@ -57,6 +62,10 @@ void Progress::load(const StateReader& reader, std::int64_t step) {
     if (seconds.has(name)) spent.*part = seconds.real(name);
   if (reader.has("split")) split = reader.integers("split");
   if (reader.has("reached")) reached = reader.text("reached");
+  for (int i = 0; reader.scope("latest").scope(std::to_string(i)).any(); ++i) {
+    const StateReader result = reader.scope("latest").scope(std::to_string(i));
+    latest.emplace_back(result.text("name"), result.real("value"));
+  }
   if (reader.has("best_step")) best_step = reader.integer("best_step");
   if (!reader.has("judged_by") || criterion.empty() || reader.text("judged_by") == criterion) {
     if (reader.has("best")) best = reader.real("best");

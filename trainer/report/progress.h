@@ -31,8 +31,9 @@ struct Progress {
   std::optional<std::int64_t> best_step;
   std::int64_t worse = 0;  ///< evaluations in a row that were no better
   std::string criterion;   ///< metric and split: values of others are not compared; empty: unknown
-  std::string reached;     ///< the target (Target::text()) that the newest evaluation reached; empty: none
-  SpentTime spent;         ///< also by processes before this one; where there is a target
+  std::vector<std::pair<std::string, double>> latest = {};  ///< the results of the newest evaluation
+  std::string reached;  ///< the target (Target::text()) that the newest evaluation reached; empty: none
+  SpentTime spent;      ///< also by processes before this one; where there is a target
   std::int64_t global_batch = 0;  ///< samples of a step over all ranks; 0: unknown
   /// Samples seen beyond `done` steps of `global_batch`: those before the run was resumed may have had
   /// others.

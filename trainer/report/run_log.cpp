@@ -67,6 +67,8 @@ class TerminalLog final : public RunLog {
       print("traffic  bytes sent are nominal: the library's collectives count as ring algorithms");
     print("batch    " + std::to_string(facts.global_batch) +
           " samples per step over all ranks, microbatch size " + std::to_string(facts.microbatch));
+    if (!facts.recipe.empty()) print("recipe   " + facts.recipe);
+    if (!facts.evaluation.empty()) print("evaluate " + facts.evaluation);
     print("steps    " + std::to_string(facts.first_step) + " to " + std::to_string(facts.steps) +
           "; run directory " + directory_);
   }
@@ -109,7 +111,9 @@ class TerminalLog final : public RunLog {
   }
 
   void note(std::string_view sentence) override {
-    print("note     " + std::string(sentence));
+    constexpr std::string_view kWarning = "warning: ";
+    print(sentence.starts_with(kWarning) ? "warning  " + std::string(sentence.substr(kWarning.size()))
+                                         : "note     " + std::string(sentence));
     if (metrics_.is_open()) put({.event = "note", .text = std::string(sentence)});
   }
 

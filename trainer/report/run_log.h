@@ -17,9 +17,6 @@
 
 namespace lockstep::trainer {
 
-/// Numbers by name, in order.
-using NamedValues = std::vector<std::pair<std::string, double>>;
-
 /// What the run is, for the header on the terminal and the summary.
 struct RunFacts {
   std::string config;  ///< resolved, for config.yaml; empty leaves that as it is
@@ -29,6 +26,8 @@ struct RunFacts {
   std::string schedule;
   std::string compressor = "none";
   std::string world;
+  std::string recipe;      ///< optimizer, learning-rate schedule and loss; may be empty
+  std::string evaluation;  ///< the split, and the metric that selects the best checkpoint; may be empty
   int ranks = 1;
   std::int64_t parameters = 0;
   std::int64_t global_batch = 0;

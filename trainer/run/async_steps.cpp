@@ -31,10 +31,11 @@ StepResult AsyncSteps::local_step(std::int64_t step, std::int64_t first_microbat
   const double load = static_cast<double>(shard.count * workers) / static_cast<double>(shard.per_step);
   for (const auto& observer : observers_) observer->before_step(step, load);
   const double began_s = now_s();
-  engine.enqueue(step, run_.rate.at(std::min(step, run_.plan.steps - 1)), *run_.loader,
+  engine.enqueue(step, run_.begin_step(step), *run_.loader,
                  {.save = checkpointer_.due(), .stop = stop_.poller()});
   StepResult result = engine.collect();
   const double seconds = now_s() - began_s;
+  last_rate_ = result.rate;
   wire_bytes_ += result.wire_bytes;
   exposed_comm_s_ += result.exposed_comm_s;
   if (result.skipped) {  // by this group alone, which continues until the barrier
@@ -59,7 +60,7 @@ void AsyncSteps::log_steps(const std::vector<AsyncStep>& steps, double waited_s)
   for (const AsyncStep& step : steps) {
     result.step = result.reported = step.step;
     result.staleness = step.staleness;
-    result.rate = run_.rate.at(step.step);
+    result.rate = run_.optimizer->opaque() ? last_rate_ : run_.rate.at(step.step);
     result.loss = step.loss;
     result.gradient_norm = step.gradient_norm;
     run_.log->step({result, step.seconds, data_wait_s, stop_.time_left_s()});

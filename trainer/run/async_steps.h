@@ -30,6 +30,7 @@ class AsyncSteps {
   const StepObservers& observers_;
   Checkpointer& checkpointer_;
   StopRequest& stop_;
+  float last_rate_ = 0;  ///< of this group: the rates of an opaque optimizer are not known for other steps
   std::int64_t wire_bytes_ = 0;        ///< of this rank, since the last logged step
   double exposed_comm_s_ = 0;          ///< likewise
   std::vector<std::int64_t> skipped_;  ///< this rank's first microbatch of each skipped step

@@ -1,5 +1,6 @@
 #include "trainer/run/run_context.h"
 
+#include <algorithm>
 #include <cstdlib>
 #include <utility>
 
@@ -44,8 +45,15 @@ std::int64_t label_lookahead(const RunContext& run) {
 
 bool synchronises_norm(const RunContext& run) { return !run.workload->traits().synchronised_norm.empty(); }
 
+EvaluationOptions evaluation_of(const RunContext& run) {
+  EvaluationOptions options = evaluation_options(run.config, run.plan.microbatch);
+  options.model_metrics = [&run] { return run.workload->make_metrics(); };
+  return options;
+}
+
 StateKinds kinds_of(const RunContext& run) {
-  return state_kinds(run.config, run.run_plan.sync, run.replica.store().frozen_layout());
+  return state_kinds(run.config, run.run_plan.sync, run.replica.store().frozen_layout(),
+                     run.optimizer->opaque());
 }
 
 }  // namespace
@@ -71,15 +79,16 @@ RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique
   const ParameterStore& store = replica.store();
   require_none(model_conflicts(config, run_plan, store.all_parameters(), world.size()));
   const data::SourceSpec& evaluated = workload->evaluation_data().spec();
-  const EvaluationPlan evaluation =
-      plan_evaluation(replica, evaluated, evaluation_options(config, plan.microbatch));
+  const EvaluationPlan evaluation = plan_evaluation(replica, evaluated, evaluation_of(*this));
   Target(config.section("train.until")).expect_from(evaluation.results);
   progress.criterion = evaluation.criterion + " of " + evaluated.name;
   progress.global_batch = plan.global;
   require_same_storage(store.layout(), control);
   workload->initialise(replica.store(), control);
   if (resumed.empty()) load_weights();
-  optimizer = make_optimizer(config, store.all_parameters(), store.layout(), replica.device());
+  optimizer = workload->make_optimizer(store.layout());
+  if (!optimizer)
+    optimizer = make_optimizer(config, store.all_parameters(), store.layout(), replica.device());
   // Two communicators then run at once, on different streams, which NCCL allows only with this. It needs
   // the same launch order on all ranks, which holds because one thread enqueues the whole step.
   if (synchronises_norm(*this) && device.kind == DeviceKind::cuda)
@@ -98,6 +107,7 @@ Replica RunContext::make_replica() {
                   "set WorkloadTraits::synchronised_norm");
     norm_statistics->sum(data, stream);
   };
+  workload->set_plan(plan, saved.point);
   return {workload->make_module(module), module};
 }
 
@@ -143,6 +153,8 @@ void RunContext::make_engine(const StateReader& state, std::int64_t first_step) 
   step.mask.host = label_counts.get();
   step.ema.first_step = first_step;
   step.sync.world = &world;
+  if (optimizer->opaque())
+    step.exchange.compression.momentum = step.sync.optimizer_momentum = optimizer->momentum();
   if (chooses_schedule(config)) autotune_and_connect(state, step);
   fit_buckets(step, layout);
   compressor_ = choose_compressor(state, step.exchange, layout, *gradients, control);
@@ -198,7 +210,8 @@ void RunContext::restore() {
   note(load_residuals(found, engine->compression(), control));
   note(load_replicas(found, *engine, world.size()));
   progress.load(shared.scope("progress"), found.step);
-  note(longer_text(config, options.run_directory, plan, progress.done));
+  if (!progress.latest.empty()) workload->evaluated(progress.evaluated, progress.latest);
+  if (!optimizer->opaque()) note(longer_text(config, options.run_directory, plan, progress.done));
 }
 
 void RunContext::log_start() {
@@ -211,6 +224,7 @@ void RunContext::log_start() {
   facts.nominal_bytes = nominal_bytes_;
   facts.compressor = compression_text(config, compressor_.compressor);
   facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options.began).count();
+  describe_recipe(config, workload->recipe(), progress.criterion, facts);
   log->start(facts);
   note(rate.note());
   note(engine->ema().warning(plan.steps));
@@ -233,9 +247,15 @@ void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
   save_choice(writer, autotuned_);
 }
 
+float RunContext::begin_step(std::int64_t step) {
+  workload->set_step(step);
+  return optimizer->learning_rate(step, rate.at(std::min(step, plan.steps - 1)));
+}
+
 Evaluation RunContext::evaluate(const std::function<bool()>& interrupted) {
   const MovingAverage& ema = engine->ema();
-  EvaluationOptions how = evaluation_options(config, plan.microbatch);
+  workload->set_step(progress.done);
+  EvaluationOptions how = evaluation_of(*this);
   how.examples = [this](std::int64_t microbatches) { return workload->observe_examples(microbatches); };
   how.give_up = [&] { return interrupted() || (options.failure.peer_lost && options.failure.peer_lost()); };
   how.state = ema.state();

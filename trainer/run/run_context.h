@@ -29,6 +29,8 @@ class RunContext {
   /// Collective; call once. Restores the checkpoint or the initial weights, creates the engine, positions the
   /// loader at the first step, and logs what the run is.
   void start(RunLog& run_log, const TrainingOptions& run_options);
+  /// Announces `step` to the workload and the optimizer, and returns its learning rate.
+  [[nodiscard]] float begin_step(std::int64_t step);
   /// Collective. Evaluates the EMA weights if there are any, otherwise the model. The result has no values if
   /// `interrupted` returned true on some rank, or a rank was lost.
   [[nodiscard]] Evaluation evaluate(const std::function<bool()>& interrupted);

@@ -1,5 +1,7 @@
 #include "trainer/run/run_facts.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include "comm/device_transport.h"
 #include "trainer/run/training.h"
 #include "trainer/setup/input_paths.h"
@@ -40,6 +42,24 @@ RunFacts facts_of(const Config& config, const comm::World& world, const BatchPla
   facts.unit = tokens ? "tokens" : "samples";
   facts.units_per_sample = tokens ? static_cast<double>(samples.features.front().shape.count()) : 1.0;
   return facts;
+}
+
+void describe_recipe(const Config& config, std::map<std::string, std::string> own,
+                     const std::string& criterion, RunFacts& facts) {
+  const auto part = [&](const std::string& kind) {
+    return with_origin(config.part_name(kind), set_by_user(config, kind + ".name"));
+  };
+  const std::string peak = fmt::format("{:g}", config.section("rate").real("peak"));
+  own.try_emplace("optimizer",
+                  part("optimizer") + " with lr " + with_origin(peak, set_by_user(config, "rate.peak")));
+  own.try_emplace("schedule", part("rate_shape"));
+  own.try_emplace("loss", "of the model");
+  facts.recipe =
+      fmt::format("optimizer {}; schedule {}; loss {}", own["optimizer"], own["schedule"], own["loss"]);
+  if (own.contains("split"))
+    facts.evaluation = fmt::format(
+        "{}; best checkpoint by {}", own["split"],
+        with_origin(criterion.substr(0, criterion.find(" of ")), set_by_user(config, "eval.best")));
 }
 
 }  // namespace lockstep::trainer

@@ -22,14 +22,15 @@ bool erase_scope(StateMap& state, const std::string& scope) {
 
 }  // namespace
 
-StateKinds state_kinds(const Config& config, const SyncOptions& sync, const SlotLayout& frozen) {
+StateKinds state_kinds(const Config& config, const SyncOptions& sync, const SlotLayout& frozen,
+                       bool own_optimizer) {
   // Replicas that differ in a parameter would never agree on it once it is frozen.
   std::string rule = sync.name;
   if (sync.traits.local())
     for (const Slot& slot : frozen.slots()) rule += " " + slot.name;
   // Version 2 holds nothing for frozen parameters, and its average includes the running statistics.
   return {{"model", "parameters", 1},
-          {"optimizer", optimizer_kind(config.part_name("optimizer")), 2},
+          {"optimizer", own_optimizer ? kOpaqueOptimizer : optimizer_kind(config.part_name("optimizer")), 2},
           {"average", "ema", 2},
           {"loss_scaling", "dynamic", 1},
           {"sync", rule, 2},

@@ -22,7 +22,9 @@ struct StateKind {
 using StateKinds = std::vector<StateKind>;
 
 /// The kinds written by a run with this config, synchronisation rule and frozen parameters.
-[[nodiscard]] StateKinds state_kinds(const Config& config, const SyncOptions& sync, const SlotLayout& frozen);
+/// `own_optimizer`: the model's optimizer replaces that of the config.
+[[nodiscard]] StateKinds state_kinds(const Config& config, const SyncOptions& sync, const SlotLayout& frozen,
+                                     bool own_optimizer = false);
 void save_kinds(StateWriter& shared, const StateKinds& kinds);
 /// Empty if the checkpoint does not record it.
 [[nodiscard]] std::string saved_kind(const StateReader& shared, const std::string& scope);

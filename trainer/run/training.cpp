@@ -87,7 +87,7 @@ class TrainingLoop {
     no_sync_steps_.before(step, engine_, *run_.compute);
     // These two requests travel with the step's all-reduce, and return in its result on every rank.
     const StepRequests requests{.save = checkpointer_.due(), .stop = stop_.poller()};
-    engine_.enqueue(step, run_.rate.at(step), *run_.loader, requests);
+    engine_.enqueue(step, run_.begin_step(step), *run_.loader, requests);
     ++progress_.next;
   }
 
@@ -147,6 +147,8 @@ class TrainingLoop {
     const Evaluation result = run_.evaluate(stop_.poller());
     if (result.values.empty()) return stop_.poll();  // interrupted; the resumed run repeats it
     evaluation_ = result;
+    progress_.latest = result.values;
+    run_.workload->evaluated(progress_.done, result.values);
     const bool best = progress_.note_evaluation(result.values.front().second, result.larger_is_better);
     early_stopping_.after_evaluation(progress_, result, run_.loader->waited_s(), checkpointer_.blocked_s());
     run_.log->evaluation(progress_.done, result, best);
@@ -240,6 +242,10 @@ class TrainingLoop {
     throw comm::SharedError(*error);
   }
 
+  [[nodiscard]] bool weights_are_valid() const {
+    return !no_sync_steps_.replicas_differ() && run_.optimizer->intact();
+  }
+
  public:
   /// Collective.
   explicit TrainingLoop(RunContext& run) : run_(run) {
@@ -260,10 +266,10 @@ class TrainingLoop {
       rescue_.not_needed();
       throw comm::SharedError(with_checkpoint(error), error.rank(), error.host());
     } catch (const Error& error) {
-      rescue_.after(error.fault(), !no_sync_steps_.replicas_differ());
+      rescue_.after(error.fault(), weights_are_valid());
       throw with_checkpoint(error);
     } catch (const std::exception&) {
-      rescue_.after(Fault::internal, !no_sync_steps_.replicas_differ());
+      rescue_.after(Fault::internal, weights_are_valid());
       log::warn("{}", checkpointer_.newest_text());
       throw;
     }

@@ -2,6 +2,7 @@
 // derive from Workload to act at the stages of a run, as the built-in models and datasets do.
 #pragma once
 
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
@@ -10,6 +11,8 @@
 #include "data/source.h"
 #include "models/module.h"
 #include "trainer/metric/example.h"
+#include "trainer/metric/model_metrics.h"
+#include "trainer/optim/optimizer.h"
 #include "trainer/setup/run_plan.h"
 
 namespace lockstep::trainer {
@@ -26,10 +29,18 @@ class Workload {
 
   [[nodiscard]] virtual const data::DataSource& training_data() const = 0;
   [[nodiscard]] virtual const data::DataSource& evaluation_data() const = 0;
+  /// `saved` is the checkpoint that the run resumes from, if any.
+  virtual void set_plan(const BatchPlan& /*plan*/, const std::optional<ResumePoint>& /*saved*/) {}
   [[nodiscard]] virtual std::unique_ptr<models::Module> make_module(const models::ModuleOptions& options) = 0;
+  /// Called at the start of each evaluation; null if all metrics of the model are means.
+  [[nodiscard]] virtual std::unique_ptr<ModelMetrics> make_metrics() const { return nullptr; }
 
   /// Collective. Follows Module::initialise(), for initial weights that depend on the data.
   virtual void initialise(ParameterStore& /*store*/, comm::Control& /*control*/) {}
+  /// Collective. The optimizer that the model brings; null: that of the config.
+  [[nodiscard]] virtual std::unique_ptr<Optimizer> make_optimizer(const SlotLayout& /*trainable*/) {
+    return nullptr;
+  }
   /// Compares the data with that on which the loaded `weights` were trained.
   [[nodiscard]] virtual Messages check_weights(const std::string& /*weights*/) const { return {}; }
   /// Collective. Throws if a resumed run was trained on incompatible data.
@@ -37,8 +48,15 @@ class Workload {
                                               comm::Control& /*control*/) const {
     return {};
   }
+  /// For the start-up summary: those of "optimizer", "schedule", "loss" and "split" that it knows better than
+  /// the trainer.
+  [[nodiscard]] virtual std::map<std::string, std::string> recipe() const { return {}; }
   /// Called before the first step. May write into the run directory.
   [[nodiscard]] virtual Messages start(const std::string& /*run_directory*/, int /*rank*/) { return {}; }
+  /// Called before each step and each evaluation with the number of steps that precede it.
+  virtual void set_step(std::int64_t /*step*/) {}
+  /// Called with the newest evaluation, also with the one that a checkpoint records.
+  virtual void evaluated(std::int64_t /*step*/, const NamedValues& /*values*/) {}
   /// Selects examples for the report from an evaluation of so many microbatches; null: none.
   [[nodiscard]] virtual std::unique_ptr<ExampleObserver> observe_examples(
       std::int64_t /*microbatches*/) const {

@@ -4,6 +4,8 @@
 #include <vector>
 
 #include "comm/device_transport.h"
+#include "core/config/config_text.h"
+#include "core/config/yaml_text.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/placement.h"
@@ -78,6 +80,17 @@ models::ModuleOptions common_module_options(const Config& config, std::int64_t m
 
 std::uint64_t seed_of(const Config& config) {
   return static_cast<std::uint64_t>(config.section("run").integer("seed"));
+}
+
+bool set_by_user(const Config& config, std::string_view key) {
+  return std::ranges::any_of(yaml_leaves(config.resolved(), "the config"), [&](const YamlLeaf& leaf) {
+    return (leaf.path == key || leaf.path.starts_with(std::string(key) + ".")) &&
+           leaf.comment != kDefaultOrigin && leaf.comment != kAutomaticOrigin;
+  });
+}
+
+std::string with_origin(const std::string& value, bool by_user) {
+  return by_user ? value : value + " (chosen by Lockstep)";
 }
 
 BatchPlan plan_of(const Config& config, const data::DataSource& source, int rank, int ranks,

@@ -63,4 +63,10 @@ namespace lockstep::trainer {
 /// Samples of a microbatch in evaluation, also when the config's batch says nothing that fits one rank.
 [[nodiscard]] std::int64_t evaluation_microbatch(const Config& config);
 
+/// Whether the user has set `key`, such as "optimizer.name", or any key below it. Unlike Options::given(),
+/// this is false for a value that Lockstep filled in, such as the learning rate of a Python file.
+[[nodiscard]] bool set_by_user(const Config& config, std::string_view key);
+/// Marks a value in the start-up summary unless set_by_user().
+[[nodiscard]] std::string with_origin(const std::string& value, bool by_user);
+
 }  // namespace lockstep::trainer

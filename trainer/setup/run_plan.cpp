@@ -191,6 +191,7 @@ void RunPlanner::check_saved_optimizer() {
   const auto& now = optimizers().row(config_.part_name("optimizer"));
   const std::string kind = site_.resumed ? site_.resumed->optimizer_kind : "";
   if (kind.empty() || kind == now.traits.state_kind || kind == now.traits.restarts_from) return;
+  if (kind == kOpaqueOptimizer) return;  // known only once the model is built
   std::string names;
   for (const auto& row : optimizers().rows())
     if (row.traits.state_kind == kind) names.append(names.empty() ? "" : " or ").append(row.name);

@@ -105,6 +105,9 @@ constexpr Setting kOptimizer[] = {
 constexpr Setting kEval[] = {
     {"every_steps", SettingType::integer, "0",
      "evaluation (validation) interval in steps; 0: evaluate only at the end", "[0,inf)"},
+    {"best", SettingType::text, "",
+     "metric that selects the best checkpoint and drives early stopping, as NAME=max or NAME=min; empty: the "
+     "first metric of the evaluation"},
     {"microbatches", SettingType::integer, "0",
      "maximum number of microbatches to evaluate, each of the size that a single-rank run would use; 0: the "
      "whole split",

@@ -9,6 +9,10 @@ namespace {
 
 constexpr auto kIdleSteps = "idle_steps";
 
+const char* scope_of(const Optimizer& optimizer) {
+  return optimizer.opaque() ? kOpaqueOptimizer : "optimizer";
+}
+
 /// Share of new statistics per element of the state array: the momentum of the batch norm that owns it.
 FlatArray momentum_of_state(const Replica& replica) {
   const SlotLayout& layout = replica.store().state_layout();
@@ -133,7 +137,7 @@ bool ModelUpdate::hold() {
 void ModelUpdate::save(StateWriter& writer) const {
   StateWriter model = writer.scope("model");
   site_.replica.store().save_trained(model);
-  StateWriter optimizer = writer.scope("optimizer");
+  StateWriter optimizer = writer.scope(scope_of(optimizer_));
   optimizer_.save(optimizer);
   ema_.save(writer);
   if (idle_steps_ > 0) writer.integer(kIdleSteps, idle_steps_);
@@ -151,7 +155,7 @@ void ModelUpdate::save_own(StateWriter& writer) const {
 void ModelUpdate::load(const StateReader& reader) {
   ParameterStore& store = site_.replica.store();
   store.load_trained(reader.scope("model"));
-  optimizer_.load(reader.scope("optimizer"));
+  optimizer_.load(reader.scope(scope_of(optimizer_)));
   ema_.load(reader);
   idle_steps_ = idle_steps(reader);
   site_.replica.refresh_working(store.values(), site_.compute);

@@ -46,6 +46,8 @@ class ModelUpdate {
   [[nodiscard]] const MovingAverage& ema() const noexcept { return ema_; }
   [[nodiscard]] std::vector<FlatSpan> state_buffers() const { return optimizer_.state_buffers(); }
   [[nodiscard]] FlatSpan update_counts() const noexcept { return optimizer_.update_counts(); }
+  /// Whether the optimizer has state that state_buffers() does not show.
+  [[nodiscard]] bool has_opaque_state() const noexcept { return optimizer_.opaque(); }
 
   [[nodiscard]] bool sharded() const noexcept { return shards_.sharded(); }
   [[nodiscard]] const ShardPlan& shards() const noexcept { return shards_; }

@@ -21,7 +21,7 @@ void LocalSteps::update() {
   updated(numbers_);
   if (!agrees) return;
   agreement.begin_wait();
-  apart_ = !meet(numbers_);
+  apart_ = !meet(numbers_) || site_.model.has_opaque_state();
   agreement.end_wait();
 }
 

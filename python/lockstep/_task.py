@@ -1,0 +1,77 @@
+"""What the functions of the user's file know about the run."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+
+class Arguments(dict[str, Any]):
+    """model.torch.args, readable as args["width"] or args.width."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in self:
+            raise AttributeError(f"model.torch.args has no '{name}'")
+        return self[name]
+
+    @classmethod
+    def from_paths(cls, values: dict[str, Any]) -> Arguments:
+        root = cls()
+        for path, value in values.items():
+            *parents, name = path.split(".")
+            node = root
+            for parent in parents:
+                node = node.setdefault(parent, cls())
+            node[name] = value
+        return root
+
+
+@dataclass
+class Task:
+    """What model(task) receives. Shapes are those of one sample; unknown values are empty or 0."""
+
+    args: Arguments
+    seed: int
+    input: tuple[int, ...] = ()
+    target: tuple[int, ...] = ()
+    classes: int = 0
+    class_names: list[str] = field(default_factory=list)
+    step: int = 0  # how many steps precede the current pass
+    steps: int = 0  # of the whole run
+    steps_per_epoch: int = 0
+
+    @property
+    def epoch(self) -> int:
+        return self.step // (self.steps_per_epoch or self.step + 1)
+
+    @property
+    def epochs(self) -> int:
+        """The last one may be incomplete."""
+        return -(-self.steps // (self.steps_per_epoch or 1))
+
+    def given_to(self, function: Callable[..., Any], arguments: int) -> Callable[..., Any]:
+        """Passes the task to a function that has a parameter `task` after so many others."""
+        try:
+            rest = list(inspect.signature(function).parameters)[arguments:]
+        except ValueError:  # a built-in function
+            return function
+        return functools.partial(function, task=self) if rest[:1] == ["task"] else function
+
+
+@dataclass(frozen=True)
+class Plan:
+    """How the steps of a run are divided. A step has the microbatches 0 to `microbatches` - 1."""
+
+    steps: int
+    steps_per_epoch: int
+    global_batch: int
+    microbatch: int
+    microbatches: int
+    first: int  # this rank's microbatches, unless batch.balance moves them
+    count: int
+    rank: int
+    ranks: int
+    saved_optimizer: str  # the kind of optimizer state in the checkpoint that is resumed; empty: none

@@ -1,0 +1,29 @@
+// Metrics that a model computes itself and that are not means over samples, such as an AUROC.
+#pragma once
+
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "comm/collectives.h"
+
+namespace lockstep::trainer {
+
+/// Numbers by name, in order.
+using NamedValues = std::vector<std::pair<std::string, double>>;
+
+/// One object serves one evaluation.
+class ModelMetrics {
+ public:
+  virtual ~ModelMetrics() = default;
+  /// Called after the forward pass of each microbatch that has samples, unless the module has failed.
+  virtual void add() = 0;
+  /// Collective; all ranks get the same values. They replace results of the same name. If `control` is null,
+  /// only the names matter.
+  [[nodiscard]] virtual NamedValues results(comm::Control* control) = 0;
+  /// The result that selects the best checkpoint unless eval.best does, and whether larger is better. An
+  /// empty name leaves the choice to the trainer.
+  [[nodiscard]] virtual std::pair<std::string, bool> criterion() const { return {}; }
+};
+
+}  // namespace lockstep::trainer
