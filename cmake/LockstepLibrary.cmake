@@ -4,7 +4,7 @@
 # - Third-party headers are precompiled.
 # - Only HOT sources, which loop over tensor elements or input bytes or run in every step, get the full optimisation of a release build.
 
-set(LOCKSTEP_UNITY_SIZE 36 CACHE STRING "Sources per translation unit; with many cores, fewer build faster")
+set(LOCKSTEP_UNITY_SIZE 88 CACHE STRING "Sources per translation unit; with many cores, fewer build faster")
 set(LOCKSTEP_COMMON_HEADERS
     <algorithm> <array> <atomic> <charconv> <chrono> <cmath> <condition_variable> <deque> <filesystem> <fstream> <functional> <map>
     <memory> <mutex> <numeric> <optional> <set> <span> <sstream> <string> <thread> <variant> <vector> <spdlog/fmt/fmt.h>)

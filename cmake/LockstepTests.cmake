@@ -7,6 +7,9 @@ set(test_options -O0 "-fmacro-prefix-map=${PROJECT_SOURCE_DIR}/=")
 if(LOCKSTEP_SANITIZE STREQUAL "address")
   list(APPEND test_options -fno-sanitize=null,alignment,vptr,pointer-overflow,object-size,nonnull-attribute -fno-sanitize-address-use-after-scope)
 endif()
+if(LOCKSTEP_UNITY_SIZE GREATER 36)
+  set(LOCKSTEP_UNITY_SIZE 36) # test sources are longer, and are edited more often
+endif()
 set(CMAKE_POSITION_INDEPENDENT_CODE OFF) # so that programs and libraries can share one precompiled header
 lockstep_profile(test OPTIONS ${test_options} LINKS GTest::gtest nlohmann_json::nlohmann_json HEADERS <random> <gtest/gtest.h> <nlohmann/json.hpp>)
 target_compile_definitions(
