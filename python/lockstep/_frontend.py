@@ -15,7 +15,7 @@ from typing import Any
 
 import torch
 
-from . import _abi, _export, _flags, _pass_collectives
+from . import _abi, _export, _flags, _own_optimizer, _pass_collectives
 from ._data import Data
 from ._library import CONFIG, LockstepError, library
 from ._loader import Loader, request_of
@@ -23,6 +23,7 @@ from ._messages import as_error, findings, note, notes, recipe, with_status
 from ._predict import Predictor
 from ._replica import Replica
 from ._runner import Runner
+from ._schedule import as_numbers
 from ._script import Script, replacing
 from ._settings import Settings
 from ._task import Arguments, Plan, Task
@@ -37,9 +38,10 @@ class Frontend:
     def __init__(self) -> None:
         self.data: Data | None = None
         self.plan: Plan | None = None
+        self.optimizer: _own_optimizer.OwnOptimizer | None = None
         self.failure: LockstepError | None = None
         self.opened = ""
-        self.replies = threading.local()  # an emergency checkpoint is saved by another thread
+        self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
 
     @property
     def loader(self) -> Loader | None:
@@ -72,11 +74,16 @@ class Frontend:
         self.script.task.steps, self.script.task.steps_per_epoch = self.plan.steps, self.plan.steps_per_epoch
         self.data.set_plan(self.plan)
 
-    def make_optimizer(self, **settings: Any) -> None:
+    def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
+        assert self.plan and isinstance(self.runner, Replica)
+        if _own_optimizer.is_selected(self.script, named, self.plan.saved_optimizer):
+            self.optimizer = _own_optimizer.OwnOptimizer(self.runner, **settings)
+            return {"second_moment": any("betas" in each for each in self.optimizer.schedule.groups)}
         return None
 
     def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
-        pass
+        if self.optimizer:
+            self.optimizer.evaluation = step, as_numbers(values)
 
     def recipe(self) -> dict[str, str]:
         return recipe
@@ -88,7 +95,9 @@ class Frontend:
             task.input, task.target, task.classes = tuple(hdf5["input"]), tuple(hdf5["target"]), hdf5["classes"]
 
     def keep_copy(self, run: str) -> None:
+        assert isinstance(self.runner, Replica)
         self.script.keep_copy(run)
+        self.runner.preparation.trials.save(run)
         with replacing(Path(run, "checks.json")) as partial:
             partial.write_text(json.dumps({"findings": findings}, indent=2) + "\n")
         note(f"PyTorch {torch.__version__} in {sys.executable}")
@@ -122,7 +131,7 @@ class Frontend:
         if self.failure and method != b"open":
             raise self.failure
         result = operator.attrgetter(method.decode())(self)(**json.loads(arguments) or {})
-        reply[0] = self.replies.last = json.dumps(result).encode()
+        reply[0] = self.replies[threading.get_ident()] = json.dumps(result).encode()
 
     def _describe(self, _: int, task: Any, spec: Any) -> None:
         kind = Replica if self.settings.training else Runner

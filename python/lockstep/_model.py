@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import itertools
 import os
+import weakref
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,10 +13,14 @@ import torch
 from torch import nn
 from torch.utils.checkpoint import checkpoint
 
+from . import _lightning
 from ._library import DEVICE, LockstepError
+from ._messages import listing, note
 from ._script import Script
 
 TRAINABLE_DTYPES = (torch.float32, torch.bfloat16, torch.float16, torch.complex64)
+
+_kept_in_evaluation: weakref.WeakSet[nn.Module] = weakref.WeakSet()
 
 
 def plain_name(name: str) -> str:
@@ -49,8 +54,12 @@ def select_device(gpu: int, threads: int, reproducible: bool) -> torch.device:
 def build(script: Script) -> nn.Module:
     model = script.call_with_task("model")
     if not isinstance(model, nn.Module):
-        hint = "return one module, which may be an nn.ModuleDict; the config selects the optimizer"
+        hint = "return one module, which may be an nn.ModuleDict; optimizer(model, task) returns the optimizer"
         raise LockstepError(f"model() returned {type(model).__name__} instead of a torch.nn.Module", hint)
+    _lightning.adopt(script, model)
+    if frozen := dict(frozen_in_evaluation(model)) if model.training else {}:
+        _kept_in_evaluation.update(frozen.values())
+        note(f"keeping {listing(frozen)} in evaluation mode: model() returned it frozen and in that mode")
     for name, tensor in itertools.chain(model.named_parameters(), model.named_buffers()):
         if tensor.is_meta:
             raise LockstepError(f"'{name}' is on the meta device", "load the whole model, without offloading")
@@ -59,6 +68,21 @@ def build(script: Script) -> nn.Module:
         if 0 in buffer.stride():  # the result of expand() cannot be written to
             buffer.data = buffer.contiguous()
     return model
+
+
+def frozen_in_evaluation(module: nn.Module, prefix: str = "") -> Iterator[tuple[str, nn.Module]]:
+    """Such as a teacher. A trainable submodule is in evaluation mode only because from_pretrained() left it so."""
+    for name, child in module.named_children():
+        if child.training:
+            yield from frozen_in_evaluation(child, f"{prefix}{name}.")
+        elif not any(each.requires_grad for each in child.parameters()) and child.state_dict():
+            yield prefix + name, child
+
+
+def set_mode(model: nn.Module, training: bool) -> None:
+    model.train(training)
+    for module in _kept_in_evaluation:
+        module.eval()
 
 
 def is_dense(tensor: torch.Tensor) -> bool:

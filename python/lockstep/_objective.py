@@ -1,4 +1,4 @@
-"""The loss and the metrics: those of the user's file, or defaults. Each is a mean with its count."""
+"""The loss: that of the user's file, or a default. It is a mean with its count."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from typing import Any, NamedTuple
 import torch
 import torch.nn.functional as F
 
+from ._denominators import denominators
 from ._library import DATA, LockstepError
-from ._messages import note
+from ._messages import chosen, note
 from ._nested import tensors_in
 from ._script import Script
 from ._settings import Settings
+from ._trials import Trials
 
 OWN_LOSS = "define loss(model, batch), which returns a mean, or a sum and a count"
 
@@ -22,6 +24,22 @@ OWN_LOSS = "define loss(model, batch), which returns a mean, or a sum and a coun
 class Loss(NamedTuple):
     mean: torch.Tensor
     labels: Any = None  # a number, or a tensor that has not been read yet; None: the mean is over the samples
+
+
+class Reading(NamedTuple):
+    """How the value of a loss becomes a mean, and what weight that has among the microbatches of a step."""
+
+    divisor: str = ""  # "count", which loss() returns; "rows", for a sum over the samples; empty: it is a mean
+    weight: str = "samples"  # or "count"; "labels", counted on the host; or a key of denominators()
+    scale: float = 1  # for "rows" the global batch size; for a denominator, its usual value per sample
+
+    @property
+    def needs_graph(self) -> bool:
+        return self.weight not in ("samples", "count", "labels")
+
+
+def rows_of(batch: Any) -> int:
+    return next((len(each) for each in tensors_in(batch) if each.ndim and not each.is_nested), 0)
 
 
 def is_pair(batch: Any) -> bool:
@@ -55,10 +73,28 @@ def scalar(value: Any, what: str) -> float:
     raise LockstepError(f"{what} is not a single number", "return a mean, or a sum and a count")
 
 
+def is_distribution(target: torch.Tensor) -> bool:
+    if target.ndim < 2 or target.shape[1] < 2:
+        return False
+    return bool((target >= 0).all() and ((target.sum(1) - 1).abs() < 1e-3).all())
+
+
+def checked(result: Any) -> tuple[torch.Tensor, Any]:
+    value, count = result if isinstance(result, (tuple, list)) and len(result) == 2 else (result, None)
+    if not isinstance(value, torch.Tensor) or value.numel() != 1:
+        what = f"a tensor of shape {list(value.shape)}" if isinstance(value, torch.Tensor) else type(value).__name__
+        raise LockstepError(f"loss() returned {what} instead of a scalar tensor", "return a mean, or a sum and a count")
+    if getattr(count, "requires_grad", False):
+        raise LockstepError("the count that loss() returned requires a gradient", "to combine two losses, add them")
+    if isinstance(count, torch.Tensor) and count.numel() == 1:
+        return value.reshape(()), count.reshape(())
+    return value.reshape(()), None if count is None else scalar(count, "the count that loss() returned")
+
+
 class Objective:
     def __init__(self, script: Script, model: torch.nn.Module, settings: Settings) -> None:
         self.script, self.model, self.options, self.hdf5 = script, model, dict(settings.loss), settings.hdf5
-        self.own = script.defines("loss")
+        self.own, self.configured = script.defines("loss"), settings.loss["name"]
         for key in ("label_smoothing", "class_weights"):
             if self.own and settings.loss[key]:
                 raise LockstepError(f"{key} has no effect, because the file defines loss()", "remove one of them")
@@ -68,7 +104,9 @@ class Objective:
         self.output: Any = None
         self.rows: Any = None
         self.builtin_metrics = bool(self.hdf5) and not self.own
-        self.needs_graph = False  # the count of the loss is read from its autograd graph
+        self.function = script.task.given_to(script.module.loss, 2) if self.own else None
+        self.correctable = self.own  # whether it is not one of Lockstep's losses; known after the first pass
+        self.reading: Reading | None = None  # where the split check has found the declared one to be wrong
         self.soft_labels: bool | None = None
         self.detectors: list[torch.nn.Module] = []  # in training mode for the loss, unlike their layers
         self.shifts_labels = any(
@@ -76,13 +114,63 @@ class Objective:
             or getattr(each, "loss_type", "") == "ForCausalLM"
             for each in model.modules()
         )
+        if not settings.training and (choices := Trials(script).get("loss", settings.loss)):
+            self.restore(choices)
 
-    def loss(self, batch: Any, training: bool) -> Loss:
-        """Does not wait for the device. The labels of a default loss are counted by inspect() instead."""
+    def choices(self) -> dict[str, Any]:
+        """What the data and the split check have decided."""
+        return {
+            "name": self.options["name"],
+            "soft_labels": self.soft_labels,
+            "correctable": self.correctable,
+            "reading": self.reading,
+        }
+
+    def restore(self, choices: dict[str, Any]) -> None:
+        self.options["name"], self.soft_labels = choices["name"], choices["soft_labels"]
+        self.correctable = choices["correctable"]
+        self.reading = Reading(*choices["reading"]) if choices["reading"] else None
+
+    @property
+    def needs_graph(self) -> bool:
+        """Whether the count of the loss is read from its autograd graph."""
+        return self.reading is not None and self.reading.needs_graph
+
+    @property
+    def name(self) -> str:
         if self.own:
-            return self._checked(self.script.module.loss(self.model, batch))
+            return getattr(self.script.module.loss, "stands_for", "loss") + "()"
+        return "the model's loss" if self.correctable else str(self.options["name"])
+
+    def summary(self) -> str:
+        if self.own or self.correctable:
+            return self.name.replace("the model's loss", "of the model")
+        named = self.options["named"] and self.options["name"] == self.configured
+        return self.name if named else chosen(self.name)
+
+    def choose_default(self, target: torch.Tensor) -> None:
+        """For real-valued targets, which should come from all over the training split."""
+        if target.ndim > 1 and target.shape[1] > 1 and bool(((target == 0) | (target == 1)).all()):
+            if not is_distribution(target):
+                note("the targets are several labels of 0 or 1 per sample: using the loss binary_cross_entropy")
+                self.options["name"], self.soft_labels = "binary_cross_entropy", False
+                return
+        self._choose_for_real_targets(target)
+
+    def _choose_for_real_targets(self, target: torch.Tensor) -> None:
+        self.soft_labels = not self.hdf5 and is_distribution(target)
+        if not self.soft_labels and self.class_weights is not None:
+            raise LockstepError("class_weights needs class labels, but the targets are real numbers", "remove it")
+        if not self.soft_labels:
+            note("the targets are real numbers: using the loss mse")
+            self.options["name"] = "mse"
+
+    def evaluate_loss(self, batch: Any, training: bool) -> tuple[torch.Tensor, Any]:
+        """The value as the loss returns it, and the count that it returns, if any."""
+        if self.function:
+            return checked(self.function(self.model, batch))
         if is_pair(batch):
-            return self._supervised(apply(self.model, batch[0]), batch[1], training)
+            return self._supervised(apply(self.model, batch[0]), batch[1], training), None
         output = self.model(**batch) if isinstance(batch, Mapping) else None
         mean = output.get("loss") if isinstance(output, Mapping) else getattr(output, "loss", None)
         if mean is None:
@@ -90,7 +178,23 @@ class Objective:
             raise LockstepError(message, OWN_LOSS)
         if self.class_weights is not None:
             raise LockstepError("class_weights has no effect, because the model computes its loss", OWN_LOSS)
-        return Loss(self._checked(mean).mean)
+        self.correctable = True
+        return checked(mean)[0], None
+
+    def loss(self, batch: Any, training: bool) -> Loss:
+        """Does not wait for the device. The labels of a default loss are counted by inspect() instead."""
+        rows = max(rows_of(batch), 1) if self.reading else 0
+        value, count = self.evaluate_loss(batch, training)
+        reading = self.reading or Reading("count", "count")
+        if reading.divisor == "rows":
+            return Loss(value.float() * (reading.scale / rows))
+        if reading.needs_graph:
+            denominator = denominators(value).get(reading.weight)  # absent if this batch took another branch
+            return Loss(value, reading.scale * rows if denominator is None else denominator.value)
+        if reading.divisor == "count" and count is not None:
+            divisor = count.float() + (count == 0) if isinstance(count, torch.Tensor) else count or 1
+            value = value.float() / divisor
+        return Loss(value, count if reading.weight == "count" else None)
 
     def inspect(self, batch: Any, size: int | None = None) -> float | None:
         """Checks the targets of a default loss while the batch is on the host, and returns the number of labels.
@@ -101,10 +205,15 @@ class Objective:
         return size if labels is None else labels
 
     def _count_labels(self, batch: Any) -> float | None:
-        if self.own:
+        if self.own or self.reading:
             return None
         if is_pair(batch):
             target, name = batch[1], self.options["name"]
+            if self.soft_labels and not self.options["named"] and not is_distribution(target):
+                message = "the targets seemed to be class probabilities, but those of a later sample do not add up to 1"
+                raise LockstepError(
+                    message, "set loss.name to binary_cross_entropy, mse or softmax_cross_entropy", DATA
+                )
             if name == "binary_cross_entropy" and not target.is_complex() and ((target < 0) | (target > 1)).any():
                 hint = "store one value from 0 to 1 per label; for one class index per sample use softmax_cross_entropy"
                 raise LockstepError("loss 'binary_cross_entropy' needs targets from 0 to 1", hint, DATA)
@@ -124,35 +233,12 @@ class Objective:
         weights = weights.to(labels.device, torch.float64)
         return weights[labels.long().clamp(0, len(weights) - 1)] * counted
 
-    def _checked(self, result: Any) -> Loss:
-        value, count = result if isinstance(result, (tuple, list)) and len(result) == 2 else (result, None)
-        if not isinstance(value, torch.Tensor) or value.numel() != 1:
-            what = f"a tensor of shape {list(value.shape)}" if isinstance(value, torch.Tensor) else type(value).__name__
-            raise LockstepError(
-                f"loss() returned {what} instead of a scalar tensor", "return a mean, or a sum and a count"
-            )
-        if count is None:
-            return Loss(value.reshape(()))
-        if getattr(count, "requires_grad", False):
-            raise LockstepError("the count that loss() returned requires a gradient", "to combine two losses, add them")
-        if isinstance(count, torch.Tensor) and count.numel() == 1:
-            count = count.reshape(())
-            return Loss(value.reshape(()).float() / (count.float() + (count == 0)), count)
-        labels = scalar(count, "the count that loss() returned")
-        return Loss(value.reshape(()).float() / (labels or 1), labels)
-
-    def _supervised(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> Loss:
+    def _supervised(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> torch.Tensor:
         if output.is_complex() or target.is_complex():
             raise LockstepError("the default loss does not support complex outputs or targets", OWN_LOSS)
         output = output.float()
         if self.options["name"] == "softmax_cross_entropy" and target.is_floating_point() and self.soft_labels is None:
-            distribution = target.ndim > 1 and target.shape[1] > 1 and bool((target >= 0).all())
-            self.soft_labels = distribution and not self.hdf5 and bool(((target.sum(1) - 1).abs() < 1e-3).all())
-            if not self.soft_labels and self.class_weights is not None:
-                raise LockstepError("class_weights needs class labels, but the targets are real numbers", "remove it")
-            if not self.soft_labels:
-                note("the targets are real numbers: using the loss mse")
-                self.options["name"] = "mse"
+            self._choose_for_real_targets(target)
         if self.options["name"] == "softmax_cross_entropy":
             rows, counted = self._cross_entropy(output, target, training)
         else:
@@ -161,7 +247,8 @@ class Objective:
             self.output, self.rows = output.detach(), rows.detach().masked_fill(~counted, -1)
         weighted = self.class_weights is not None and not target.is_floating_point()
         total = self._label_weights(target, self.device_weights).sum().float() if weighted else counted.sum()
-        return Loss(rows.sum() / (total + (total == 0)))
+        mean: torch.Tensor = rows.sum() / (total + (total == 0))
+        return mean
 
     def _cross_entropy(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> tuple[Any, Any]:
         smoothing, ignored = self.options["label_smoothing"] if training else 0, self.options["ignore_index"]
@@ -214,7 +301,7 @@ class Objective:
         return LockstepError(f"the loss {self.options['name']} cannot compare {shapes}", OWN_LOSS, DATA)
 
     def warn_of_padding(self, batch: Any, loss: Loss) -> None:
-        if self.own and loss.labels is None:
+        if self.own and loss.labels is None and not self.reading:
             if any(each.dtype == torch.int64 and bool((each.to_dense() == -100).any()) for each in tensors_in(batch)):
                 note(
                     "loss() returns a mean, but the batch has masked labels (-100): return a sum and a count, so "

@@ -7,7 +7,9 @@ step.
 from __future__ import annotations
 
 import collections
+import contextlib
 import math
+from collections.abc import Iterator
 from typing import Any
 
 import torch
@@ -47,6 +49,7 @@ class Parameters:
         }
         self.arrays: dict[int, list[torch.Tensor]] = {}
         self.values: list[torch.Tensor] = []
+        self.flat_arrays: dict[int, tuple[torch.Tensor, list[torch.Tensor]]] = {}
 
     def declarations(self) -> list[_abi.Parameter]:
         return [
@@ -65,21 +68,20 @@ class Parameters:
                     parameter.data = parameter.data.cpu()
             torch.cuda.empty_cache()
 
+    def _view(self, address: int, like: nn.Parameter) -> torch.Tensor:
+        return _abi.tensor_at(address, like.shape, self.device, torch.complex64 if like.is_complex() else torch.float32)
+
     def _views(self, addresses: Any, parameters: list[nn.Parameter]) -> list[torch.Tensor]:
         """The trainer alternates between a few arrays."""
         if len(self.arrays.get(addresses[0], ())) != len(parameters):
-            self.arrays[addresses[0]] = [
-                _abi.tensor_at(
-                    addresses[i], each.shape, self.device, torch.complex64 if each.is_complex() else torch.float32
-                )
-                for i, each in enumerate(parameters)
-            ]
+            self.arrays[addresses[0]] = [self._view(addresses[i], each) for i, each in enumerate(parameters)]
         return self.arrays[addresses[0]]
 
     def initialise(self, call: _abi.Pass) -> None:
         for view, parameter in zip(self._views(call.parameters, self.all), self.all):
             view.copy_(parameter)
         self.load(call)
+        self.offsets = [call.parameters[i] - call.parameters[0] for i in range(len(self.trainable))]  # in bytes
 
     def load(self, call: _abi.Pass) -> None:
         values = self._views(call.parameters, self.all)
@@ -106,6 +108,32 @@ class Parameters:
 
     def gradient_views(self, call: _abi.Pass) -> list[torch.Tensor]:
         return self._views(call.gradients, self.trainable)
+
+    def trainable_array(self, address: int) -> tuple[torch.Tensor, list[torch.Tensor]]:
+        """An array that is laid out like the trainable parameters, whole and per parameter."""
+        if address not in self.flat_arrays:
+            views = [self._view(address + offset, each) for offset, each in zip(self.offsets, self.trainable)]
+            length = (self.offsets[-1] + views[-1].nbytes) // torch.float32.itemsize
+            self.flat_arrays[address] = _abi.tensor_at(address, [length], self.device), views
+        return self.flat_arrays[address]
+
+    @contextlib.contextmanager
+    def masters(self, address: int | None = None) -> Iterator[None]:
+        """In this block the trainable parameters are the master values, by default those of the last pass."""
+        loaded = self.values[0].data_ptr()
+        values = self.trainable_array(address or loaded)[1]
+        swapped = (
+            [i for i in range(len(values)) if i in self.copied] if address in (None, loaded) else range(len(values))
+        )
+        own = {i: self.all[i].data for i in swapped}
+        for i in swapped:
+            self.all[i].data = values[i]
+        yield
+        for parameter, value in zip(self.trainable, values):
+            if parameter.data_ptr() != value.data_ptr():  # some optimizers assign to .data
+                parameter.data = value.copy_(parameter.data)
+        for i, data in own.items():
+            self.all[i].data = data
 
     def release(self) -> None:
         """The trainer has freed its arrays, so nothing may point into them."""

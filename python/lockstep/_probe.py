@@ -15,12 +15,12 @@ import torch
 from torch import nn
 
 from ._library import LockstepError
-from ._messages import listing, note
+from ._messages import listing, note, warn
 from ._nested import on_one_device, same
 from ._objective import Loss
 from ._settings import Settings
 from ._state import StatePlan, unsupported_by_rule
-from ._variables import Counter, ExtraState, Variable, variables_of
+from ._variables import GLOBAL, Counter, ExtraState, Global, Variable
 
 SMALL = 1024  # elements; a buffer up to this size is saved even if the trial passes do not change it
 Snapshot = dict[Variable, torch.Tensor]
@@ -47,6 +47,10 @@ def nearly_same(first: torch.Tensor, second: torch.Tensor) -> bool:
     return bool(torch.equal(first, second) or torch.allclose(first, second, equal_nan=True))
 
 
+def user_name(variable: Variable) -> str:
+    return variable.name.removeprefix(GLOBAL)
+
+
 def is_batch_norm(variable: Variable) -> bool:
     statistics = ("running_mean", "running_var", "num_batches_tracked")
     return isinstance(variable.module, nn.modules.batchnorm._BatchNorm) and variable.key in statistics
@@ -56,30 +60,43 @@ class Probe:
     """`forward(i)` computes the training loss of example i. `stored` are the parameters that the trainer will own."""
 
     def __init__(
-        self, model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable[[int], Loss], settings: Settings
+        self,
+        model: nn.Module,
+        everything: list[Variable],
+        stored: dict[nn.Parameter, str],
+        forward: Callable[[int], Loss],
+        settings: Settings,
     ) -> None:
         self.model, self.stored, self.forward, self.settings = model, stored, forward, settings
         self.rules = [rule.rpartition("=")[::2] for rule in settings.buffers]
-        everything = list(variables_of(model))
         self.weights = [each for each in everything if each.in_place and each.get() in stored]
         self.others = [each for each in everything if not (each.in_place and each.get() in stored)]
         for pattern, kind in self.rules:
-            if kind not in ("mean", "first") or not fnmatch.filter([each.name for each in self.others], pattern):
+            if kind not in ("mean", "first") or not fnmatch.filter(map(user_name, self.others), pattern):
                 message = f"model.torch.buffers: '{pattern}={kind}' is malformed or matches no buffer"
                 raise LockstepError(message, 'use "pattern=mean" or "pattern=first"')
         self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
         self.fired: list[nn.Parameter] = []
         self.plan = StatePlan()
+        self.accumulating: set[Variable] = set()  # a second pass on the same example changes them again
         self._run()
         tracked = {*self.plan.averaged, *self.plan.exact}
         self.constants = [
             each for each in self.others if each.persistent and each not in tracked and each.get() is not None
         ]
         accounted = {*tracked, *self.constants, *self.caches}
-        self.unsaved = [each for each in self.others if each not in accounted]
+        self.unsaved = [each for each in self.others if each not in accounted and not isinstance(each, Global)]
 
     def _rule_for(self, variable: Variable) -> str:
-        return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(variable.name, pattern)), "")
+        return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(user_name(variable), pattern)), "")
+
+    def matters(self, variable: Variable) -> bool:
+        """Whether it may affect training, rather than hold a value for the log, and the user has not set its rule."""
+        if variable in self.frozen or isinstance(variable, ExtraState) or self._rule_for(variable):
+            return False
+        if isinstance(variable, Global) and not isinstance(variable.value, int):  # such as a time or a running loss
+            return False
+        return not variable.get().is_complex() and (variable.persistent or variable in self.accumulating)
 
     def _run(self) -> None:
         # An EMA teacher is about as large as its student. A frozen base model may be too large to copy.
@@ -88,12 +105,9 @@ class Probe:
         watched = [each for each in watched if getattr(each.get(), "layout", torch.strided) == torch.strided]
         start, flags = snapshot(watched + self.weights), self._flags()
         self.loss = self._backward()
-        watched = [
-            each
-            for each in watched
-            if not isinstance(each, Counter) or type(getattr(each.module, each.key)) in (int, float)
-        ]
+        watched = [each for each in watched if not isinstance(each, Counter) or type(each.value) in (int, float)]
         initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
+        self.initialises = initialises
         weights = snapshot(self.weights) if initialises else start
         first = snapshot(watched)
         if perturb := bool(self.frozen) and affordable:
@@ -112,7 +126,8 @@ class Probe:
         self._track_schedules([each for each in steady if first[each] is not None and same(start[each], first[each])])
         restore(first, [*self.plan.averaged, *self.plan.exact])
         again, _ = self._trial(0, [], weights, perturb)
-        if not torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True):
+        self.repeatable = torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True)
+        if not self.repeatable:
             note(
                 "resume will not be exact: the loss depends on state outside the module's parameters and "
                 "buffers, or on a random generator of its own"
@@ -191,6 +206,12 @@ class Probe:
             return False
         rule, follows_data = self._rule_for(variable), not same(repeated, varied)
         moves = not same(first, repeated) or (follows_data and variable.persistent)
+        if not same(first, repeated):
+            self.accumulating.add(variable)
+        unsupported = self.settings.delayed or (self.settings.local_steps and follows_data)
+        if isinstance(variable, Global) and moves and unsupported:
+            warn(f"'{user_name(variable)}' changes in each pass, and sync.name '{self.settings.rule}' cannot save it")
+            return False
         if is_batch_norm(variable) and first.is_floating_point() and rule != "first":
             self.plan.averaged[variable] = cast(float, variable.module.momentum) or 1
         elif variable.in_place and (
@@ -202,7 +223,7 @@ class Probe:
         elif moves or rule or is_batch_norm(variable):
             # Only a cumulative average reads the counter of a batch norm.
             unread = is_batch_norm(variable) and not first.is_floating_point() and variable.module.momentum is not None
-            if not unread and (self.settings.delayed or (self.settings.local_steps and follows_data)):
+            if not unread and unsupported:
                 raise unsupported_by_rule(variable, self.settings.rule)
             self.plan.exact.append(variable)
         elif variable.persistent and (

@@ -6,7 +6,7 @@ import copy
 import ctypes
 import functools
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -21,7 +21,8 @@ from ._messages import listing, note
 from ._objective import Loss
 from ._parameters import Parameters
 from ._pass_collectives import PassCollectives
-from ._probe import Probe, restore, snapshot
+from ._preparation import Preparation
+from ._probe import restore, snapshot
 from ._runner import Batch, Runner
 from ._seeds import derive, seed_host
 from ._state import State
@@ -38,6 +39,9 @@ def trim_heap() -> None:
 class Replica(Runner):
     compute_loss: Callable[[Any], Loss]
     mean: torch.Tensor | None = None  # the loss of the pass in progress
+    used_all = False  # whether the last backward pass reached every trainable parameter
+    kept: list[tuple[Batch, int]] | None = None  # this step's microbatches, for an optimizer that repeats them
+    kept_step = 0
 
     def describe(self, task: _abi.Task) -> _abi.Spec:
         model, settings = self.model, self.settings
@@ -47,37 +51,34 @@ class Replica(Runner):
         self.keeps_gpu_seed = False
         if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
             with self.collectives.active():
-                self._eager_loss(self.example(task, 0), 0)
+                self.eager_loss(self.example(task, 0), 0)
         stored = self._select_parameters(task)
         if settings.recompute:
             _model.recompute_blocks(model)
         self.set_training(True)
-
-        def trial(i: int) -> Loss:
-            return self._eager_loss(self.example(task, i), i * self.microbatch)
-
-        with self.collectives.active():
-            probe = Probe(model, stored, trial, settings)
-        self.objective.warn_of_padding(self.example(task, 0).data, probe.loss)
+        probe = self.preparation = Preparation(self, task, stored)
         relaxed = settings.local_steps or settings.delayed
         self.state = State(probe.plan, self.device, settings.rule if relaxed else "")
         self.constants, self.passes = probe.constants, 0
         initial = snapshot(self.state.variables)
         if settings.plan_only:
-            self.profile = _profile.measure(model, stored, lambda: trial(0).mean)
+            self.profile = _profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
         self.set_training(False)
         spec = super().describe(task)
         restore(initial, self.state.variables)
+        probe.finish()
         self.unsaved = Unsaved(probe.unsaved)
-        spec.counts_labels = self.counts = self.counts or probe.loss.labels is not None
+        spec.counts_labels = self.counts = self.counts or probe.counts
         self.parameters = Parameters(model, stored, probe.fired)
         self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
         self._declare(spec)
         if settings.compile and not settings.plan_only:
             # Reproducible mode needs the same kernels on any number of ranks.
             separate = (settings.overlap and settings.ranks > 1) or settings.reproducible
-            self.compute_loss = compile_model(model, self.compute_loss, separate)
-        del initial, probe
+            compiled = compile_model(model, self.compute_loss, separate)
+            if not self.objective.needs_graph:  # a compiled loss does not show its denominators
+                self.compute_loss = compiled
+        del initial
         self.empty_cache()  # the trainer allocates its arrays next
         if self.device.type == "cuda" and not settings.plan_only:
             self.parameters.make_room()
@@ -120,7 +121,7 @@ class Replica(Runner):
 
     def set_training(self, training: bool) -> None:
         self.training = training
-        self.model.train(training)
+        _model.set_mode(self.model, training)
 
     def seed(self, training: bool, position: int) -> None:
         if training and self.keeps_gpu_seed:
@@ -134,7 +135,7 @@ class Replica(Runner):
             loss = self.compute_loss(data)
             return Loss(loss.mean.float(), loss.labels)
 
-    def _eager_loss(self, batch: Batch, position: int) -> Loss:
+    def eager_loss(self, batch: Batch, position: int) -> Loss:
         self.seed(True, position)
         return batch.counted(self._loss(batch.data))
 
@@ -164,7 +165,7 @@ class Replica(Runner):
         if training != self.training:
             self.set_training(training)
         self.mean = None
-        if call.mode == _abi.COUNT and not self.objective.own:
+        if call.mode == _abi.COUNT and not self.counts_in_pass:
             self._count(call)
             return
         self.parameters.load(call)
@@ -180,14 +181,18 @@ class Replica(Runner):
             super().forward(call)
         self.parameters.check_bound()
 
+    @property
+    def counts_in_pass(self) -> bool:
+        return self.objective.own or self.objective.needs_graph
+
     def _count(self, call: _abi.Pass) -> None:
         """Leaves the batch in the loader for the pass that follows."""
         request = call.batch.contents
         data = None if self.loader is None else self.loader.peek(request_of(request))
         size = None if self.loader is None else self.loader.size(request_of(request))
-        if self.objective.own:
+        if self.counts_in_pass:
             batch = self.batch(request) if data is None else self._prepare(copy.deepcopy(data), size)
-            self.report_loss(self._eager_loss(batch, request.position), call)
+            self.report_loss(self.eager_loss(batch, request.position), call)
         elif (count := self.objective.inspect(data, size)) is not None:
             call.count[0] = count
 
@@ -195,11 +200,20 @@ class Replica(Runner):
         batch, position = self.batch(call.batch.contents), call.batch.contents.position
         if self.uploader is not None and self.tuning.notes:
             call.note(self.tuning.notes.pop())
-        self.mean = self.report_loss(self._eager_loss(batch, position), call)
+        if self.kept is not None:
+            # Reproducible mode starts new gradients for each microbatch, so `accumulate` does not mark a new step.
+            earlier = self.kept if self.kept and self.kept_step == call.step else []
+            self.kept, self.kept_step = [*earlier, (copy.deepcopy(batch), position)], call.step
+        self.mean = self.report_loss(self.eager_loss(batch, position), call)
         self.parameters.check_bound()
         self.unsaved.check_written()
         self.state.report(call)
         self.keeps_gpu_seed = self.has_rnn_dropout
+
+    def repeat_step(self) -> Iterator[Loss]:
+        """The losses of the microbatches in `kept`, with the same random numbers."""
+        for batch, position in self.kept or ():
+            yield self.eager_loss(copy.deepcopy(batch), position)
 
     @functools.cached_property
     def has_rnn_dropout(self) -> bool:
@@ -216,7 +230,8 @@ class Replica(Runner):
             self.gradients.run(mean, self.scalar_at(call.scale), backward)
         if self.gradients.order:
             self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
-        if not all(backward.used):
+        self.used_all = all(backward.used)
+        if not self.used_all:
             for i, used in enumerate(backward.used):
                 call.used[i] = used
 

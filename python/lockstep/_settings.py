@@ -32,3 +32,4 @@ class Settings:
     rule: str  # sync.name
     local_steps: bool  # replicas differ between synchronisations
     delayed: bool
+    check: bool = True  # model.torch.check

@@ -7,6 +7,7 @@ import math
 import numbers
 import pickle
 from collections.abc import Iterator
+from types import ModuleType, SimpleNamespace
 from typing import Any, cast
 
 import torch
@@ -16,6 +17,8 @@ from ._library import LockstepError
 from ._model import stored_name
 
 BITS = ":bits"  # ends the checkpoint name of a variable whose bytes are stored as 16-bit words
+GLOBAL = ":global:"  # starts the name of a variable outside the module
+MOST_ITEMS = 64  # a larger container holds data rather than counters
 
 
 class Variable:
@@ -49,8 +52,16 @@ class Counter(Variable):
 
     in_place = persistent = False
 
+    @property
+    def value(self) -> Any:
+        return getattr(self.module, self.key)
+
+    @value.setter
+    def value(self, value: Any) -> None:
+        setattr(self.module, self.key, value)
+
     def get(self) -> torch.Tensor:
-        value = getattr(self.module, self.key)
+        value = self.value
         number = (
             float(value)
             if isinstance(value, (numbers.Real, torch.Tensor)) and getattr(value, "ndim", 0) == 0
@@ -61,7 +72,26 @@ class Counter(Variable):
     def set(self, value: torch.Tensor) -> None:
         number, is_integer = value.tolist()
         if not math.isnan(number):  # the attribute has stopped being a number
-            setattr(self.module, self.key, int(number) if is_integer else number)
+            self.value = int(number) if is_integer else number
+
+
+class Global(Counter):
+    """A Python number outside the module: in a global variable, or in a dict, list or object that one refers to."""
+
+    def __init__(self, name: str, container: Any, key: Any) -> None:
+        super().__init__(stored_name(GLOBAL + name), nn.Module(), key)
+        self.container = container
+
+    @property
+    def value(self) -> Any:
+        try:
+            return self.container[self.key]
+        except LookupError:
+            return None
+
+    @value.setter
+    def value(self, value: Any) -> None:
+        self.container[self.key] = value
 
 
 class ExtraState(Variable):
@@ -117,5 +147,27 @@ def variables_of(model: nn.Module) -> Iterator[Variable]:
         if type(module).get_extra_state is not nn.Module.get_extra_state:
             yield ExtraState(stored_name(prefix + "_extra_state"), module, "")
         for key, value in vars(module).items():
-            if type(value) is float or (type(value) is int and abs(value) < 2**53):
+            if is_number(value):
                 yield Counter(stored_name(prefix + key), module, key)
+
+
+def is_number(value: Any) -> bool:
+    return type(value) is float or (type(value) is int and abs(value) < 2**53)
+
+
+def globals_of(modules: list[ModuleType], model: nn.Module) -> Iterator[Global]:
+    """`modules` are the user's, starting with the file."""
+    seen, names = set(map(id, model.modules())), {each.__name__ for each in modules}
+    for module in modules:
+        prefix = "" if module is modules[0] else module.__name__ + "."
+        for name, value in list(vars(module).items()):
+            if is_number(value):
+                yield Global(prefix + name, vars(module), name)
+                continue
+            own = getattr(value, "__module__", None) in names or isinstance(value, SimpleNamespace)
+            container = value if isinstance(value, (dict, list)) else getattr(value, "__dict__", None) if own else None
+            if type(container) in (dict, list) and id(value) not in seen and len(container or ()) <= MOST_ITEMS:
+                seen.add(id(value))
+                for key, item in container.items() if isinstance(container, dict) else enumerate(container or ()):
+                    if is_number(item) and isinstance(key, (str, int)):
+                        yield Global(f"{prefix}{name}.{key}", container, key)

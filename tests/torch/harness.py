@@ -63,6 +63,14 @@ class Project:
         source = (Path(__file__).parent / "nets" / f"{net}.py").read_text()
         (self.path / "net.py").write_text("\n".join([source, *map(textwrap.dedent, changes), ""]))
 
+    def unset(self, *sections):
+        """Removes top-level keys from the config."""
+        lines = [line for line in self.config.splitlines() if line.partition(":")[0] not in sections]
+        (self.path / "net.yaml").write_text("\n".join(lines))
+
+    def warnings(self):
+        return [line for line in self.log.splitlines() if line.startswith("warning")]
+
     def __call__(self, *arguments, cwd=".", **options):
         self.log = launch([PROGRAM, *arguments], self.path / cwd, **options)
         return self.log
@@ -96,7 +104,8 @@ class Plain:
     def __init__(self, project, **args):
         self.net = runpy.run_path(str(project.path / "net.py"))
         self.splits = {split: self.seeded("dataset", split) for split in ("train", "test")}
-        self.model = self.seeded("model", SimpleNamespace(args=args, input=(6,), classes=3)).to(DEVICE)
+        self.task = SimpleNamespace(args=args, input=(6,), classes=3, step=0, steps=STEPS, epoch=0)
+        self.model = self.seeded("model", self.task).to(DEVICE)
 
     def seeded(self, function, argument):
         torch.manual_seed(SEED)
@@ -115,11 +124,13 @@ class Plain:
         result = self.net["loss"](self.model, batch)
         return result[0] / result[1] if isinstance(result, tuple) else result
 
-    def train(self, steps=STEPS, optimizer=None, autocast=None):
+    def train(self, steps=STEPS, optimizer=None, autocast=None, after_step=lambda: None):
         optimizer = optimizer or adamw(self.model.parameters())
         self.model.train()
         for step in range(steps):
-            batch = self.batch("train", step % (len(self.splits["train"]) // BATCH) * BATCH, BATCH)
+            self.task.step = step
+            self.task.epoch, index = divmod(step, len(self.splits["train"]) // BATCH)
+            batch = self.batch("train", index * BATCH, BATCH)
             with torch.autocast(DEVICE, autocast, enabled=autocast is not None):
                 self.last_loss = self.loss(batch)
             optimizer.zero_grad()
@@ -127,6 +138,7 @@ class Plain:
             for each in self.model.parameters():
                 each.grad = None if each.grad is None else each.grad.to_dense()
             optimizer.step()
+            after_step()
         return self.model.eval()
 
     def test_loss(self):

@@ -1,0 +1,140 @@
+"""Removes the dependence of a sample's loss on its batch that users expect: dropout, noise and batch norm.
+
+What remains can be compared between a batch and its parts. PyTorch's functions are replaced rather than intercepted by
+a TorchFunctionMode, because that would be inactive when activation checkpointing repeats a block during backward.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import random
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from torch import nn
+
+DROPOUT = ("dropout", "feature_dropout", "alpha_dropout", "feature_alpha_dropout")
+NOISE = ("rand", "randn", "randint", "rand_like", "randn_like", "randint_like", "normal")
+NOISE_IN_PLACE = ("bernoulli_", "uniform_", "normal_")
+MISSING = object()
+
+
+@contextlib.contextmanager
+def replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
+    before = vars(owner).get(name, MISSING)
+    setattr(owner, name, value)
+    try:
+        yield
+    finally:
+        delattr(owner, name) if before is MISSING else setattr(owner, name, before)
+
+
+class Isolation:
+    """Serves a pass on the whole batch, followed by passes on its parts."""
+
+    def __init__(self, model: nn.Module, device: torch.device, samples: int) -> None:
+        self.model, self.samples = model, samples
+        self.generators = [torch.default_generator]
+        if device.type == "cuda":
+            self.generators.append(torch.cuda.default_generators[device.index])
+        self.noise: dict[Any, torch.Tensor] = {}
+        self.statistics: dict[Any, tuple[torch.Tensor, torch.Tensor]] = {}
+        self.rows = slice(0, samples)
+        self.host_draws: set[str] = set()
+        self.random = False  # the passes have drawn different random numbers after all
+        self.asked_distributed = False  # the code has looked for a process group
+
+    @contextlib.contextmanager
+    def of_rows(self, rows: slice) -> Iterator[None]:
+        self.rows, before = rows, [each.get_state() for each in self.generators]
+        with contextlib.ExitStack() as stack:
+            for owner, name, value in self._replacements():
+                stack.enter_context(replaced(owner, name, value))
+            for module in self.model.modules():
+                if isinstance(module, torch.jit.ScriptModule):  # does not call the replacements
+                    stack.callback(setattr, module, "training", module.training)
+                    module.training = False
+            if "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance"):
+                stack.enter_context(torch.compiler.set_stance("force_eager"))  # new shapes would compile again
+            stack.callback(torch._C._set_cudnn_benchmark, torch._C._get_cudnn_benchmark())
+            torch._C._set_cudnn_benchmark(False)
+            yield
+        # Numbers that are drawn once per batch, as for mixup or LayerDrop, are the same in all passes.
+        numpy = sys.modules.get("numpy")
+        self.host_draws.add(repr((random.random(), numpy and numpy.random.random())))
+        drawn = not all(torch.equal(each.get_state(), state) for each, state in zip(self.generators, before))
+        self.random = self.random or drawn or len(self.host_draws) > 1
+
+    def _replacements(self) -> Iterator[tuple[Any, str, Any]]:
+        for name in DROPOUT:
+            for suffix in "", "_":
+                yield torch._VF, name + suffix, lambda tensor, *_: tensor
+        yield F, "batch_norm", functools.partial(self._batch_norm, F.batch_norm)
+        yield F, "scaled_dot_product_attention", functools.partial(attend, F.scaled_dot_product_attention)
+        for module in self.model.modules():
+            if isinstance(module, nn.RNNBase):
+                yield module, "dropout", 0.0
+        for name in NOISE:
+            yield torch, name, functools.partial(self._draw, getattr(torch, name))
+        for name in NOISE_IN_PLACE:
+            yield torch.Tensor, name, functools.partialmethod(fill, self._draw, getattr(torch.Tensor, name))
+        if torch.distributed.is_available():
+            yield torch.distributed, "is_initialized", functools.partial(self._asked, torch.distributed.is_initialized)
+
+    def _asked(self, original: Callable[[], bool]) -> bool:
+        self.asked_distributed = True
+        return original()
+
+    def _batch_norm(
+        self,
+        original: Callable[..., torch.Tensor],
+        input: torch.Tensor,
+        running_mean: torch.Tensor | None,
+        running_var: torch.Tensor | None,
+        weight: torch.Tensor | None = None,
+        bias: torch.Tensor | None = None,
+        training: bool = False,
+        momentum: float = 0.1,
+        eps: float = 1e-5,
+    ) -> torch.Tensor:
+        """Treats the statistics of the layer's first input as constants."""
+        if training:
+            layer = id(weight), id(running_mean), input.shape[1]
+            if layer not in self.statistics:
+                variance, mean = torch.var_mean(input.detach().float(), [0, *range(2, input.ndim)], correction=0)
+                dtype = next(each.dtype for each in (weight, running_mean, input) if each is not None)
+                self.statistics[layer] = mean.to(dtype), variance.to(dtype)
+            running_mean, running_var = self.statistics[layer]
+        return original(input, running_mean, running_var, weight, bias, False, momentum, eps)
+
+    def _draw(self, original: Callable[..., torch.Tensor], *arguments: Any, **options: Any) -> torch.Tensor:
+        """Gives each sample the noise that it had in the whole batch."""
+        states = [each.get_state() for each in self.generators]
+        drawn = original(*arguments, **options)
+        for generator, state in zip(self.generators, states):
+            generator.set_state(state)
+        key, count = (original, drawn.shape[1:], drawn.dtype, drawn.device), self.rows.stop - self.rows.start
+        if count == self.samples:
+            recorded = self.noise.setdefault((key, drawn.shape[:1]), drawn.detach().clone())
+        elif drawn.shape[:1] == (count,) and (key, (self.samples,)) in self.noise:
+            recorded = self.noise[key, (self.samples,)][self.rows]
+        else:
+            recorded = self.noise.get((key, drawn.shape[:1]), drawn)
+            self.random = self.random or recorded is drawn
+        drawn.detach().copy_(recorded)
+        return drawn
+
+
+def fill(tensor: torch.Tensor, draw: Callable[..., Any], original: Any, *arguments: Any, **options: Any) -> Any:
+    return draw(original, tensor, *arguments, **options)
+
+
+def attend(original: Callable[..., torch.Tensor], *arguments: Any, **options: Any) -> torch.Tensor:
+    """scaled_dot_product_attention without dropout_p, its fifth parameter."""
+    if len(arguments) > 4:
+        return original(*arguments[:4], 0.0, *arguments[5:], **options)
+    return original(*arguments, **{**options, "dropout_p": 0.0})

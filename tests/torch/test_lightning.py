@@ -1,0 +1,77 @@
+"""A LightningModule trains as under Lightning's own Trainer."""
+
+import runpy
+
+import pytest
+import torch
+from conftest import DEVICE
+from harness import BATCH, SEED, assert_weights
+
+lightning = pytest.importorskip("lightning")
+
+MODULE = """
+    import lightning, torchmetrics
+    from torchmetrics.functional.classification import multiclass_auroc
+
+    class Classifier(lightning.LightningModule):
+        def __init__(self, width=16):
+            super().__init__()
+            self.save_hyperparameters()
+            self.net, self.f1, self.outputs = network(width=width), torchmetrics.F1Score("multiclass", num_classes=3, average="macro"), []
+        def training_step(self, batch, batch_idx):
+            weights = torch.tensor([1.0, 4, 2], device=self.device)
+            loss = F.cross_entropy(self.net(batch[0]), batch[1], weights) * (1 + self.current_epoch + batch_idx / 7)
+            self.log("lr", self.optimizers().param_groups[0]["lr"], prog_bar=True)
+            return {"loss": loss}
+        def validation_step(self, batch, batch_idx):
+            logits = self.net(batch[0])
+            self.f1(logits, batch[1])
+            self.outputs.append((logits, batch[1]))
+            self.log_dict({"val_loss": F.cross_entropy(logits, batch[1]), "f1": self.f1})
+        def on_validation_epoch_end(self):
+            self.log("auroc", multiclass_auroc(*map(torch.cat, zip(*self.outputs)), 3))
+            self.outputs.clear()
+        def configure_optimizers(self):
+            made = torch.optim.SGD(self.parameters(), 0.05, momentum=0.9)
+            return [made], [torch.optim.lr_scheduler.CosineAnnealingLR(made, self.trainer.max_epochs)]
+
+    def model(task): return Classifier()
+"""
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_weights_and_metrics_equal_those_of_the_trainer(project):
+    project.write(MODULE)
+    project.unset("optimizer", "rate")
+    summary = project.train("train.steps=21", "eval.best=auroc=max", "eval.every_epochs=1", ranks=3)
+    assert "SGD from configure_optimizers() with lr 0.05; schedule CosineAnnealingLR per epoch" in project.log
+    assert "loss training_step()" in project.log and not project.warnings()
+
+    net = runpy.run_path(str(project.path / "net.py"))
+
+    def seeded(function, argument):
+        torch.manual_seed(SEED)
+        return net[function](argument)
+
+    train = torch.utils.data.DataLoader(seeded("dataset", "train"), BATCH, drop_last=True)
+    test = torch.utils.data.DataLoader(seeded("dataset", "test"), BATCH)
+    quiet = dict.fromkeys(["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
+    environment = lightning.pytorch.plugins.environments.LightningEnvironment()  # or it would start MPI to look for one
+    trainer = lightning.Trainer(max_epochs=3, accelerator=DEVICE, devices=1, plugins=environment, **quiet)
+    trainer.fit(model := seeded("model", None), train, test)
+    assert_weights(project.weights(), model)
+    for name in "val_loss", "f1", "auroc":
+        assert summary["eval"][name] == pytest.approx(trainer.callback_metrics[name].item(), abs=1e-5)
+
+
+def test_hooks_that_are_not_called_get_a_warning(project):
+    project.write(MODULE, "Classifier.on_after_backward = lambda self: None")
+    project.train("train.steps=1")
+    hooks, optimizer = project.warnings()
+    assert "does not call 'on_after_backward()' of Classifier" in hooks
+    assert "configure_optimizers() is not used, because the config names an optimizer" in optimizer
+
+
+def test_manual_optimization_is_rejected(project):
+    project.write(MODULE, "Classifier.automatic_optimization = False")
+    assert "manual optimization" in project.train(status=2)
