@@ -108,6 +108,17 @@ class Adapter:
         result = method(batch, index) if len(inspect.signature(method).parameters) > 1 else method(batch)
         return result.get("loss") if isinstance(result, Mapping) else result
 
+    def loss(self, batch: Any) -> Any:
+        """Validation batches may have another structure, such as one view per image instead of two."""
+        try:
+            return self.step("training_step", batch)
+        except Exception:
+            validates = not self.model.training and overrides(self.model, "validation_step")
+            losses = [each for name, each in self.validate(batch).items() if "loss" in name] if validates else []
+            if not losses:
+                raise
+            return torch.as_tensor(losses[0])
+
     def validate(self, batch: Any) -> dict[str, Any]:
         """Treats the batch as a whole validation epoch. _metrics.py finds out which values are means."""
         self.logged = {}
@@ -130,7 +141,7 @@ def adopt(script: Script, module: nn.Module) -> None:
     adapter, used = Adapter(script, model), {*SET_UP}
 
     def loss(_: nn.Module, batch: Any) -> Any:
-        return adapter.step("training_step", batch)
+        return adapter.loss(batch)
 
     def metrics(_: nn.Module, batch: Any) -> dict[str, Any]:
         return adapter.validate(batch)
