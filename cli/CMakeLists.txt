@@ -3,6 +3,7 @@ lockstep_library(
   cli
   SOURCES bench.cpp
           bench_compress.cpp
+          check.cpp
           config_file.cpp
           config_source.cpp
           data.cpp

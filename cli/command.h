@@ -48,8 +48,8 @@ struct Command {
   int (*run)(Context& context);  ///< returns the exit code; throws Error
 };
 
-extern const Command kBench, kData, kDoctor, kEval, kExport, kForecast, kGenerate, kPredict, kReport, kScale,
-    kSlurm, kTrain;
+extern const Command kBench, kCheck, kData, kDoctor, kEval, kExport, kForecast, kGenerate, kPredict, kReport,
+    kScale, kSlurm, kTrain;
 
 /// Runs a command line and returns its exit code. An error ends the process.
 int dispatch(int argc, char** argv);

@@ -3,6 +3,7 @@
 // Its options are the settings of the section slurm: in a recipe, which they override.
 #include <algorithm>
 #include <cstdio>
+#include <cstdlib>
 #include <cxxopts.hpp>
 #include <filesystem>
 
@@ -81,10 +82,12 @@ int run_slurm(Context& context) {
   if (!words) return 0;
   if (words->count("print-runtime") > 0) return print_runtime((*words)["print-runtime"].as<std::string>());
   const jobs::SlurmRequest request = read_request(*words, all.sbatch);
+  ::unsetenv(slurm::kCodeVariable);  // a job that submits another passes on the current files, not its own
   for (const jobs::RequestedRun& run : request.runs)
-    load_python_model(context, run.config, {trainer::ModelUse::Purpose::check});
+    load_python_model(context, run.config, {trainer::ModelUse::Purpose::check, run.directory});
   for (const std::string& note : request.notes) std::fprintf(stderr, "note: %s\n", readable(note).c_str());
   slurm::Job job = request.job;
+  job.code = jobs::submitted_code();
   jobs::add_lead_time(job);
   const jobs::JobFindings findings = check_job(request);
   report_findings(findings, job, words->count("submit") > 0 && words->count("force") == 0);

@@ -11,6 +11,9 @@ namespace lockstep::slurm {
 /// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
 inline constexpr const char* kSubmissionFile = ".submission.yaml";
 
+/// Names the file to which a job has written Job::code (python/lockstep/_code.py).
+inline constexpr const char* kCodeVariable = "LOCKSTEP_SUBMITTED_CODE";
+
 /// One member of a sweep.
 struct SweepTask {
   std::string folder;                 ///< run directory, relative to the sweep's directory
@@ -48,6 +51,7 @@ struct Job {
   bool mpi_over_tcp = false;               ///< NCCL carries the gradients, and MPI only control messages
   /// Not empty: the job runs `lockstep scale` with these arguments instead of training, in `run_directory`.
   std::vector<std::string> study = {};
+  std::string code = {};  ///< a PyTorch model's files as lines of Base64, embedded together with `snapshot`
 
   /// Whether the job keeps its allocation when it loses a node.
   [[nodiscard]] bool elastic() const { return spare_nodes > 0 || !fewer_nodes.empty(); }

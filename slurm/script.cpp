@@ -36,6 +36,12 @@ constexpr auto kSnapshotEnd = R"bash(END_OF_RECIPE
 cp -- "$recipe" "$submission.$SLURM_JOB_ID" && mv -f -- "$submission.$SLURM_JOB_ID" "$submission" # for `lockstep slurm --run-dir`
 )bash";
 
+constexpr auto kCodeBegin = R"bash(
+# Likewise the model's Python file and its local modules, compressed. Remove this part to train the current files.
+code_file=$(realpath -ms -- "$run/.job-$SLURM_JOB_ID.code")
+cat >"$code_file" <<'END_OF_CODE' || exit 2
+)bash";
+
 constexpr auto kCopyRecipe = R"bash(
 # Copy the config on the first start, so that later edits do not affect a requeued job.
 snapshot=$run/job-$SLURM_JOB_ID.yaml
@@ -180,12 +186,17 @@ void add_run(const Job& job, Script& script) {
   script.line("esac");
 }
 
-/// No line of a resolved recipe can end the here-document: each holds a colon.
+/// No line can end its here-document: each of a resolved recipe holds a colon, and Base64 has no underscore.
 void add_snapshot(const Job& job, Script& script) {
   if (job.snapshot.empty()) return script.raw(kCopyRecipe);
   script.raw(kSnapshotBegin);
   script.raw(job.snapshot.c_str());
   script.raw(kSnapshotEnd);
+  if (job.code.empty()) return;
+  script.raw(kCodeBegin);
+  script.raw(job.code.c_str());
+  script.line("END_OF_CODE");
+  script.line(std::string("export ") + kCodeVariable + "=$code_file");
 }
 
 /// `lockstep scale` replaces the shell, so it receives the warning signal. It runs outside any container.

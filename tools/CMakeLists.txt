@@ -1,4 +1,4 @@
-# Tools built on the trainer: benchmarks, reports, Slurm jobs, scaling studies, forecasts and the doctor.
+# Tools built on the trainer: benchmarks, reports, Slurm jobs, scaling studies, forecasts, checks and the doctor.
 lockstep_library(
   tools
   SOURCES bench/bench_averaging.cpp
@@ -10,6 +10,8 @@ lockstep_library(
           bench/bench_step.cpp
           bench/bench_step_report.cpp
           bench/bench_tables.cpp
+          check/trial.cpp
+          check/verdict.cpp
           doctor/allreduce.cpp
           doctor/disks.cpp
           doctor/gpus.cpp

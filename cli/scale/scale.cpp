@@ -13,6 +13,7 @@
 #include "cli/scale/scale_arguments.h"
 #include "cli/scale/scale_nodes.h"
 #include "cli/version.h"
+#include "tools/jobs/submission.h"
 #include "tools/scaling/launch/folder.h"
 #include "trainer/metric/target.h"
 #include "trainer/recipe/recipe.h"
@@ -106,6 +107,15 @@ scaling::Rounds rounds_for(const ScaleRequest& request, const Study& study,
   return rounds;
 }
 
+scaling::StudyJobs with_code(scaling::StudyJobs study) {
+  study.request_for = [plain = study.request_for, code = jobs::submitted_code()](int nodes) {
+    jobs::SlurmRequest request = plain(nodes);
+    request.job.code = code;
+    return request;
+  };
+  return study;
+}
+
 int run_scale(Context& context) {
   if (!context.works_alone()) return 0;
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
@@ -128,7 +138,8 @@ int run_scale(Context& context) {
   rounds.config = &config;
   check_trainings(rounds, training, study);
   if (request->as_jobs && rounds.minutes > 0) {
-    if (const std::optional<int> code = submit_study(request->jobs, rounds, signals, study)) return *code;
+    if (const std::optional<int> code = submit_study(with_code(request->jobs), rounds, signals, study))
+      return *code;
     rounds.minutes = 0;
   }
   const auto claim = scaling::claim_study_folder(rounds.folder, rounds.only_ranks > 0);

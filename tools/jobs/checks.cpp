@@ -177,11 +177,12 @@ class JobChecker {
     if (trainer::workload_of(run.config)->needs().data_files &&
         std::ranges::count(settings, "data.files", &trainer::InputSetting::key) == 0)
       reject(Fault::config, "data.files is empty", "set it to the files of the dataset");
-    // Initial weights are not read once there is a checkpoint.
+    // Initial weights are not read once there is a checkpoint, and the run has a copy of its Python file.
     const bool resumes =
         !run.directory.empty() && !trainer::steps_in(trainer::checkpoints_of(run.directory)).empty();
     for (const trainer::InputSetting& setting : settings)
-      if (!setting.weights || !resumes) check_input(run.config, setting);
+      if (!resumes || (!setting.weights && setting.key != "model.torch.file"))
+        check_input(run.config, setting);
   }
 
   /// Reports the first bad path of a setting; a list may have thousands.

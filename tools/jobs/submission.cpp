@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstdio>
 #include <fstream>
+#include <nlohmann/json.hpp>
 #include <optional>
 
 #include "comm/worlds.h"
@@ -11,6 +12,7 @@
 #include "slurm/bad_nodes.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
+#include "trainer/external/python.h"
 
 namespace lockstep::jobs {
 
@@ -33,6 +35,13 @@ void report_findings(const JobFindings& findings, const slurm::Job& job, bool st
   if (fault)
     throw Error(*fault, "the job would fail: " + what,
                 hint + "if the compute nodes have what is missing here, add --force");
+}
+
+std::string submitted_code() {
+  if (trainer::python_frontend() == nullptr) return "";
+  const nlohmann::json packed = trainer::call_python("pack_code", {});
+  for (const nlohmann::json& warning : packed.at("warnings")) print_warning(warning.get<std::string>());
+  return packed.at("code");
 }
 
 void leave_out_bad_nodes(slurm::Job& job) {

@@ -13,6 +13,10 @@ void print_warning(const std::string& text);
 /// still write. Otherwise they are warnings too: a script may run on another machine.
 void report_findings(const JobFindings& findings, const slurm::Job& job, bool strict);
 
+/// For Job::code: the files of the PyTorch models that this process has loaded, even if importing them
+/// failed. Empty if there is none. Prints a warning for files that do not fit.
+[[nodiscard]] std::string submitted_code();
+
 /// Excludes the nodes that failed a health check, and prints them.
 void leave_out_bad_nodes(slurm::Job& job);
 

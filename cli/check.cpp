@@ -1,0 +1,91 @@
+// lockstep check MODEL.py | CONFIG.yaml [--set key=value]... [--ranks N]
+#include <unistd.h>
+
+#include <cstdlib>
+#include <cxxopts.hpp>
+
+#include "cli/command.h"
+#include "cli/config_file.h"
+#include "cli/installation.h"
+#include "tools/check/trial.h"
+#include "tools/check/verdict.h"
+#include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/saved_schema.h"
+
+namespace lockstep::cli {
+
+namespace {
+
+cxxopts::Options check_usage() {
+  cxxopts::Options options(
+      "lockstep check",
+      "Finds problems before you queue a job. Trains a few steps in a temporary directory, prints the "
+      "recipe\n"
+      "and the checks before step 1, and tests a last partial evaluation batch, export and resume.\n"
+      "Exit code: 0 if nothing is found, 1 for a warning or a wrong result, otherwise that of the first "
+      "error.\n");
+  options.positional_help("MODEL.py | CONFIG.yaml").show_positional_help();
+  options.add_options()  //
+      ("config", "Python file with a PyTorch model, config file, or name of a bundled recipe",
+       cxxopts::value<std::string>())                                                                 //
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
+      ("ranks",
+       "number of ranks of the real run, which determines the batch sizes; the check uses one process",
+       cxxopts::value<int>()->default_value("1"))  //
+      ("h,help", "show this help");
+  options.add_options("lockstep check (internal)")  //
+      ("trial", "only train the first steps in this directory", cxxopts::value<std::string>());
+  options.parse_positional({"config"});
+  return options;
+}
+
+/// The check starts MPI several times, but a launcher accepts only one connection per rank. `srun -n 1` is
+/// how many clusters provide a GPU, so there the processes are made to start on their own.
+void detach_from_launcher() {
+  const Launch launch = read_launch();
+  if (launch.launcher == Launcher::none) return;
+  if (launch.launcher != Launcher::srun || launch.ranks > 1)
+    throw Error(
+        Fault::config, "`lockstep check` starts its own processes",
+        "run it without mpirun, or with `srun -n 1`, and pass the ranks of the real run with --ranks");
+  std::vector<std::string> names;
+  for (char** each = environ; *each != nullptr; ++each) {
+    const std::string_view entry = *each;
+    if (entry.starts_with("PMI") || entry.starts_with("SLURM_STEP"))
+      names.emplace_back(entry.substr(0, entry.find('=')));
+  }
+  for (const std::string& name : names) ::unsetenv(name.c_str());
+}
+
+int run_check(Context& context) {
+  const auto words = parse_words(check_usage(), context);
+  if (!words) return 0;
+  const int ranks = (*words)["ranks"].as<int>();
+  if (ranks < 1) throw Error(Fault::config, "--ranks must be at least 1", "omit it for a run on one rank");
+  const Config config = load_config(*words);
+  if (words->count("trial") > 0) {
+    const auto directory = (*words)["trial"].as<std::string>();
+    load_python_model(context, config, {.run = directory});
+    comm::World& world = context.world();
+    static_cast<void>(trainer::generate_missing_data(config, world));
+    check::run_trial(trainer::with_initial_normalisation(config, ""), ranks, world, directory);
+    return 0;
+  }
+  detach_from_launcher();
+  check::Request request{.program = program_path(),
+                         .trial = {context.argv(), context.argv() + context.argc()},
+                         .extension = trainer::workload_of(config)->needs().python ? ".pt" : ".safetensors"};
+  request.trial.emplace_back("--trial");
+  if (const std::string rule = config.part_name("sync");
+      check::trial_config(config, ranks).part_name("sync") != rule)
+    request.replaced_rule = rule;
+  const trainer::SignalWatch signals;
+  return check::print_verdict(request, signals);
+}
+
+}  // namespace
+
+const Command kCheck{"check", "test a model's recipe, evaluation, export and resume before a long run",
+                     run_check};
+
+}  // namespace lockstep::cli

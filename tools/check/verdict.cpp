@@ -1,0 +1,258 @@
+#include "tools/check/verdict.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <cmath>
+#include <csignal>
+#include <cstdio>
+#include <cstdlib>
+#include <cstring>
+#include <filesystem>
+#include <fstream>
+#include <optional>
+
+#include "core/excerpt.h"
+#include "core/system/launcher.h"
+#include "core/system/subprocess.h"
+#include "tools/check/trial.h"
+#include "trainer/checkpoint/checkpoint_folder.h"
+
+namespace lockstep::check {
+namespace {
+
+namespace fs = std::filesystem;
+using trainer::NamedValues, trainer::RunOutcome;
+
+/// Exit code for a result that would be wrong although nothing fails.
+constexpr int kWrongExitCode = 1;
+
+class CheckDirectory {
+ public:
+  CheckDirectory() {
+    const char* const parent = environment_variable("TMPDIR");
+    path_ = fs::absolute(parent != nullptr && *parent != '\0' ? parent : "/tmp") / "lockstep-check-XXXXXX";
+    if (::mkdtemp(path_.data()) == nullptr)
+      throw Error(Fault::config, "cannot create '" + path_ + "': " + std::strerror(errno),
+                  "set TMPDIR to a writable directory with free space");
+  }
+  ~CheckDirectory() {
+    std::error_code ignored;
+    fs::remove_all(path_, ignored);
+  }
+  CheckDirectory(const CheckDirectory&) = delete;
+  CheckDirectory& operator=(const CheckDirectory&) = delete;
+  [[nodiscard]] const std::string& path() const noexcept { return path_; }
+
+ private:
+  std::string path_;
+};
+
+std::string final_line(const std::string& file) {
+  std::ifstream lines(file);
+  std::string last;
+  for (std::string line; std::getline(lines, line);)
+    if (!line.empty()) last = line;
+  return last;
+}
+
+/// Describes the first result that differs by more than rounding; empty if none does.
+std::string differing_result(const NamedValues& actual, const NamedValues& expected) {
+  constexpr double kTolerance = 1e-4;  // on a GPU, another process may choose other kernels
+  for (const auto& [name, value] : expected) {
+    const auto found = std::ranges::find(actual, name, &NamedValues::value_type::first);
+    if (found == actual.end()) return "no " + name;
+    if (std::isnan(value) != std::isnan(found->second) ||
+        std::abs(found->second - value) > kTolerance * std::max(std::abs(value), kTolerance))
+      return fmt::format("{} {:.6g} instead of {:.6g}", name, found->second, value);
+  }
+  return "";
+}
+
+class Verdict {
+ public:
+  Verdict(const Request& request, const trainer::SignalWatch& signals)
+      : request_(request), signals_(signals) {}
+
+  int print() {
+    const RunOutcome training = launch_trial(run_);
+    trial_ = read_trial(run_);
+    if (!trial_.recipe.empty()) line("recipe", "", trial_.recipe);
+    if (!trial_.evaluation.empty()) line("evaluate", "", trial_.evaluation);
+    print_findings();
+    if (!request_.replaced_rule.empty())
+      line("skipped", "sync", request_.replaced_rule + " is not tested in one process; bulk replaces it");
+    if (!trial_.hashes.empty()) {
+      line("ok", "training", fmt::format("{} of {} steps", trial_.steps, trial_.planned_steps));
+      if (succeeded("evaluation", training)) print_evaluation();
+      check_export();
+      check_resume();
+    } else if (!succeeded("training", training)) {
+      line("skipped", "", "evaluation, export and resume need a trained model");
+    }
+    if (interrupted()) return trainer::kStoppedExitCode;
+    line("verdict", "", problems_ == 0 ? "no problem found" : fmt::format("{} problem(s)", problems_));
+    return error_code_ != 0 ? error_code_ : problems_ > 0 ? kWrongExitCode : 0;
+  }
+
+ private:
+  [[nodiscard]] bool interrupted() const { return !signals_.name().empty(); }
+
+  void line(const std::string& level, const std::string& topic, const std::string& text) {
+    if (interrupted()) return;
+    if (level == "warning" || level == "FAILED") ++problems_;
+    std::printf("%-9s %s%s\n", level.c_str(), topic.empty() ? "" : (topic + ": ").c_str(), text.c_str());
+    std::fflush(stdout);
+  }
+  void fail(const std::string& topic, const std::string& text, const std::string& hint) {
+    std::string lines;
+    for (const char c : hint.empty() ? text : text + "\nhint: " + hint)
+      lines += c == '\n' ? std::string("\n          ") : std::string(1, c);
+    line("FAILED", topic, lines);
+  }
+  /// Prints the error, if there is one.
+  bool succeeded(const std::string& topic, const RunOutcome& outcome) {
+    if (outcome.status != "failed") return true;
+    if (error_code_ == 0) error_code_ = outcome.exit_code.value_or(kWrongExitCode);
+    // The training loop ends its hints with the newest checkpoint, which is about to be removed.
+    std::string hint = outcome.hint;
+    const std::size_t separator = hint.rfind("; "), last = separator == std::string::npos ? 0 : separator;
+    if (topic == "training" &&
+        (hint.find("--resume", last) != std::string::npos || hint.ends_with("no checkpoint was written yet")))
+      hint.resize(last);
+    fail(topic, outcome.reason, hint);
+    return false;
+  }
+
+  [[nodiscard]] RunOutcome launch(const std::vector<std::string>& arguments) const {
+    if (interrupted()) return {.status = "failed"};
+    const std::string log = directory_.path() + "/output.log", error = directory_.path() + "/error.json";
+    ::unlink(error.c_str());
+    std::vector<std::string> command{
+        "sh",  "-c", R"(export LOCKSTEP_ERROR_FILE="$0"; log=$1; shift; exec "$@" >"$log" 2>&1)",
+        error, log,  request_.program};
+    command.insert(command.end(), arguments.begin(), arguments.end());
+    Subprocess child(command, {.redirects = {{STDIN_FILENO, Subprocess::kDevNull}}, .own_group = false});
+    while (!child.wait_for(0.05))
+      if (interrupted()) child.signal(SIGKILL);  // it has nothing worth saving
+    const int code = child.wait();
+    if (code == 0) return {};
+    const RunOutcome recorded = trainer::read_outcome(directory_.path(), "error.json");
+    if (recorded.status == "failed") return recorded;
+    return {.status = "failed",
+            .exit_code = code,
+            .reason = fmt::format("the process ended with exit code {} after printing '{}'", code,
+                                  excerpt(final_line(log))),
+            .hint = code == 128 + SIGKILL ? "if memory ran out, lower batch.microbatch or pass --ranks"
+                                          : "`lockstep train --steps 5` shows the whole output"};
+  }
+  [[nodiscard]] RunOutcome launch_trial(const std::string& directory) const {
+    std::vector<std::string> arguments = request_.trial;
+    arguments.push_back(directory);
+    return launch(arguments);
+  }
+
+  /// The results of the checks before step 1, then the other warnings of the run.
+  void print_findings() {
+    std::vector<std::string> warnings = trial_.warnings;
+    const auto checks = trainer::read_json_file(run_ + "/checks.json");
+    if (checks.contains("findings")) {
+      for (const auto& finding : checks.at("findings")) {
+        const std::string text = finding.value("text", "");
+        line(finding.value("level", ""), finding.value("topic", ""), text);
+        std::erase(warnings, text);
+      }
+    }
+    for (const std::string& warning : warnings) line("warning", "", warning);
+  }
+
+  void print_evaluation() {
+    if (trial_.microbatches == 0) return line("skipped", "evaluation", "eval.split is none");
+    if (!succeeded("evaluation", trial_.whole)) return;
+    if (trial_.partial_samples == 0) return line("ok", "evaluation", "the last batch is a full one");
+    const std::string batch = fmt::format("last partial batch of {} sample(s)", trial_.partial_samples);
+    RunOutcome outcome = trial_.partial;
+    outcome.reason = batch + ": " + outcome.reason;
+    if (outcome.hint.empty())
+      outcome.hint = "take the batch size from the batch, or skip evaluation with --set eval.split=none";
+    if (succeeded("evaluation", outcome)) line("ok", "evaluation", batch);
+  }
+
+  /// Runs `lockstep eval` on as many samples as the trial has evaluated. Prints its error.
+  std::optional<NamedValues> evaluate(const std::string& weights) {
+    const std::string shortened = fmt::format("eval.microbatches={}", trial_.microbatches);
+    if (!succeeded("export", launch({"eval", run_, "--weights", weights, "--set", shortened}))) return {};
+    NamedValues values;
+    const auto stored = trainer::read_json_file(run_ + "/evaluation.json");
+    if (stored.contains("eval")) trainer::JsonFields::read(stored.at("eval"), values);
+    return values;
+  }
+
+  void check_export() {
+    const std::string name = "model" + request_.extension, file = directory_.path() + "/" + name;
+    if (!succeeded("export", launch({"export", run_, file}))) return;
+    if (trial_.values.empty()) {
+      if (request_.extension != ".pt") return line("ok", "export", name + " is written");
+      const std::string copy = directory_.path() + "/copy.pt";
+      if (succeeded("export", launch({"export", file, copy, "--config", run_ + "/config.yaml"})))
+        line("ok", "export", name + " loads back");
+      return;
+    }
+    const auto exported = evaluate(file);
+    if (!exported) return;
+    std::string difference = differing_result(*exported, trial_.values);
+    if (!difference.empty()) {  // `eval` may see other samples than training, so compare like with like
+      const auto saved = evaluate(run_);
+      if (!saved) return;
+      difference = differing_result(*exported, *saved);
+    }
+    if (difference.empty()) return line("ok", "export", name + " loads back, and evaluates like the run");
+    fail("export", name + " loads back, but evaluates to " + difference,
+         "keep all state of the model in parameters and persistent buffers, and seed random evaluation data");
+  }
+
+  void check_resume() {
+    if (trial_.steps <= kResumeStep) return line("skipped", "resume", "the run is too short");
+    const fs::path checkpoints = trainer::checkpoints_of(run_);
+    fs::remove(checkpoints / "latest");
+    for (const std::int64_t step : trainer::steps_in(checkpoints))
+      if (step > kResumeStep) fs::remove_all(checkpoints / trainer::step_name(step));
+    if (!succeeded("resume", launch_trial(run_))) return;
+    const std::string resumed =
+        fmt::format("resumed from step {} in a new process, the run has ", kResumeStep);
+    if (read_trial(run_).hashes == trial_.hashes)
+      return line("ok", "resume", resumed + fmt::format("the same hashes after step {}", trial_.steps));
+
+    // The checkpoint is at fault only if uninterrupted runs agree.
+    fs::remove_all(run_);
+    if (!succeeded("resume", launch_trial(run_))) return;
+    if (read_trial(run_).hashes == trial_.hashes)
+      return fail(
+          "resume", resumed + fmt::format("other hashes after step {}", trial_.steps),
+          "checkpoints do not store counters and random generators of the dataset or of the file; use "
+          "the sample index, task.step, a buffer of the model, or the global generators");
+    if (!trial_.deterministic)
+      return line("skipped", "resume",
+                  "it works, but even uninterrupted runs differ on this GPU; compare them with --set "
+                  "train.reproducible=true");
+    fail("resume", "it cannot be exact, because even two uninterrupted runs have different hashes",
+         "use the global generators of torch, numpy.random or random instead of unseeded ones or the clock");
+  }
+
+  const Request& request_;
+  const trainer::SignalWatch& signals_;
+  CheckDirectory directory_;
+  std::string run_ = directory_.path() + "/run";
+  Trial trial_;
+  int problems_ = 0, error_code_ = 0;
+};
+
+}  // namespace
+
+int print_verdict(const Request& request, const trainer::SignalWatch& signals) {
+  return Verdict(request, signals).print();
+}
+
+}  // namespace lockstep::check
