@@ -1,15 +1,15 @@
-"""The user's Python file, and the copy of it in the run directory."""
+"""The user's Python file with its local modules, and which version of them a command uses.
+
+A job uses the submitted files, `eval`, `predict` and `export` the run's copies, and `train` the current files.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
 import inspect
-import itertools
 import json
-import linecache
 import os
-import shutil
 import sys
 import types
 from collections.abc import Iterator
@@ -18,32 +18,34 @@ from typing import Any
 
 from torch import nn
 
+from . import _code
+from ._code import Snapshot, Source, Submission, keep_version
+from ._code import replacing as replacing
 from ._library import LockstepError
+from ._local_modules import LocalModules, read_source, show_in_tracebacks
 from ._messages import note
 from ._seeds import seed_host
 from ._task import Task
 
 RECORD = "torch.json"
 
+_opened: list[Script] = []  # a sweep may have several files; only the last one can import modules
+
 
 class Script:
     def __init__(self, file: str, task: Task, run: str, run_copy: bool) -> None:
         self.task, self.path, self.directory = task, Path(os.path.abspath(file)), os.getcwd()
         self.run = run  # the directory of the run that is resumed or evaluated; otherwise empty
+        self.setting, self.run_copy = file, run_copy
+        self.submission = None if run_copy else _code.submitted(file)
+        if os.environ.get(_code.SUBMITTED) and not (self.submission or run_copy):
+            note(f"'{file}' was not submitted with this job: using the current files")
+        self.keeper: tuple[int, str] | None = None  # the process that writes to the run directory, and its path
         self.record: dict[str, Any] = {}
         if run and Path(run, RECORD).exists():
-            self.record = json.loads(Path(run, RECORD).read_text())
-            if not self.path.exists() and self.path.name != Path(self.record["file"]).name:
-                raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
-            versions = Path(self.record["file"]).resolve(), Path(run, Path(self.record["file"]).name).resolve()
-            same_file = not self.path.exists() or self.path.resolve() in versions
-            if same_file and os.path.isdir(self.record["directory"]):
-                run_copy = run_copy or self.path.resolve() == versions[1]
-                self.path, self.directory = Path(self.record["file"]), self.record["directory"]
+            self._read_record()
         self.bare_samples: bool = self.record.get("bare_samples", False)  # arrays that are not in a tuple
-        source = self._choose_source(Path(run, Path(self.record["file"]).name) if self.record else None, run_copy)
-        self.source = source.read_bytes()
-        self.module = self._execute(os.path.abspath(source))
+        self.module = self._execute()
         for name, parameters in ("model", "task"), ("loss", "model, batch"), ("metrics", "model, batch"):
             if isinstance(getattr(self.module, name, None), nn.Module):
                 hint = f"rename the variable, and use it in `def {name}({parameters}):`"
@@ -52,40 +54,124 @@ class Script:
             hint = "add `def model(task):`, which returns a torch.nn.Module (docs/guides/pytorch.md)"
             raise LockstepError(f"'{file}' defines no function model(task)", hint)
 
-    def _choose_source(self, copy: Path | None, run_copy: bool) -> Path:
-        if copy is None or not copy.is_file():
-            if not self.path.is_file():
-                raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
-        elif not self.path.is_file():
-            note(f"'{self.path}' is missing: using the run's copy, '{copy}'")
-            return copy
-        elif copy.read_bytes() != self.path.read_bytes():
-            used = (
-                f"the run's copy; --set model.torch.file={self.path} selects the new one"
-                if run_copy
-                else "the new version"
-            )
-            note(f"'{self.path}' has changed and differs from the file that the run was trained with: using {used}")
-            return copy if run_copy else self.path
-        return self.path
+    def _read_record(self) -> None:
+        self.record = json.loads(Path(self.run, RECORD).read_text())
+        trained, missing = Path(self.record["file"]), not self.path.exists()
+        if missing and self.path.name != trained.name:
+            if self.submission:
+                return
+            raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
+        versions = trained.resolve(), Path(self.run, trained.name).resolve()
+        if (missing or self.path.resolve() in versions) and os.path.isdir(self.record["directory"]):
+            # The stored config also leads to the copy when the original is missing; that is no request for copies.
+            self.run_copy = self.run_copy or (self.path.resolve() == versions[1] and trained.exists())
+            self.path, self.directory = trained, self.record["directory"]
 
-    def _execute(self, origin: str) -> types.ModuleType:
+    def _find_versions(self) -> str:
+        """Sets the trained and the submitted files, the model's among them. Returns the __file__ of the latter."""
+        file, trained = str(self.path), None
+        if self.record:
+            copy = os.path.abspath(Path(self.run, Path(self.record["file"]).name))
+            if trained := read_source("", copy):
+                trained.copy = copy
+                file = file if self.path.parent.is_dir() or self.record.get("modules") or self.submission else copy
+        home = os.path.dirname(file)
+        self.trained = Snapshot(home)
+        if "modules" in self.record:
+            self.trained = Snapshot.restore(self.record, self.run).moved_to(home)
+        if trained:
+            self.trained.modules[str(self.path)] = trained
+        self.submitted = Snapshot(home)
+        if self.submission:
+            self.submitted = self.submission.snapshot.moved_to(home)
+            self.submitted.modules[str(self.path)] = Source.of("", self.submission.source)
+            # What could not be found before the job ran stays as its first start has found it.
+            self.run_copy = self.record.get("submitted") == os.environ[_code.SUBMITTED]
+        return file
+
+    def _choose(self, path: str, current: Source | None) -> Source | None:
+        """The version of a file to use, or None for the current one. Reports every difference."""
+        trained, submitted = self.trained.modules.get(path), self.submitted.modules.get(path)
+        if submitted and submitted.content is not None:
+            if not current or current.sha256 != submitted.sha256:
+                state = "has changed" if current else "was removed"
+                note(f"'{path}' {state} since the job was submitted: using the submitted version")
+            if trained and trained.sha256 != submitted.sha256:
+                note(f"'{path}' has changed since the run was trained: using the submitted version")
+            return submitted
+        changed = f"'{path}' has changed and differs from the file that the run was trained with: using the"
+        if trained and trained.content is not None:
+            if not current:
+                note(f"'{path}' is missing: using the run's copy, '{trained.copy}'")
+                return trained
+            if self.run_copy and current.sha256 != trained.sha256:
+                other = "" if self.submission else f"; --set model.torch.file={self.path} selects the new one"
+                note(f"{changed} run's copy{other}")
+                return trained
+        if current and trained and current.sha256 != trained.sha256:
+            note(f"{changed} new version")
+        elif current and submitted and current.sha256 != submitted.sha256:
+            note(f"'{path}' has changed since the job was submitted, and was too large to keep: using the new version")
+        return None
+
+    def _imported(self, path: str, is_new: bool) -> None:
+        expected = self.submission or (self.run_copy and "modules" in self.record)
+        if expected and path not in self.local.kept:
+            note(f"the {'job' if self.submission else 'run'} has no copy of '{path}': using the current file")
+        if is_new and self.keeper and self.keeper[0] == os.getpid():
+            try:
+                self._store(self.keeper[1], Snapshot(self.local.home, dict(self.local.used)))
+            except OSError as error:
+                note(f"cannot keep a copy of '{path}': {error}")
+
+    def _execute(self) -> types.ModuleType:
         """Imports it as Python would a script: its directory is searched first."""
-        stem = self.path.stem
+        file = self._find_versions()
+        current = read_source("", str(self.path))
+        source = self._choose(str(self.path), current) or current
+        if source is None or source.content is None:
+            raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
+        self.source = source.content
+        if _opened:
+            _opened[-1].local.uninstall()
+        kept = Snapshot(self.trained.home, {**self.trained.modules, **self.submitted.modules})
+        self.local = LocalModules(file, self.directory, kept, self._choose, self.run_copy or bool(self.submission))
+        self.local.on_import = self._imported
+        self.local.install()
+        _opened.append(self)
+        stem, origin = self.path.stem, source.copy or file
         module = types.ModuleType(stem if stem.isidentifier() and stem not in sys.modules else "lockstep_model_file")
-        module.__file__ = str(self.path) if self.path.parent.is_dir() else origin
+        module.__file__ = file
         sys.modules[module.__name__] = module
-        sys.path.insert(0, os.path.dirname(module.__file__))
-        sys.argv = [module.__file__]
-        linecache.getlines(origin)
+        sys.argv = [file]
+        for name in file, origin:
+            show_in_tracebacks(name, self.source)
         with self.setting_up():
-            exec(compile(self.source, origin, "exec", dont_inherit=True), module.__dict__)
+            try:
+                exec(compile(self.source, origin, "exec", dont_inherit=True), module.__dict__)
+            finally:  # a login node may fail to import what a compute node can
+                self.local.scan(self.source)
         return module
+
+    def _snapshot(self) -> Snapshot:
+        """Scans again, because the file's functions may have imported more or extended sys.path."""
+        before = os.getcwd()
+        os.chdir(self.directory)  # for relative entries of sys.path
+        try:
+            self.local.scan(self.source)
+        finally:
+            os.chdir(before)
+        return Snapshot(self.local.home, dict(self.local.used))
+
+    def local_modules(self) -> list[types.ModuleType]:
+        """The model's file, then those of its local modules that this process has imported."""
+        return [self.module, *self.local.loaded()]
 
     @property
     def digest(self) -> str:
-        """Changes with the user's code."""
-        return hashlib.sha256(self.source).hexdigest()
+        """Changes with the user's code, including the local modules, but not with its location."""
+        hashes = sorted(source.name + source.sha256 for source in self._snapshot().modules.values())
+        return hashlib.sha256(self.source + "".join(hashes).encode()).hexdigest()
 
     @property
     def moved(self) -> bool:
@@ -126,24 +212,24 @@ class Script:
         task.classes, task.class_names = saved["classes"], saved["class_names"]
 
     def keep_copy(self, run: str) -> None:
-        """Earlier versions stay as NAME.py.1 and so on."""
-        copy = Path(run, self.path.name)
-        if copy.exists() and copy.read_bytes() != self.source:
-            copy.rename(next(old for n in itertools.count(1) if not (old := Path(f"{copy}.{n}")).exists()))
-        record = {name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")}
-        record["bare_samples"] = self.bare_samples
-        text = json.dumps({"file": str(self.path), "directory": self.directory, **record}, indent=2) + "\n"
-        for path, content in (copy, self.source), (Path(run, RECORD), text.encode()):
-            with replacing(path) as partial:
-                partial.write_bytes(content)
+        """Also keeps the modules that this process imports from now on."""
+        self._store(run, self._snapshot())
+        self.keeper = os.getpid(), os.path.abspath(run)
+
+    def _store(self, run: str, snapshot: Snapshot) -> None:
+        snapshot = snapshot.limited(_code.LIMIT_BYTES)
+        if left_out := snapshot.left_out("the run", _code.LIMIT_BYTES):
+            note(left_out)
+        keep_version(Path(run, self.path.name), self.source)
+        record: dict[str, Any] = {"file": str(self.path), "directory": self.directory, "bare_samples": self.bare_samples}
+        record.update({name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")})
+        record.update(snapshot.store(run), submitted=os.environ[_code.SUBMITTED] if self.submission else "")
+        with replacing(Path(run, RECORD)) as partial:
+            partial.write_text(json.dumps(record, indent=2) + "\n")
 
 
-@contextlib.contextmanager
-def replacing(path: Path) -> Iterator[Path]:
-    """Yields a temporary path, which becomes `path` only if the block succeeds."""
-    partial = Path(f"{path}.partial-{os.getpid()}")
-    try:
-        yield partial
-        partial.replace(path)
-    finally:
-        shutil.rmtree(partial) if partial.is_dir() else partial.unlink(missing_ok=True)
+def pack_code() -> dict[str, Any]:
+    """The files that this process has opened, for a batch script."""
+    return _code.pack(
+        Submission(each.setting, each.source, Snapshot(each.local.home, each.local.used)) for each in _opened
+    )

@@ -1,0 +1,63 @@
+"""Finds the modules that a source file may import, without running it.
+
+This covers what is imported later or elsewhere: inside functions, in data workers, or in a job that is still queued.
+It may find too much, which only keeps a file more. Regular expressions are used because every rank does this at every
+start, and parsing a large project takes seconds.
+"""
+
+from __future__ import annotations
+
+import os
+import pkgutil
+import re
+from collections.abc import Iterator
+
+STATEMENT = re.compile(
+    r"(?:^|[:;])[ \t]*(?:from[ \t]+([\w.]+)[ \t]*)?\bimport[ \t]*(\((?:#.*|[^)#])*\)|[ \t](?:\\\r?\n|[^\n#;])+)", re.M
+)
+# The constant start of the name, and what follows it: a closing quote and a comma or parenthesis if that is all.
+DYNAMIC = re.compile(r"""\b(?:import_module|__import__)\(\s*(?:f?["']([\w.]*)(["']\s*[,)])?)?""")
+LITERAL = re.compile(r"""["']([^"'\n]+)["']""")
+
+
+def absolute_name(name: str, package: str) -> str:
+    relative = name.lstrip(".")
+    if relative == name:
+        return name
+    parents = package.split(".")[: max(package.count(".") + 2 - len(name) + len(relative), 0)]
+    return ".".join(filter(None, [*parents, relative]))
+
+
+def imported_names(text: str, package: str) -> Iterator[str]:
+    """A name that ends in * stands for all modules that start with it. Some names are those of attributes."""
+    for origin, listed in STATEMENT.findall(text):
+        parent = absolute_name(origin, package)
+        for item in re.sub(r"#.*|[()\\]", " ", listed).split(","):
+            for name in item.split()[:1]:
+                yield f"{parent}.{name}" if parent else name
+    for start, complete in DYNAMIC.findall(text):
+        if complete:
+            yield absolute_name(start, package)
+        else:
+            yield (absolute_name(start + "*", package) if start else "*")
+
+
+def modules_below(directories: list[str], parent: str) -> Iterator[str]:
+    """The modules of a package, or of entries of sys.path if `parent` is empty, and those of their packages."""
+    for directory in directories:
+        for module in pkgutil.iter_modules([directory]):
+            name = f"{parent}.{module.name}" if parent else module.name
+            yield name
+            if module.ispkg:
+                yield from modules_below([os.path.join(directory, module.name)], name)
+
+
+def named_paths(text: str, mark: str, bases: list[str]) -> Iterator[str]:
+    """Guesses the paths that the lines with `mark` build: their last string literals, relative to one of `bases`."""
+    for line in text.splitlines() if mark in text else ():
+        literals = LITERAL.findall(line) if mark in line else []
+        for first in range(len(literals)):
+            paths = (os.path.normpath(os.path.join(base, *literals[first:])) for base in bases)
+            if found := next(filter(os.path.exists, paths), None):
+                yield found
+                break

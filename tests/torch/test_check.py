@@ -1,0 +1,121 @@
+"""`lockstep check`: no finding for a correct file, and the right item for each kind of fault."""
+
+import re
+
+import pytest
+from conftest import DEVICE
+from harness import overrides
+
+COUNTING = """
+    class Data(torch.utils.data.TensorDataset):
+        reads = 0
+        def __getitem__(self, i):
+            self.reads += 1
+            x, y = super().__getitem__(i)
+            return x * (self.reads % 7), y
+    def dataset(split): return Data(*pairs(split)) if split == "train" else torch.utils.data.TensorDataset(*pairs(split))
+"""
+
+
+@pytest.fixture
+def check(project):
+    """Returns the level of each of the command's own items."""
+
+    def run(*settings, arguments=(), status=0):
+        temporary = project.path / "temporary"
+        temporary.mkdir(exist_ok=True)
+        exact = ["train.reproducible=true", "batch.microbatch=12"] if DEVICE == "cuda" and not arguments else []
+        command = "check", "net.yaml", *overrides([*exact, *settings]), *arguments
+        log = project(*command, status=status, env={"TMPDIR": str(temporary)})
+        assert not list(temporary.glob("lockstep-*")) and not (project.path / "runs").exists()
+        items = re.findall(r"^(\w+) +(training|evaluation|export|resume): ", log, re.MULTILINE)
+        return {topic: level for level, topic in items}
+
+    return run
+
+
+def only(**failed):
+    return {**dict.fromkeys(["training", "evaluation", "export", "resume"], "ok"), **failed}
+
+
+@pytest.mark.basic
+def test_a_correct_file_passes(project, check):
+    project.write("""
+        def model(task):
+            assert task.steps in (0, 700)
+            return network(nn.BatchNorm1d(16), nn.Dropout())
+    """)
+    assert check("train.steps=700", "rate_shape=cosine", "train.ema=0.9") == only()
+    assert re.search(r"^recipe +optimizer adamw with lr 0.01; schedule cosine", project.log, re.MULTILINE)
+    assert "5 of 700 steps" in project.log and f"batch of {101 % 12} sample" in project.log
+    assert "no problem found" in project.log
+
+
+def test_the_partial_batch_has_the_size_of_the_real_run(project, check):
+    project.write("""
+        def loss(model, batch):
+            if not model.training and len(batch[0]) == 1:
+                raise ValueError("a single sample")
+            return F.cross_entropy(model(batch[0]), batch[1])
+    """)
+    items = check("sync=local_sgd", "sync.local_sgd.period=10", arguments=["--ranks", "3"], status=2)
+    assert items["evaluation"] == "FAILED" and items["export"] == "ok" and items["resume"] != "FAILED"
+    assert "batch of 1 sample" in project.log and 'raise ValueError("a single sample")' in project.log
+    assert "local_sgd is not tested" in project.log
+    assert "a single sample" in project.train("train.steps=1", ranks=3, status=2)
+
+
+def test_a_counter_in_the_dataset_breaks_resume(project, check):
+    project.write(COUNTING)
+    assert check(status=1) == only(resume="FAILED") and "other hashes after step 5" in project.log
+
+
+def test_an_unseeded_generator_is_not_blamed_on_the_checkpoint(project, check):
+    project.write(COUNTING.replace("(self.reads % 7)", "os.urandom(1)[0] / 256"))
+    assert check(status=1) == only(resume="FAILED") and "even two uninterrupted runs" in project.log
+
+
+@pytest.mark.parametrize(
+    "method, status, text",
+    [
+        ("raise RuntimeError('no export')", 2, "RuntimeError: no export"),
+        ("state['0.weight'] = 2 * state['0.weight']", 1, "evaluates to"),
+    ],
+    ids=["fails", "differs"],
+)
+def test_a_faulty_export(project, check, method, status, text):
+    project.write(f"""
+        def save(state, path, *arguments, save=torch.save, **options):
+            if "model.pt" in str(path):
+                {method}
+            save(state, path, *arguments, **options)
+        torch.save = save
+    """)
+    assert check(status=status) == only(export="FAILED") and text in project.log
+
+
+def test_errors_and_crashes_of_training(project, check):
+    project.write("def dataset(split): raise OSError('no such disk')")
+    assert check(status=3) == {"training": "FAILED"} and "no such disk" in project.log
+    project.write("def model(task): print('last words') or os._exit(9)")
+    assert check(status=9) == {"training": "FAILED"} and "last words" in project.log
+    assert "without mpirun" in project("check", "net.yaml", ranks=2, status=2)
+
+
+def test_findings_and_warnings_are_printed_once(project, check):
+    project.write("""
+        from lockstep._messages import finding, warn
+        finding("topic", "corrected", "first")
+        finding("topic", "warning", "second")
+        warn("third")
+    """)
+    assert check("train.steps=2", status=1) == only(resume="skipped")
+    lines = re.findall(r"^(\w+) +(.*(?:first|second|third))$", project.log, re.MULTILINE)
+    assert lines == [("corrected", "topic: first"), ("warning", "topic: second"), ("warning", "third")]
+
+
+def test_a_built_in_model(project):
+    project("data", "generate", "weather", "--train", "64", "--test", "8", "--output", "weather.h5")
+    settings = f"device.name={DEVICE}", "batch.global=4", "batch.per_rank=0", "batch.microbatch=4"
+    log = project("check", "quickstart", *overrides(settings))
+    assert "model.safetensors loads back" in log and "no problem found" in log
