@@ -117,7 +117,11 @@ def pack(submissions: Iterable[Submission]) -> dict[str, Any]:
                 "source": each.source.decode("latin-1"),
                 "home": snapshot.home,
                 "modules": {
-                    path: [source.name, source.sha256, None if source.content is None else source.content.decode("latin-1")]
+                    path: [
+                        source.name,
+                        source.sha256,
+                        None if source.content is None else source.content.decode("latin-1"),
+                    ]
                     for path, source in snapshot.modules.items()
                 },
             }

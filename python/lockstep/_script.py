@@ -33,6 +33,8 @@ _opened: list[Script] = []  # a sweep may have several files; only the last one 
 
 
 class Script:
+    local: LocalModules
+
     def __init__(self, file: str, task: Task, run: str, run_copy: bool) -> None:
         self.task, self.path, self.directory = task, Path(os.path.abspath(file)), os.getcwd()
         self.run = run  # the directory of the run that is resumed or evaluated; otherwise empty
@@ -221,7 +223,11 @@ class Script:
         if left_out := snapshot.left_out("the run", _code.LIMIT_BYTES):
             note(left_out)
         keep_version(Path(run, self.path.name), self.source)
-        record: dict[str, Any] = {"file": str(self.path), "directory": self.directory, "bare_samples": self.bare_samples}
+        record: dict[str, Any] = {
+            "file": str(self.path),
+            "directory": self.directory,
+            "bare_samples": self.bare_samples,
+        }
         record.update({name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")})
         record.update(snapshot.store(run), submitted=os.environ[_code.SUBMITTED] if self.submission else "")
         with replacing(Path(run, RECORD)) as partial:

@@ -58,10 +58,10 @@ def test_the_partial_batch_has_the_size_of_the_real_run(project, check):
                 raise ValueError("a single sample")
             return F.cross_entropy(model(batch[0]), batch[1])
     """)
-    items = check("sync=local_sgd", "sync.local_sgd.period=10", arguments=["--ranks", "3"], status=2)
+    items = check("sync=diloco", "sync.period=10", arguments=["--ranks", "3"], status=2)
     assert items["evaluation"] == "FAILED" and items["export"] == "ok" and items["resume"] != "FAILED"
     assert "batch of 1 sample" in project.log and 'raise ValueError("a single sample")' in project.log
-    assert "local_sgd is not tested" in project.log
+    assert "diloco is not tested" in project.log
     assert "a single sample" in project.train("train.steps=1", ranks=3, status=2)
 
 

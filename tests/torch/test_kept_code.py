@@ -260,7 +260,9 @@ def test_each_member_of_an_array_has_its_own_modules(project):
         write(project, f"{name}/net.py", (project.path / "net.py").read_text())
         write(project, f"{name}/blocks.py", f"FACTOR = {factor}")
     queue = Queue(project)
-    queue.submit("net.yaml", "--run-dir", "sweep", "-s", "train.steps=1", "--array", "model.torch.file=a/net.py,b/net.py")
+    queue.submit(
+        "net.yaml", "--run-dir", "sweep", "-s", "train.steps=1", "--array", "model.torch.file=a/net.py,b/net.py"
+    )
     for task, name in enumerate("ab"):
         shutil.rmtree(project.path / name)
         queue.start(SLURM_ARRAY_TASK_ID=str(task))
