@@ -24,7 +24,7 @@ from ._predict import Predictor
 from ._replica import Replica
 from ._runner import Runner
 from ._schedule import as_numbers
-from ._script import Script, replacing
+from ._script import Script, pack_code, replacing
 from ._settings import Settings
 from ._task import Arguments, Plan, Task
 
@@ -102,6 +102,9 @@ class Frontend:
             partial.write_text(json.dumps({"findings": findings}, indent=2) + "\n")
         note(f"PyTorch {torch.__version__} in {sys.executable}")
 
+    def pack_code(self) -> dict[str, Any]:
+        return pack_code()
+
     def take_notes(self) -> list[str]:
         taken, notes[:] = list(notes), []
         return taken
@@ -128,7 +131,7 @@ class Frontend:
         ]
 
     def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
-        if self.failure and method != b"open":
+        if self.failure and method not in (b"open", b"pack_code"):
             raise self.failure
         result = operator.attrgetter(method.decode())(self)(**json.loads(arguments) or {})
         reply[0] = self.replies[threading.get_ident()] = json.dumps(result).encode()

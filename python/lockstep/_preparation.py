@@ -35,7 +35,7 @@ class Preparation:
         self.stamps = {each: stamp(each) for each in self.variables if each.in_place}
         self.shapes = {each: getattr(each.get(), "shape", None) for each in self.stamps}
         if not self.trials.unchecked:
-            self.variables += globals_of([script.module], replica.model)
+            self.variables += globals_of(script.local_modules(), replica.model)
         trainable = [name for each, name in stored.items() if each.requires_grad]
         self.facts = (
             (torch.__version__, replica.device.type, replica.precision, trainable, settings.loss, settings.recompute),
