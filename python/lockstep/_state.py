@@ -2,9 +2,9 @@
 
 Every microbatch starts from the state of the step's beginning, and reports the state after its forward pass. The
 trainer averages the reports. Running statistics are reported as they are. Variables that must keep their exact value,
-such as integers, are reported as 16-bit words, which f32 holds exactly, and only by the step's leading microbatch; the
-share of reporting microbatches is a buffer too, and dividing by it recovers the words. Under rules with local steps
-each replica has its own words, and takes rank 0's when replicas are averaged (trainer/sync/replica_mean.cpp).
+such as integers, are reported as 16-bit words, which f32 holds exactly, and only by the replica's leading microbatch;
+the share of reporting microbatches is a buffer too, and dividing by it recovers the words. Under rules with local
+steps each replica has its own words, and takes rank 0's when replicas are averaged (trainer/sync/replica_mean.cpp).
 """
 
 from __future__ import annotations
@@ -51,7 +51,6 @@ def for_all(operation: Callable[..., object], targets: list[torch.Tensor], sourc
 
 class State:
     def __init__(self, plan: StatePlan, device: torch.device, relaxed_rule: str) -> None:
-        """Under a relaxed rule, the first microbatch of every rank reports the exact variables."""
         self.plan, self.device, self.relaxed_rule = plan, device, relaxed_rule
         self.variables = [*plan.averaged, *plan.exact]
         self.arrays: dict[int, torch.Tensor] = {}
@@ -126,5 +125,5 @@ class State:
             statistics.zero_()
         # Undoing the momentum gives the microbatch's own statistics, which EMA and delayed rules need.
         statistics[: self.split] += torch.lerp(self._array(call.buffers[0])[: self.split], self.floats, self.gains)
-        if call.leading or (self.relaxed_rule and not call.accumulate):
+        if call.leading:
             statistics[self.split :] += self.words

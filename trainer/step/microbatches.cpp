@@ -12,7 +12,15 @@ namespace lockstep::trainer {
 
 Microbatches::Microbatches(const StepContext& site, StepReduction& agreement, LocalNorm* own_norm,
                            LabelCounts* labels, const StepOptions& options)
-    : site_(site), agreement_(agreement), own_norm_(own_norm), labels_(labels), options_(options) {
+    : site_(site),
+      agreement_(agreement),
+      own_norm_(own_norm),
+      labels_(labels),
+      options_(options),
+      leads_replica_(site.collectives.rank() ==
+                     (options.sync.traits.local()
+                          ? options.sync.traits.replica_of(site.collectives.rank()).front()
+                          : 0)) {
   const std::vector<models::Head>& heads = site.replica.spec().heads;
   if (options.mask.host != nullptr ||
       std::ranges::any_of(heads, [](const models::Head& head) { return head.weight != 1; })) {
@@ -94,7 +102,7 @@ models::Pass Microbatches::pass_of(std::int64_t j, FlatSpan statistics) {
   if (gradient_tree_) pass.gradients = gradient_tree_->target(static_cast<int>(j));
   pass.statistics = statistics.part(0, pass.state.count);
   pass.used = agreement_.usage_in(statistics);
-  pass.leading = j == 0 && site_.collectives.rank() == 0;
+  pass.leading = j == 0 && leads_replica_;
   pass.accumulate = !gradient_tree_ && j > 0;
   pass.trace = site_.trace;
   pass.first_sample = first_position_;

@@ -49,6 +49,7 @@ class Microbatches {
   LocalNorm* own_norm_;
   LabelCounts* labels_;
   const StepOptions& options_;             ///< load balancing changes its microbatch counts between steps
+  bool leads_replica_;                     ///< the first of the ranks that sum their statistics
   Memory weights_;                         ///< one LossWeight per head; empty if all are always 1
   std::vector<const float*> head_scales_;  ///< their gradient factors
   std::int64_t unscaled_ = 0;              ///< gradients of this step that were divided by the loss scale
