@@ -10,6 +10,7 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "comm/worlds.h"
+#include "core/config/config_text.h"
 #include "tools/forecast/load.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
@@ -63,13 +64,13 @@ std::vector<std::string> short_run(const cxxopts::ParseResult& words) {
     throw Error(Fault::config, "--steps must be at least 1", "omit it to train for the configured length");
   std::vector<std::string> changes{"train.steps=" + std::to_string(steps), "train.epochs=0"};
   const Config config = load_config(words);
-  const auto shorten = [&](const char* section, const char* key, std::int64_t most) {
-    const std::int64_t set = config.section(section).integer(key);
-    const bool longer = set > most || (set == 0 && std::string_view(section) == "eval");
-    if (longer) changes.push_back(std::string(section) + "." + key + "=" + std::to_string(most));
-  };
-  shorten("rate", "warmup_steps", steps / 10);
-  shorten("eval", "microbatches", steps);
+  if (config.section("rate").integer("warmup_steps") > steps / 10)
+    changes.push_back("rate.warmup_steps=" + std::to_string(steps / 10));
+  const std::int64_t microbatches = config.section("eval").integer("microbatches");
+  const std::string shorter = "eval.microbatches=" + std::to_string(steps);
+  if (microbatches > steps) changes.push_back(shorter);
+  // With this origin it keeps the last partial batch of the whole split.
+  if (microbatches == 0) changes.push_back(shorter + " # " + kAutomaticOrigin);
   return changes;
 }
 

@@ -14,7 +14,8 @@ SamplerOptions sampler_options(std::int64_t samples, const LoaderOptions& option
           .shard = options.shard,
           .tail = options.tail,
           .train = options.train,
-          .seed = options.seed};
+          .seed = options.seed,
+          .subset = options.subset};
 }
 
 PrefetchingLoader::PrefetchingLoader(std::span<const Feature> features, const Sampler& sampler,

@@ -77,6 +77,15 @@ std::int64_t steps_of(std::int64_t samples, std::int64_t per_step, Tail tail) {
   return tail == Tail::drop ? samples / per_step : (samples + per_step - 1) / per_step;
 }
 
+std::int64_t subset_sample(std::int64_t position, std::int64_t count, std::int64_t samples) {
+  const auto start = [&](std::int64_t stratum) {  // stratum * samples / count, which could overflow
+    return stratum * (samples / count) + stratum * (samples % count) / count;
+  };
+  const auto width = static_cast<std::uint64_t>(start(position + 1) - start(position));
+  return start(position) +
+         static_cast<std::int64_t>(scramble(static_cast<std::uint64_t>(position) + 1) % width);
+}
+
 std::int64_t Sampler::per_step() const noexcept {
   return options_.microbatch * (options_.local ? options_.shard.count : options_.shard.per_step);
 }
@@ -102,7 +111,7 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
     throw Error(Fault::internal, fmt::format("microbatch {} is stored in the files of another rank", j));
   const std::int64_t epoch = options_.train ? step / steps_ : 0;                  // an evaluation is one pass
   const std::int64_t first = (step - epoch * steps_) * per_step() + local_j * m;  // position in the epoch
-  const std::int64_t samples = options_.samples;
+  const std::int64_t samples = options_.subset > 0 ? options_.subset : options_.samples;
   Pick pick;
   pick.epoch = epoch;
   pick.first_position = (step * options_.shard.per_step + j) * m;
@@ -113,9 +122,10 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
   for (std::int64_t row = 0; row < m; ++row) {
     const std::int64_t position = first + row;
     const std::int64_t wrapped = position % samples;
-    const std::int64_t sample = !options_.train    ? std::min(position, samples - 1)
-                                : options_.shuffle ? order(wrapped)
-                                                   : wrapped;
+    const std::int64_t sample =
+        !options_.train    ? subset_sample(std::min(position, samples - 1), samples, options_.samples)
+        : options_.shuffle ? order(wrapped)
+                           : wrapped;
     pick.samples[static_cast<std::size_t>(row)] = options_.begin + sample;
   }
   return pick;

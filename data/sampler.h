@@ -45,6 +45,12 @@ class EpochOrder {
   int half_bits_;
 };
 
+/// The sample at `position` of an ascending subset of `count` <= `samples`. It takes one from each of `count`
+/// equal strata, so data that is sorted by class keeps its proportions. The offset in the stratum is
+/// pseudo-random, because a fixed stride could match a period of the data. It does not depend on the seed:
+/// all runs are compared on the same samples.
+[[nodiscard]] std::int64_t subset_sample(std::int64_t position, std::int64_t count, std::int64_t samples);
+
 /// One microbatch of samples.
 struct Pick {
   std::vector<std::int64_t> samples;  ///< always a whole microbatch; beyond `rows` the last sample repeats
@@ -67,6 +73,7 @@ struct SamplerOptions {
   std::uint64_t seed = 0;
   std::int64_t steps =
       0;  ///< steps an epoch has; 0: what the samples give (shards of unlike size must agree)
+  std::int64_t subset = 0;  ///< without `train`: so many samples, chosen by subset_sample(); 0: all
 };
 
 class Sampler {

@@ -86,6 +86,7 @@ struct LoaderOptions {
   std::shared_ptr<const StoredImages> images = {};
   /// Allocates the tensors, for example in pinned memory; empty: plain host memory.
   std::function<Memory(std::size_t)> allocate = {};
+  std::int64_t subset = 0;  ///< see SamplerOptions
 };
 
 /// One split of a dataset, identical on all ranks. Most sources derive from IndexedSource.

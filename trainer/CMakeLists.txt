@@ -44,6 +44,7 @@ lockstep_library(
           inference/detection_file.cpp
           inference/evaluation_run.cpp
           inference/next_token_model.cpp
+          metric/criterion.cpp
           metric/evaluate.cpp
           metric/perplexity.cpp
           metric/target.cpp
@@ -54,6 +55,7 @@ lockstep_library(
           optim/muon.cpp
           optim/onebit_adam.cpp
           optim/parameter_rates.cpp
+          optim/plateau.cpp
           optim/rate_schedule.cpp
           optim/registry.cpp
           optim/sgd.cpp
@@ -106,6 +108,7 @@ lockstep_library(
           setup/compression.cpp
           setup/config_change.cpp
           setup/duration.cpp
+          setup/evaluation_settings.cpp
           setup/foreign_settings.cpp
           setup/input_paths.cpp
           setup/parts.cpp

@@ -11,7 +11,7 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "trainer/metric/metric.h"
+#include "trainer/metric/criterion.h"
 #include "trainer/report/progress.h"
 
 namespace lockstep::report {
@@ -30,10 +30,14 @@ double ranked_value(const RunRecord& run, const std::string& name) {
                                                                            : kUnknown;
 }
 
-bool lower_is_better(const std::string& name) {
-  const std::string_view kind = trainer::result_kind(name);
-  return name.starts_with("seconds") || name.starts_with("steps") || kind.ends_with("loss") ||
-         kind == "perplexity" || kind == "rmse" || kind == "mae";
+/// A run that selected its best checkpoint by this result knows its direction.
+bool lower_is_better(const std::string& name, const std::vector<RunRecord>& runs) {
+  for (const RunRecord& run : runs)
+    if (!run.evaluations.empty() && run.evaluations.back().metric == name &&
+        !run.evaluations.back().mode.empty())
+      return run.evaluations.back().mode == "min";
+  return name.starts_with("seconds") || name.starts_with("steps") ||
+         !trainer::known_direction(name).value_or(true);
 }
 
 /// The primary metric of most runs.
@@ -63,13 +67,14 @@ std::vector<std::string> ranking_criteria(const std::vector<RunRecord>& runs, co
 }
 
 /// Smaller is better.
-std::vector<double> ranking_key(const RunRecord& run, const std::vector<std::string>& criteria) {
+std::vector<double> ranking_key(const RunRecord& run, const std::vector<std::string>& criteria,
+                                const std::set<std::string>& falling) {
   std::vector<double> key{run.status == "done" ? 0.0 : run.status == "failed" ? 2.0 : 1.0};
   for (const std::string& name : criteria) {
     const double value = ranked_value(run, name);
-    key.push_back(!std::isfinite(value)   ? std::numeric_limits<double>::infinity()
-                  : lower_is_better(name) ? value
-                                          : -value);
+    key.push_back(!std::isfinite(value)    ? std::numeric_limits<double>::infinity()
+                  : falling.contains(name) ? value
+                                           : -value);
   }
   return key;
 }
@@ -131,7 +136,11 @@ Ranking rank_runs(std::vector<RunRecord> runs, const std::string& by) {
     for (const auto& [name, value] : run.facts)
       if (name == "ranks") run.settings[name] = value;
   const std::set<std::string> keys = differing_keys(runs);
-  std::ranges::stable_sort(runs, {}, [&](const RunRecord& run) { return ranking_key(run, criteria); });
+  std::set<std::string> falling;
+  for (const std::string& name : criteria)
+    if (lower_is_better(name, runs)) falling.insert(name);
+  std::ranges::stable_sort(runs, {},
+                           [&](const RunRecord& run) { return ranking_key(run, criteria, falling); });
   Ranking ranking;
   Table& table = ranking.table;
   table = {fmt::format("Runs by {}, best first", fmt::join(criteria, ", then ")), {"#", "status"}, {}, true};

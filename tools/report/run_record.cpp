@@ -56,7 +56,8 @@ void read_lines(const std::string& directory, double batch, RunRecord& run) {
   trainer::read_events(directory, [&](const RunEvent& line) {
     if (line.event == "step" && line.sent) run.steps.push_back({way.at(line), real(line.loss), line.step_ms});
     if (line.event == "evaluation" && !line.eval.empty())
-      run.evaluations.push_back({way.at(line), line.eval[0].first, real(std::optional(line.eval[0].second))});
+      run.evaluations.push_back(
+          {way.at(line), line.eval[0].first, real(std::optional(line.eval[0].second)), line.mode});
     if (line.event == "noise_scale") run.noise.push_back({way.at(line), "", real(line.noise_scale)});
     if (line.event == "note") run.notes.push_back(line.text);
   });

@@ -30,6 +30,7 @@ struct LoggedEvaluation {
   RunPosition at;
   std::string metric;  ///< the primary metric, which selects the best checkpoint
   double value = kUnknown;
+  std::string mode = {};  ///< see RunEvent
 };
 
 inline constexpr const char* kSpeed = "samples/s";

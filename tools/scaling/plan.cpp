@@ -6,7 +6,6 @@
 #include <set>
 
 #include "core/error.h"
-#include "trainer/metric/target.h"
 
 namespace lockstep::scaling {
 
@@ -74,12 +73,14 @@ std::vector<std::string> timing_settings(const Config& recipe, int steps) {
   const std::int64_t warmup = rate.integer("warmup_steps");
   std::vector<std::string> settings = {"train.epochs=0",
                                        "train.patience=0",
+                                       "train.until=[]",
                                        fmt::format("train.steps={}", steps + kTracedSteps),
                                        "run.log_every=1",
                                        "run.noise_scale=false",
                                        fmt::format("run.trace_steps={}", kTracedSteps),
                                        fmt::format("run.trace_from={}", steps),
                                        "eval.every_steps=0",
+                                       "eval.every_epochs=0",
                                        "eval.microbatches=1",
                                        "checkpoint.every_steps=0",
                                        "checkpoint.every_minutes=0",
@@ -90,8 +91,6 @@ std::vector<std::string> timing_settings(const Config& recipe, int steps) {
                                        "sync.delayed.warmup_steps=0",
                                        "sync.bounded_staleness.warmup_steps=0",
                                        "rate_shape.name=constant"};
-  for (const Setting& goal : trainer::target_settings())
-    settings.push_back(fmt::format("train.until.{}=0", goal.key));
   if (warmup > steps) {
     settings.push_back(fmt::format("rate.warmup_steps={}", steps));
     settings.push_back(

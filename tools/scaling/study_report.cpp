@@ -30,6 +30,13 @@ void add_forecast_tables(const StudyForecast& outlook, StudyReport& report) {
     add_filled(table, &table == &tables.back() ? report.advice_tables : report.tables);
 }
 
+std::string interval_text(const Study& study) {
+  if (const double steps = number_setting(study.training, {}, "eval.every_steps"); steps > 0)
+    return fmt::format("{:.0f} steps", steps);
+  const double epochs = number_setting(study.training, {}, "eval.every_epochs");
+  return epochs == 0 || epochs == 1 ? "epoch" : fmt::format("{:g} epochs", epochs);
+}
+
 std::vector<std::string> method_of(const Study& study, const std::vector<Row>& rows) {
   const auto any = [&](auto has) { return std::ranges::any_of(rows, has); };
   std::vector<std::string> method{
@@ -53,11 +60,11 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
         "accuracy.");
   if (any([](const Row& row) { return !row.point->target_runs.empty(); }))
     method.push_back(
-        fmt::format("The target was checked every {:.0f} steps. Its time includes evaluation and "
+        fmt::format("The target was checked every {}. Its time includes evaluation and "
                     "checkpoints, but not start-up. "
                     "Statistical efficiency is the samples that the first row of a scaling mode needed, "
                     "divided by those of this row.",
-                    number_setting(study.training, {}, "eval.every_steps")));
+                    interval_text(study)));
   return method;
 }
 

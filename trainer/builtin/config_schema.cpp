@@ -61,7 +61,7 @@ constexpr Setting kEvalData[] = {
      "HDF5 files or glob patterns of the evaluation dataset; empty: data.files", kPath},
     {"split", SettingType::text, "test",
      "dataset split to evaluate on; if this is not set and there is no test split: validation, or the only "
-     "other split"},
+     "other split; none: no evaluation"},
 };
 
 constexpr Setting kInitData[] = {
@@ -87,7 +87,7 @@ Schema config_schema() {
     return std::ranges::find(schema.sections, path, &SectionSchema::path);
   };
   static const std::vector<Setting> kAllData = inserted(data::loader_settings(), 0, kData);
-  static const std::vector<Setting> kAllEval = inserted(section("eval")->settings, 1, kEvalData);
+  static const std::vector<Setting> kAllEval = inserted(section("eval")->settings, 2, kEvalData);
   static const std::vector<Setting> kAllInit = inserted(kInitData, 0, section("init")->settings);
   section("eval")->settings = kAllEval;
   section("init")->settings = kAllInit;

@@ -1,5 +1,4 @@
 #include "trainer/builtin/configured_workload.h"
-#include "trainer/setup/parts.h"
 
 #include <spdlog/fmt/fmt.h>
 
@@ -9,6 +8,9 @@
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/training_data.h"
+#include "trainer/metric/criterion.h"
+#include "trainer/setup/evaluation_settings.h"
+#include "trainer/setup/parts.h"
 #include "trainer/weights/weights.h"
 
 namespace lockstep::trainer {
@@ -58,10 +60,13 @@ ModelNeeds ConfiguredWorkload::needs() const {
 std::vector<Error> ConfiguredWorkload::check(const RunPlan& plan, int ranks) const {
   if (!file_to_generate(config_).empty()) return {};
   const TrainingData data(config_, *this);
-  static_cast<void>(open_evaluation_set(config_, *data.dataset()));
+  if (evaluates(config_)) static_cast<void>(open_evaluation_set(config_, *data.dataset()));
   const BatchPlan batches = plan_of(config_, data.source(), 0, ranks, plan.batch);
   const Replica planned =
       make_replica(data.inputs(), planning_options(config_, batches.microbatch, ranks), {});
+  if (evaluates(config_))
+    plan_criterion(config_, plan_evaluation(planned, data.source().spec(),
+                                            evaluation_options(config_, batches.microbatch)));
   return model_conflicts(config_, plan, planned.spec().parameters, ranks);
 }
 

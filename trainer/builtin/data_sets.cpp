@@ -12,8 +12,9 @@
 #include "models/zoo/model.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/loss_traits.h"
-#include "trainer/metric/target.h"
+#include "trainer/metric/metric.h"
 #include "trainer/metric/test_time_augmentation.h"
+#include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer {
@@ -151,6 +152,7 @@ std::string overlap_note(const Config& config, const std::string& split, const d
 }
 
 std::unique_ptr<data::Dataset> open_evaluation_split(const Config& config, const data::Dataset* trained) {
+  require_evaluation_split(config);
   const Options settings = config.section("eval");
   const std::string split = settings.text("split");
   if (const auto files = settings.texts("files"); !files.empty()) {
@@ -223,9 +225,8 @@ std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const d
   const data::LoaderSpec ours = data::describe_samples(trained, settings, true);
   const data::LoaderSpec theirs = data::describe_samples(*set, settings, false);
   const std::vector<data::Feature> features = data::features_of(theirs);
-  const auto metric = make_metric(config.part_name("metric"), config.part("metric"),
-                                  judged_samples(features.back(), is_multi_label(config)));
-  Target(config.section("train.until")).expect_from(metric->finish(metric->sums()));
+  static_cast<void>(make_metric(config.part_name("metric"), config.part("metric"),
+                                judged_samples(features.back(), is_multi_label(config))));
   static_cast<void>(
       TestTimeAugmentation(config.section("eval").integer("views"), features.front(), theirs.target, 1));
   if (theirs.input != ours.input || theirs.target != ours.target || theirs.classes != ours.classes) {

@@ -20,6 +20,7 @@
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/setup/evaluation_settings.h"
 #include "trainer/weights/published_normalisation.h"
 #include "trainer/weights/weight_file.h"
 
@@ -244,7 +245,8 @@ Config with_normalisation_of(const Config& config, const std::string& weights, c
                 "check the path, or set data.mean and data.deviation");
   if (!learned || (!required && !learned->inherited)) return config;
   auto samples = read_saved_schema(run);
-  if (!samples) samples.emplace(*open_evaluation_set(config), settings);
+  if (!samples)
+    samples.emplace(*(evaluates(config) ? open_evaluation_set(config) : open_dataset(config)), settings);
   // Only 8-bit images have a known range. Floats may be normalised already: normalisation_mismatch() reports
   // them.
   if (samples->is_text() || (!required && samples->input().dtype != Dtype::u8)) return config;

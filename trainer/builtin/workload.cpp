@@ -10,6 +10,7 @@
 #include "trainer/builtin/mean_teacher.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/stage_in.h"
+#include "trainer/setup/evaluation_settings.h"
 
 namespace lockstep::trainer {
 
@@ -48,14 +49,17 @@ class BuiltinWorkload final : public ConfiguredWorkload {
     device_ = device;
     stage_in_.emplace(config(), world);
     train_set_ = open_dataset(stage_in_->config());
-    eval_set_ = open_evaluation_set(stage_in_->config(), *train_set_);
+    if (evaluates(config())) eval_set_ = open_evaluation_set(stage_in_->config(), *train_set_);
     training_.emplace(training_source(config(), *train_set_)).keep_images_on(device);
-    evaluation_.emplace(*eval_set_, settings_,
-                        data::DatasetSource::Use{.name = evaluation_name(config().section("eval"))});
+    if (eval_set_)
+      evaluation_.emplace(*eval_set_, settings_,
+                          data::DatasetSource::Use{.name = evaluation_name(config().section("eval"))});
   }
 
   [[nodiscard]] const data::DataSource& training_data() const override { return *training_; }
-  [[nodiscard]] const data::DataSource& evaluation_data() const override { return *evaluation_; }
+  [[nodiscard]] const data::DataSource& evaluation_data() const override {
+    return evaluation_ ? *evaluation_ : *training_;
+  }
 
   std::unique_ptr<models::Module> make_module(const models::ModuleOptions& options) override {
     auto made = make_graph_module(config(), training_->samples(), options);
@@ -92,8 +96,8 @@ class BuiltinWorkload final : public ConfiguredWorkload {
 
   Messages start(const std::string& run_directory, int rank) override {
     if (rank == 0) write_saved_schema(run_directory, *train_set_, settings_);
-    evaluation_->keep_images_on(device_);  // in the memory that training has left
-    Messages messages = data_notes(*train_set_, *eval_set_);
+    if (evaluation_) evaluation_->keep_images_on(device_);  // in the memory that training has left
+    Messages messages = data_notes(*train_set_, eval_set_ ? *eval_set_ : *train_set_);
     messages.insert(messages.begin(), stage_in_->text());
     if (const std::string& note = training_->samples().augment_note; !note.empty()) messages.push_back(note);
     messages.push_back(pseudo_label_warning(config(), *train_set_));
@@ -108,7 +112,7 @@ class BuiltinWorkload final : public ConfiguredWorkload {
   Options settings_;
   Device device_;
   std::optional<StageIn> stage_in_;
-  std::unique_ptr<data::Dataset> train_set_, eval_set_;
+  std::unique_ptr<data::Dataset> train_set_, eval_set_;  ///< the latter is null with eval.split none
   std::optional<data::DatasetSource> training_, evaluation_;
   const models::Graph* graph_ = nullptr;  ///< owned by the module
 };

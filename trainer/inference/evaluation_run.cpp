@@ -18,6 +18,7 @@
 #include "trainer/external/torch_model.h"
 #include "trainer/inference/next_token_model.h"
 #include "trainer/inference/prediction_file.h"
+#include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::trainer {
@@ -74,6 +75,7 @@ std::unique_ptr<data::Dataset> open_evaluated(const Config& config, const std::s
 
 Evaluation evaluate_file(const Config& config, const std::string& file, comm::World& world,
                          const std::string& predictions, const data::Dataset* known) {
+  require_evaluation_split(config);
   comm::Control control(host_collectives(config, world));
   const auto workload = workload_of(config);
   std::unique_ptr<data::DataSource> own;

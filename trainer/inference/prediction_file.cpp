@@ -85,6 +85,14 @@ struct PredictionFile::State {
     }
   }
 
+  void write_subset() {
+    std::vector<std::int64_t> indices;
+    for (std::int64_t row = 0; row < samples; ++row)
+      indices.push_back(data::subset_sample(row, samples, spec.samples));
+    file->make_dataset("/sample", Dtype::i64, Shape{samples})
+        .write_rows(0, samples, {indices.data(), samples, Dtype::i64});
+  }
+
   /// Undoes the normalisation of fields [rows, channels, ...].
   void to_data_units(Column& column) const {
     const auto channels = static_cast<std::int64_t>(spec.target_scale.size());
@@ -169,6 +177,7 @@ void PredictionFile::finish() {
   while (state_->round < state_->share(0).count) state_->hand_over();
   if (!state_->file) return;
   state_->columns.clear();
+  if (state_->samples < state_->spec.samples) state_->write_subset();
   state_->file->close();
   state_->file.reset();
   std::error_code error;

@@ -1,6 +1,7 @@
 // What a model predicts for every sample of an evaluated split, as an HDF5 file: `prediction` (for classes
 // the scores before softmax, for fields values in the units of the data), `loss` (NaN where nothing counts)
-// and `target`, one row a sample in the split's order.
+// and `target`, one row a sample in the split's order. After a shortened evaluation, `sample` has each row's
+// index in the split.
 #pragma once
 
 #include <memory>

@@ -40,6 +40,7 @@ class Evaluator {
   }
 
   [[nodiscard]] std::span<const HeadEvaluation> heads() const noexcept { return heads_; }
+  [[nodiscard]] bool has_model_metrics() const noexcept { return model_metrics_ != nullptr; }
   /// The first head with a metric, or null.
   [[nodiscard]] const HeadEvaluation* primary() const noexcept { return primary_; }
 
@@ -174,7 +175,7 @@ class Details {
 std::int64_t evaluated_samples(std::int64_t samples, const EvaluationOptions& options) {
   const std::int64_t each = options.counted > 0 ? options.counted : options.microbatch;
   const bool fewer = options.microbatches > 0 && options.microbatches <= samples / each;
-  return fewer ? options.microbatches * each : samples;
+  return fewer ? options.microbatches * each + (options.partial_tail ? samples % each : 0) : samples;
 }
 
 data::Shard evaluation_share(std::int64_t samples, std::int64_t microbatch, int rank, int ranks) {
@@ -189,9 +190,12 @@ EvaluationPlan plan_evaluation(const Replica& replica, const data::SourceSpec& d
   std::string sum;
   for (const HeadEvaluation& each : heads)
     sum += fmt::format("{}{} x {}/loss", sum.empty() ? "" : " + ", each.head().weight, each.head().name);
-  const auto values = evaluator.results(nullptr).values;
-  if (heads.size() > 1) return {values, sum};
-  return {values, heads[0].has_metric() ? heads[0].metric_name() : values.front().first};
+  const Evaluation empty = evaluator.results(nullptr);
+  std::string criterion = empty.values.front().first;
+  if (heads.size() > 1 && criterion == "loss") criterion = sum;
+  if (heads.size() == 1 && heads[0].has_metric() && criterion == heads[0].results(nullptr).front().first)
+    criterion = heads[0].metric_name();
+  return {empty.values, criterion, empty.larger_is_better, !evaluator.has_model_metrics()};
 }
 
 Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& source,
@@ -199,14 +203,14 @@ Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& s
   const auto start = std::chrono::steady_clock::now();
   const std::int64_t samples = evaluated_samples(source.spec().samples, options);
   const data::Shard shard = evaluation_share(samples, options.microbatch, control.rank(), control.size());
-  const auto loader = source.make_loader({.seed = options.seed,
-                                          .microbatch = options.microbatch,
-                                          .shard = shard,
-                                          .train = false,
-                                          .refuse_nan = options.refuse_nan,
-                                          .allocate = [device = replica.device()](std::size_t bytes) {
-                                            return allocate_staging(device, bytes);
-                                          }});
+  const auto loader = source.make_loader(
+      {.seed = options.seed,
+       .microbatch = options.microbatch,
+       .shard = shard,
+       .train = false,
+       .refuse_nan = options.refuse_nan,
+       .allocate = [device = replica.device()](std::size_t bytes) { return allocate_staging(device, bytes); },
+       .subset = samples < source.spec().samples ? samples : 0});
   Evaluator evaluator(replica, source.spec(), options);
   const HeadEvaluation* primary = evaluator.primary();
   std::optional<Details> details;

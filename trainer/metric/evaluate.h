@@ -37,7 +37,7 @@ struct EvaluationOptions {
   Options metric_settings;
   std::uint64_t seed = 0;
   std::int64_t microbatch = 1;
-  std::int64_t microbatches = 0;  ///< how many at most; 0: the whole split
+  std::int64_t microbatches = 0;  ///< so many at most, from all over the split; 0: the whole split
   std::int64_t counted = 0;       ///< samples of each of those; 0: `microbatch`
   std::int64_t views = 1;         ///< of each image (trainer/metric/test_time_augmentation.h)
   bool refuse_nan = false;        ///< as in LoaderOptions
@@ -50,6 +50,8 @@ struct EvaluationOptions {
   /// Asked before every microbatch; true gives the evaluation up, on all ranks.
   std::function<bool()> give_up = {};
   FlatSpan state = {};  ///< running statistics to use; empty: the replica's
+  /// Adds to `microbatches` a partial one, of the size that the whole split would end with.
+  bool partial_tail = false;
 };
 
 /// How many of the split's samples `options` evaluate.
@@ -69,7 +71,9 @@ struct EvaluationOptions {
 
 struct EvaluationPlan {
   std::vector<std::pair<std::string, double>> results;  ///< their names; the values have no meaning
-  std::string criterion;                                ///< what selects the best checkpoint
+  std::string criterion;                                ///< identifies the first of them in checkpoints
+  bool larger_is_better = true;
+  bool complete = true;  ///< false: an evaluation may have more results
 };
 /// Throws Fault::config if evaluate() could not run these heads on such data.
 [[nodiscard]] EvaluationPlan plan_evaluation(const Replica& replica, const data::SourceSpec& data,

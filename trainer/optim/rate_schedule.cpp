@@ -6,6 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "trainer/optim/plateau.h"
+
 namespace lockstep::trainer {
 
 namespace {
@@ -128,6 +130,11 @@ const Row kShapeRows[] = {
      [](const Options& options) -> std::unique_ptr<RateShape> {
        return std::make_unique<WarmupStableDecay>(options);
      }},
+    {"plateau",
+     "reduce the learning rate when the metric of eval.best stops improving (ReduceLROnPlateau); evaluates "
+     "after every epoch unless an interval is set",
+     plateau_settings(),
+     [](const Options&) -> std::unique_ptr<RateShape> { return std::make_unique<Constant>(); }},
 };
 
 double scaled(const Options& settings, std::int64_t global_batch) {

@@ -20,7 +20,7 @@ class RateShape {
   [[nodiscard]] virtual double factor(std::int64_t step, std::int64_t steps) const = 0;
 };
 
-/// constant, step, cosine, linear, wsd.
+/// constant, step, cosine, linear, wsd, and plateau, which is constant here (plateau.h).
 [[nodiscard]] const Registry<RateShape>& rate_shapes();
 
 /// Settings of section "rate": peak, warm-up, scaling rule.
@@ -35,6 +35,7 @@ class RateSchedule {
   /// The rate of update number `step` (from 0). A pure function: resuming needs no state.
   [[nodiscard]] float at(std::int64_t step) const;
   [[nodiscard]] double peak() const noexcept { return peak_; }
+  [[nodiscard]] std::int64_t warmup_steps() const noexcept { return warmup_; }
   /// A sentence when the warm-up was shortened; else empty.
   [[nodiscard]] const std::string& note() const noexcept { return note_; }
 

@@ -7,10 +7,11 @@
 #include "comm/tree_accumulator.h"
 #include "data/loader/store_images.h"
 #include "trainer/builtin/training_data.h"
-#include "trainer/metric/target.h"
+#include "trainer/metric/criterion.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"
 #include "trainer/step/model_update.h"
@@ -152,19 +153,22 @@ ModelPlan plan_of_model(const Config& config, const BatchSize& size, const model
   const TrainingData data(config, *workload);
   ModelPlan model;
   if (const data::Dataset* trained = data.dataset()) {
-    const auto evaluated = open_evaluation_set(config, *trained);  // found missing now, not after training
-    model.notes = data_notes(*trained, *evaluated);
+    // A missing split is reported now, not after training.
+    const auto evaluated = evaluates(config) ? open_evaluation_set(config, *trained) : nullptr;
+    model.notes = data_notes(*trained, evaluated ? *evaluated : *trained);
     const Options settings = config.section("data");
     const Device device = options.backend_options.device;
     if (workload->needs().builtin_kernels)  // other models receive their batches on the host
       model.image_bytes = data::stored_image_bytes(*trained, settings, true, device) +
-                          data::stored_image_bytes(*evaluated, settings, false, device);
+                          (evaluated ? data::stored_image_bytes(*evaluated, settings, false, device) : 0);
   }
   model.batches = plan_of(config, data.source(), 0, options.backend_options.ranks, size);
   const Replica replica = workload->make_replica(data.inputs(), options, {});
-  Target(config.section("train.until"))
-      .expect_from(plan_evaluation(replica, data.source().spec(), evaluation_options(config, size.microbatch))
-                       .results);
+  if (evaluates(config)) {
+    EvaluationOptions how = evaluation_options(config, size.microbatch);
+    how.model_metrics = [&] { return workload->make_metrics(); };
+    model.notes.push_back(plan_criterion(config, plan_evaluation(replica, data.source().spec(), how)).note);
+  }
   model.spec = replica.spec();
   model.profile = workload->profile(replica);
   std::ranges::move(workload->take_notes(), std::back_inserter(model.notes));

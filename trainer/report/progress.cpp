@@ -50,6 +50,13 @@ void Progress::save(StateWriter& writer) const {
     result.text("name", latest[i].first);
     result.real("value", latest[i].second);
   }
+  if (plateau.scale != 1 || plateau.bad > 0 || plateau.cooldown > 0 || !std::isnan(plateau.best)) {
+    StateWriter state = writer.scope("plateau");
+    state.real("scale", plateau.scale);
+    state.real("best", plateau.best);
+    state.integer("bad", plateau.bad);
+    state.integer("cooldown", plateau.cooldown);
+  }
   if (best) writer.real("best", *best);
   if (best_step) writer.integer("best_step", *best_step);
 }
@@ -67,9 +74,14 @@ void Progress::load(const StateReader& reader, std::int64_t step) {
     latest.emplace_back(result.text("name"), result.real("value"));
   }
   if (reader.has("best_step")) best_step = reader.integer("best_step");
-  if (!reader.has("judged_by") || criterion.empty() || reader.text("judged_by") == criterion) {
+  if (const StateReader state = reader.scope("plateau"); state.any())
+    plateau = {state.real("scale"), state.real("best"), state.integer("bad"), state.integer("cooldown")};
+  if (criterion.empty() && reader.has("judged_by")) criterion = reader.text("judged_by");
+  if (!reader.has("judged_by") || reader.text("judged_by") == criterion) {
     if (reader.has("best")) best = reader.real("best");
     if (reader.has("worse")) worse = reader.integer("worse");
+  } else {
+    plateau = {.scale = plateau.scale};
   }
   if (reader.has("wire_bytes")) wire_bytes = reader.integer("wire_bytes");
   if (reader.has("more_samples")) more_samples = reader.integer("more_samples");

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "core/tensor/state.h"
+#include "trainer/optim/plateau.h"
 
 namespace lockstep::trainer {
 
@@ -43,6 +44,7 @@ struct Progress {
   /// Loaded from a checkpoint that one rank saved alone, before the statistics of the EMA could be refitted.
   bool rescued = false;
   std::vector<std::int64_t> split = {};  ///< with load balancing: microbatches by rank in the last step
+  PlateauState plateau = {};
 
   /// Takes note of an evaluation after step `done`; true when it is the best so far.
   bool note_evaluation(double value, bool larger_is_better);

@@ -93,6 +93,7 @@ void list_fields(JsonFields& field, RunEvent& self) {
     field.when(!self.compression.empty(), "compression", self.compression);
   } else if (self.event == "evaluation") {
     LOCKSTEP_FIELDS(eval, best);
+    field.when(!self.mode.empty(), "mode", self.mode);
   } else if (self.event == "checkpoint") {
     LOCKSTEP_FIELDS(path);
   } else if (self.event == "note") {

@@ -95,6 +95,7 @@ struct RunEvent {
   // "evaluation" and "checkpoint"
   NamedValues eval;
   bool best = false;
+  std::string mode;  ///< "max" or "min" for the first of `eval`; empty if known_direction() is right
   std::string path;
   double seconds = kNotRecorded;
   // RunLog::statistic(). Its values are written as fields of the line; a reader declares those that it needs.

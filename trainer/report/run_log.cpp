@@ -15,6 +15,7 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "trainer/files/line_file.h"
+#include "trainer/metric/criterion.h"
 #include "trainer/report/evaluation_file.h"
 #include "trainer/report/goodput.h"
 #include "trainer/report/log_lines.h"
@@ -88,10 +89,13 @@ class TerminalLog final : public RunLog {
   }
 
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
+    const bool implied = evaluation.values.empty() ||
+                         known_direction(evaluation.values.front().first) == evaluation.larger_is_better;
     const RunEvent line{.event = "evaluation",
                         .step = step,
                         .eval = evaluation.values,
                         .best = best,
+                        .mode = implied ? "" : direction_text(evaluation.larger_is_better),
                         .seconds = evaluation.seconds};
     remember(line);
     if (launches_) launches_->add(step, evaluation.seconds);

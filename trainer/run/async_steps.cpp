@@ -60,7 +60,7 @@ void AsyncSteps::log_steps(const std::vector<AsyncStep>& steps, double waited_s)
   for (const AsyncStep& step : steps) {
     result.step = result.reported = step.step;
     result.staleness = step.staleness;
-    result.rate = run_.optimizer->opaque() ? last_rate_ : run_.rate.at(step.step);
+    result.rate = run_.optimizer->opaque() ? last_rate_ : run_.scheduled_rate(step.step);
     result.loss = step.loss;
     result.gradient_norm = step.gradient_norm;
     run_.log->step({result, step.seconds, data_wait_s, stop_.time_left_s()});

@@ -13,7 +13,7 @@ double passed_s(EarlyStopping::Clock::time_point start) {
 }  // namespace
 
 EarlyStopping::EarlyStopping(const Config& config, const Progress& at, Clock::time_point began)
-    : target_(config.section("train.until")),
+    : target_(config),
       patience_(config.section("train").integer("patience")),
       began_(Clock::now()),
       before_(at.spent) {
@@ -22,7 +22,7 @@ EarlyStopping::EarlyStopping(const Config& config, const Progress& at, Clock::ti
 
 /// The time of the steps is what remains after the other categories.
 void EarlyStopping::spend(Progress& at, double data_s, double saving_s) const {
-  if (target_.text().empty()) return;
+  if (target_.goals().empty()) return;
   const double rest = passed_s(began_) - data_s - evaluation_s_ - saving_s;
   at.spent = before_;
   at.spent.data += data_s;
@@ -39,7 +39,7 @@ void EarlyStopping::after_step(Progress& at, double data_s, double saving_s) con
 void EarlyStopping::after_evaluation(Progress& at, const Evaluation& result, double data_s, double saving_s) {
   if (reached(at)) return;  // by an earlier process, which recorded the time
   evaluation_s_ += result.seconds;
-  at.reached = target_.reached(result.values) ? target_.text() : "";
+  at.reached = target_.reached(result) ? target_.text() : "";
   spend(at, data_s, saving_s);
 }
 

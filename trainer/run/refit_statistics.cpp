@@ -19,8 +19,7 @@ bool EmaRefit::due(bool stopping) const {
   const Progress& progress = run_.progress;
   if (run_.engine->ema().state().count == 0) return false;
   if (refitted_ == progress.done && run_.engine->keeps_one_model()) return false;
-  const bool evaluated =
-      progress.done >= run_.plan.steps || progress.due(run_.config.section("eval").integer("every_steps"));
+  const bool evaluated = progress.done >= run_.plan.steps || progress.due(run_.evaluate_every);
   return evaluated || (!stopping && progress.done - refitted_ >= kRarely);
 }
 

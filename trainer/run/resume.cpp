@@ -9,6 +9,7 @@
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/reshard.h"
 #include "trainer/metric/evaluate.h"
+#include "trainer/metric/target.h"
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/run/step_engine.h"
@@ -44,7 +45,7 @@ void note_changes(const Config& config, const Config& before, std::vector<std::s
   notes.emplace_back(
       "the configuration differs from the one that wrote the checkpoint; resuming with the new settings");
   const char* separator = ": ";
-  for (const std::string& change : config.changes_since(before)) {
+  for (const std::string& change : changed_settings(config, before)) {
     notes[list] += std::exchange(separator, "; ") + change;
     const std::string key = change.substr(0, change.find(' '));
     const ResumePolicy& policy = resume_policy(key);

@@ -4,12 +4,12 @@
 #include <cstdlib>
 #include <utility>
 
-#include "trainer/metric/target.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/run_facts.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"
@@ -20,9 +20,11 @@ namespace lockstep::trainer {
 
 namespace {
 
-std::unique_ptr<Workload> opened(std::unique_ptr<Workload> workload, comm::World& world, Device device) {
+std::unique_ptr<Workload> opened(std::unique_ptr<Workload> workload, const Config& config, comm::World& world,
+                                 Device device) {
   workload->open(world, device);
-  check_sources(*workload);
+  check_sources(workload->training_data(),
+                evaluates(config) ? workload->evaluation_data() : workload->training_data());
   return workload;
 }
 
@@ -67,7 +69,7 @@ RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique
       saved(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control)),
       run_plan(require_plan(config, {world.size(), device.kind, on_one_node(world), saved.point},
                             unopened->traits())),
-      workload(opened(std::move(unopened), world, device)),
+      workload(opened(std::move(unopened), config, world, device)),
       plan(plan_of(config, workload->training_data(), world.rank(), world.size(), run_plan.batch)),
       checkpoint_control(host_collectives(config, world)),
       replica(make_replica()),
@@ -75,13 +77,15 @@ RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique
       balancing(run_plan.balanced ? host_collectives(config, world) : nullptr),
       loader(open_training_loader(config, workload->training_data(), plan, device, label_lookahead(*this))),
       compute(compute_stream(config, replica.device())),
-      rate(make_rate(config, plan.global, plan.steps)) {
+      rate(make_rate(config, plan.global, plan.steps)),
+      evaluate_every(evaluation_interval(config, plan.steps_per_epoch)) {
   const ParameterStore& store = replica.store();
   require_none(model_conflicts(config, run_plan, store.all_parameters(), world.size()));
-  const data::SourceSpec& evaluated = workload->evaluation_data().spec();
-  const EvaluationPlan evaluation = plan_evaluation(replica, evaluated, evaluation_of(*this));
-  Target(config.section("train.until")).expect_from(evaluation.results);
-  progress.criterion = evaluation.criterion + " of " + evaluated.name;
+  if (evaluates(config)) {
+    const data::SourceSpec& evaluated = workload->evaluation_data().spec();
+    criterion_ = plan_criterion(config, plan_evaluation(replica, evaluated, evaluation_of(*this)));
+    progress.criterion = criterion_.key + " of " + evaluated.name;
+  }
   progress.global_batch = plan.global;
   require_same_storage(store.layout(), control);
   workload->initialise(replica.store(), control);
@@ -89,6 +93,9 @@ RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique
   optimizer = workload->make_optimizer(store.layout());
   if (!optimizer)
     optimizer = make_optimizer(config, store.all_parameters(), store.layout(), replica.device());
+  if (optimizer->opaque() && on_plateau_ && config.part("rate_shape").real("min_lr") > 0)
+    throw Error(Fault::config, "rate_shape.plateau.min_lr does not work with the model's own optimizer",
+                "remove it, or return a ReduceLROnPlateau together with the optimizer");
   // Two communicators then run at once, on different streams, which NCCL allows only with this. It needs
   // the same launch order on all ranks, which holds because one thread enqueues the whole step.
   if (synchronises_norm(*this) && device.kind == DeviceKind::cuda)
@@ -211,7 +218,8 @@ void RunContext::restore() {
   note(load_replicas(found, *engine, world.size()));
   progress.load(shared.scope("progress"), found.step);
   if (!progress.latest.empty()) workload->evaluated(progress.evaluated, progress.latest);
-  if (!optimizer->opaque()) note(longer_text(config, options.run_directory, plan, progress.done));
+  if (!optimizer->opaque() && !on_plateau_)
+    note(longer_text(config, options.run_directory, plan, progress.done));
 }
 
 void RunContext::log_start() {
@@ -224,8 +232,9 @@ void RunContext::log_start() {
   facts.nominal_bytes = nominal_bytes_;
   facts.compressor = compression_text(config, compressor_.compressor);
   facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options.began).count();
-  describe_recipe(config, workload->recipe(), progress.criterion, facts);
+  describe_recipe(config, workload->recipe(), criterion_.text, facts);
   log->start(facts);
+  note(criterion_.note);
   note(rate.note());
   note(engine->ema().warning(plan.steps));
   for (const std::string& text : workload->start(options.run_directory, world.rank())) note(text);
@@ -249,7 +258,24 @@ void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
 
 float RunContext::begin_step(std::int64_t step) {
   workload->set_step(step);
-  return optimizer->learning_rate(step, rate.at(std::min(step, plan.steps - 1)));
+  return optimizer->learning_rate(step, scheduled_rate(step));
+}
+
+float RunContext::scheduled_rate(std::int64_t step) const {
+  const float planned = rate.at(std::min(step, plan.steps - 1));
+  return on_plateau_ ? static_cast<float>(static_cast<double>(planned) * progress.plateau.scale) : planned;
+}
+
+bool RunContext::record_evaluation(const Evaluation& result) {
+  const double value = result.values.front().second;
+  progress.latest = result.values;
+  workload->evaluated(progress.done, result.values);
+  // A repeated evaluation, or one that only ends the run, must not change the schedule of a resumed run.
+  const bool regular = progress.evaluated != progress.done && progress.due(evaluate_every);
+  if (on_plateau_ && regular && progress.done >= rate.warmup_steps())
+    progress.plateau = plateau_after(progress.plateau, value, result.larger_is_better,
+                                     config.part("rate_shape"), rate.peak());
+  return progress.note_evaluation(value, result.larger_is_better);
 }
 
 Evaluation RunContext::evaluate(const std::function<bool()>& interrupted) {
@@ -262,6 +288,7 @@ Evaluation RunContext::evaluate(const std::function<bool()>& interrupted) {
   const FlatSpan values = ema.values().count > 0 ? ema.values() : replica.store().values();
   Evaluation result = trainer::evaluate(replica, values, workload->evaluation_data(), how, control, *compute);
   replica.refresh_working(replica.store().values(), *compute);
+  if (!result.values.empty()) control.run_on_all([&] { apply_criterion(config, result); });
   return result;
 }
 

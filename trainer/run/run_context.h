@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "comm/compress/trial.h"
+#include "trainer/metric/criterion.h"
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/run/resume.h"
 #include "trainer/run/step_engine.h"
@@ -31,6 +32,10 @@ class RunContext {
   void start(RunLog& run_log, const TrainingOptions& run_options);
   /// Announces `step` to the workload and the optimizer, and returns its learning rate.
   [[nodiscard]] float begin_step(std::int64_t step);
+  /// The learning rate that the config's schedule gives `step`.
+  [[nodiscard]] float scheduled_rate(std::int64_t step) const;
+  /// Records the evaluation after the last completed step, and returns whether it is the best so far.
+  bool record_evaluation(const Evaluation& result);
   /// Collective. Evaluates the EMA weights if there are any, otherwise the model. The result has no values if
   /// `interrupted` returned true on some rank, or a rank was lost.
   [[nodiscard]] Evaluation evaluate(const std::function<bool()>& interrupted);
@@ -66,6 +71,7 @@ class RunContext {
   const std::unique_ptr<data::Loader> loader;
   const std::unique_ptr<Stream> compute;
   const RateSchedule rate;
+  const std::int64_t evaluate_every;  ///< steps; 0: at most once, at the end
   std::unique_ptr<Optimizer> optimizer;
   std::unique_ptr<StepEngine> engine;
   StateMap constants;  ///< stored in every checkpoint of this run
@@ -80,6 +86,8 @@ class RunContext {
   void restore();
   void log_start();
 
+  const bool on_plateau_ = config.part_name("rate_shape") == "plateau";
+  CriterionPlan criterion_;  ///< empty without evaluation
   comm::CompressorChoice compressor_;
   std::string autotuned_;  ///< the result of `allreduce.name: auto`
   int saved_ranks_ = 0;    ///< that wrote the checkpoint; 0: there is none

@@ -56,10 +56,11 @@ void describe_recipe(const Config& config, std::map<std::string, std::string> ow
   own.try_emplace("loss", "of the model");
   facts.recipe =
       fmt::format("optimizer {}; schedule {}; loss {}", own["optimizer"], own["schedule"], own["loss"]);
-  if (own.contains("split"))
-    facts.evaluation = fmt::format(
-        "{}; best checkpoint by {}", own["split"],
-        with_origin(criterion.substr(0, criterion.find(" of ")), set_by_user(config, "eval.best")));
+  own.try_emplace("split", "the evaluation data");
+  facts.evaluation = criterion.empty()
+                         ? "never (eval.split is none)"
+                         : fmt::format("{}; best checkpoint by {}", own["split"],
+                                       with_origin(criterion, set_by_user(config, "eval.best")));
 }
 
 }  // namespace lockstep::trainer

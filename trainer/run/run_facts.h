@@ -17,7 +17,7 @@ namespace lockstep::trainer {
                                 const data::SourceSpec& samples, Device device);
 
 /// Fills in RunFacts::recipe and RunFacts::evaluation. `own` is Workload::recipe(), and `criterion` is
-/// Progress::criterion.
+/// CriterionPlan::text, or empty if the run does not evaluate.
 void describe_recipe(const Config& config, std::map<std::string, std::string> own,
                      const std::string& criterion, RunFacts& facts);
 

@@ -26,6 +26,7 @@
 #include "trainer/run/refit_statistics.h"
 #include "trainer/run/rescue.h"
 #include "trainer/run/signals.h"
+#include "trainer/setup/evaluation_settings.h"
 #include "trainer/step/clock.h"
 
 namespace lockstep::trainer {
@@ -50,7 +51,8 @@ class TrainingLoop {
     average_replicas();
     if (const std::string reason = early_stopping_.reason(progress_); !reason.empty())
       run_.note("early stopping after " + std::to_string(progress_.done) + " steps: " + reason);
-    if (!stop_.agreed() && (progress_.evaluated != progress_.done || evaluation_.values.empty())) evaluate();
+    const bool evaluated = progress_.evaluated == progress_.done && !evaluation_.values.empty();
+    if (!stop_.agreed() && !evaluated && evaluates(run_.config)) evaluate();
     checkpointer_.save(SaveReason::last);
     return finish();
   }
@@ -116,7 +118,7 @@ class TrainingLoop {
   /// The next step after which an evaluation or a checkpoint is scheduled, or else the last step.
   [[nodiscard]] std::int64_t next_boundary() const {
     std::int64_t boundary = run_.plan.steps;
-    for (const std::int64_t every : {evaluate_every_, save_every_})
+    for (const std::int64_t every : {run_.evaluate_every, save_every_})
       if (every > 0) boundary = std::min(boundary, progress_.next_multiple(every));
     return boundary;
   }
@@ -127,7 +129,7 @@ class TrainingLoop {
     check_replicas_agree(run_.replica.store(), progress_.done, run_.control);
     for (const auto& observer : observers_) observer->between_steps();
     if (progress_.due(save_every_)) checkpointer_.save(SaveReason::scheduled);
-    if (progress_.done < run_.plan.steps && progress_.due(evaluate_every_)) evaluate();
+    if (progress_.done < run_.plan.steps && progress_.due(run_.evaluate_every)) evaluate();
     engine_.restore_local();
   }
 
@@ -147,9 +149,7 @@ class TrainingLoop {
     const Evaluation result = run_.evaluate(stop_.poller());
     if (result.values.empty()) return stop_.poll();  // interrupted; the resumed run repeats it
     evaluation_ = result;
-    progress_.latest = result.values;
-    run_.workload->evaluated(progress_.done, result.values);
-    const bool best = progress_.note_evaluation(result.values.front().second, result.larger_is_better);
+    const bool best = run_.record_evaluation(result);
     early_stopping_.after_evaluation(progress_, result, run_.loader->waited_s(), checkpointer_.blocked_s());
     run_.log->evaluation(progress_.done, result, best);
     checkpointer_.add_evaluation();
@@ -279,7 +279,6 @@ class TrainingLoop {
   RunContext& run_;
   StepEngine& engine_ = *run_.engine;
   Progress& progress_ = run_.progress;
-  const std::int64_t evaluate_every_ = run_.config.section("eval").integer("every_steps");
   const std::int64_t save_every_ = run_.config.section("checkpoint").integer("every_steps");
 
   Checkpointer checkpointer_{run_};

@@ -99,7 +99,7 @@ std::string TrainingJob::create_directory(const Config& config, comm::Control& c
 /// For rank 0: the steps of a run that is complete or has reached its target, or else -1. Such a run keeps
 /// its summary, so a chain of jobs can resume it any number of times.
 std::int64_t TrainingJob::finished_after(const Config& config, const BatchPlan& plan) const {
-  const std::string target = Target(config.section("train.until")).text();
+  const std::string target = Target(config).text();
   const std::int64_t done = done_after(directory());
   const bool reached = !target.empty() && reached_by(directory()) == target;
   if (done < 0 || (done < plan.steps && !reached)) return -1;

@@ -44,9 +44,8 @@ std::unique_ptr<Workload> make_workload(models::ModuleFactory module, const data
   return std::make_unique<PlainWorkload>(std::move(module), training, evaluation, std::move(traits));
 }
 
-void check_sources(const Workload& workload) {
-  const data::SourceSpec &training = workload.training_data().spec(),
-                         &evaluation = workload.evaluation_data().spec();
+void check_sources(const data::DataSource& trained, const data::DataSource& evaluated) {
+  const data::SourceSpec &training = trained.spec(), &evaluation = evaluated.spec();
   for (const data::SourceSpec* source : {&training, &evaluation})
     if (source->samples <= 0)
       throw Error(Fault::data, "data source '" + source->name + "' has no samples",

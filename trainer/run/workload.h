@@ -28,6 +28,7 @@ class Workload {
   virtual void open(comm::World& /*world*/, Device /*device*/) {}
 
   [[nodiscard]] virtual const data::DataSource& training_data() const = 0;
+  /// Never read with eval.split none.
   [[nodiscard]] virtual const data::DataSource& evaluation_data() const = 0;
   /// `saved` is the checkpoint that the run resumes from, if any.
   virtual void set_plan(const BatchPlan& /*plan*/, const std::optional<ResumePoint>& /*saved*/) {}
@@ -72,6 +73,6 @@ class Workload {
                                                       WorkloadTraits traits = {});
 
 /// Throws unless both sources have samples, and tensors of the same names, types and shapes.
-void check_sources(const Workload& workload);
+void check_sources(const data::DataSource& trained, const data::DataSource& evaluated);
 
 }  // namespace lockstep::trainer

@@ -192,6 +192,8 @@ EvaluationOptions evaluation_options(const Config& config, std::int64_t microbat
   options.seed = seed_of(config);
   options.microbatch = microbatch;
   options.microbatches = config.section("eval").integer("microbatches");
+  // `train --steps` has shortened the evaluation, and should fail where the full one would.
+  options.partial_tail = options.microbatches > 0 && !set_by_user(config, "eval.microbatches");
   options.counted = samples_alone(config.section("batch"));
   options.views = config.section("eval").integer("views");
   return options;

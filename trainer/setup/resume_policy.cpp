@@ -32,7 +32,8 @@ constexpr ResumePolicy kResumePolicies[] = {
     {"averages residuals",
      "compression residuals are averaged over ranks, or start at zero if their units differ",
      "compress.name compress.rules compress.min_elements exchange.bucket_mib exchange.first_bucket_mib"},
-    {"resets best", "the next evaluation counts as the best so far", "metric.name eval.split eval.files"},
+    {"resets best", "the next evaluation counts as the best so far",
+     "metric.name eval.best eval.split eval.files"},
     {"applies", "takes effect from the next step",
      "init.normalisation run.* batch.microbatch batch.balance train.* model.recompute optimizer.* data.* "
      "eval.* "

@@ -11,11 +11,11 @@
 
 #include "comm/compress/rules.h"
 #include "comm/device_transport.h"
-#include "trainer/metric/target.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/balancing.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/duration.h"
+#include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/schema.h"
@@ -304,13 +304,7 @@ void RunPlanner::check_device() {
 }
 
 void RunPlanner::check_measurements() {
-  if (config_.section("eval").integer("every_steps") == 0) {
-    constexpr auto kHint = "set eval.every_steps, for example to the number of steps per epoch";
-    reject_if(train_.integer("patience") > 0,
-              "train.patience needs periodic evaluation, but this run evaluates only at the end", kHint);
-    reject_if(!Target(config_.section("train.until")).text().empty(),
-              "train.until needs periodic evaluation, but this run evaluates only at the end", kHint);
-  }
+  attempt([&] { check_evaluation_settings(config_, plan_); });
   const bool bulk = plan_.sync.traits.bulk();
   reject_if(!bulk && config_.section("debug").integer("unsent_from") >= 0,
             "debug.unsent_from supports sync.name 'bulk' only", "remove it, or set sync.name to bulk");

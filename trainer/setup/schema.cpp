@@ -11,7 +11,6 @@
 #include "comm/exchange_settings.h"
 #include "core/system/path_text.h"
 #include "trainer/metric/metric.h"
-#include "trainer/metric/target.h"
 #include "trainer/optim/optimizer.h"
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/report/sinks.h"
@@ -87,6 +86,13 @@ constexpr Setting kTrain[] = {
     {"patience", SettingType::integer, "0",
      "early stopping: end training after this many consecutive evaluations without improvement; 0: off",
      "[0,inf)"},
+    {"until",
+     SettingType::texts,
+     "[]",
+     "early stopping: end training when evaluation metrics reach these values, such as {accuracy: 0.94} or "
+     "--set train.until.dice=0.9; for the built-in metrics, 0 is off",
+     {},
+     true},
     {"max_skips", SettingType::integer, "10",
      "maximum number of steps skipped for NaN or Inf gradients before the run fails as diverged", "[0,inf)"},
 };
@@ -105,12 +111,14 @@ constexpr Setting kOptimizer[] = {
 constexpr Setting kEval[] = {
     {"every_steps", SettingType::integer, "0",
      "evaluation (validation) interval in steps; 0: evaluate only at the end", "[0,inf)"},
+    {"every_epochs", SettingType::real, "0", "evaluation interval in epochs; 0: use eval.every_steps",
+     "[0,inf)"},
     {"best", SettingType::text, "",
-     "metric that selects the best checkpoint and drives early stopping, as NAME=max or NAME=min; empty: the "
-     "first metric of the evaluation"},
+     "metric that selects the best checkpoint and drives early stopping and rate_shape plateau: "
+     "NAME=max, NAME=min, or a common name such as loss; empty: the first metric of the evaluation"},
     {"microbatches", SettingType::integer, "0",
-     "maximum number of microbatches to evaluate, each of the size that a single-rank run would use; 0: the "
-     "whole split",
+     "maximum number of microbatches to evaluate, each of the size that a single-rank run would use; "
+     "their samples are spread over the split; 0: the whole split",
      "[0,inf)"},
     {"views", SettingType::integer, "1",
      "test-time augmentation (TTA): number of views per image whose logits are averaged; 2 adds the "
@@ -293,7 +301,6 @@ Schema trainer_schema() {
   schema.sections = {{"run", run_settings()},
                      {"batch", kBatch},
                      {"train", kTrain},
-                     {"train.until", target_settings()},
                      {"optimizer", kOptimizer},
                      {"eval", kEval},
                      {"checkpoint", kCheckpoint},

@@ -16,6 +16,7 @@
 #include "tools/scaling/study_report.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/generated_data.h"
+#include "trainer/metric/target.h"
 
 namespace lockstep::scaling {
 
@@ -31,7 +32,7 @@ void require_same_config(const std::string& folder, const std::string& before, c
   const auto parsed = [&](const std::string& text) {
     return Config::parse(text, folder + "/scaling.json", {}, trainer::config_schema());
   };
-  for (const std::string& change : parsed(now).changes_since(parsed(before)))
+  for (const std::string& change : trainer::changed_settings(parsed(now), parsed(before)))
     if (!change.starts_with("slurm.") && !change.starts_with("data.generate "))
       throw Error(Fault::config, "'" + folder + "' contains a study with different settings: " + change,
                   kOtherDirectory);
