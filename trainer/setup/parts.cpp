@@ -5,6 +5,7 @@
 
 #include "comm/device_transport.h"
 #include "core/config/config_text.h"
+#include "core/config/setting_value.h"
 #include "core/config/yaml_text.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/compression.h"
