@@ -52,6 +52,13 @@ TEST_F(Library, outcome_has_the_evaluation_loss) {
   EXPECT_EQ(outcome.run_directory, "runs/external-1");
 }
 
+TEST_F(Library, run_without_evaluation_needs_no_samples_for_it) {
+  data_.evaluation_samples = 0;
+  const Outcome outcome = run({"eval.split=none"});
+  EXPECT_EQ(outcome.steps, kSteps);
+  EXPECT_TRUE(outcome.metrics.empty());
+}
+
 TEST_F(Library, split_communicators_train_at_once) {
   const bool odd = context_.rank() % 2 == 1;
   MPI_Comm half = MPI_COMM_NULL;

@@ -163,8 +163,10 @@ TEST_F(Eval, predictions_are_the_same_at_any_number_of_ranks) {
   EXPECT_EQ(predict("$MPI -n 3", "--set batch.microbatch=16 --set batch.global=48"),
             predict("", "--set batch.microbatch=16"));
   eval("run", "$MPI -n 2", "--set eval.microbatches=3 --predictions " + file("p.h5"));
-  EXPECT_EQ(column<float>(file("p.h5"), "prediction", {12, 3}),
-            std::vector<float>(alone.begin(), alone.begin() + 36));
+  std::vector<float> expected;
+  for (const std::int64_t sample : column<std::int64_t>(file("p.h5"), "sample", {12}))
+    expected.insert(expected.end(), alone.begin() + 3 * sample, alone.begin() + 3 * sample + 3);
+  EXPECT_EQ(column<float>(file("p.h5"), "prediction", {12, 3}), expected);
 }
 
 TEST_F(Eval, predictions_of_tokens_have_a_row_for_each_of_them) {

@@ -1,4 +1,6 @@
 // How long `lockstep train` trains: as the recipe says, for a trial, or until it gets no better.
+#include <filesystem>
+
 #include "tests/cli/program_test.h"
 
 namespace lockstep::cli::length_test {
@@ -16,9 +18,50 @@ class Length : public ProgramTest {
 TEST_F(Length, steps_try_a_recipe_with_warm_up_and_evaluation_to_match) {
   const std::string output = train("--steps 3 --set rate.warmup_steps=200 --run-dir " + file("run"));
   EXPECT_EQ(json_of(file("run/summary.json")).at("steps"), 3);
-  EXPECT_PRED2(holds, output, "samples 12") << "3 microbatches of 4";
+  EXPECT_PRED2(holds, output, "samples 14")
+      << "3 microbatches of 4, and a partial one like the last of 22 samples";
   EXPECT_FALSE(holds(output, "warmup_steps")) << output;
   expect_refused(shell("$L train " + file("c.yaml") + " --steps 0"), 2, {"--steps"});
+}
+
+TEST_F(Length, summary_names_the_recipe_and_marks_what_was_not_set) {
+  const std::string chosen = train("--run-dir " + file("a"));
+  EXPECT_PRED2(holds, chosen, "recipe   optimizer sgd (chosen by Lockstep) with lr ");
+  EXPECT_PRED2(holds, chosen,
+               "evaluate test (chosen by Lockstep); best checkpoint by accuracy=max (chosen by Lockstep)\n");
+  const std::string set = train(
+      "--set optimizer=adamw --set rate.peak=0.01 --set rate_shape=cosine --set loss=softmax_cross_entropy "
+      "--set eval.split=test --set eval.best=loss --run-dir " +
+      file("b"));
+  EXPECT_PRED2(holds, set,
+               "recipe   optimizer adamw with lr 0.01; schedule cosine; loss softmax_cross_entropy\n");
+  EXPECT_PRED2(holds, set, "evaluate test; best checkpoint by loss=min\n");
+}
+
+TEST_F(Length, evaluation_interval_in_epochs) {
+  train("--set train.steps=20 --set eval.every_epochs=1.5 --run-dir " + file("run"));
+  std::vector<int> steps;
+  for (const Json& line : lines_of(file("run/metrics.jsonl")))
+    if (line.at("event") == "evaluation") steps.push_back(line.at("step"));
+  EXPECT_EQ(steps, (std::vector{9, 18, 20}));
+  expect_refused(shell("$L train " + file("c.yaml") + " --set eval.every_epochs=1 --set eval.every_steps=2"),
+                 2, {"both set"});
+}
+
+TEST_F(Length, run_without_evaluation_needs_no_split_for_it) {
+  const std::string none = "--set eval.split=none --set eval.files=missing.h5 --run-dir " + file("run");
+  train(none + " --dry-run");
+  EXPECT_PRED2(holds, train(none), "evaluate never");
+  EXPECT_TRUE(json_of(file("run/summary.json")).at("eval").empty());
+  EXPECT_FALSE(std::filesystem::exists(file("run/checkpoints/best")));
+  run("$L report " + file("run") + " --output " + file("report.html"));
+  expect_refused(shell("$L eval " + file("run")), 2, {"--set eval.split="});
+  EXPECT_PRED2(holds, run("$L eval " + file("run") + " --set eval.split=test --set 'eval.files=[]'"),
+               "samples 22");
+  for (const char* setting :
+       {"train.patience=2", "train.until.loss=1", "rate_shape=plateau", "eval.best=loss"})
+    expect_refused(shell("$L train " + file("c.yaml") + " " + none + " --set " + setting), 2,
+                   {"eval.split is none"});
 }
 
 TEST_F(Length, larger_batch_leaves_epochs_out_and_a_resumed_run_says_how_to_see_them) {

@@ -38,6 +38,13 @@ TEST(Ranking, follows_the_direction_of_the_metric_and_puts_unfinished_runs_last)
   }
 }
 
+TEST(Ranking, takes_the_direction_that_the_runs_recorded) {
+  std::vector runs{finished("a", "drift", 0.8), finished("b", "drift", 0.2)};
+  EXPECT_EQ(order_of(runs), "ab");
+  for (RunRecord& run : runs) run.evaluations.back().mode = "min";
+  EXPECT_EQ(order_of(runs), "ba");
+}
+
 TEST(Ranking, with_a_common_target_the_fastest_run_wins) {
   std::vector runs{finished("a", "accuracy", 0.8), finished("b", "accuracy", 0.95),
                    finished("c", "accuracy", 0.91)};

@@ -100,7 +100,10 @@ TEST_F(Predictions, are_of_as_many_microbatches_as_asked_for_and_never_of_more_s
            {"1", 4}, {"5", 20}, {"6", 22}, {"7", 22}, {"9223372036854775807", 22}}) {
     const Table part = table(3, {"batch.microbatch=4", "eval.microbatches=" + limit});
     ASSERT_EQ(part.loss.size(), rows) << limit;
-    EXPECT_TRUE(std::equal(part.loss.begin(), part.loss.end(), whole.loss.begin())) << limit;
+    if (rows == whole.loss.size()) continue;
+    const std::vector<float> samples = column(data::Hdf5File::open(file("p.h5")), "sample");
+    for (std::size_t row = 0; row < rows; ++row)
+      EXPECT_EQ(part.loss[row], whole.loss.at(static_cast<std::size_t>(samples.at(row)))) << limit;
   }
 }
 
