@@ -27,6 +27,7 @@ TEST_F(Length, steps_try_a_recipe_with_warm_up_and_evaluation_to_match) {
 TEST_F(Length, summary_names_the_recipe_and_marks_what_was_not_set) {
   const std::string chosen = train("--run-dir " + file("a"));
   EXPECT_PRED2(holds, chosen, "recipe   optimizer sgd (chosen by Lockstep) with lr ");
+  EXPECT_PRED2(holds, chosen, "; loss softmax_cross_entropy (chosen by Lockstep)\n");
   EXPECT_PRED2(holds, chosen,
                "evaluate test (chosen by Lockstep); best checkpoint by accuracy=max (chosen by Lockstep)\n");
   const std::string set = train(

@@ -116,7 +116,9 @@ def test_trial_reveals_a_crash_in_the_last_partial_batch(project):
 
 
 def test_no_evaluation(project):
-    project.write(NEEDS_FULL_BATCHES, "def dataset(split):\n    return list(zip(*pairs('train'))) if split == 'train' else None")
+    project.write(
+        NEEDS_FULL_BATCHES, "def dataset(split):\n    return list(zip(*pairs('train'))) if split == 'train' else None"
+    )
     summary = project.train("eval.split=none")
     assert summary["steps"] == 20 and not summary["eval"] and not summary["best"]
     assert "eval.split=test" in project("eval", "run", status=2)

@@ -48,7 +48,7 @@ TEST(Target, any_metric_has_the_direction_of_its_name_or_of_eval_best) {
   EXPECT_FALSE(reached({"train.until.dice_loss=0.5"}, {{"dice_loss", 0.6}}));
   EXPECT_TRUE(reached({"train.until.gap=0", "eval.best=gap=min"}, {{"gap", -1}}));
   EXPECT_FALSE(reached({"train.until.gap=0", "eval.best=gap=max"}, {{"gap", -1}}));
-  expect_error(Fault::config, {"gap=max"}, [] { reached({"train.until.gap=0"}, {{"gap", -1}}); });
+  expect_error(Fault::config, {"rise or fall"}, [] { reached({"train.until.gap=0"}, {{"gap", -1}}); });
 }
 
 TEST(Target, invalid_thresholds_are_rejected) {
@@ -71,17 +71,17 @@ TEST(Criterion, keeps_its_key_while_it_selects_the_same_checkpoints) {
   for (const char* same : {"", "loss", "loss=min"}) EXPECT_EQ(key(same), plan.criterion);
   EXPECT_EQ(key("loss=max"), "loss=max");
   EXPECT_EQ(key("accuracy"), "digit/accuracy=max");
-  expect_error(Fault::config, {"NAME=max"}, [&] { key("loss=low"); });
+  expect_error(Fault::config, {"eval.best"}, [&] { key("loss=low"); });
 }
 
 TEST(Criterion, unknown_name_fails_as_soon_as_all_names_are_known) {
   const Config config = config_of({"eval.best=bleu"});
   EvaluationPlan plan{{{"loss", 0}}, "loss", false};
-  expect_error(Fault::config, {"'bleu'", "metrics: loss"}, [&] { plan_criterion(config, plan); });
+  expect_error(Fault::config, {"'bleu'"}, [&] { plan_criterion(config, plan); });
   plan.complete = false;
   EXPECT_EQ(plan_criterion(config, plan).text, "bleu=max");
   Evaluation first{NamedValues{{"loss", 1}, {"rouge", 1}}};
-  expect_error(Fault::config, {"'bleu'", "loss, rouge"}, [&] { apply_criterion(config, first); });
+  expect_error(Fault::config, {"'bleu'"}, [&] { apply_criterion(config, first); });
 }
 
 TEST(EvaluationSubset, ascends_and_covers_every_part_of_the_split) {

@@ -11,6 +11,7 @@
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/stage_in.h"
 #include "trainer/setup/evaluation_settings.h"
+#include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
 
@@ -59,6 +60,12 @@ class BuiltinWorkload final : public ConfiguredWorkload {
   [[nodiscard]] const data::DataSource& training_data() const override { return *training_; }
   [[nodiscard]] const data::DataSource& evaluation_data() const override {
     return evaluation_ ? *evaluation_ : *training_;
+  }
+
+  [[nodiscard]] std::map<std::string, std::string> recipe() const override {
+    std::map<std::string, std::string> own = ConfiguredWorkload::recipe();
+    own["loss"] = with_origin(config().part_name("loss"), set_by_user(config(), "loss"));
+    return own;
   }
 
   std::unique_ptr<models::Module> make_module(const models::ModuleOptions& options) override {
