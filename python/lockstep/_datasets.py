@@ -1,22 +1,35 @@
-"""Opens the splits of dataset(split), and reads microbatches of them reproducibly."""
+"""Opens the training and the evaluation split, and reads microbatches of them.
+
+Rank 0 examines the data and makes all choices. It passes them as *facts* to the other ranks and the workers, and through
+the run directory to later commands.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import operator
-from collections.abc import Sequence
+import weakref
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-import torch
-from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
+from torch.utils.data import default_collate
 
+from ._cursor import Cursor, Origin
+from ._evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
 from ._library import DATA, LockstepError
-from ._messages import as_error, listing, note
-from ._nested import map_leaves, same, tensors_in
+from ._messages import as_error, listing, note, warn
+from ._nested import same
+from ._samplers import Order, defines_sampler, file_sampler
+from ._samples import arrays_in, class_names, content_digest, count_classes, digest
 from ._script import Script
-from ._seeds import derive, seed_host
+from ._seeds import derive
+from ._split import Split, evenly
+from ._split import whole as whole
+from ._streams import Lanes, StreamRequest, defines_stream, stream_grid
 
-EVALUATION_SPLITS = ("test", "validation", "val", "valid")
+LONGEST_STREAM = 100_000  # samples. An evaluation stream without a length that has more counts as endless.
+ENDLESS_SAMPLES = 1024  # how many of such a stream are evaluated by default
+
+loader_collate: weakref.WeakKeyDictionary[Script, Any] = weakref.WeakKeyDictionary()  # a DataLoader's collate_fn
 
 
 class Request(NamedTuple):
@@ -28,174 +41,272 @@ class Request(NamedTuple):
     indices: tuple[int, ...]
 
 
-def whole(dataset: Any) -> Any:
-    return whole(dataset.dataset) if isinstance(dataset, Subset) else dataset
+@dataclass(frozen=True)
+class DataSettings:
+    """As trainer/external/torch_data.cpp sends them."""
 
-
-def reads_batches(dataset: Any) -> bool:
-    """Whether it has __getitems__, and that does not bypass the __getitem__ of a subclass."""
-    for kind in type(dataset).__mro__:
-        if "__getitems__" in vars(kind):
-            # That of Subset only loops over the samples unless its dataset has one too.
-            return reads_batches(dataset.dataset) if kind is Subset else callable(dataset.__getitems__)
-        if "__getitem__" in vars(kind):
-            break
-    return False
-
-
-def arrays_in(samples: list[Any]) -> list[torch.Tensor]:
-    """Tensors and numeric NumPy arrays."""
-
-    def convert(leaf: Any) -> Any:
-        numeric = type(leaf).__module__ == "numpy" and getattr(getattr(leaf, "dtype", None), "kind", "O") in "fiu"
-        return torch.as_tensor(leaf.astype("float32", order="C")) if numeric else leaf
-
-    return tensors_in(map_leaves(convert, samples))
+    workers: int
+    ranks: int  # according to the launcher, which may know only a lower bound
+    train_split: str
+    eval_split: str  # empty: not set
+    eval_samples: int  # that eval.microbatches allows; 0: all
+    batch: int  # batch.global or batch.per_rank
+    balanced: bool
+    wraps: bool  # data.tail
+    steps: int  # train.steps
 
 
 class Datasets:
-    """The training split at key True, and the evaluation split at key False."""
+    """The training split at key True, and the evaluation split at key False. Streams look like map-style datasets."""
 
-    def __init__(self, script: Script, train_split: str, eval_split: str, needs_training: bool) -> None:
-        self.script = script
-        self.names: dict[bool, str] = {}
-        self.splits: dict[bool, Any] = {}
-        # A trained model does not need the training split, but opening it may set globals such as a vocabulary.
-        with contextlib.nullcontext() if needs_training else contextlib.suppress(LockstepError):
-            if not self._open_first(True, [train_split]):
-                raise LockstepError(
-                    f"dataset('{train_split}') returned None", "return a dataset, or set data.split", DATA
-                )
-        if not self._open_first(False, [eval_split] if eval_split else EVALUATION_SPLITS):
-            if eval_split or not self._open_first(False, [train_split]):
-                raise LockstepError(f"dataset('{eval_split or 'test'}') returned None", "check eval.split", DATA)
-            note("dataset() has no evaluation split: evaluating on the training data")
-        if needs_training:
-            script.task.class_names = class_names(whole(self.splits[True]))
-        self._check_classes()
+    def __init__(self, script: Script, settings: DataSettings, needs_training: bool, recorded: dict[str, Any]) -> None:
+        """Opens nothing. `recorded` are the facts of the run that is resumed or evaluated."""
+        self.script, self.settings, self.needs_training, self.recorded = script, settings, needs_training, recorded
+        self.code, self.sharded = script.digest, defines_stream(script)
+        self.grid = tuple(recorded.get("grid") or (1, 1))
+        self.opened: dict[str, Split | LockstepError | None] = {}
+        self.used: dict[bool, Split] = {}
+        self.order: Order | None = None  # only in the rank, not in its workers
+        self.lanes: Lanes | None = None
+        self.repeatable = True  # whether a sample is the same each time that it is read at one position
 
-    def _open_first(self, training: bool, names: Sequence[str]) -> bool:
-        failures = []
-        for name in names:
+    @property
+    def splits(self) -> dict[bool, Any]:
+        return {training: split.dataset for training, split in self.used.items()}
+
+    @property
+    def names(self) -> dict[bool, str]:
+        return {training: split.name for training, split in self.used.items()}
+
+    def _create(self, name: str, training: bool) -> Split | None:
+        calls: list[tuple[Any, ...]] = [("dataset", name)] if self.script.defines("dataset") else []
+        if self.sharded and training:
+            calls = [("stream", name, 0, self.grid[0] * self.grid[1])]
+        elif self.sharded:
+            calls.append(("stream", name, 0, 1))
+        for call in calls:
             try:
-                dataset = self.open(name)
+                if (split := Split(self.script, call, training)).dataset is not None:
+                    return split
             except Exception as error:
-                failures.append(as_error(error, DATA, f"dataset('{name}') raised "))
-                if not isinstance(error, (FileNotFoundError, KeyError, ValueError, AssertionError)):
-                    raise failures[-1] from None
-                continue
-            if dataset is not None:
-                self.names[training], self.splits[training] = name, dataset
-                if name != names[0]:
-                    reason = failures[0].message.splitlines()[0] if failures else f"there is no split '{names[0]}'"
-                    note(f"evaluating on the split '{name}': {reason}")
-                return True
-        if failures:
-            hint = "" if training else "set eval.split to the evaluation split, or return None if there is none"
-            raise LockstepError(failures[0].message, hint, DATA)
-        return False
+                failure = as_error(error, DATA, f"{call[0]}('{name}') raised ")
+                if isinstance(error, (FileNotFoundError, KeyError, ValueError, AssertionError)):
+                    raise NoSuchSplit(failure.message, failure.hint, DATA) from None
+                raise failure from None
+        return None
 
     def open(self, name: str) -> Any:
-        dataset = self.script.call_with_task("dataset", name)
-        if dataset is None:
-            return None
-        kind = next((each for each in (DataLoader, IterableDataset) if isinstance(dataset, each)), None)
-        if kind or not (hasattr(dataset, "__len__") and hasattr(dataset, "__getitem__")):
-            hint = "return a map-style dataset, with __len__ and __getitem__: Lockstep shuffles, shards and batches it"
-            raise LockstepError(f"dataset('{name}') returned an unsupported {(kind or type(dataset)).__name__}", hint)
-        if len(dataset) == 0:
-            raise LockstepError(f"dataset('{name}') has no samples", "check its path", DATA)
-        return dataset
+        """A new instance of any split, or None."""
+        split = self._create(name, False)
+        return None if split is None else split.dataset
 
-    def fill_task(self) -> None:
-        """Reads samples. Fork the workers first, or they would share the handles that the dataset opens lazily."""
-        task, dataset = self.script.task, whole(self.splits[True])
-        request = Request(True, 0, 0, tuple(range(min(4, len(self.splits[True])))))
+    def _candidate(self, name: str) -> Split | None:
+        if name not in self.opened:
+            try:
+                self.opened[name] = self._create(name, False)
+            except LockstepError as error:
+                self.opened[name] = error
+        if isinstance(result := self.opened[name], LockstepError):
+            raise result
+        return result
+
+    def _open_training(self) -> None:
+        """A trained model does not need it, but opening it may set globals such as a vocabulary."""
+        if "" in self.opened:
+            return
+        self.opened[""] = None
+        with contextlib.nullcontext() if self.needs_training else contextlib.suppress(LockstepError):
+            if (split := self._create(name := self.settings.train_split, True)) is None:
+                message = f"{'stream' if self.sharded else 'dataset'}('{name}') returned None"
+                raise LockstepError(message, "return a dataset, or set data.split", DATA)
+            self.used[True] = split
+            if split.streamed:
+                split.dataset.size = split.dataset.length or ENDLESS_SAMPLES
+
+    def _known_choice(self) -> Choice | None:
+        if name := self.settings.eval_split:
+            return Choice("" if name == "none" else name)
+        if not self.recorded.get("guessed"):
+            return None
+        choice = Choice(*self.recorded["choice"])
+        if (choice.flaw or not choice.name) and self.recorded["code"] != self.code:
+            return None  # the new code may have a better split
+        self._open_passed_over(choice)
+        with contextlib.suppress(NoSuchSplit):
+            if not choice.name or self._candidate(choice.name):
+                return choice
+        warn(f"the run was evaluated on the split '{choice.name}', which no longer exists")
+        return None
+
+    def _open_passed_over(self, choice: Choice) -> None:
+        for name in choice.passed_over:
+            with contextlib.suppress(LockstepError):
+                self._candidate(name)
+
+    def open_likely(self, ranks: int) -> None:
+        """Opens the splits that will probably be used, without reading a sample."""
+        if self.sharded and not self.recorded.get("grid"):
+            self.grid = stream_grid(self.script, ranks, self.settings.workers)
+        self._open_training()
+        if (choice := self._known_choice()) is None:
+            first_that_opens(self._candidate)
+        elif choice.name:
+            self._candidate(choice.name)
+
+    def examine(self) -> dict[str, Any]:
+        """Returns the facts, and follows them. Call it after open_likely()."""
+        old_run = bool(self.script.record and not self.recorded)
+        choice = self._known_choice() or choose(self._candidate, self.used.get(True), old_run)
+        facts: dict[str, Any] = {"choice": choice, "guessed": not self.settings.eval_split, "code": self.code}
+        facts |= {"grid": self.grid if self.sharded else None, "own_seeds": [], "stream": None}
+        self.follow(facts)
+        if self.used[False].streamed:
+            facts["stream"] = self._measure_stream(choice)
+        for split in self.used.values():
+            with contextlib.suppress(LockstepError):
+                if split.generators and split.derives_seeds(split.spread(4)):
+                    facts["own_seeds"].append(split.name)
+        self.follow(facts)
+        return facts
+
+    def _measure_stream(self, choice: Choice) -> dict[str, Any]:
+        """How many samples of an evaluation stream are used. Counting reads them, so a restart reuses the result."""
+        split, wanted = self.used[False], self.settings.eval_samples
+        if self.settings.eval_split == "none":
+            return {"samples": len(split.spread(self.settings.batch)), "cut": False}
+        if split.dataset.length:
+            return {"samples": split.dataset.length, "cut": False}
+        held_out = choice.name and choice.flaw != TRAINING_DATA
+        limit = max(wanted, LONGEST_STREAM if held_out and not wanted else ENDLESS_SAMPLES)
+        key = [split.name, limit, wanted, self.code]
+        if self.needs_training and (earlier := self.recorded.get("stream")) and earlier.get("key") == key:
+            return dict(earlier)
         with self.script.setting_up():
-            samples, again = self.samples(request), self.samples(request)
-        if not all(map(same, arrays_in(samples), arrays_in(again))):
+            counted = split.dataset.count(limit + 1)
+        return {
+            "samples": counted if counted <= limit else wanted or ENDLESS_SAMPLES,
+            "cut": counted > limit,
+            "key": key,
+        }
+
+    def follow(self, facts: dict[str, Any]) -> None:
+        """Opens the splits that the facts name, unless they are open. Reads no sample."""
+        self.grid, choice = tuple(facts["grid"] or (1, 1)), Choice(*facts["choice"])
+        self._open_training()
+        self._open_passed_over(choice)
+        if False not in self.used:
+            if choice.name or True not in self.used:
+                split = self._candidate(choice.name or self.settings.train_split)
+            else:
+                split = self.used[True].twin(own_reader=self.settings.eval_split != "none")
+            if split is None:
+                raise LockstepError(f"dataset('{choice.name or 'test'}') returned None", "check eval.split", DATA)
+            self.used[False] = split
+        if facts["stream"]:
+            self.used[False].dataset.size = facts["stream"]["samples"]
+        for split in self.used.values():
+            split.generators = [] if split.name in facts["own_seeds"] else split.generators
+        loader_collate[self.script] = self.used[self.needs_training].collate
+        if self.needs_training and self.used[True].streamed:
+            key = digest([self.code, self.script.task.seed, repr(self.script.task.args), self.names[True], self.grid])
+            self.lanes = Lanes(self.grid[0], self.grid[1], self._cursor_for, self.settings.wraps, key)
+
+    def _cursor_for(self, index: int) -> Cursor:
+        first = self.used[True]
+        try:
+            split = Split(self.script, (*first.call[:2], index, *first.call[3:]), True) if index else first
+        except Exception as error:
+            raise as_error(error, DATA, f"{first.title} raised for index {index} ") from None
+        if not split.streamed:
+            raise LockstepError(f"{first.title} returned None for index {index}", "lower `streams`", DATA)
+        cursor: Cursor = split.dataset.cursor
+        if self.sharded:
+            cursor.name = f"stream {index} of {first.call[3]}"
+            cursor.hint_if_empty = "set `streams` in the file to at most the number of shards"
+        return cursor
+
+    def fill_task(self) -> str:
+        """Reads samples. Returns a digest of the start of a sampler or stream, which must be equal on all ranks."""
+        task, split = self.script.task, self.used[True]
+        if self.script.record.get("classes") != 0:  # model() of a run that began without them must not change
+            task.class_names, task.classes = class_names(whole(split.dataset)), count_classes(whole(split.dataset))
+        self.order = self._open_order(split)
+        indices = self.order.first_indices()[:4] if self.order else range(min(4, len(split.dataset)))
+        samples = split.inspect(indices)
+        self.repeatable = all(map(same, arrays_in(samples), arrays_in(split.inspect(indices))))
+        if not self.repeatable:
             note(
-                "resume will not be exact: the dataset has state or a random generator of its own; use the "
-                "global generators of torch, numpy.random or random"
+                "resume will not be exact, and ranks and workers may draw the same numbers: the dataset has state that "
+                "Lockstep cannot reset; use the generators of torch, NumPy or random, and create them in __init__"
             )
         self.script.bare_samples = hasattr(samples[0], "shape")
         parts = samples[0] if isinstance(samples[0], (tuple, list)) else samples[:1]
         task.input, task.target, *_ = [tuple(getattr(part, "shape", ())) for part in (*parts, None, None)]
-        task.classes = count_classes(dataset)
+        if self.order:
+            return content_digest(self.order.first_indices())
+        return content_digest(samples) if split.streamed else ""
 
-    def _check_classes(self) -> None:
+    def _open_order(self, split: Split) -> Order | None:
+        script, own = self.script, defines_sampler(self.script)
+        if split.streamed:
+            if own:
+                raise LockstepError(f"sampler() cannot order {split.title}, which is iterable", "remove sampler()")
+            return None
+        if own:
+            origin = Origin(lambda: file_sampler(script, split.dataset), script.module.sampler)
+            sampler = origin.create()
+        elif split.loader is not None:
+            origin = Origin(lambda: Split(script, split.call, True).loader.batch_sampler, script.module.dataset)
+            sampler = split.loader.batch_sampler
+        if not (own or split.loader is not None) or sampler is None:
+            return None
+        with script.setting_up():
+            return Order(origin, sampler, len(split.dataset), script.task.seed, self.settings.wraps)
+
+    def check_classes(self) -> None:
         """ImageFolder numbers the directories that it finds, so a missing one shifts all later labels."""
         expected = self.script.record.get("class_names") or self.script.task.class_names
-        for training, dataset in self.splits.items():
-            names = class_names(whole(dataset))
+        for split in self.used.values():
+            names = class_names(whole(split.dataset))
             if expected and names != expected[: len(names)]:
-                message = (
-                    f"dataset('{self.names[training]}') numbers its classes differently from the model's training data"
-                )
+                message = f"{split.title} numbers its classes differently from the model's training data"
                 differing = sorted(set(names) ^ set(expected)) or names
                 raise LockstepError(f"{message}: {listing(differing)}", "give all splits the same classes", DATA)
 
     def spread(self, training: bool, count: int) -> list[Any]:
-        """Samples from all over the split for a trial pass, the same on all ranks. There may be fewer than `count`."""
-        size = len(self.splits[training])
-        count = min(count, size)
-        indices = tuple(i * (size - 1) // max(count - 1, 1) for i in range(count))
-        with self.script.setting_up():
-            return self.samples(Request(training, 0, 0, indices))
+        """Samples from all over the split for a trial pass, the same on all ranks. There may be fewer than `count`.
+
+        A sampler restricts them to those that it draws first. A stream gives its first samples.
+        """
+        split = self.used[training]
+        if training and self.order:
+            drawn = self.order.first_indices()
+            return split.inspect([drawn[i] for i in evenly(len(drawn), count)])
+        return split.inspect(split.spread(count if training else min(count, len(split.dataset))), training)
 
     def samples(self, request: Request) -> list[Any]:
-        fetched = self._fetch(request, reads_batches(self.splits[request.training]))
-        return fetched if isinstance(fetched, list) else list(self._fetch(request, False))
+        return list(self.used[request.training].fetch(request.indices, *request[:3]))
 
-    def read(self, request: Request) -> Any:
-        """As with DataLoader, __getitems__ may return anything that the file's collate() accepts."""
-        if not self.script.defines("collate"):
-            return collate(self.script, self.samples(request))
-        return collate(self.script, self._fetch(request, reads_batches(self.splits[request.training])))
-
-    def _fetch(self, request: Request, batched: bool) -> Any:
-        dataset, samples = self.splits[request.training], []
-        if hasattr(owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"):
-            owner.set_epoch(request.epoch)
-        for position, index in enumerate(request.indices, request.position):
-            seed_host(derive(self.script.task.seed, "sample", request.training, position))
-            try:
-                if batched:
-                    return dataset.__getitems__(list(request.indices))
-                samples.append(dataset[index])
-            except Exception as error:
-                what = f"the microbatch that starts with sample {index}" if batched else f"sample {index}"
-                raise as_error(error, DATA, f"{what} of '{self.names[request.training]}' raised ") from None
-        return samples
+    def read(self, request: Request | StreamRequest) -> Any:
+        if isinstance(request, StreamRequest):
+            assert self.lanes
+            split, samples = self.used[True], self.lanes.samples(request)
+            split.seed(derive(self.script.task.seed, "sample", True, request.position))
+        else:
+            split = self.used[request.training]
+            samples = split.fetch(request.indices, *request[:3], collated=split.collate is not None)
+        return collate_with(split.collate, samples)
 
 
 def collate(script: Script, samples: list[Any]) -> Any:
-    own = script.defines("collate")
+    return collate_with(
+        loader_collate.get(script) or (script.module.collate if script.defines("collate") else None), samples
+    )
+
+
+def collate_with(function: Any, samples: list[Any]) -> Any:
     try:
-        return script.module.collate(samples) if own else default_collate(samples)
+        return (function or default_collate)(samples)
     except Exception as error:
-        hint = "" if own else "return tensors of one shape from the dataset, or define collate(samples)"
+        hint = "" if function else "return tensors of one shape from the dataset, or define collate(samples)"
         raise LockstepError(as_error(error, DATA, "collating samples raised ").message, hint, DATA) from None
-
-
-def class_names(dataset: Any) -> list[str]:
-    names = getattr(dataset, "classes", None)
-    return [str(name) for name in names] if isinstance(names, (list, tuple)) else []
-
-
-def count_classes(dataset: Any) -> int:
-    """From `classes`, or the labels of a TensorDataset or a list of pairs, which cost nothing to read."""
-    if names := class_names(dataset):
-        return len(names)
-    if getattr(getattr(dataset, "classes", None), "ndim", 0) == 1:
-        return len(set(dataset.classes.tolist()))
-    if isinstance(dataset, ConcatDataset):
-        counts = [count_classes(whole(each)) for each in dataset.datasets]
-        return max(counts) if all(counts) else 0
-    if isinstance(dataset, torch.utils.data.TensorDataset) and len(dataset.tensors) == 2:
-        labels = dataset.tensors[1]
-        return int(labels.max()) + 1 if labels.dtype in (torch.int64, torch.int32, torch.uint8) else 0
-    if isinstance(dataset, list):
-        with contextlib.suppress(TypeError, ValueError):
-            return max(operator.index(label) for _, label in dataset) + 1 if isinstance(dataset[0], tuple) else 0
-    return 0

@@ -1,8 +1,11 @@
-"""A process that reads microbatches, and the thread of the rank that fetches them from it.
+"""The processes that read microbatches, and the threads of the rank that fetch those from them.
 
-The process is forked once, before MPI starts. It ignores the stop signals, which batch systems send to every process
-of a job, and the kernel kills it when its rank ends. It writes each result to one anonymous memory file, which leaves
-nothing in /dev/shm. The thread copies the result to a reused buffer, and then asks for the next one.
+Some fabrics forbid fork() once MPI has started. So the rank forks a supervisor before that, which opens the splits if it
+has not inherited them, forks the workers, and reports how each one ends. All of them ignore the stop signals, which
+batch systems send to every process of a job, and the kernel kills them when their parent ends.
+
+A worker writes each result to one anonymous memory file, which leaves nothing in /dev/shm. Its thread copies the result
+to a reused buffer, and then asks for the next one.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import fcntl
+import functools
 import io
 import os
 import pickle
@@ -17,8 +21,9 @@ import signal
 import socket
 import sys
 import warnings
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, BinaryIO, NoReturn
+from typing import Any, BinaryIO
 
 import torch
 
@@ -26,9 +31,12 @@ from ._datasets import Datasets, Request
 from ._library import DATA, LockstepError
 from ._messages import as_error
 from ._staging import HostBuffers, is_plain
+from ._streams import StreamRequest
 
 PR_SET_PDEATHSIG = 1
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+END = signal.SIGVTALRM  # asks the supervisor to end. No launcher sends it, and by default it ends a process.
+WORKER_HINT = "if it ran out of memory, lower model.torch.workers; set that to 0 to debug the dataset"
 ALIGNMENT = 64  # that of PyTorch's allocator: kernels round differently on other addresses
 WORD = 8  # bytes that hold a size or an offset
 
@@ -79,51 +87,108 @@ def read_result(descriptor: int, size: int, buffers: HostBuffers) -> Any:
 
 
 class Worker:
-    def __init__(self, datasets: Datasets) -> None:
-        self.channel, theirs = socket.socketpair()
+    """A reply is the size of the result, or else -1 minus the wait status of the process."""
+
+    def __init__(self) -> None:
+        self.channel, self.theirs = socket.socketpair()
         self.file = ctypes.CDLL(None).memfd_create(b"microbatch", 0)  # conda's Python lacks os.memfd_create
         self.ending = ""
-        rank, offsets = os.getpid(), file_offsets()
-        sys.stdout.flush()
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
-            self.process = os.fork()
-        if self.process == 0:
-            serve(datasets, theirs, self.file, rank, offsets)
-        theirs.close()
-        self.thread = ThreadPoolExecutor(1, "microbatches")  # starts with the first request, after all forks
+        self.thread = ThreadPoolExecutor(1, "microbatches")  # starts with the first request, after the fork
 
-    def submit(self, request: Request, buffers: HostBuffers) -> Future[Any]:
+    def submit(self, request: Request | StreamRequest, buffers: HostBuffers) -> Future[Any]:
         return self.thread.submit(self._fetch, request, buffers)
 
-    def _fetch(self, request: Request, buffers: HostBuffers) -> Any:
-        try:
-            self.channel.sendall(pickle.dumps(request))
-            size = self.channel.recv(WORD, socket.MSG_WAITALL)
-        except ConnectionError:
-            size = b""
-        if len(size) < WORD:
-            hint = "if it ran out of memory, lower model.torch.workers; set that to 0 to debug the dataset"
-            raise LockstepError(f"a data worker {self._reap()}", hint, DATA)
-        value = read_result(self.file, int.from_bytes(size, "little"), buffers)
+    def _fetch(self, request: Request | StreamRequest, buffers: HostBuffers) -> Any:
+        reply = b""
+        if not self.ending:
+            with contextlib.suppress(ConnectionError):
+                self.channel.sendall(pickle.dumps(request))
+            with contextlib.suppress(ConnectionError):
+                reply = self.channel.recv(WORD, socket.MSG_WAITALL)
+        size = int.from_bytes(reply, "little", signed=True)
+        if size <= 0:
+            self.ending = self.ending or (ending_of(-1 - size) if size else "has ended")
+            raise LockstepError(f"a data worker {self.ending}", WORKER_HINT, DATA)
+        value = read_result(self.file, size, buffers)
         if isinstance(value, LockstepError):
             raise value
         return value
 
-    def _reap(self) -> str:
-        """Blocks until the process has ended, and returns how."""
-        if not self.ending:
-            code = os.waitstatus_to_exitcode(os.waitpid(self.process, 0)[1])
-            self.ending = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
-        return self.ending
+    def reply(self, number: int) -> None:
+        self.theirs.sendall(number.to_bytes(WORD, "little", signed=True))
+
+    def serve(self, datasets: Datasets) -> None:
+        requests, file = self.theirs.makefile("rb"), open(self.file, "wb")
+        while True:
+            request = pickle.load(requests)
+            try:
+                size = write_result(datasets.read(request), file)
+            except BaseException as error:
+                size = write_result(as_error(error, DATA), file)
+            self.reply(size)
+
+
+class Supervisor:
+    def __init__(self, datasets: Datasets, count: int) -> None:
+        """Fork it before reading a sample, or the workers would share the handles that a dataset opens lazily."""
+        self.workers = [Worker() for _ in range(count)]
+        self.channel, theirs = socket.socketpair()
+        self.process = fork(lambda: self._supervise(datasets, theirs))
+        for end in theirs, *(each.theirs for each in self.workers):
+            end.close()
+
+    def start(self, facts: dict[str, Any]) -> None:
+        with contextlib.suppress(ConnectionError):
+            self.channel.sendall(pickle.dumps(facts))
+
+    def wait(self) -> None:
+        """Blocks until the splits are open, and raises the error if that failed."""
+        try:
+            with self.channel.makefile("rb") as replies:
+                failure = pickle.load(replies)
+        except (EOFError, ConnectionError):
+            process, self.process = self.process, 0
+            message = f"a data worker {ending_of(os.waitpid(process, 0)[1])} while it opened the dataset"
+            failure = LockstepError(message, WORKER_HINT, DATA)
+        if failure:
+            raise failure
+
+    def _supervise(self, datasets: Datasets, channel: socket.socket) -> None:
+        os.chdir(datasets.script.directory)
+        try:
+            datasets.follow(pickle.load(channel.makefile("rb")))
+        except BaseException as error:
+            channel.sendall(pickle.dumps(as_error(error, DATA)))
+            return
+        running = {fork(functools.partial(each.serve, datasets)): each for each in self.workers}
+
+        def end_workers(*_: object) -> None:
+            for process in running:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(process, signal.SIGKILL)
+
+        signal.signal(END, end_workers)
+        channel.sendall(pickle.dumps(None))
+        while running:
+            process, status = os.wait()
+            if worker := running.pop(process, None):
+                with contextlib.suppress(ConnectionError):
+                    worker.reply(-1 - status)
 
     def close(self) -> None:
-        if not self.ending:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(self.process, signal.SIGKILL)
-        self.channel.shutdown(socket.SHUT_RDWR)  # children of the worker may still hold the other end
-        self.thread.shutdown(cancel_futures=True)
-        self._reap()
+        for worker in self.workers:
+            worker.channel.shutdown(socket.SHUT_RDWR)  # children of the worker may still hold the other end
+            worker.thread.shutdown(cancel_futures=True)
+        if process := self.process:
+            self.process = 0
+            with contextlib.suppress(ProcessLookupError, ChildProcessError):
+                os.kill(process, END)
+                os.waitpid(process, 0)
+
+
+def ending_of(status: int) -> str:
+    code = os.waitstatus_to_exitcode(status)
+    return f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
 
 
 def file_offsets() -> dict[int, int]:
@@ -144,21 +209,20 @@ def reopen_files(offsets: dict[int, int]) -> None:
             os.dup2(file.fileno(), descriptor)
 
 
-def serve(datasets: Datasets, channel: socket.socket, descriptor: int, rank: int, offsets: dict[int, int]) -> NoReturn:
+def fork(work: Callable[[], None]) -> int:
+    parent, offsets = os.getpid(), file_offsets()
+    sys.stdout.flush()
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
+        if process := os.fork():
+            return process
     try:
         for number in STOP_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL))
         torch.set_num_threads(1)
         reopen_files(offsets)
-        os.chdir(datasets.script.directory)
-        requests, file = channel.makefile("rb"), open(descriptor, "wb")
-        while os.getppid() == rank:
-            request = pickle.load(requests)
-            try:
-                size = write_result(datasets.read(request), file)
-            except BaseException as error:
-                size = write_result(as_error(error, DATA), file)
-            channel.sendall(size.to_bytes(WORD, "little"))
+        if os.getppid() == parent:
+            work()
     finally:
         os._exit(1)
