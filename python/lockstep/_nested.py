@@ -42,6 +42,20 @@ def tensors_in(value: Any) -> list[torch.Tensor]:
     return found
 
 
+def cloned(batch: Any) -> Any:
+    """The file's functions may modify a batch."""
+    return map_leaves(lambda leaf: leaf.clone() if isinstance(leaf, torch.Tensor) else leaf, batch)
+
+
+def moved(value: Any, device: torch.device | str | None = None, copy: bool = True) -> Any:
+    """With detached tensors, on `device` or where they are. Without `copy`, they may share memory with `value`."""
+
+    def move(leaf: Any) -> Any:
+        return leaf.detach().to(device or leaf.device, copy=copy) if isinstance(leaf, torch.Tensor) else leaf
+
+    return map_leaves(move, value)
+
+
 def on_one_device(first: torch.Tensor, second: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
     """The GPU, if either is there."""
     device = second.device if first.is_cpu else first.device

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import csv
+import functools
 import itertools
 import json
 import os
@@ -14,9 +15,12 @@ from typing import Any, NamedTuple
 
 import torch
 
+from ._activation import activation_for
+from ._builtin_metric import inputs_of
 from ._datasets import Datasets, collate, whole
 from ._library import DATA, LockstepError
 from ._messages import as_error
+from ._nested import cloned
 from ._objective import apply, is_detector
 from ._runner import Runner
 from ._script import replacing
@@ -104,14 +108,10 @@ class Predictor:
             raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines("inputs")
             wrapped = raw and not self.script.bare_samples
             batch = runner.upload((torch.stack(samples),) if wrapped else collate(self.script, samples))
-            runner.seed(False, position)
-            with runner.computing(False):
-                if self.script.defines("predict"):
-                    results = self.script.module.predict(runner.model, batch)
-                elif is_detector(runner.model):
-                    results = runner.model(batch[0] if isinstance(samples[0], (tuple, list)) or wrapped else batch)
-                else:
-                    results = apply(runner.model, batch[0] if isinstance(batch, (tuple, list)) else batch)
+            has_fields = isinstance(samples[0], (tuple, list)) or wrapped
+            if position == 0:
+                self.first_output = functools.partial(self._output, has_fields, cloned(batch))
+            results = runner.infer(functools.partial(self._output, has_fields), batch, position)
             if isinstance(results, (Mapping, str)) or not hasattr(results, "__len__") or len(results) != len(samples):
                 hint = "define predict(model, batch), which returns a tensor or a list with one entry per sample"
                 raise LockstepError(f"the predictions do not have {len(samples)} rows, as the batch does", hint)
@@ -119,28 +119,31 @@ class Predictor:
                 yield source.name, number if self.numbered else -1, result
             position += len(samples)
 
+    def _output(self, has_fields: bool, batch: Any) -> Any:
+        if self.script.defines("predict"):
+            return self.runner.own_prediction(batch)
+        if is_detector(self.runner.model):
+            return self.runner.model(batch[0] if has_fields else batch)
+        return apply(self.runner.model, inputs_of(batch))
+
     def begin(self, output: str) -> dict[str, Any]:
         """Describes floating-point predictions for the library's writers, and writes all others itself."""
         first, task = self.first[2], self.script.task
         if not (isinstance(first, torch.Tensor) and first.is_floating_point()):
             self._write_values(output)
             return {"samples": self.samples}
-        default = not self.script.defines("predict")
-        self.multi_label = default and self.runner.objective.options["name"] == "binary_cross_entropy"
-        if self.multi_label:  # a number or a plane is one label
-            class_axis = first.ndim not in (0, 2)
-            classes = len(first) if class_axis else 1
-        else:
-            classes = task.classes
-            class_axis = default and classes > 1 and first.shape[:1] == (classes,)
-        self.classified = self.multi_label or class_axis
+        self.activation = activation_for(self.runner, first, self.first_output)
+        multi_label = self.activation.kind == "sigmoid"
+        # With independent labels, a number or a plane is one label.
+        class_axis = first.ndim not in (0, 2) if multi_label else bool(self.activation.kind)
+        classes = len(first) if class_axis else 1
         names = task.class_names if classes == task.classes else None
         return {
             "samples": self.samples,
-            "classes": (names or [str(i) for i in range(classes)]) if self.classified else [],
+            "classes": (names or [str(i) for i in range(classes)]) if self.activation.kind else [],
             "shape": list(first.shape[class_axis:]),
             "numbered_by": "sample" if self.numbered else "",
-            "multi_label": self.multi_label,
+            "multi_label": multi_label,
         }
 
     def next_row(self) -> dict[str, Any]:
@@ -150,10 +153,7 @@ class Predictor:
             raise LockstepError(
                 f"predictions have the shapes {list(self.first[2].shape)} and {list(result.shape)}", hint
             )
-        row = result.float()
-        if self.classified:
-            row = row.sigmoid() if self.multi_label else row.softmax(0)
-        self.row = row.cpu().contiguous()
+        self.row = self.activation(result.float()).cpu().contiguous()
         return {"file": name, "number": number, "address": self.row.data_ptr(), "count": self.row.numel()}
 
     def _write_values(self, output: str) -> None:

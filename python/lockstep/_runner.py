@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import ctypes
+import functools
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 import torch
 
 from . import _abi, _flags, _model, _weights
-from ._datasets import Request
+from ._datasets import Request, collate
 from ._library import LockstepError
 from ._loader import Loader, request_of
-from ._messages import listing
+from ._mean_check import Example
 from ._metrics import Metrics
+from ._nested import cloned, moved
 from ._objective import Loss, Objective, apply, is_detector, scalar
 from ._script import Script
 from ._seeds import derive, seed_all
@@ -28,6 +31,10 @@ AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 def input_dtype(tensor: torch.Tensor) -> torch.dtype:
     return tensor.dtype if tensor.is_floating_point() else torch.int64
+
+
+def needs_autograd(error: Exception) -> bool:
+    return "does not require grad" in str(error)
 
 
 class Batch(NamedTuple):
@@ -65,51 +72,108 @@ class Runner:
             _weights.load(self.model, settings.weights, prefix="" if settings.init_weights else settings.init_prefix)
         self.model.to(self.device).eval()
         self.objective = Objective(script, self.model, settings)
-        self.evaluation = Metrics(script, self.model, self.objective)
         self.predicts = task.example_count == 0 and not settings.training
+        self.evaluates = not self.predicts and (settings.evaluates or not settings.training)
+        self.evaluation = Metrics(self)
+        self.stream: int | None = None  # of the last evaluation pass
         self.evaluates_gradients = False
-        self.metrics: list[str] = []
+        self.metrics: list[str] = []  # the sums that the trainer adds up
+        self.class_axis, self.counts = 1, False
         self.scalars: dict[int, torch.Tensor] = {}
 
-    def describe(self, task: _abi.Task) -> _abi.Spec:
-        spec = _abi.Spec(type(getattr(self.model, "_orig_mod", self.model)).__name__.encode())
-        hdf5, shape = self.settings.hdf5, []
-        if not self.predicts:
-            loss, metrics = self._first_evaluation(task)
-            self.metrics = list(metrics)
-            spec.counts_labels = loss.labels is not None
-            spec.metrics = (ctypes.c_char_p * len(metrics))(*(name.encode() for name in metrics))
-            spec.metric_count = len(metrics)
-        if hdf5 and (self.predicts or self.objective.builtin_metrics):
-            shape = [self.microbatch, *hdf5["target"]]
-            if hdf5["classes"]:
-                self.class_axis = len(shape) if hdf5["tokens"] else 1
-                shape.insert(
-                    self.class_axis, hdf5["classes"] if self.predicts else self.objective.output.shape[self.class_axis]
-                )
-        self.output_shape, self.counts = shape, bool(spec.counts_labels)
-        spec.output_shape, spec.output_ndim = (ctypes.c_int64 * len(shape))(*shape), len(shape)
+    def describe(self, task: _abi.Task, known: dict[str, Any] | None = None) -> _abi.Spec:
+        """Runs no pass if it is given an earlier evaluation_plan() of the same file, data and settings."""
+        if known is not None:
+            self.metrics, self.counts, self.evaluates_gradients = known["metrics"], known["counts"], known["gradients"]
+            self.output_shape, self.class_axis = known["output_shape"], known["class_axis"]
+            self.objective.detectors = list(filter(is_detector, self.model.modules())) if known["detectors"] else []
+            self.evaluation.follow(known["evaluation"])
+        else:
+            if self.evaluates:
+                self._trial_evaluation(task)
+            self.output_shape = self._output_shape()
         self.objective.output = self.objective.rows = None
+        self._evaluation_plan = {
+            "metrics": self.metrics,
+            "counts": self.counts,
+            "gradients": self.evaluates_gradients,
+            "detectors": bool(self.objective.detectors),
+            "output_shape": self.output_shape,
+            "class_axis": self.class_axis,
+            "evaluation": self.evaluation.plan(),
+        }
+        spec = _abi.Spec(type(getattr(self.model, "_orig_mod", self.model)).__name__.encode())
+        spec.counts_labels, names, shape = self.counts, [name.encode() for name in self.metrics], self.output_shape
+        spec.metrics, spec.metric_count = (ctypes.c_char_p * len(names))(*names), len(names)
+        spec.output_shape, spec.output_ndim = (ctypes.c_int64 * len(shape))(*shape), len(shape)
         return spec
 
-    def _first_evaluation(self, task: _abi.Task) -> tuple[Loss, dict[str, tuple[float, float]]]:
+    def evaluation_plan(self) -> dict[str, Any]:
+        """What describe() has learned from its passes, as JSON."""
+        return copy.deepcopy(self._evaluation_plan)
+
+    def _output_shape(self) -> list[int]:
+        """Only if the trainer reads the output, or counts the labels of HDF5 data."""
+        hdf5 = self.settings.hdf5
+        if not hdf5 or not (self.predicts or self.objective.builtin_metrics):
+            return []
+        shape = [self.microbatch, *hdf5["target"]]
+        if hdf5["classes"]:
+            self.class_axis = len(shape) if hdf5["tokens"] else 1
+            classes = self.objective.output.shape[self.class_axis] if self.evaluates else hdf5["classes"]
+            shape.insert(self.class_axis, classes)
+        return shape
+
+    def _trial_evaluation(self, task: _abi.Task) -> None:
         """Even here, the loss of a physics-informed network needs autograd, and that of a detector training mode."""
+
+        def attempt() -> Example:
+            self.evaluation.begin()
+            if example := self.spread_example:
+                batch = self._prepare(copy.deepcopy(example.batch))
+            else:
+                batch, rows = self._first_example(task)
+                example = Example(None, rows, None, 0)
+            with self.evaluating(0):
+                loss, sums = self.evaluation.evaluate(batch, example.rows, trial=True)
+            self.counts = loss.labels is not None
+            self.metrics = list(self.evaluation.share.sums or sums)
+            return example
+
         try:
-            return self._evaluate(self._evaluation_example(task), self.microbatch, 0)
+            example = attempt()
         except Exception as error:
-            self.evaluates_gradients = "does not require grad" in str(error)
+            self.evaluates_gradients = needs_autograd(error)
             if not self.evaluates_gradients:
                 self.objective.detectors = list(filter(is_detector, self.model.modules()))
                 if not self.objective.detectors:
                     raise
-        return self._evaluate(self._evaluation_example(task), self.microbatch, 0)
+            example = attempt()
+        self.evaluation.finish_trial(example)
 
-    def _evaluation_example(self, task: _abi.Task) -> Batch:
-        """The evaluation split may have other fields or labels than the training split."""
+    @functools.cached_property
+    def spread_example(self) -> Example | None:
+        """The evaluation split may be sorted by class, and have other fields or labels than the training split."""
         if self.loader is None:
-            return self.example(task, 0)
+            return None
+        datasets = self.loader.datasets
+        try:
+            samples = datasets.spread(False, self.microbatch)
+
+            def collated(rows: Iterable[int]) -> Any:
+                with self.script.setting_up():
+                    return collate(self.script, [copy.deepcopy(samples[row]) for row in rows])
+
+            batch, size = copy.deepcopy(collated(range(len(samples)))), len(datasets.splits[False])
+        except Exception:  # only neighbours may have one shape. Real errors recur when the trainer reads the samples.
+            return None
+        return Example(batch, len(samples), lambda rows: self.upload(collated(rows)), size)
+
+    def _first_example(self, task: _abi.Task) -> tuple[Batch, int]:
+        if self.loader is None:
+            return self.example(task, 0), task.examples[0].contents.size if task.example_count else self.microbatch
         samples = min(self.microbatch, len(self.loader.datasets.splits[False]))
-        return self._prepare(self.loader.take(Request(False, 0, 0, tuple(range(samples)))))
+        return self._prepare(self.loader.take(Request(False, 0, 0, tuple(range(samples))))), samples
 
     def example(self, task: _abi.Task, i: int) -> Batch:
         if task.example_count > 0:
@@ -184,30 +248,44 @@ class Runner:
                 clear()
             torch.cuda.empty_cache()
 
-    def _evaluate(self, batch: Batch, samples: int, position: int) -> tuple[Loss, dict[str, tuple[float, float]]]:
+    @contextlib.contextmanager
+    def evaluating(self, position: int) -> Iterator[None]:
         self.seed(False, position)
         with self.computing(self.evaluates_gradients or self.objective.needs_graph):
-            loss, metrics = self.evaluation.evaluate(batch.data, samples)
-        return batch.counted(loss), metrics
+            yield
+
+    def infer(self, function: Callable[[Any], Any], batch: Any, position: int) -> Any:
+        """Uses autograd once the model has asked for it, as a potential does that returns forces."""
+        if not self.evaluates_gradients:
+            try:
+                self.seed(False, position)
+                with self.computing(False):
+                    return function(cloned(batch))
+            except RuntimeError as error:
+                if not needs_autograd(error):
+                    raise
+                self.evaluates_gradients = True
+        self.seed(False, position)
+        with self.computing(True):
+            return moved(function(batch), copy=False)
+
+    def own_prediction(self, batch: Any) -> Any:
+        return self.script.task.given_to(self.script.module.predict, 2)(self.model, batch)
 
     def forward(self, call: _abi.Pass) -> None:
         request = call.batch.contents
         batch = self.batch(request)
         if self.predicts:
-            self.seed(False, request.position)
-            with self.computing(False):
-                own = self.script.defines("predict")
-                self.objective.output = (
-                    self.script.module.predict(self.model, batch.data) if own else apply(self.model, batch.data[0])
-                )
+            own = self.script.defines("predict")
+            function = self.own_prediction if own else lambda data: apply(self.model, data[0])
+            self.objective.output = self.infer(function, batch.data, request.position)
             return
-        loss, metrics = self._evaluate(batch, request.size, request.position)
+        self.stream = call.stream
+        with self.evaluating(request.position):
+            loss, sums = self.evaluation.evaluate(batch, request.size)
         self.report_loss(loss, call)
-        if (new := metrics.keys() - self.metrics) and self.script.defines("metrics"):
-            hint = "always return the same keys, with the count 0 where a metric does not apply"
-            raise LockstepError(f"metrics() returned {listing(sorted(new))}, but not for the first microbatch", hint)
         for i, name in enumerate(self.metrics):
-            call.metrics[2 * i], call.metrics[2 * i + 1] = metrics.get(name, (0, 0))
+            call.metrics[2 * i], call.metrics[2 * i + 1] = sums.get(name, (0, 0))
 
     def report_loss(self, loss: Loss, call: _abi.Pass) -> torch.Tensor:
         """Returns the tensor to differentiate. The mean over no labels may be NaN, and is replaced."""

@@ -16,17 +16,23 @@ from ._model import plain_name
 from ._state import SHARE
 from ._variables import BITS, variables_of
 
+GLOBAL = ":global:"
+PYTORCH_FORMATS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt")
 SAME_MODEL = "use the file, model.torch.args, run.seed and init.weights that the weights were trained with"
 
 
+def is_description(name: str, value: Any) -> bool:
+    """Whether an entry of a state dict is neither a tensor nor extra state, like the arguments of a constructor."""
+    return not isinstance(value, torch.Tensor) and not name.endswith("_extra_state")
+
+
 def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
-    """The tensors and extra state of nested dicts, with their keys joined by dots."""
+    """The entries of nested dicts, with their keys joined by dots. The dicts themselves are entries too."""
     entries = {}
     for key, value in saved.items():
         name = f"{path}{key}"
-        if isinstance(value, torch.Tensor) or name.endswith("_extra_state"):
-            entries[name] = value
-        elif isinstance(value, dict):
+        entries[name] = value
+        if isinstance(value, dict) and is_description(name, value):
             entries.update(flattened(value, name + "."))
     return entries
 
@@ -38,7 +44,7 @@ def read(path: str, prefix: str) -> dict[str, Any]:
             from safetensors.torch import load_file
 
             return dict(load_file(path))
-    elif os.path.isfile(path) and path.endswith((".pt", ".pth", ".bin", ".ckpt")):
+    elif os.path.isfile(path) and path.endswith(PYTORCH_FORMATS):
         with contextlib.suppress(Exception):
             saved = torch.load(path, map_location="cpu", weights_only=True)
             everything = flattened(saved)
@@ -58,12 +64,17 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
     """`mismatch` and `prefix` are the settings init.mismatch and init.prefix."""
     prefix = prefix and prefix.removesuffix(".") + "."
     saved = {plain_name(name).replace("%2F", "/"): value for name, value in read(path, prefix).items()}
+    # The globals of the file that a checkpoint holds are not restored here.
+    saved = {name: value for name, value in saved.items() if not name.startswith(GLOBAL)}
     supplied = load_checkpoint_extras(model, saved, path, strict=mismatch == "refuse")
     state = model.state_dict(keep_vars=True)
+    described = tuple(plain_name(name) + "." for name, value in state.items() if is_description(name, value))
     saved = without_prefix(saved, {plain_name(name) for name in state}, plain_name(prefix))
     fitting, unfit = {}, []
     for name, target in state.items():
         if (value := saved.pop(plain_name(name), None)) is None:
+            continue
+        if isinstance(target, torch.Tensor) and is_description(name, value):
             continue
         if isinstance(target, torch.Tensor) and not nn.parameter.is_lazy(target):
             if target.is_complex() and not value.is_complex() and value.shape[-1:] == (2,):
@@ -73,10 +84,13 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
                 continue
         fitting[name] = value
     loaded = {id(value) for name, value in state.items() if name in fitting or plain_name(name) in supplied}
+    if not path.endswith(PYTORCH_FORMATS):
+        loaded |= computed_entries(model, state)
     missing = [name for name, value in state.items() if id(value) not in loaded and not is_optional(name, value)]
-    parts = ("missing or mismatched", missing), ("other shapes in the file", unfit), ("unexpected", list(saved))
+    extra = [name for name, value in saved.items() if not (is_description(name, value) or name.startswith(described))]
+    parts = ("missing or mismatched", missing), ("other shapes in the file", unfit), ("unexpected", extra)
     if problems := "; ".join(f"{kind}: {listing(names)}" for kind, names in parts if names):
-        if not tolerated(mismatch, missing, model, len(state)) or not fitting:
+        if not tolerated(mismatch, missing, model, len(state)) or not any(map(torch.is_tensor, fitting.values())):
             hint = (
                 SAME_MODEL
                 if mismatch == "refuse"
@@ -87,9 +101,17 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
     model.load_state_dict({**state, **fitting}, strict=False)
 
 
+def computed_entries(model: nn.Module, state: dict[str, Any]) -> set[int]:
+    """The ids of tensors that state_dict() adds itself, such as persistent metric states. Checkpoints lack them."""
+    own = {id(each) for each in (*model.parameters(), *model.buffers())}
+    if not {id(each) for each in model.parameters()} <= set(map(id, state.values())):
+        return set()  # the others may stand for parameters
+    return {id(value) for name, value in state.items() if id(value) not in own and not name.endswith("_extra_state")}
+
+
 def is_optional(name: str, value: Any) -> bool:
     if not isinstance(value, torch.Tensor) or nn.parameter.is_lazy(value):
-        return False
+        return is_description(name, value)
     return name.endswith("num_batches_tracked") or bool(value.numel() == 0)
 
 
