@@ -27,6 +27,7 @@ from ._recording import INPUTS, MOST_BYTES, CannotReplay, Columns, Recording, by
 
 SMALL_ROW = 256  # bytes. A column with smaller rows is kept without testing whether metrics() needs it.
 LARGEST_TEMPORARY = 1 << 31  # bytes; an AUC from all pairs of samples grows quadratically
+SEEDS = (1, 2, 3)  # a count or a bfloat16 number with noise may be the same for one other seed
 REMEDY = "return (function, tensor, ...), (sum, count) or a torchmetrics object"
 TOO_LARGE = f"the batches and outputs of the split exceed {MOST_BYTES >> 20} MiB"
 NO_REPLAY = "metrics() cannot run on the recorded outputs of the model"
@@ -56,7 +57,7 @@ class Example(NamedTuple):
 
     batch: Any
     rows: int
-    collated: Callable[[list[int]], Any] | None  # makes a batch of some of its rows; None for HDF5 data
+    collated: Callable[[list[int]], Any] | None  # makes a batch of some of its rows, if that is possible
     split_size: int  # 0: unknown
 
 
@@ -73,6 +74,19 @@ def unequal_parts(rows: int) -> list[list[int]]:
     """The first is reversed, which reveals a metrics() that sorts the batch before it calls the model."""
     cut = max(rows // 3, 1)
     return [list(reversed(range(cut))), list(range(cut, rows))]
+
+
+def reproduced(sums: Sums, *replays: Sums) -> list[str]:
+    """The metrics that have the same value in all replays."""
+
+    def is_same(first: float, second: float) -> bool:
+        return math.isclose(first, second, rel_tol=1e-5, abs_tol=1e-7) or (math.isnan(first) and math.isnan(second))
+
+    return [
+        name
+        for name, pair in sums.items()
+        if all(name in each and is_same(mean_of(pair), mean_of(each[name])) for each in replays)
+    ]
 
 
 def generator_states(private: Iterable[Any], device: torch.device | None) -> list[Any]:
@@ -118,11 +132,6 @@ class MeanCheck:
         tolerance = 2**-6 if self.rounds_coarsely else 1e-4
         return abs(first - second) > tolerance * max(abs(first), abs(second), scale) + 1e-6 + slack
 
-    def _agreeing(self, first: Sums, second: Sums) -> list[str]:
-        return [
-            name for name in first if name in second and not self._differ(*map(mean_of, (first[name], second[name])))
-        ]
-
     def _replay(self, run: Run, recording: Recording, columns: Columns, rows: int, seed: int = 0) -> Sums:
         paths = {*self.verdict.paths, *columns}
         with recording.replaying(paths, columns, rows) as batch:
@@ -135,17 +144,18 @@ class MeanCheck:
         generators, parts = self.generators(), unequal_parts(rows)
         states = generator_states(generators, None)
         first, second, again = part(parts[0]), part(parts[1]), part(parts[0])
-        repeatable, total = self._agreeing(first, again), dict(first)
-        for name in (
-            first.keys() & again.keys() - set(repeatable) if states == generator_states(generators, None) else ()
-        ):
+        total = dict(first)
+        unsteady = [
+            name for name in first if name in again and self._differ(mean_of(first[name]), mean_of(again[name]))
+        ]
+        for name in unsteady if states == generator_states(generators, None) else ():
             values = f"{mean_of(first[name]):.4g} and then {mean_of(again[name]):.4g} for the same batch"
             remedy = f"compute it from the batch alone, or {REMEDY}"
             finding("metrics", "warning", f"the metric '{name}' depends on earlier calls: it is {values}; {remedy}")
-        self.give_up(first.keys() - set(repeatable))
+        self.give_up(unsteady)
         add_sums(total, second)
         differences = {}
-        for name in whole.keys() & total.keys() - (first.keys() - set(repeatable)):
+        for name in whole.keys() & total.keys() - set(unsteady):
             difference = Difference(mean_of(whole[name]), mean_of(total[name]))
             scale = max(abs(mean_of(each[name])) if each.get(name, (0, 0))[1] else 0 for each in (first, second))
             if math.isfinite(difference.whole) and self._differ(*difference, scale, slack):
@@ -169,7 +179,7 @@ class MeanCheck:
         verdict.replayable, differences = [], {}
         with contextlib.suppress(Exception):
             if recording.complete:
-                verdict.replayable = self._agreeing(sums, part(list(range(rows)), 1))
+                verdict.replayable = reproduced(sums, *(part(list(range(rows)), seed) for seed in SEEDS))
         try:
             if rows > 1 and recording.complete:
                 differences = self._compare(sums, part, rows, 0)
@@ -188,14 +198,15 @@ class MeanCheck:
                 others = {key: each for key, each in needed.items() if key != path}
                 with contextlib.suppress(Exception):
                     replayed = self._replay(run, recording, selected(others, rows), len(rows))
-                    needed = others if {*self.verdict.replayable} <= {*self._agreeing(sums, replayed)} else needed
+                    needed = others if {*self.verdict.replayable} <= {*reproduced(sums, replayed)} else needed
         return needed
 
     def _obstacle(self, needed: Columns, example: Example, recording: Recording, suspected: bool) -> str:
         # A shortened evaluation may fit all the same, which is worth trying only if it is known to be necessary.
         if not suspected and bytes_in(needed) * example.split_size > MOST_BYTES * example.rows:
             return TOO_LARGE
-        for rows in unequal_parts(example.rows) if example.collated and example.rows > 1 else ():
+        may_be_padded = example.rows > 1 and any(getattr(column, "ndim", 0) > 1 for column in needed.values())
+        for rows in unequal_parts(example.rows) if example.collated and may_be_padded else ():
             with contextlib.suppress(Exception):
                 assert example.collated
                 columns = Recording(recording.model, example.collated(rows), len(rows), False).columns(needed)
@@ -284,8 +295,9 @@ class MeanCheck:
         """
         verdict, whole = self.verdict, self._on_whole_split(run, first, kept)
         with contextlib.suppress(Exception):  # noise or state that an untrained model has hidden
-            again = self._replay(run, first, moved(kept[0][1], self.device), kept[0][0], 1)
-            hidden = first_sums.keys() - set(self._agreeing(first_sums, again))
+            rows, columns = kept[0]
+            again = [self._replay(run, first, moved(columns, self.device), rows, seed) for seed in SEEDS]
+            hidden = first_sums.keys() - set(reproduced(first_sums, *again))
             verdict.replayable = [name for name in verdict.replayable if name not in hidden]
         names = [name for name in verdict.replayable if name in whole and name in sums]
         for name in filter(verdict.unconfirmed.__contains__, names):

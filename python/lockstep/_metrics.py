@@ -83,6 +83,10 @@ class First:
     readings: dict[str, Any]
     recording: Recording | None
 
+    def as_example(self) -> Example:
+        """For HDF5 data, whose batches are pairs."""
+        return Example(self.batch, self.rows, lambda rows: tuple(each[rows] for each in self.batch), 0)
+
 
 class Metrics:
     def __init__(self, runner: Runner) -> None:
@@ -104,7 +108,8 @@ class Metrics:
         self.first: First | None = None
         self.functions: dict[str, Any] = {}
         self.returned_objects: dict[str, tuple[Any, bool]] = {}  # and whether they came with arguments
-        self.objects.clear()
+        if self.own:
+            self.objects.clear()
 
     def _generators(self) -> list[Any]:
         return [each for _, each in reachable(self.script, self.model) if is_generator(each)]
@@ -134,12 +139,12 @@ class Metrics:
         untouched = cloned(batch.data) if self.own or self.builtin else batch.data
         outputs: list[Any] = []
         default = not (self.own or self.objective.builtin_metrics)
-        self.objects.reset()
         with contextlib.ExitStack() as stack:
             if (default or self.builtin) and not isinstance(self.model, torch.jit.ScriptModule):
                 hook = self.model.register_forward_hook(lambda _, __, output: outputs.append(main_output(output)))
                 stack.enter_context(hook)
             if self.own:
+                self.objects.reset()
                 stack.enter_context(self.objects.tapped(Usage(), IN_LOSS))
             loss = batch.counted(self.objective.loss(batch.data, False))
         if self.builtin:
@@ -164,15 +169,16 @@ class Metrics:
         self.model.eval()
         return Returned.parse(self.script.task.given_to(self.script.module.metrics, 2)(self.model, batch), rows, usage)
 
-    def _add(self, batch: Any, rows: int, trial: bool) -> None:
+    def _add(self, batch: Any, rows: int, trial: bool, repeated: bool = False) -> None:
         records = trial or (self.check.keeps_columns and not self.share.obstacle)
         recording, usage = Recording(self.model, batch, rows, trial) if records else None, Usage()
         original = cloned(batch) if self.first is None else None
         with self.objects.tapped(usage), recording.recording() if recording else contextlib.nullcontext():
             returned = self._call(batch, rows, usage)
-        if self.first is None and self._creates_objects():
+        # The first call may have created and stored torchmetrics objects, which then went unobserved.
+        if self.first is None and not repeated and self.objects.discover():
             self.objects.clear()
-            self._add(original, rows, trial)
+            self._add(original, rows, trial, repeated=True)
             return
         self.first = self.first or First(original, rows, usage, returned.sums, returned.readings, recording)
         self.share.rows += rows
@@ -185,10 +191,6 @@ class Metrics:
             self.objects.add(name, metric, tuple(arguments), usage)
         if recording and not trial:
             self._keep(recording)
-
-    def _creates_objects(self) -> bool:
-        """Whether metrics() has stored a torchmetrics object on its first call, which then went unobserved."""
-        return self.evaluations == 0 and self.objects.discover()
 
     def _keep(self, recording: Recording) -> None:
         share, verdict = self.share, self.check.verdict
@@ -283,9 +285,7 @@ class Metrics:
         doubtful = [name for name in verdict.unconfirmed if obstacle or name not in verdict.replayable]
         if doubtful and self.evaluations & (self.evaluations + 1) == 0:  # in ever rarer evaluations
             with contextlib.suppress(Exception):
-                self._check_with_model(
-                    self.runner.spread_example or Example(first.batch, first.rows, None, 0), usage, obstacle
-                )
+                self._check_with_model(self.runner.spread_example or first.as_example(), usage, obstacle)
         return values
 
     def _check_with_model(self, example: Example, usage: Usage, obstacle: str) -> None:

@@ -69,7 +69,7 @@ def test_a_function_gets_the_tensors_and_lists_of_the_whole_split_in_order(proje
     expected = {name: values[name][0](*values[name][1:]) for name in ("auc", "lists")}
     for result in results:
         assert_values(result, {"auc": expected["auc"].item(), "lists/trend": expected["lists"]["trend"].item()})
-        assert result["lists/count"] == 101**2 and result["lists/undefined"] is None and "lists/text" not in result
+        assert result["lists/count"] == 101**2 and result["lists/undefined"] == "nan" and "lists/text" not in result
 
 
 def test_an_error_in_the_function_ends_all_ranks(project):
@@ -158,8 +158,9 @@ def test_values_that_are_no_means_are_computed_on_the_whole_split(project):
     levels = {text.split("'")[1]: level for level, text in findings(project)}
     assert levels == {"auc": "corrected", "rmse": "corrected", "accuracy": "ok", "recall": "ok"}
     assert "warning" not in project.log
+    expected = whole_split(project)
     for each in result, project.evaluate("batch.global=7"):
-        assert_values(each, whole_split(project))
+        assert_values(each, expected)
 
 
 def test_an_evaluation_finds_what_the_untrained_model_hides(project):
@@ -322,3 +323,36 @@ def test_built_in_metrics_work_with_a_dataset_and_select_the_best_checkpoint(pro
 
 def test_a_built_in_metric_that_does_not_fit_is_rejected_before_training(project):
     assert "metric 'rmse' cannot compare an output of shape [12, 3]" in project.train("metric=rmse", status=2)
+
+
+def test_a_transformers_style_batch_and_a_model_with_parts_are_replayed(project):
+    """The loss in the output cannot be split into rows, so the model has to compute the parts for that metric."""
+    project.write(
+        SORTED,
+        """
+        def collate(samples):
+            x, y = torch.utils.data.default_collate(samples)
+            return {"x": x, "labels": y, "names": [f"class {label}" for label in y.tolist()]}
+
+        class Net(nn.Module):
+            def __init__(self):
+                super().__init__()
+                self.body, self.head = nn.GRU(6, 8, batch_first=True), nn.Linear(8, 3)
+            def forward(self, x, labels, names):
+                logits = self.head(self.body(x[:, None])[0][:, 0])
+                return {"loss": F.cross_entropy(logits, labels), "logits": logits}
+
+        def model(task): return Net()
+
+        def metrics(model, batch):
+            features, _ = model.body(batch["x"][:, None])
+            output = model(**batch)
+            positive = torch.tensor([name == "class 2" for name in batch["names"]], device=features.device)
+            values = {"auc": auc(output["logits"][:, 2], positive), "spread": features.std()}
+            return {**values, "entropy": output["loss"], "perplexity": output["loss"].exp()}
+        """,
+    )
+    result = project.train("train.steps=20", ranks=3)["eval"]
+    (warning,) = [line for line in project.log.splitlines() if "warning" in line]
+    assert "'perplexity' is not a mean" in warning
+    assert_values(result, {name: value for name, value in whole_split(project).items() if name != "perplexity"})

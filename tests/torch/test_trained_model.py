@@ -91,4 +91,6 @@ def test_entries_of_a_state_dict_that_are_not_tensors_load_and_export(project):
         assert again["eval"]["loss"] == pytest.approx(loss)
     del weights["0.bias"]
     torch.save(weights, project.path / "part.pt")
-    assert "missing or mismatched: '0.bias'" in project.train("init.weights=part.pt", run="part", status=6)
+    assert "missing or mismatched: '0.bias'" in project.train(
+        "init.weights=part.pt", "init.mismatch=refuse", run="part", status=6
+    )
