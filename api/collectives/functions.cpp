@@ -10,6 +10,7 @@
 #include "core/device/backends.h"
 #include "core/random.h"
 #include "trainer/external/abi.h"
+#include "trainer/external/python.h"
 
 struct lockstep_exchange {
   lockstep_comm* owner;
@@ -109,6 +110,19 @@ int lockstep_comm_free(lockstep_comm* comm) {
     delete comm;
   });
 }
+
+/// Collective. For the Python package: a communicator of the ranks of `lockstep train`. It shares their
+/// world, and so their detection of lost ranks.
+extern "C" int lockstep_private_connect(const char* const* settings, lockstep_comm** comm) {
+  return guarded([&] {
+    pointee(comm, "comm") = nullptr;
+    *comm = new lockstep_comm{Communicator(pointee(trainer::python_world(), "the run's world"), settings)};
+  });
+}
+
+/// Unlike lockstep_comm_free(), this does not wait for the other ranks, which may have failed. Do not call it
+/// after a communication error, because a thread may still be waiting for them.
+extern "C" void lockstep_private_disconnect(lockstep_comm* comm) { delete comm; }
 
 void lockstep_comm_abort(int exit_code) { comm::abort_job(exit_code); }
 
