@@ -1,4 +1,4 @@
-"""Data-parallel training of PyTorch models over MPI. These functions are for your own loop: see docs/guides/own-loop.md."""
+"""Data-parallel training of PyTorch models over MPI. See docs/guides/own-loop.md and docs/guides/pytorch.md."""
 
 import importlib
 from typing import TYPE_CHECKING
@@ -8,6 +8,7 @@ from ._job import rank, shutdown, size
 from ._library import LockstepError
 
 if TYPE_CHECKING:
+    from ._batch_norm import SyncBatchNorm
     from ._collectives import Average, Sum, allgather, allreduce, allreduce_, broadcast, broadcast_
     from ._collectives import broadcast_optimizer_state, broadcast_parameters
     from ._optimizer import Compression, DistributedOptimizer
@@ -17,7 +18,8 @@ else:
         """Imports PyTorch only when a name that needs it is used."""
         if name not in __all__:
             raise AttributeError(f"module 'lockstep' has no attribute '{name}'")
-        module = "._optimizer" if name in ("Compression", "DistributedOptimizer") else "._collectives"
+        modules = {"Compression": "._optimizer", "DistributedOptimizer": "._optimizer", "SyncBatchNorm": "._batch_norm"}
+        module = modules.get(name, "._collectives")
         return globals().setdefault(name, getattr(importlib.import_module(module, __name__), name))
 
 
@@ -27,6 +29,7 @@ __all__ = [
     "DistributedOptimizer",
     "LockstepError",
     "Sum",
+    "SyncBatchNorm",
     "allgather",
     "allgather_object",
     "allreduce",

@@ -7,7 +7,7 @@ import enum
 import io
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from ctypes import byref, c_void_p
-from typing import Any
+from typing import Any, TypeVar
 
 import torch
 
@@ -16,6 +16,13 @@ from ._job import HOST, Buffer, allgather_object, broadcast_object, gather_integ
 from ._library import LockstepError
 
 DTYPE_CODES = {dtype: code for code, dtype in DTYPES.items()}
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def uncompiled(function: F) -> F:
+    """Like torch.compiler.disable(), but it imports Dynamo only at the first call."""
+    disable: Callable[[F], F] = torch._disable_dynamo
+    return disable(function)
 
 
 class ReduceOp(enum.Enum):
@@ -41,7 +48,7 @@ class Channel:
             with torch.cuda.device(device):
                 job().call("comm_stream", device.index, byref(handle))
         self.stream = torch.cuda.ExternalStream(handle.value, device) if handle else None
-        self.device = device if handle else CPU
+        self.device = device if handle or job().alone else CPU
         self.gpu: int = device.index if handle else HOST
 
     @contextlib.contextmanager
@@ -115,6 +122,7 @@ def _reduce(tensor: torch.Tensor, op: ReduceOp) -> torch.Tensor:
     return total.div_(ranks).to(tensor)
 
 
+@uncompiled
 def allreduce(
     tensor: torch.Tensor, average: bool | None = None, name: str | None = None, *, op: ReduceOp | None = None
 ) -> torch.Tensor:
@@ -136,6 +144,16 @@ def allreduce_(
         return tensor.copy_(result)
 
 
+def gather_blocks(mine: torch.Tensor, rows: int, tag: str) -> torch.Tensor:
+    """Stacks the tensors of all ranks, each padded to so many rows. The result may be on the host."""
+    channel = Channel(mine.device)
+    blocks = torch.empty((size(), rows, *mine.shape[1:]), dtype=mine.dtype, device=channel.device)
+    blocks[rank(), : len(mine)] = mine
+    channel.call("allgather", _as_bytes(blocks[rank()]), c_void_p(blocks.data_ptr()), tag=tag)
+    return blocks
+
+
+@uncompiled
 def allgather(tensor: torch.Tensor, name: str | None = None) -> torch.Tensor:
     """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
     tensor = torch.atleast_1d(tensor)
@@ -143,13 +161,19 @@ def allgather(tensor: torch.Tensor, name: str | None = None) -> torch.Tensor:
     rows = gather_integers(len(tensor), tag)
 
     def gather(mine: torch.Tensor) -> torch.Tensor:
-        channel = Channel(mine.device)
-        blocks = torch.empty((size(), max(rows), *mine.shape[1:]), dtype=mine.dtype, device=channel.device)
-        blocks[rank(), : len(mine)] = mine
-        channel.call("allgather", _as_bytes(blocks[rank()]), c_void_p(blocks.data_ptr()), tag=tag)
+        blocks = gather_blocks(mine, max(rows), tag)
         return torch.cat([block[:count] for block, count in zip(blocks, rows)]).to(mine.device)
 
     return _differentiable(tensor, gather, lambda x: allreduce(x, op=Sum).split(rows)[rank()])
+
+
+def _as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
+    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights that it had."""
+    for each in job().overwritten:
+        if each.is_stored_in(tensor):
+            job().overwritten.remove(each)
+            return each.own_value(tensor) if rank() == root_rank else tensor
+    return tensor
 
 
 def _broadcast(tensor: torch.Tensor, root_rank: int, label: str = "") -> torch.Tensor:
@@ -157,11 +181,12 @@ def _broadcast(tensor: torch.Tensor, root_rank: int, label: str = "") -> torch.T
     if tensor.is_sparse:
         return broadcast_object(tensor.detach().cpu(), root_rank).to(tensor.device, copy=True)
     channel = Channel(tensor.device)
-    data = channel.copy(tensor)
+    data = channel.copy(_as_initialised(tensor, root_rank))
     channel.call("broadcast", _as_bytes(data), root_rank, tag=tag)
     return data.to(tensor.device)
 
 
+@uncompiled
 def broadcast(tensor: torch.Tensor, root_rank: int = 0, name: str | None = None) -> torch.Tensor:
     """Returns a copy of the root's tensor. Differentiable."""
     return _differentiable(

@@ -100,7 +100,7 @@ class Exchange:
             factor = torch.where(finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan)
         if self.compresses and rate > 0:
             for name in [name for name in self.names if name not in gradients or name in self.deferred]:
-                released = self.views[name] * (0 if name in gradients else rate / job().size)
+                released = self.views[name] * (0 if name in gradients else rate / job().place.size)
                 self.deferred[name] = torch.where(finite, released, self.deferred[name] if name in self.deferred else 0)
         for bucket in self.buckets:
             bucket.unpack(gradients, factor)

@@ -12,27 +12,47 @@ import sys
 from array import array
 from collections.abc import Mapping
 from ctypes import Array, Structure, addressof, byref, c_char, c_char_p, c_int32, c_int64, c_void_p, sizeof
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NamedTuple, NoReturn, TypeVar, cast
 
 from ._library import LockstepError, check, library
 
 T = TypeVar("T")
 I32, U8, HOST = 5, 7, -1  # include/lockstep/collectives.h
+PARENT = "LOCKSTEP_PARENT_RANK"  # gives spawned workers the Place of their rank
 
 
 class Buffer(Structure):
     _fields_ = [("data", c_void_p), ("count", c_int64), ("dtype", c_int32), ("gpu", c_int32)]
 
 
+class Place(NamedTuple):
+    rank: int = 0
+    size: int = 1
+    local_rank: int = 0
+    local_size: int = 1  # 0: the local values are not known yet
+
+
 class Job:
-    def __init__(self, context: c_void_p, comm: c_void_p) -> None:
-        self.context, self.comm, self.process = context, comm, os.getpid()
-        self.rank: int = library().lockstep_rank(context)
-        self.size: int = library().lockstep_size(context)
-        self.local_rank: int = library().lockstep_local_rank(context)
-        self.local_size: int = library().lockstep_local_size(context)
+    def __init__(self, place: Place, process: int) -> None:
+        """Only `process` may communicate. It is 0 in a spawned worker."""
+        self.place, self.process = place, process
+        self.context, self.comm = c_void_p(), c_void_p()
         self.optimizers = 0
         self.exchanges: list[Any] = []
+        self.overwritten: list[Any] = []  # initial weights, until the first step; see _replicas.py
+
+    def visible_place(self) -> Place:
+        """What rank() and size() report."""
+        return self.place
+
+    @property
+    def alone(self) -> bool:
+        """Whether collectives bypass the library, and so take tensors on any device."""
+        return False
+
+    @property
+    def synchronises_norm(self) -> bool:
+        return self.place.size > 1 and self.active
 
     @property
     def active(self) -> bool:
@@ -42,7 +62,8 @@ class Job:
         if self is not _current:
             raise LockstepError("lockstep.shutdown() has been called")
         if not self.active:
-            raise LockstepError("a forked process cannot communicate", "call collectives outside DataLoader workers")
+            kind = "forked" if self.process else "spawned"
+            raise LockstepError(f"a {kind} process cannot communicate", "call collectives outside DataLoader workers")
 
     def call(self, function: str, *arguments: object) -> None:
         self.require_active()
@@ -52,10 +73,27 @@ class Job:
 _current: Job | None = None
 
 
-def job() -> Job:
-    if _current is None:
-        raise LockstepError("Lockstep is not initialised", "call lockstep.init() first")
+def current() -> Job | None:
+    """A worker that multiprocessing has spawned belongs to the job of its parent."""
+    global _current
+    if _current is None and PARENT in os.environ and (workers := sys.modules.get("multiprocessing")):
+        # A worker has no parent_process() yet while it imports the main module.
+        if workers.parent_process() or getattr(workers.current_process(), "_inheriting", False):
+            _current = Job(Place(*json.loads(os.environ[PARENT])), 0)
     return _current
+
+
+def job() -> Job:
+    if (found := _current or current()) is None:
+        raise LockstepError("Lockstep is not initialised", "call lockstep.init() first")
+    return found
+
+
+def begin(new: Job) -> None:
+    global _current
+    _current, os.environ[PARENT] = new, json.dumps(new.place)
+    if sys.modules.get("torch"):
+        importlib.import_module("._batch_norm", __package__).install()
 
 
 def setting_list(settings: Mapping[str, object]) -> Array[c_char_p]:
@@ -64,10 +102,12 @@ def setting_list(settings: Mapping[str, object]) -> Array[c_char_p]:
 
 
 def init(comm: Any = None, *, settings: Mapping[str, object] | None = None) -> None:
-    """Connects all ranks, or those of an mpi4py communicator. Further calls without arguments do nothing."""
-    global _current
-    if _current is not None:
-        if comm is not None or settings:
+    """Connects all ranks, or those of an mpi4py communicator. Further calls without arguments do nothing.
+
+    It also does nothing under the `lockstep` command and in DataLoader workers, which already belong to a job.
+    """
+    if (running := current()) is not None:
+        if (comm is not None or settings) and running.context and running.active:
             raise LockstepError("Lockstep is already initialised", "pass the arguments to the first init()")
         return
     if comm is not None and not hasattr(comm, "py2f"):
@@ -84,19 +124,22 @@ def init(comm: Any = None, *, settings: Mapping[str, object] | None = None) -> N
     except LockstepError:
         library().lockstep_finalize(context)
         raise
-    _current = Job(context, handle)
-    _install_exit_handlers(_current)
+    started = Job(Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)), os.getpid())
+    started.context, started.comm = context, handle
+    begin(started)
+    _install_exit_handlers(started)
 
 
 def shutdown() -> None:
     """Waits for all ranks and disconnects them. It runs automatically at exit."""
     global _current
-    if _current is not None and _current.active:
+    if _current is not None and _current.context and _current.active:
         for exchange in _current.exchanges:
             exchange.wait_for_readers()
         _current.call("comm_free")
         library().lockstep_finalize(_current.context)
         _current = None
+        os.environ.pop(PARENT, None)
 
 
 class _FailureExit(SystemExit):
@@ -121,7 +164,7 @@ def _install_exit_handlers(owner: Job) -> None:
     def abort(reason: object, status: int) -> None:
         try:
             sys.stdout.flush()
-            sys.stderr.write(f"lockstep: rank {owner.rank} is aborting the job: {reason}\n")
+            sys.stderr.write(f"lockstep: rank {owner.place.rank} is aborting the job: {reason}\n")
             sys.stderr.flush()
         finally:
             library().lockstep_comm_abort(status)
@@ -139,30 +182,37 @@ def _install_exit_handlers(owner: Job) -> None:
         except LockstepError as error:
             abort(error, 1)
 
-    if owner.size > 1:
+    if owner.place.size > 1:
         sys.excepthook, sys.exit = on_exception, _exit
     atexit.register(on_exit)
 
 
 def is_initialized() -> bool:
-    return _current is not None
+    return current() is not None
 
 
 def rank() -> int:
-    return job().rank
+    return job().visible_place().rank
 
 
 def size() -> int:
-    return job().size
+    return job().visible_place().size
+
+
+def _local_place() -> Place:
+    if not (place := job().visible_place()).local_size:
+        hint = "use rank() here; the command selects the GPU of each rank itself"
+        raise LockstepError("local_rank() and local_size() are not known before the ranks have connected", hint)
+    return place
 
 
 def local_rank() -> int:
     """The index of this rank among those of its node."""
-    return job().local_rank
+    return _local_place().local_rank
 
 
 def local_size() -> int:
-    return job().local_size
+    return _local_place().local_size
 
 
 def barrier() -> None:

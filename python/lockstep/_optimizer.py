@@ -14,6 +14,7 @@ from ._collectives import Average, ReduceOp, allreduce
 from ._job import gather_integers
 from ._library import LockstepError
 from ._reducer import Reducer
+from ._replicas import Replicas
 
 
 class Compression:
@@ -39,9 +40,13 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     `backward_passes_per_step` and `gradient_predivide_factor` are accepted for Horovod scripts and have no effect:
     any number of backward passes may precede a step.
+
+    Collective. As with DDP, all ranks start from rank 0's weights, and there is a warning if they drift apart later.
+    `check_replicas=False` turns both off.
     """
 
     _reducer: Reducer
+    _replicas: Replicas
     _skips_synchronize = False
 
     def __new__(cls, optimizer: torch.optim.Optimizer, *arguments: Any, **options: Any) -> DistributedOptimizer:
@@ -66,6 +71,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         *,
         algorithm: str | None = None,
         settings: Mapping[str, object] | None = None,
+        check_replicas: bool = True,
     ) -> None:
         pairs = list(named_parameters or ())
         if not all(isinstance(pair, tuple) for pair in pairs) or len(dict(pairs)) < len(pairs):
@@ -74,11 +80,13 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if "betas" in optimizer.defaults:  # as with Lockstep's AdamW
             chosen.setdefault("compress.random_k.feedback", chosen.get("compress.random_k.adam_feedback", False))
         self._reducer = Reducer(optimizer, {id(parameter): name for name, parameter in pairs}, op, chosen)
+        self._replicas = Replicas(self._reducer, dict(pairs), check_replicas)
 
     def synchronize(self) -> None:
         """Collective. Averages the gradients now, for example to clip them. step() does not average them again."""
         self._reducer.averaged = None
         self._reducer.synchronize("synchronize()")
+        self._replicas.check()
 
     @contextlib.contextmanager
     def skip_synchronize(self) -> Iterator[None]:
@@ -103,6 +111,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 options["closure"] = self._distribute(options["closure"])
             else:
                 self._reducer.synchronize("step()")
+            self._replicas.check()
+        self._replicas.record_step(local=self._skips_synchronize and self._reducer.averaged is None)
         try:
             return step(*arguments, **options)
         finally:

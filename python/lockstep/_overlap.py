@@ -20,7 +20,7 @@ from ._exchange import Exchange
 
 HISTORY = 8  # steps; covers the usual five critic updates per generator update
 PAUSE = 100  # steps without overlap after an edit, which limits repeated all-reduces to 1 % of the steps
-_INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
+INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
 
 
 class Sent(NamedTuple):
@@ -31,7 +31,7 @@ class Sent(NamedTuple):
 
 def _changed_bits(sent: Sent, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
     """In the layout of the bucket. Unlike a comparison of floats, this finds NaN equal to itself."""
-    now, integer = sent.bucket.pack([gradients.get(name) for name in sent.bucket.names]), _INTEGERS[sent.copy.itemsize]
+    now, integer = sent.bucket.pack([gradients.get(name) for name in sent.bucket.names]), INTEGERS[sent.copy.itemsize]
     if (now.dtype, now.shape) != (sent.copy.dtype, sent.copy.shape):
         return torch.ones_like(sent.copy, dtype=integer)
     return now.view(integer).bitwise_xor_(sent.copy.view(integer))

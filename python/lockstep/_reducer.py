@@ -52,7 +52,7 @@ class Reducer:
         self.hooks: dict[str, Any] = {}
         self.sparse: set[str] = set()  # have had a sparse gradient
         self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
-        self.layout = self.earlier_bytes = 0
+        self.layout = self.earlier_bytes = self.reductions = 0
         # Most steps are like the one before. These remember the inputs of work that can then be skipped.
         self.described: tuple[list[Any], int] = [], 0  # with the result of find_parameters()
         self.bucketed: set[str] = set()
@@ -115,6 +115,7 @@ class Reducer:
                 parameter = self.parameters[name]
                 gradients[name] = parameter.grad = reduce_sparse(parameter.grad, self.op).to(parameter.device)
         self.overlap.next_step()
+        self.reductions += 1
         self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
 
     def survey(
