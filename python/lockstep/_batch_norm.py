@@ -109,4 +109,5 @@ def _forward(self: Any, input: torch.Tensor) -> torch.Tensor:
 
 def install() -> None:
     """Replaces the method of the class, because an own loop never shows Lockstep its modules."""
-    setattr(nn.SyncBatchNorm, "forward", _forward)
+    layer: Any = nn.SyncBatchNorm
+    layer.forward = _forward

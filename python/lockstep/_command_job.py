@@ -86,7 +86,9 @@ class CommandJob(Job):
         if self.alone:
             _on_one_rank(function, *arguments)
         elif self.mode is Mode.APART:
-            hint = "call it in model(), the forward pass or loss(); dataset() needs no barrier, since rank 0 runs it first"
+            hint = (
+                "call it in model(), the forward pass or loss(); dataset() needs no barrier, since rank 0 runs it first"
+            )
             raise LockstepError("a collective was called where the ranks do not run together", hint)
         else:
             self._communicate(function, *arguments)

@@ -60,7 +60,9 @@ def _differing_weights(parameters: Mapping[str, torch.Tensor]) -> dict[str, torc
     """Collective. Leaves out those that do not have the same shape and type on all ranks."""
     plain = {name: each for name, each in parameters.items() if _is_plain(each)}
     sums = _checksums(plain.values())
-    found = _differing({name: (each.shape, each.dtype, each.is_cuda, s) for (name, each), s in zip(plain.items(), sums)})
+    found = _differing(
+        {name: (each.shape, each.dtype, each.is_cuda, s) for (name, each), s in zip(plain.items(), sums)}
+    )
     return {name: plain[name] for name, values in found.items() if all(v and v[:3] == values[0][:3] for v in values)}
 
 

@@ -14,7 +14,7 @@ from functools import partial
 
 import pytest
 import torch
-from own_loop_support import DEVICE, EXAMPLE, RANK, RANKS, assert_replicated, compare, data, loss, mlp
+from own_loop_support import DEVICE, EXAMPLE, RANK, RANKS, assert_replicated, compare, data, loss, mlp, run_checks
 from torch import nn, optim
 from torch.testing import assert_close
 
@@ -379,7 +379,4 @@ def check_example():
         assert abs(samples.mean() - 2) < 0.4 and 0.1 < samples.std() < 1
 
 
-for check in [function for name, function in globals().items() if name.startswith("check_")]:
-    check()
-    if RANK == 0:
-        print("passed", check.__name__, flush=True)
+run_checks(globals())

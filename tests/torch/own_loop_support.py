@@ -14,7 +14,7 @@ DEVICE, EXAMPLE = sys.argv[1:]
 hvd.init(settings={"exchange.first_bucket_mib": 0.001, "exchange.bucket_mib": 0.005, "run.deadline_s": 100})
 RANK, RANKS = hvd.rank(), range(hvd.size())
 torch.backends.cudnn.enabled = False  # it would use TF32
-warnings.filterwarnings("error", message=".*(gradients were modified|optimizer.step)")
+warnings.filterwarnings("error", message=".*(gradients were modified|optimizer.step|check_replicas)")
 
 
 def data(step, rank, shape=(8, 32)):
@@ -41,3 +41,10 @@ def compare(loop, tolerance=2e-5, **options):
     for ours, theirs in zip(*results):
         assert_close(ours, theirs, atol=0.02 if ours.dtype == torch.bfloat16 else tolerance, rtol=0)
         assert_replicated(ours)
+
+
+def run_checks(names):
+    for check in [function for name, function in names.items() if name.startswith("check_")]:
+        check()
+        if RANK == 0:
+            print("passed", check.__name__, flush=True)

@@ -15,10 +15,19 @@ def without_torch(code, directory, ranks=2, status=0):
     return launch([sys.executable, "-c", prelude + code], directory, ranks, status, timeout=120)
 
 
+def run_checks(script, directory, ranks):
+    output = launch([sys.executable, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks)
+    assert re.findall(r"passed (\w+)", output) == re.findall(r"^def (check_\w+)", script.read_text(), re.M)
+
+
 @pytest.mark.parametrize("ranks", [1, 2, 3])
 def test_own_loop_matches_single_process_pytorch(ranks, tmp_path):
-    output = launch([sys.executable, CHECKS, DEVICE, ROOT / "examples/own_loop/gan.py"], tmp_path, ranks)
-    assert re.findall(r"passed (\w+)", output) == re.findall(r"^def (check_\w+)", CHECKS.read_text(), re.M)
+    run_checks(CHECKS, tmp_path, ranks)
+
+
+@pytest.mark.basic
+def test_sync_batch_norm_and_drifting_replicas(tmp_path):
+    run_checks(CHECKS.with_name("own_loop_replicas.py"), tmp_path, 3)
 
 
 def test_import_loads_neither_torch_nor_the_library(tmp_path):
@@ -53,6 +62,23 @@ def test_exception_in_forked_child_leaves_the_job_running(tmp_path):
     code = "hvd.init(); os.wait() if os.fork() else hvd.barrier(); print(hvd.allgather_object(hvd.rank()))"
     output = without_torch(code, tmp_path)
     assert "a forked process cannot communicate" in output and output.count("[0, 1]") == 2
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_spawned_worker_belongs_to_its_rank(method, tmp_path):
+    (tmp_path / "loop.py").write_text(f"""import multiprocessing, sys
+sys.modules["torch"] = None
+import lockstep as hvd
+hvd.init(settings={{"run.deadline_s": 60}})
+def place():
+    return hvd.rank(), hvd.size(), hvd.local_rank()
+if __name__ == "__main__":
+    with multiprocessing.get_context("{method}").Pool(1) as pool:
+        print(hvd.allgather_object(pool.apply(place) == place()))
+        try: pool.apply(hvd.barrier)
+        except hvd.LockstepError as error: print(error)""")
+    output = launch([sys.executable, "loop.py"], tmp_path, 3, timeout=120)
+    assert output.count("[True, True, True]") == output.count("a spawned process cannot communicate") == 3
 
 
 def test_mpi4py_communicator_selects_the_ranks(tmp_path):
