@@ -21,7 +21,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 def uncompiled(function: F) -> F:
     """Like torch.compiler.disable(), but it imports Dynamo only at the first call."""
-    disable: Callable[[F], F] = torch._disable_dynamo
+    disable: Callable[[F], F] = vars(torch)["_disable_dynamo"]
     return disable(function)
 
 

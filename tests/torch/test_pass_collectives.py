@@ -105,6 +105,20 @@ def test_sync_batch_norm_equals_batch_norm_of_the_whole_batch(project, settings)
     assert_weights(actual, plain, 1e-4)
 
 
+def test_compiled_model_communicates_between_its_graphs(project):
+    compiled = """
+    def model(task):
+        norm = nn.SyncBatchNorm if "LOCKSTEP_PARENT_RANK" in os.environ else nn.BatchNorm1d
+        return nn.ModuleList([network(norm(16)), network()])
+
+    if "LOCKSTEP_PARENT_RANK" in os.environ:
+        loss = torch.compile(loss, backend="eager")
+    """
+    project.write(CONTRASTIVE, compiled)
+    project.train("train.steps=3", ranks=2)
+    assert_weights(project.weights(), Plain(project).train(3))
+
+
 def test_sync_batch_norm_resumes_exactly(project):
     project.write(NORMALISED)
     unbroken = project.train(ranks=2, run="unbroken")
@@ -158,7 +172,7 @@ def test_error_in_the_dataset_of_one_rank_keeps_its_exit_code(project):
 
 def test_lost_rank_is_noticed_before_the_deadline(project):
     project.write(CONTRASTIVE, failing("TASK.step == 3 and os._exit(9)", "before"))
-    with pytest.raises(AssertionError):  # the exit code depends on the launcher
+    with pytest.raises(AssertionError, match="step +1/20"):  # the exit code depends on the launcher
         project.train("run.deadline_s=1000", ranks=3, timeout=120)
 
 
