@@ -79,9 +79,10 @@ std::int64_t answer(const Context& context, const cxxopts::ParseResult& words,
     trainer::predict_next(model.config, model.weights, samples, files, word("encoding"), options);
     return std::ssize(files);
   }
+  const std::string split = model.config.section("eval").text("split");
   const auto asked = data::open_unlabelled_samples(files, samples,
                                                    {.settings = model.config.section("data"),
-                                                    .split = model.config.section("eval").text("split"),
+                                                    .split = split == "none" ? "test" : split,
                                                     .encoding = word("encoding"),
                                                     .delimiter = word("delimiter"),
                                                     .decimal = word("decimal")});

@@ -87,7 +87,7 @@ Study described(const ScaleRequest& request, const Config& config, const Config&
                                                : fs::path(words["config"].as<std::string>()).stem().string();
   study.config = config.resolved();
   study.training = training.resolved();
-  study.target = trainer::Target(training.section("train.until")).text();
+  study.target = trainer::Target(training).text();
   study.separate_jobs = words.count("only-nodes") > 0;
   return study;
 }

@@ -66,7 +66,7 @@ class Frontend:
             self.failure = as_error(error, CONFIG, f"importing '{file}' raised ")
 
     def has_dataset(self) -> bool:
-        return self.script.defines("dataset")
+        return bool(self.data and self.data.defined)
 
     def set_plan(self, **plan: Any) -> None:
         assert self.data
@@ -138,14 +138,15 @@ class Frontend:
 
     def _describe(self, _: int, task: Any, spec: Any) -> None:
         kind = Replica if self.settings.training else Runner
-        self.runner = kind(self.script, self.loader, self.settings, task.contents, self.plan)
-        spec[0] = self.spec = self.runner.describe(task.contents)
+        with _pass_collectives.describing(self.settings, self.plan):
+            self.runner = kind(self.script, self.loader, self.settings, task.contents, self.plan)
+            spec[0] = self.spec = self.runner.describe(task.contents)
 
     def _on_pass(self, method: str) -> Any:
         def callback(_: int, call: Any) -> None:
             if self.plan:
                 self.script.task.step = call.contents.step
-            with self.runner.on_stream(call.contents.stream):
+            with _pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
                 getattr(self.runner, method)(call.contents)
 
         return _abi.OnPass(with_status(callback))

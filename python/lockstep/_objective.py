@@ -201,7 +201,7 @@ class Objective:
 
         `size` is the number of samples, if that varies between microbatches.
         """
-        labels = self._count_labels(batch)
+        labels = None if size == 0 else self._count_labels(batch)  # filler samples do not count
         return size if labels is None else labels
 
     def _count_labels(self, batch: Any) -> float | None:

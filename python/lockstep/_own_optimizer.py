@@ -84,7 +84,7 @@ def rounded(value: float) -> float:
 
 
 class OwnOptimizer:
-    def __init__(self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool = True) -> None:
+    def __init__(self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool) -> None:
         """`peak`, `best`: rate.peak and eval.best. `periodic`: there are evaluations during training."""
         self.replica, self.parameters, script = replica, replica.parameters, replica.script
         with self.parameters.masters():

@@ -204,7 +204,10 @@ class Replica(Runner):
             # Reproducible mode starts new gradients for each microbatch, so `accumulate` does not mark a new step.
             earlier = self.kept if self.kept and self.kept_step == call.step else []
             self.kept, self.kept_step = [*earlier, (copy.deepcopy(batch), position)], call.step
-        self.mean = self.report_loss(self.eager_loss(batch, position), call)
+        loss = self.eager_loss(batch, position)
+        self.mean = self.report_loss(loss, call)
+        if loss.labels == 0:
+            self.mean = self.collectives.without_labels(loss.mean)
         self.parameters.check_bound()
         self.unsaved.check_written()
         self.state.report(call)

@@ -43,7 +43,8 @@ class Batch(NamedTuple):
 
     def counted(self, loss: Loss) -> Loss:
         """With the number of labels on the host. Waits for the device if loss() has computed it there."""
-        labels = self.labels if loss.labels is None else scalar(loss.labels, "the count that loss() returned")
+        known = loss.labels is None or self.labels == 0  # filler samples do not count
+        labels = self.labels if known else scalar(loss.labels, "the count that loss() returned")
         return Loss(loss.mean, labels)
 
 

@@ -29,7 +29,8 @@ class Settings:
     reproducible: bool
     overlap: bool
     ranks: int
+    transport: str  # transport.name
     rule: str  # sync.name
     local_steps: bool  # replicas differ between synchronisations
     delayed: bool
-    check: bool = True  # model.torch.check
+    check: bool  # model.torch.check

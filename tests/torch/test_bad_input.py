@@ -26,7 +26,6 @@ BAD_FILES = [
     ("instead of a torch.nn.Module", 2, "def model(task): network()"),
     ("has no 'depth'", 2, "def model(task): task.args.depth"),
     ("meta device", 2, "def model(task): return network().to('meta')"),
-    ("SyncBatchNorm ('2')", 2, "def model(task): return network(nn.SyncBatchNorm(16))"),
     ("max_norm ('2')", 2, "def model(task): return network(nn.Embedding(2, 2, max_norm=1))"),
     ("float64 parameter ('0.weight')", 2, "def model(task): return network().double()"),
     ("no trainable parameters", 2, "def model(task): return network().requires_grad_(False)"),

@@ -57,8 +57,9 @@ def test_fno_beats_interpolation(train, lockstep, tmp_path):
     model = runpy.run_path(str(tmp_path / "net.py"))["FourierOperator"](channels=4, width=16, modes=12, layers=3)
     model.load_state_dict(torch.load(tmp_path / "model.pt"))
 
-    with h5py.File(tmp_path / "weather.h5") as file:
-        training, fields = torch.tensor(file["train/image"][:]), torch.tensor(file["test/image"][:64])
+    lockstep("eval", "run", "--predictions", "evaluated.h5")
+    with h5py.File(tmp_path / "weather.h5") as file, h5py.File(tmp_path / "evaluated.h5") as subset:
+        training, fields = torch.tensor(file["train/image"][:]), torch.tensor(file["test/image"][subset["sample"][:]])
     deviation, mean = torch.std_mean(training, (0, 2, 3), keepdim=True)
     fields = (fields - mean) / deviation
     blurred = F.interpolate(F.avg_pool2d(fields, 4), scale_factor=4, mode="bilinear")

@@ -32,6 +32,10 @@ constexpr Setting kTorchSettings[] = {
     {"buffers", SettingType::texts, "[]",
      "how buffers that change in training are synchronised, as \"pattern=mean\" (average over the step's "
      "microbatches) or \"pattern=first\" (take rank 0's first); by default this is detected"},
+    {"check", SettingType::boolean, "true",
+     "before step 1, compare the gradient of a batch with that of its parts, and correct the weighting of "
+     "the "
+     "loss if they differ"},
 };
 
 constexpr Setting kModel[] = {

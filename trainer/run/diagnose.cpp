@@ -64,8 +64,10 @@ std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, std::int6
                                comm::Control& control, Stream& compute) {
   const FlatArray statistics = make_array(replica.device(), Dtype::f32, replica.store().state().count);
   std::string mine;
-  for (std::int64_t j = 0; j < microbatches && mine.empty(); ++j) {
-    mine = examine(replica, loader.next(), statistics.span, compute);
+  // A pass may communicate, so every rank runs all of them.
+  for (std::int64_t j = 0; j < microbatches; ++j) {
+    const std::string found = examine(replica, loader.next(), statistics.span, compute);
+    if (mine.empty()) mine = found;
   }
   std::string all;
   const std::vector<int> affected = control.ranks_where(!mine.empty());
