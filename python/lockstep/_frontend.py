@@ -27,6 +27,7 @@ from ._schedule import as_numbers
 from ._script import Script, pack_code, replacing
 from ._settings import Settings
 from ._task import Arguments, Plan, Task
+from ._trials import Trials
 
 
 class Frontend:
@@ -91,6 +92,8 @@ class Frontend:
     def configure(self, args: dict[str, Any], **settings: Any) -> None:
         self.settings, task = Settings(**settings), self.script.task
         task.args = Arguments.from_paths(args)
+        if self.settings.weights:
+            Trials(self.script).restore_progress(self.settings.weights)
         if hdf5 := self.settings.hdf5:
             task.input, task.target, task.classes = tuple(hdf5["input"]), tuple(hdf5["target"]), hdf5["classes"]
 

@@ -40,6 +40,7 @@ class Preparation:
         self.facts = (
             (torch.__version__, replica.device.type, replica.precision, trainable, settings.loss, settings.recompute),
             (settings.buffers, settings.local_steps, settings.delayed, settings.metric, settings.evaluates),
+            settings.hdf5 and (settings.hdf5, replica.microbatch),  # the output has the shape of a microbatch
         )
         self.choices = self.trials.get("loss", settings.loss)
         if self.choices:
@@ -52,7 +53,8 @@ class Preparation:
         if self.reused:
             for text in self.result["notes"]:
                 note(text)
-            replica.collectives.used = self.result["communicates"]
+            if self.result["communicates"]:
+                replica.collectives.expect_use()
         else:
             self.result = self._run_passes()
         self._resolve(self.result)
@@ -88,6 +90,11 @@ class Preparation:
             self._choose_default_loss()
         with replica.collectives.active():
             probe = Probe(replica.model, self.variables, self.stored, self._trial, replica.settings)
+        if not probe.repeatable and (replica.loader is None or replica.loader.datasets.repeatable):
+            note(
+                "resume will not be exact: the loss depends on state outside the module's parameters and "
+                "buffers, or on a random generator of its own"
+            )
         if checks and replica.plan and replica.settings.check:
             if replica.collectives.used or not probe.repeatable:
                 reason = "communicates with other ranks" if replica.collectives.used else "is not repeatable"
@@ -130,5 +137,6 @@ class Preparation:
         self.trials.put("loss", {**self.replica.objective.choices(), "findings": found}, self.replica.settings.loss)
         reshaped = any(getattr(each.get(), "shape", None) != shape for each, shape in self.shapes.items())
         rewritten = any(each in self.stamps and stamp(each) != self.stamps[each] for each in self.unsaved)
+        result = {**self.result, "notes": notes[self.first_note :], "evaluation": self.replica.evaluation_plan()}
         reusable = not (self.initialises or reshaped or rewritten)
-        self.trials.put("passes", {**self.result, "notes": notes[self.first_note :]} if reusable else None, self.facts)
+        self.trials.put("passes", result if reusable else None, self.facts)

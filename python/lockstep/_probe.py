@@ -127,11 +127,6 @@ class Probe:
         restore(first, [*self.plan.averaged, *self.plan.exact])
         again, _ = self._trial(0, [], weights, perturb)
         self.repeatable = torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True)
-        if not self.repeatable:
-            note(
-                "resume will not be exact: the loss depends on state outside the module's parameters and "
-                "buffers, or on a random generator of its own"
-            )
         restore(first, [*self.plan.averaged, *self.plan.exact])
         restore(start, undone)
 

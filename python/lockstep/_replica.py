@@ -43,7 +43,7 @@ class Replica(Runner):
     kept: list[tuple[Batch, int]] | None = None  # this step's microbatches, for an optimizer that repeats them
     kept_step = 0
 
-    def describe(self, task: _abi.Task) -> _abi.Spec:
+    def describe(self, task: _abi.Task, known: dict[str, Any] | None = None) -> _abi.Spec:
         model, settings = self.model, self.settings
         _model.reject_unsupported(model)
         self.collectives = PassCollectives(model, settings, self.plan)
@@ -56,20 +56,20 @@ class Replica(Runner):
         if settings.recompute:
             _model.recompute_blocks(model)
         self.set_training(True)
-        probe = self.preparation = Preparation(self, task, stored)
+        prepared = self.preparation = Preparation(self, task, stored)
         relaxed = settings.local_steps or settings.delayed
-        self.state = State(probe.plan, self.device, settings.rule if relaxed else "")
-        self.constants, self.passes = probe.constants, 0
+        self.state = State(prepared.plan, self.device, settings.rule if relaxed else "")
+        self.constants, self.passes = prepared.constants, 0
         initial = snapshot(self.state.variables)
         if settings.plan_only:
             self.profile = _profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
         self.set_training(False)
-        spec = super().describe(task)
+        spec = super().describe(task, prepared.result.get("evaluation"))
         restore(initial, self.state.variables)
-        probe.finish()
-        self.unsaved = Unsaved(probe.unsaved)
-        spec.counts_labels = self.counts = self.counts or probe.counts
-        self.parameters = Parameters(model, stored, probe.fired)
+        prepared.finish()
+        self.unsaved = Unsaved(prepared.unsaved)
+        spec.counts_labels = self.counts = self.counts or prepared.counts
+        self.parameters = Parameters(model, stored, prepared.fired)
         self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
         self._declare(spec)
         if settings.compile and not settings.plan_only:

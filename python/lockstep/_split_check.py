@@ -191,8 +191,10 @@ class SplitCheck:
             for key, each in whole.denominators.items()
             if any(key in part.denominators and part.denominators[key].value != each.value for part in parts)
         ]
-        readings = self._readings(whole, parts, varying) if self.objective.correctable else {}
+        readings = self._readings(whole, parts, varying)
         errors = {each: difference(each, whole, parts) for each in (declared, *readings)}
+        if not self.objective.correctable:  # the trainer weights its own losses, so only the model can be at fault
+            errors[declared], readings = min(errors.values()), {}
         error, usable = errors[declared], bool(whole.gradient.isfinite().all() and whole.gradient.any())
         comparable = usable and not self.isolation.random
         bound = min(self.tolerance, error / 10) if comparable and error > ROUNDING else -1

@@ -38,6 +38,15 @@ class Trials:
     def _key(self, facts: object) -> str:
         return key_of(self.script.digest, self.script.task.args, facts)
 
+    def restore_progress(self, weights: str) -> None:
+        """Outside training, the task has the length of the run and the step of the checkpoint, if there is one."""
+        task = self.script.task
+        task.steps, task.steps_per_epoch = self.sections.get("length", (0, 0))
+        manifests = Path(weights, "manifest.json"), Path(weights, "checkpoints/latest/manifest.json")
+        manifest = next(filter(Path.is_file, manifests), None)
+        task.step = json.loads(manifest.read_text())["step"] if manifest else task.steps
+
     def save(self, run: str) -> None:
+        self.sections["length"] = self.script.task.steps, self.script.task.steps_per_epoch
         with replacing(Path(run, FILE)) as partial:
             partial.write_text(json.dumps(self.sections) + "\n")
