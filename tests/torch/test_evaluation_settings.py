@@ -131,7 +131,8 @@ def test_shortened_evaluation_samples_the_whole_split(project, label):
             return torch.utils.data.TensorDataset(torch.arange(1200.0)[:, None].repeat(1, 6) / 1200, {label})
 
         def metrics(model, batch):
-            return {{"position": batch[0].mean(), **{{f"class{{i}}": (batch[1] == i).float().mean() for i in range(3)}}}}
+            shares = {{f"class{{i}}": (batch[1] == i).float().mean() for i in range(3)}}
+            return {{"position": batch[0].mean(), **shares}}
     """)
     alone = project.train("train.steps=1", "eval.microbatches=4")["eval"]
     assert alone["samples"] == 48 and alone["position"] == pytest.approx(0.5, abs=0.01)
