@@ -66,7 +66,7 @@ class Difference(NamedTuple):
     parts: float
 
     def text(self, name: str, where: str) -> str:
-        values = f"it is {self.whole:.4g} {where}, but {self.parts:.4g} when averaged over its parts"
+        values = f"it is {self.whole:.5g} {where}, but {self.parts:.5g} when averaged over its parts"
         return f"the metric '{name}' is not a mean over samples: {values}"
 
 
@@ -149,7 +149,7 @@ class MeanCheck:
             name for name in first if name in again and self._differ(mean_of(first[name]), mean_of(again[name]))
         ]
         for name in unsteady if states == generator_states(generators, None) else ():
-            values = f"{mean_of(first[name]):.4g} and then {mean_of(again[name]):.4g} for the same batch"
+            values = f"{mean_of(first[name]):.5g} and then {mean_of(again[name]):.5g} for the same batch"
             remedy = f"compute it from the batch alone, or {REMEDY}"
             finding("metrics", "warning", f"the metric '{name}' depends on earlier calls: it is {values}; {remedy}")
         self.give_up(unsteady)

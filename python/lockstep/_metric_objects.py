@@ -19,7 +19,7 @@ import torch
 from torch import nn
 
 from ._library import LockstepError
-from ._nested import moved, same
+from ._nested import map_leaves, moved, same
 from ._reachable import reachable
 from ._script import Script
 
@@ -93,6 +93,11 @@ class Usage:
     readings: dict[str, Any] = field(default_factory=dict)
     reused: set[str] = field(default_factory=set)  # updated after a reading, so it serves for several values
     returned: set[str] = field(default_factory=set)
+    placeholders: dict[str, Any] | None = None  # earlier readings, whose form is used if compute() fails
+
+
+def undefined(leaf: Any) -> Any:
+    return leaf * torch.nan if isinstance(leaf, torch.Tensor) else leaf
 
 
 @contextlib.contextmanager
@@ -141,7 +146,13 @@ class Tap:
         return result
 
     def compute(self) -> Any:
-        result = self.own_compute()
+        try:
+            result = self.own_compute()
+        except Exception:
+            if self.usage.placeholders is None:
+                raise
+            # One microbatch may be too small, as for an R2 score. A real error recurs for the whole split.
+            result = map_leaves(undefined, self.usage.placeholders.get(self.key, torch.zeros(())))
         if not self.in_forward:
             self.usage.readings[self.key] = result
         return result

@@ -172,6 +172,8 @@ class Metrics:
     def _add(self, batch: Any, rows: int, trial: bool, repeated: bool = False) -> None:
         records = trial or (self.check.keeps_columns and not self.share.obstacle)
         recording, usage = Recording(self.model, batch, rows, trial) if records else None, Usage()
+        if not trial or rows == 1:
+            usage.placeholders = self.first.usage.readings if self.first else {}
         original = cloned(batch) if self.first is None else None
         with self.objects.tapped(usage), recording.recording() if recording else contextlib.nullcontext():
             returned = self._call(batch, rows, usage)

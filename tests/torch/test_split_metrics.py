@@ -90,7 +90,7 @@ def test_torchmetrics_objects_are_merged_and_reset(project):
         KIND = dict(task="multiclass", num_classes=3, average="macro")
         auroc, f1, shared = tm.AUROC(**KIND), tm.F1Score(**KIND), tm.MeanAbsoluteError()
         others = {"pearson": tm.PearsonCorrCoef(), "both": tm.MetricCollection([tm.Precision(**KIND), tm.Recall(**KIND)])}
-        LAZY = {}
+        r2, LAZY = tm.R2Score(), {}
 
         def model(task):
             net = nn.ModuleDict({"net": network(), "kappa": tm.CohenKappa("multiclass", num_classes=3)})
@@ -107,10 +107,11 @@ def test_torchmetrics_objects_are_merged_and_reset(project):
             kappa = 100 * model["kappa"].compute().item()
             model["kappa"].reset()
             others["pearson"].update(output[:, 0], output[:, 1])
+            r2.update(output[:, 0], y.float())  # its compute() rejects the last microbatch, which has one sample
             LAZY.setdefault("count", tm.SumMetric()).update(len(y))
             return {
                 "auroc": auroc, "f1": f1.compute(), "kappa": kappa, "pearson": others["pearson"],
-                "both": (others["both"], output, y), "count": LAZY["count"],
+                "both": (others["both"], output, y), "count": LAZY["count"], "r2": r2.compute(),
                 "recall": (tm.Recall("multiclass", num_classes=3, average=None), output, y),
                 "first": shared(output[:, 0], y), "second": shared(output[:, 1], y),
             }
@@ -133,6 +134,7 @@ def test_torchmetrics_objects_are_merged_and_reset(project):
         "first": (output[:, 0] - y).abs().mean(),
         "second": (output[:, 1] - y).abs().mean(),
         "count": 101,
+        "r2": functions.r2_score(output[:, 0], y.float()),
     }
     for result in results:
         assert_values(result, {name: float(value) for name, value in expected.items()})
