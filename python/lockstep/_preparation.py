@@ -25,13 +25,19 @@ if TYPE_CHECKING:
 TARGET_SAMPLES = 256  # from which the default loss of real-valued targets is chosen
 
 
+def is_metric_counter(variable: Variable) -> bool:
+    """torchmetrics objects count their updates, which does not affect training."""
+    classes = type(variable.module).__mro__
+    return not variable.in_place and any(each.__module__.startswith("torchmetrics.") for each in classes)
+
+
 class Preparation:
     def __init__(self, replica: Replica, task: _abi.Task, stored: dict[nn.Parameter, str]) -> None:
         self.replica, self.task, self.stored = replica, task, stored
         script, settings = replica.script, replica.settings
         self.trials = Trials(script)
         warn_of_unused_hooks(script)
-        self.variables: list[Variable] = list(variables_of(replica.model))
+        self.variables = [each for each in variables_of(replica.model) if not is_metric_counter(each)]
         self.stamps = {each: stamp(each) for each in self.variables if each.in_place}
         self.shapes = {each: getattr(each.get(), "shape", None) for each in self.stamps}
         if not self.trials.unchecked:

@@ -40,10 +40,11 @@ def hook_meant_by(name: str) -> str:
 
 
 def names_used_in(script: Script) -> set[str]:
-    """Variables that are read, and attributes."""
+    """The variables that are read, and the attributes, with a leading dot."""
     nodes = list(ast.walk(ast.parse(script.source)))
     variables = {each.id for each in nodes if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)}
-    return variables | {"." + each.attr for each in nodes if isinstance(each, ast.Attribute)}
+    attributes = [each for each in nodes if isinstance(each, ast.Attribute) and isinstance(each.ctx, ast.Load)]
+    return variables | {"." + each.attr for each in attributes if not ast.unparse(each).startswith("super(")}
 
 
 def warn_of_unused_hooks(script: Script) -> None:

@@ -195,7 +195,7 @@ def test_half_an_update_is_not_saved(project):
         def optimizer(model): return Failing(model.parameters(), 0.1)
     """)
     assert "in the update" in project.train("checkpoint.every_steps=4", ranks=2, status=2)
-    assert (project.path / "run/checkpoints/latest").resolve().name.endswith("04")
+    assert (project.path / "run/checkpoints/latest").resolve().name == "step-4"
 
 
 def test_skipped_step_leaves_the_weights_and_advances_the_schedule(project):

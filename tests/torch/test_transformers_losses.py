@@ -17,6 +17,7 @@ SEGMENTATION = """
         net.decode_head.batch_norm = nn.Identity()
         return net
     def dataset(split):
+        torch.manual_seed(len(split))
         masks = torch.randint(3, (24, 8, 8))
         masks[1::5, 1:] = 255
         return [{"pixel_values": torch.randn(3, 8, 8), "labels": each} for each in masks]
@@ -30,6 +31,7 @@ SPEECH = """
             layerdrop=0.0, mask_time_prob=0.0, ctc_loss_reduction="mean", **dropout
         ))
     def dataset(split):
+        torch.manual_seed(len(split))
         texts = torch.randint(1, 5, (24, 9)).masked_fill(torch.arange(9) > torch.arange(24)[:, None] % 9, -100)
         return [{"input_values": torch.randn(120), "labels": each} for each in texts]
 """
