@@ -63,7 +63,7 @@ class Datasets:
         """Opens nothing. `recorded` are the facts of the run that is resumed or evaluated."""
         self.script, self.settings, self.needs_training, self.recorded = script, settings, needs_training, recorded
         self.code, self.sharded = script.digest, defines_stream(script)
-        self.grid = tuple(recorded.get("grid") or (1, 1))
+        self.grid: tuple[int, ...] = tuple(recorded.get("grid") or (1, 1))
         self.opened: dict[str, Split | LockstepError | None] = {}
         self.used: dict[bool, Split] = {}
         self.order: Order | None = None  # only in the rank, not in its workers

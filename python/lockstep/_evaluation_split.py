@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ._library import DATA, LockstepError
-from ._samples import digest, is_placeholder, label_of, read_same_files, uniform_value
+from ._samples import arrays_in, digest, is_placeholder, label_of, read_same_files, uniform_value
 from ._split import Split
 
 NAMES = ("test", "validation", "val", "valid")
@@ -31,14 +31,16 @@ def is_training_data(split: Split, training: Split) -> bool:
         return False
     elif read_same_files(split.dataset, training.dataset):
         return True
-    # Each sample is read with the same seed. Datasets that ignore the index draw new samples for each split.
-    seen = set()
-    for index in split.spread(COMPARED // 2):
-        ours, theirs = (digest(each.inspect([index])) for each in (split, training))
-        if not ours or ours != theirs:
+    indices, inputs = split.spread(COMPARED // 2), set()
+    for index in indices:  # each with the same seed, so that augmentation does not hide it
+        ours, theirs = (each.inspect([index]) for each in (split, training))
+        if not digest(ours) or digest(ours) != digest(theirs):
             return False
-        seen.add(ours)
-    return len(seen) > 1
+        inputs.add(digest(arrays_in(ours)[:1] or ours))
+    # Inputs that depend on the seed rather than on the index are drawn anew for each split.
+    if split.streamed or len(inputs) == len(indices):
+        return True
+    return digest(split.inspect([indices[-1]], training=False)) == digest(ours)
 
 
 def label_flaw(split: Split, training: Split) -> str:
@@ -71,7 +73,7 @@ def flaw_of(split: Split, training: Split | None) -> str:
 
 def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split | None, str]:
     """Also returns why that is not the split 'test'."""
-    failures = []
+    failures: list[LockstepError] = []
     for name in NAMES:
         try:
             if split := open_split(name):

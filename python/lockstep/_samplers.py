@@ -55,9 +55,9 @@ def defines_sampler(script: Script) -> bool:
     """The name is also common for a function that draws from a generative model."""
     if not script.defines("sampler") or isinstance(script.module.sampler, torch.nn.Module):
         return False
-    first, *rest = [*inspect.signature(script.module.sampler).parameters.values()] or [None]
-    required = [each.name for each in rest if each and each.default is each.empty and each.kind < each.VAR_POSITIONAL]
-    takes_data = first and re.search(r"data|set|split|source|train|^(_|d|ds|items|samples)$", first.name)
+    parameters = list(inspect.signature(script.module.sampler).parameters.values())
+    required = [each.name for each in parameters[1:] if each.default is each.empty and each.kind < each.VAR_POSITIONAL]
+    takes_data = parameters and re.search(r"data|set|split|source|train|^(_|d|ds|items|samples)$", parameters[0].name)
     if takes_data and required in ([], ["task"], ["epoch"]):
         return True
     warn("sampler() is not used: to order the training split, define it as sampler(dataset) or sampler(dataset, task)")

@@ -103,7 +103,7 @@ def class_names(dataset: Any) -> list[str]:
     if names is None and isinstance(features := getattr(dataset, "features", None), Mapping):
         for columns in features.values(), [getattr(each, "feature", None) for each in features.values()]:
             if labels := [each for each in columns if type(each).__name__ == "ClassLabel"]:
-                names = labels[0].names if len(labels) == 1 else None
+                names = getattr(labels[0], "names", None) if len(labels) == 1 else None
                 break
     return [str(name) for name in names] if isinstance(names, (list, tuple)) else []
 

@@ -78,7 +78,7 @@ class Split:
             self.loader, dataset = dataset, dataset.dataset
         if self.call[0] == "stream" and isinstance(dataset, (list, tuple)):
             dataset = iter(dataset)
-        seed_web_dataset(dataset)
+        seed_web_dataset(dataset, derive(self.script.task.seed, "stages", *self.call[1:3]))
         return dataset
 
     def _select_as_loader(self) -> None:

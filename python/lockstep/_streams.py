@@ -19,6 +19,7 @@ from ._bookmarks import Bookmarks
 from ._cursor import Cursor, length_of
 from ._library import DATA, LockstepError
 from ._script import Script
+from ._seeds import derive
 
 
 class StreamRequest(NamedTuple):
@@ -53,15 +54,19 @@ def stream_grid(script: Script, ranks: int, workers: int) -> tuple[int, int]:
     return grid[0], grid[1]
 
 
-def seed_web_dataset(dataset: Any) -> None:
-    """Unless it has a generator, shuffle() of WebDataset seeds one with the process ID and the time."""
+def seed_web_dataset(dataset: Any, seed: int) -> None:
+    """By default, WebDataset seeds its shuffling and resampling with the process ID and the time."""
     stages = getattr(dataset, "__dict__", {}).get("pipeline")
-    for stage in stages if isinstance(stages, list) else ():
-        function = getattr(stage, "f", None)
-        if getattr(function, "__module__", "") == "webdataset.filters" and function and function.__name__ == "_shuffle":
-            if len(stage.args) < 3 and stage.kw.get("rng") is None:
-                stage.kw["rng"] = random.Random()  # see Entropy
-        seed_web_dataset(stage)
+    for number, stage in enumerate(stages if isinstance(stages, list) else ()):
+        own, kind = derive(seed, number), type(stage).__name__
+        if not type(stage).__module__.startswith("webdataset."):
+            continue
+        if kind == "FilterFunction" and getattr(stage.f, "__name__", "") == "_shuffle":
+            if len(stage.args) < 3 and stage.kw.get("rng") is None and stage.kw.get("seed") is None:
+                stage.kw["rng"] = random.Random(own)
+        elif kind.startswith("ResampledShard") and not stage.deterministic:
+            stage.deterministic, stage.seed, stage.worker_seed = True, own % 2**31, int
+        seed_web_dataset(stage, own)
 
 
 class Stream:
