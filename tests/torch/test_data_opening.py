@@ -17,7 +17,8 @@ CACHE = """
 
 
 @pytest.mark.basic
-def test_rank_0_builds_the_cache_for_longer_than_the_deadline(project):
+def test_rank_0_builds_the_cache_for_longer_than_the_deadline(project, monkeypatch):
+    monkeypatch.chdir(project.path)  # for the plain loop
     project.write(CACHE, "WAIT = 5")
     project.train("run.deadline_s=4", "model.torch.workers=1", ranks=3)
     assert_weights(project.weights(), Plain(project).train())
