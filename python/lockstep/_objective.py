@@ -209,7 +209,8 @@ class Objective:
             return None
         if is_pair(batch):
             target, name = batch[1], self.options["name"]
-            if self.soft_labels and not self.options["named"] and not is_distribution(target):
+            guessed = self.soft_labels and not self.options["named"] and target.is_floating_point()
+            if guessed and not is_distribution(target):
                 message = "the targets seemed to be class probabilities, but those of a later sample do not add up to 1"
                 raise LockstepError(
                     message, "set loss.name to binary_cross_entropy, mse or softmax_cross_entropy", DATA

@@ -192,6 +192,8 @@ class SplitCheck:
             if any(key in part.denominators and part.denominators[key].value != each.value for part in parts)
         ]
         readings = self._readings(whole, parts, varying)
+        if not 0 <= (whole.count or 0) < math.inf:
+            return  # the first step reports it
         errors = {each: difference(each, whole, parts) for each in (declared, *readings)}
         if not self.objective.correctable:  # the trainer weights its own losses, so only the model can be at fault
             errors[declared], readings = min(errors.values()), {}

@@ -44,8 +44,8 @@ BAD_FILES = [
     ("cannot compare", 3, "def model(task): return network(outputs=1)"),
     ("complex", 2, "def collate(samples): return torch.ones(12, 6), torch.ones(12, 3) * 1j"),
     ("defines no dataset", 2, "del dataset"),
-    ("IterableDataset", 2, "def dataset(split): return torch.utils.data.ChainDataset([])"),
-    ("DataLoader", 2, "def dataset(split): return torch.utils.data.DataLoader([1])"),
+    ("unsupported int", 2, "def dataset(split): return 1"),
+    ("batch_size=None", 2, "def dataset(split): return torch.utils.data.DataLoader([1], batch_size=None)"),
     ("no samples", 3, "def dataset(split): return []"),
     ("FileNotFoundError", 3, "def dataset(split): open('missing')"),
     ("define collate", 3, "def dataset(split): return [(torch.ones(i), 1) for i in range(20)]"),
@@ -80,9 +80,9 @@ FAILING = """
 
     def dataset(split): return Samples(zip(*pairs(split)))
     def model(task): return network(nn.BatchNorm1d(16))
-    def loss(model, batch):
+    def loss(model, batch, task):
         hidden = model[0](batch[0])
-        if batch[2].max() >= 47:
+        if batch[2].max() >= 47 and task.step > 0:
             fail("forward" if model.training else "evaluation")
             if model.training:
                 hidden.register_hook(lambda _: fail("backward"))
@@ -173,16 +173,16 @@ def test_a_large_buffer_that_changes_late_is_an_error_until_it_is_declared(proje
     assert (project.weights()["2.b"] == 10).all()
 
 
-PRIVATE_GENERATOR = """
-    import numpy
+COUNTING_DATASET = """
+    import itertools
     class Noise(list):
-        generator = numpy.random.default_rng(0)
-        def __getitem__(self, i): return self.generator.random(6, "float32"), i % 3
+        reads = itertools.count()
+        def __getitem__(self, i): return torch.full((6,), next(self.reads) / 9), i % 3
     def dataset(split): return Noise(zip(*pairs(split)))
 """
 SQUARE_OUTPUT = "def collate(samples): return torch.ones(len(samples), 3, 6), torch.ones(len(samples), 3).long()"
 NOTES = {
-    "the dataset has state": PRIVATE_GENERATOR,
+    "the dataset has state": COUNTING_DATASET,
     "the loss depends on state": with_layer("self.seen.append(1); x = x * len(self.seen)", "self.seen = []"),
     "not registered": with_layer("x = self.layers[0].to(x.device)(x)", "self.layers = [nn.Linear(16, 16)]"),
     "last axis": SQUARE_OUTPUT,

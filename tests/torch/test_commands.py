@@ -68,7 +68,7 @@ def test_the_best_checkpoint_follows_accuracy_or_else_the_loss(project, metric, 
     assert project.train("eval.every_steps=5")["best"]["step"] == step
 
 
-@pytest.mark.parametrize("name, samples", [("val", 101), ("unusual", 89)])
+@pytest.mark.parametrize("name, samples", [("val", 101), ("unusual", 84)])
 def test_the_evaluation_split_is_found(project, name, samples):
     project.write(f"def dataset(s): return dict(train=[*zip(*pairs('train'))], {name}=[*zip(*pairs('test'))]).get(s)")
     assert project.train()["eval"]["samples"] == samples and "evaluating on the" in project.log

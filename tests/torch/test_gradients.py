@@ -87,9 +87,11 @@ def test_masked_labels_are_averaged_over_the_global_batch(project, loss, reprodu
     assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
 
 
-def test_a_mean_over_masked_labels_differs_and_is_reported(project):
+def test_a_mean_over_masked_labels_is_corrected_or_else_reported(project):
     project.write(MASKED, "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])")
-    project.train("batch.microbatch=6")
+    project.train("batch.microbatch=6", run="corrected")
+    assert_weights(project.weights("corrected"), Plain(project).train())
+    project.train("batch.microbatch=6", "model.torch.check=false")
     assert "return a sum and a count" in project.log
     assert (project.weights()["0.weight"] - Plain(project).train()[0].weight.cpu()).abs().max() > 1e-3
 

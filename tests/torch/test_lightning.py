@@ -8,6 +8,7 @@ from conftest import DEVICE
 from harness import BATCH, SEED, assert_weights
 
 lightning = pytest.importorskip("lightning")
+environments = pytest.importorskip("lightning.fabric.plugins.environments")
 
 MODULE = """
     import lightning, torchmetrics
@@ -56,7 +57,7 @@ def test_weights_and_metrics_equal_those_of_the_trainer(project):
     train = torch.utils.data.DataLoader(seeded("dataset", "train"), BATCH, drop_last=True)
     test = torch.utils.data.DataLoader(seeded("dataset", "test"), BATCH)
     quiet = dict.fromkeys(["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
-    environment = lightning.pytorch.plugins.environments.LightningEnvironment()  # or it would start MPI to look for one
+    environment = environments.LightningEnvironment()  # or it would start MPI to look for one
     trainer = lightning.Trainer(max_epochs=3, accelerator=DEVICE, devices=1, plugins=environment, **quiet)
     trainer.fit(model := seeded("model", None), train, test)
     assert_weights(project.weights(), model)

@@ -246,7 +246,7 @@ def test_signalling_every_process_stops_in_mid_epoch_and_resumes_exactly(project
     with paused_job(project, mpirun, *settings, real, "model.torch.workers=2") as (job, processes):
         for process in processes:
             os.kill(process, signal.SIGTERM)
-    assert job.returncode == 75 and len(processes) == 6
+    assert job.returncode == 75 and len(processes) == 8
     wait_until(lambda: not any(map(alive, processes)))
     assert 7 < project.read("run/outcome.json")["step"] < 14
     resumed = project.resume("model.torch.workers=1", f"model.torch.python={warm_python}", ranks=2)
@@ -257,7 +257,7 @@ def test_workers_end_with_a_killed_rank(project):
     project.write(*RANDOM_AND_STATEFUL, PAUSING)
     with paused_job(project, [], "model.torch.workers=2") as (job, processes):
         job.kill()
-        assert len(processes) == 3
+        assert len(processes) == 4  # with the supervisor of the workers
         wait_until(lambda: not any(map(alive, processes)))
 
 
