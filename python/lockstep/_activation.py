@@ -8,9 +8,9 @@ from typing import Literal, NamedTuple
 
 import torch
 
-from ._builtin_metric import ends_with_sigmoid, target_of
-from ._datasets import Datasets, collate
+from ._data.datasets import Datasets, collate
 from ._messages import note
+from ._metrics.builtin import ends_with_sigmoid, target_of
 from ._runner import Runner
 
 SAMPLES = 64  # whose targets show whether a sample has one class or several

@@ -16,9 +16,10 @@ from typing import Any
 import torch
 
 from . import _abi, _export, _flags, _own_optimizer, _pass_collectives
-from ._data import Data
+from ._checks.trials import Trials
+from ._data.loader import Loader, request_of
+from ._data.source import Data
 from ._library import CONFIG, LockstepError, library
-from ._loader import Loader, request_of
 from ._messages import as_error, findings, note, notes, recipe, with_status
 from ._predict import Predictor
 from ._replica import Replica
@@ -27,7 +28,6 @@ from ._schedule import as_numbers
 from ._script import Script, pack_code, replacing
 from ._settings import Settings
 from ._task import Arguments, Plan, Task
-from ._trials import Trials
 
 
 class Frontend:

@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 import torch
 from torch import nn
 
+from ._checks.probe import backward_in_loss
 from ._library import LockstepError
-from ._probe import backward_in_loss
 from ._state import for_all
 
 

@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 import torch
 import torch.nn.functional as F
 
-from ._denominators import denominators
+from ._checks.denominators import denominators
+from ._checks.trials import Trials
 from ._library import DATA, LockstepError
 from ._messages import chosen, note
 from ._nested import tensors_in
 from ._script import Script
 from ._settings import Settings
-from ._trials import Trials
 
 OWN_LOSS = "define loss(model, batch), which returns a mean, or a sum and a count"
 

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 import torch
 
 from ._activation import activation_for
-from ._builtin_metric import inputs_of
-from ._datasets import Datasets, collate, whole
+from ._data.datasets import Datasets, collate, whole
 from ._library import DATA, LockstepError
 from ._messages import as_error
+from ._metrics.builtin import inputs_of
 from ._nested import cloned
 from ._objective import apply, is_detector
 from ._runner import Runner

@@ -13,16 +13,16 @@ import torch
 from torch import nn
 
 from . import _abi, _constants, _model, _profile
+from ._checks.preparation import Preparation
+from ._checks.probe import restore, snapshot
 from ._compile import compile_model
+from ._data.loader import request_of
 from ._gradients import Backward, Gradients
 from ._library import LockstepError
-from ._loader import request_of
 from ._messages import listing, note
 from ._objective import Loss
 from ._parameters import Parameters
 from ._pass_collectives import PassCollectives
-from ._preparation import Preparation
-from ._probe import restore, snapshot
 from ._runner import Batch, Runner
 from ._seeds import derive, seed_host
 from ._state import State

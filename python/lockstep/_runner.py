@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 import torch
 
 from . import _abi, _flags, _model, _weights
-from ._datasets import Request, collate
+from ._data.datasets import Request, collate
+from ._data.loader import Loader, request_of
 from ._library import LockstepError
-from ._loader import Loader, request_of
-from ._mean_check import Example
-from ._metrics import Metrics
+from ._metrics.evaluation import Metrics
+from ._metrics.mean_check import Example
 from ._nested import cloned, moved
 from ._objective import Loss, Objective, apply, is_detector, scalar
 from ._script import Script

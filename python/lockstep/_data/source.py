@@ -6,16 +6,16 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ._datasets import Datasets, DataSettings
-from ._evaluation_split import Choice
-from ._library import DATA, LockstepError
-from ._loader import Loader
-from ._messages import chosen, finding, note, recipe, warn
-from ._samplers import defines_sampler
-from ._script import Script, replacing
-from ._streams import defines_stream
-from ._task import Plan
-from ._workers import Supervisor
+from .._library import DATA, LockstepError
+from .._messages import chosen, finding, note, recipe, warn
+from .._script import Script, replacing
+from .._task import Plan
+from .datasets import Datasets, DataSettings
+from .evaluation_split import Choice
+from .loader import Loader
+from .samplers import defines_sampler
+from .streams import defines_stream
+from .workers import Supervisor
 
 RECORD = "data.json"  # in the run directory: the facts of Datasets
 

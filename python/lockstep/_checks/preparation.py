@@ -7,20 +7,20 @@ from typing import TYPE_CHECKING, Any
 import torch
 from torch import nn
 
-from . import _abi
-from ._datasets import collate
-from ._messages import finding, findings, note, notes, recipe
-from ._objective import Loss, is_pair
-from ._probe import Probe, user_name
-from ._split_check import SplitCheck
-from ._state import StatePlan
-from ._trials import Trials
-from ._unsaved import stamp
-from ._unused_hooks import warn_of_unused_hooks
-from ._variables import Global, Variable, globals_of, variables_of
+from .. import _abi
+from .._data.datasets import collate
+from .._messages import finding, findings, note, notes, recipe
+from .._objective import Loss, is_pair
+from .._state import StatePlan
+from .._unsaved import stamp
+from .._variables import Global, Variable, globals_of, variables_of
+from .probe import Probe, user_name
+from .split_check import SplitCheck
+from .trials import Trials
+from .unused_hooks import warn_of_unused_hooks
 
 if TYPE_CHECKING:
-    from ._replica import Replica
+    from .._replica import Replica
 
 TARGET_SAMPLES = 256  # from which the default loss of real-valued targets is chosen
 

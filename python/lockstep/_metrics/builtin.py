@@ -8,8 +8,8 @@ from typing import Any
 import torch
 import torch.nn.functional as F
 
-from ._library import DATA, LockstepError
-from ._objective import Loss, Objective, apply, is_pair, scalar
+from .._library import DATA, LockstepError
+from .._objective import Loss, Objective, apply, is_pair, scalar
 
 TARGET_KEYS = ("labels", "label", "targets", "target", "y", "mask")
 OWN_METRIC = "remove metric.name, and return the metric from metrics(model, batch)"

@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ._script import Script, replacing
+from .._script import Script, replacing
 
 FILE = "trials.json"
 

@@ -2,7 +2,7 @@
 
 It runs one batch whole and in two unequal parts. The weighted mean of the parts' gradients must equal the gradient of
 the whole, and likewise for the buffers that a pass changes. If it does not, other readings of the loss are tried on the
-same gradients (see Reading in _objective.py). _metrics.py does the same for metrics.
+same gradients (see Reading in _objective.py). _metrics/evaluation.py does the same for metrics.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import torch
 from torch import nn
 
-from ._datasets import collate
-from ._denominators import Denominator, denominators
-from ._isolation import Isolation
-from ._messages import as_error, finding, listing
-from ._nested import map_leaves, same, tensors_in
-from ._objective import Reading, rows_of, scalar
-from ._probe import Probe, is_batch_norm, restore, snapshot, user_name
-from ._seeds import seed_host
-from ._variables import Variable
+from .._data.datasets import collate
+from .._messages import as_error, finding, listing
+from .._nested import map_leaves, same, tensors_in
+from .._objective import Reading, rows_of, scalar
+from .._seeds import seed_host
+from .._variables import Variable
+from .denominators import Denominator, denominators
+from .isolation import Isolation
+from .probe import Probe, is_batch_norm, restore, snapshot, user_name
 
 if TYPE_CHECKING:
-    from ._replica import Replica
+    from .._replica import Replica
 
 SKETCH = 2048  # elements of each gradient that are compared
 ROUNDING = 1e-4  # a smaller difference needs no correction

@@ -13,10 +13,10 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from ._generators import RandomStates, find_generators, preserving, set_state, state_of
-from ._library import DATA, LockstepError
-from ._messages import as_error
-from ._seeds import derive
+from .._library import DATA, LockstepError
+from .._messages import as_error
+from .._seeds import derive
+from .generators import RandomStates, find_generators, preserving, set_state, state_of
 
 
 def set_epoch(iterable: Any, epoch: int) -> None:

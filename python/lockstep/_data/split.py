@@ -8,15 +8,15 @@ from typing import Any
 
 from torch.utils import data
 
-from ._cursor import Cursor, Origin
-from ._generators import LONG, Entropy, find_generators, preserving, reseed, state_of
-from ._library import DATA, LockstepError
-from ._messages import as_error
-from ._samplers import as_index, call_hook
-from ._samples import content_digest, digest
-from ._script import Script
-from ._seeds import derive, seed_host
-from ._streams import Stream, is_stream, seed_web_dataset
+from .._library import DATA, LockstepError
+from .._messages import as_error
+from .._script import Script
+from .._seeds import derive, seed_host
+from .cursor import Cursor, Origin
+from .generators import LONG, Entropy, find_generators, preserving, reseed, state_of
+from .samplers import as_index, call_hook
+from .samples import content_digest, digest
+from .streams import Stream, is_stream, seed_web_dataset
 
 
 def whole(dataset: Any) -> Any:

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 
 from torch.utils.data import IterableDataset
 
-from ._bookmarks import Bookmarks
-from ._cursor import Cursor, length_of
-from ._library import DATA, LockstepError
-from ._script import Script
-from ._seeds import derive
+from .._library import DATA, LockstepError
+from .._script import Script
+from .._seeds import derive
+from .bookmarks import Bookmarks
+from .cursor import Cursor, length_of
 
 
 class StreamRequest(NamedTuple):

@@ -18,10 +18,10 @@ from typing import Any
 import torch
 from torch import nn
 
-from ._library import LockstepError
-from ._nested import map_leaves, moved, same
-from ._reachable import reachable
-from ._script import Script
+from .._library import LockstepError
+from .._nested import map_leaves, moved, same
+from .._script import Script
+from .reachable import reachable
 
 State = dict[str, Any]
 FOLDS: dict[str, Callable[[Any, Any, Any], Any]] = {

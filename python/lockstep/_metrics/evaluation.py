@@ -19,12 +19,16 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
-from ._builtin_metric import BuiltinMetric
-from ._library import LockstepError
-from ._mean_check import NO_REPLAY, REMEDY, TOO_LARGE, Example, MeanCheck, Run, Verdict, generator_states, is_generator
-from ._messages import finding, findings, note, notes
-from ._metric_objects import IN_LOSS, MetricObjects, Total, Usage
-from ._metric_values import (
+from .._library import LockstepError
+from .._messages import finding, findings, note, notes
+from .._nested import cloned, map_leaves, moved
+from .._objective import Loss, is_pair, main_output
+from .builtin import BuiltinMetric
+from .mean_check import NO_REPLAY, REMEDY, TOO_LARGE, Example, MeanCheck, Run, Verdict, generator_states, is_generator
+from .objects import IN_LOSS, MetricObjects, Total, Usage
+from .reachable import reachable
+from .recording import MOST_BYTES, Columns, Recording, bytes_in
+from .values import (
     Returned,
     Sums,
     add_sums,
@@ -35,13 +39,9 @@ from ._metric_values import (
     named_numbers,
     numbers_in,
 )
-from ._nested import cloned, map_leaves, moved
-from ._objective import Loss, is_pair, main_output
-from ._reachable import reachable
-from ._recording import MOST_BYTES, Columns, Recording, bytes_in
 
 if TYPE_CHECKING:
-    from ._runner import Batch, Runner
+    from .._runner import Batch, Runner
 
 
 @dataclass

@@ -16,7 +16,7 @@ from typing import Any
 import torch
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
-from ._nested import map_leaves, tensors_in
+from .._nested import map_leaves, tensors_in
 
 LABEL_KEYS = ("label", "labels", "target", "targets", "y", "cls")
 

@@ -15,12 +15,12 @@ from typing import Any
 import torch
 from torch.utils import data
 
-from ._cursor import Cursor, Origin, length_of, set_epoch
-from ._generators import Entropy
-from ._library import DATA, LockstepError
-from ._messages import as_error, note, warn
-from ._script import Script
-from ._seeds import derive
+from .._library import DATA, LockstepError
+from .._messages import as_error, note, warn
+from .._script import Script
+from .._seeds import derive
+from .cursor import Cursor, Origin, length_of, set_epoch
+from .generators import Entropy
 
 TRIAL_ITEMS = 1024  # of the first epoch: trial passes take their samples from them, and ranks compare them
 STATELESS = (data.SequentialSampler, data.RandomSampler, data.SubsetRandomSampler, data.WeightedRandomSampler)

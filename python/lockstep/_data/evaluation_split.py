@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ._library import DATA, LockstepError
-from ._samples import arrays_in, digest, is_placeholder, label_of, read_same_files, uniform_value
-from ._split import Split
+from .._library import DATA, LockstepError
+from .samples import arrays_in, digest, is_placeholder, label_of, read_same_files, uniform_value
+from .split import Split
 
 NAMES = ("test", "validation", "val", "valid")
 COMPARED = 32  # samples. Real labels are all equal with a probability of at most 2^-32 if no class has a majority.

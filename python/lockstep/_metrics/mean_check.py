@@ -1,7 +1,7 @@
 """Finds the values of metrics() that are not means over samples, and computes them for the whole split.
 
 A mean is the same whether a batch is evaluated whole or in parts. Before step 1, this is tested on one microbatch, with
-the recorded outputs of the model (_recording.py). An untrained model may hide a difference, as when its F1 score is 0.
+the recorded outputs of the model (recording.py). An untrained model may hide a difference, as when its F1 score is 0.
 So evaluations keep the columns that metrics() needs, and rank 0 calls it once on their concatenation, until every
 metric has either been confirmed as a mean or is known to need that. Where it is impossible, rank 0 repeats the test.
 """
@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 import torch
 from torch.overrides import TorchFunctionMode
 
-from ._messages import finding
-from ._metric_values import Sums, add_sums, concatenated, mean_of
-from ._nested import moved, tensors_in
-from ._recording import INPUTS, MOST_BYTES, CannotReplay, Columns, Recording, bytes_in, selected
+from .._messages import finding
+from .._nested import moved, tensors_in
+from .recording import INPUTS, MOST_BYTES, CannotReplay, Columns, Recording, bytes_in, selected
+from .values import Sums, add_sums, concatenated, mean_of
 
 SMALL_ROW = 256  # bytes. A column with smaller rows is kept without testing whether metrics() needs it.
 LARGEST_TEMPORARY = 1 << 31  # bytes; an AUC from all pairs of samples grows quadratically

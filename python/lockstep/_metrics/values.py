@@ -10,10 +10,10 @@ from typing import Any
 
 import torch
 
-from ._library import LockstepError
-from ._metric_objects import Usage, is_metric_object
-from ._nested import map_leaves, moved, tensors_in
-from ._objective import scalar
+from .._library import LockstepError
+from .._nested import map_leaves, moved, tensors_in
+from .._objective import scalar
+from .objects import Usage, is_metric_object
 
 Sums = dict[str, tuple[float, float]]  # a sum and a count per metric
 MOST_NUMBERS = 1000  # of one array; a larger one is a curve or a matrix, which does not belong in a log

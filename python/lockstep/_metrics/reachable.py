@@ -12,7 +12,7 @@ from typing import Any
 
 from torch import nn
 
-from ._script import Script
+from .._script import Script
 
 MOST_ITEMS = 256  # a larger container holds data
 DEEPEST = 6  # levels of containers; submodules do not count

@@ -7,12 +7,12 @@ import itertools
 from concurrent.futures import Future
 from typing import Any
 
-from . import _abi
-from ._datasets import Datasets, Request
-from ._samplers import share
-from ._staging import HostBuffers
-from ._streams import StreamRequest
-from ._workers import Worker
+from .. import _abi
+from .._staging import HostBuffers
+from .datasets import Datasets, Request
+from .samplers import share
+from .streams import StreamRequest
+from .workers import Worker
 
 BATCH_STRIDE = 2**32  # between the positions, and so the seeds, of a batch sampler's consecutive batches
 

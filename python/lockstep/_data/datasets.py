@@ -13,18 +13,18 @@ from typing import Any, NamedTuple
 
 from torch.utils.data import default_collate
 
-from ._cursor import Cursor, Origin
-from ._evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
-from ._library import DATA, LockstepError
-from ._messages import as_error, listing, note, warn
-from ._nested import same
-from ._samplers import Order, defines_sampler, file_sampler
-from ._samples import arrays_in, class_names, content_digest, count_classes, digest
-from ._script import Script
-from ._seeds import derive
-from ._split import Split, evenly
-from ._split import whole as whole
-from ._streams import Lanes, StreamRequest, defines_stream, stream_grid
+from .._library import DATA, LockstepError
+from .._messages import as_error, listing, note, warn
+from .._nested import same
+from .._script import Script
+from .._seeds import derive
+from .cursor import Cursor, Origin
+from .evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
+from .samplers import Order, defines_sampler, file_sampler
+from .samples import arrays_in, class_names, content_digest, count_classes, digest
+from .split import Split, evenly
+from .split import whole as whole
+from .streams import Lanes, StreamRequest, defines_stream, stream_grid
 
 LONGEST_STREAM = 100_000  # samples. An evaluation stream without a length that has more counts as endless.
 ENDLESS_SAMPLES = 1024  # how many of such a stream are evaluated by default

@@ -18,8 +18,8 @@ from typing import Any
 import torch
 from torch import nn
 
-from ._metric_objects import is_metric_object, replaced
-from ._nested import map_leaves, moved, tensors_in
+from .._nested import map_leaves, moved, tensors_in
+from .objects import is_metric_object, replaced
 
 Columns = dict[str, Any]
 MOST_CALLS = 64  # more are the steps of a decoder, which depend on each other

@@ -14,13 +14,13 @@ from typing import Any, cast
 import torch
 from torch import nn
 
-from ._library import LockstepError
-from ._messages import listing, note, warn
-from ._nested import on_one_device, same
-from ._objective import Loss
-from ._settings import Settings
-from ._state import StatePlan, unsupported_by_rule
-from ._variables import GLOBAL, Counter, ExtraState, Global, Variable
+from .._library import LockstepError
+from .._messages import listing, note, warn
+from .._nested import on_one_device, same
+from .._objective import Loss
+from .._settings import Settings
+from .._state import StatePlan, unsupported_by_rule
+from .._variables import GLOBAL, Counter, ExtraState, Global, Variable
 
 SMALL = 1024  # elements; a buffer up to this size is saved even if the trial passes do not change it
 Snapshot = dict[Variable, torch.Tensor]

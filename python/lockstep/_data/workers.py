@@ -27,11 +27,11 @@ from typing import Any, BinaryIO
 
 import torch
 
-from ._datasets import Datasets, Request
-from ._library import DATA, LockstepError
-from ._messages import as_error
-from ._staging import HostBuffers, is_plain
-from ._streams import StreamRequest
+from .._library import DATA, LockstepError
+from .._messages import as_error
+from .._staging import HostBuffers, is_plain
+from .datasets import Datasets, Request
+from .streams import StreamRequest
 
 PR_SET_PDEATHSIG = 1
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)

@@ -6,8 +6,8 @@ import ast
 import difflib
 import re
 
-from ._messages import finding
-from ._script import Script
+from .._messages import finding
+from .._script import Script
 
 HOOKS = {
     "dataset": "dataset(split)",

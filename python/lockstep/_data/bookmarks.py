@@ -12,9 +12,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from ._cursor import Cursor
-from ._samples import content_digest
-from ._script import replacing
+from .._script import replacing
+from .cursor import Cursor
+from .samples import content_digest
 
 SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S = 1.0, 60.0  # it doubles after each bookmark
 KEPT = 16  # files per stream

@@ -15,7 +15,7 @@ from typing import Any
 
 import torch
 
-from ._seeds import derive, seed_host
+from .._seeds import derive, seed_host
 
 SEARCH_LIMIT = 100_000  # objects, which bounds the search to a fraction of a second
 LONG = 256  # entries; a longer container holds samples rather than transforms

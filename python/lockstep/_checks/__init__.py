@@ -1,0 +1,1 @@
+"""What is found out before step 1: the trial passes, the split check and unused hooks."""
