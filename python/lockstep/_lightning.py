@@ -28,10 +28,23 @@ OTHER_HOOKS = ("backward", "optimizer_step", "optimizer_zero_grad", "lr_schedule
 OTHER_HOOKS += ("configure_gradient_clipping", "transfer_batch_to_device", "train_dataloader", "val_dataloader")
 
 
+class Ignored:
+    """Stands in for a logger, and accepts any chain of attributes and calls."""
+
+    def __getattr__(self, name: str) -> Ignored:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return self
+
+    def __call__(self, *_: Any, **__: Any) -> Ignored:
+        return self
+
+
 class Trainer:
     """What a module commonly reads from self.trainer."""
 
-    logger = datamodule = None
+    logger = Ignored()
+    datamodule = progress_bar_callback = None
     loggers: tuple[Any, ...] = ()
     sanity_checking = False
     accumulate_grad_batches = 1  # a step of Lockstep is always an optimizer step
@@ -40,6 +53,8 @@ class Trainer:
         self.task, self.model = task, model
         # Modules log the learning rate, also in the trial passes, which precede the optimizer.
         self.optimizers: list[Any] = [SimpleNamespace(param_groups=[{"lr": math.nan}])]
+        scheduler = SimpleNamespace(get_last_lr=lambda: [math.nan])
+        self.lr_scheduler_configs: list[Any] = [SimpleNamespace(scheduler=scheduler)]
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or name == "task":
@@ -57,14 +72,9 @@ class Trainer:
         }
         if name in values:
             return values[name]
-        if name in ("global_rank", "is_global_zero", "world_size"):
-            return (
-                lockstep.size()
-                if name == "world_size"
-                else lockstep.rank()
-                if name == "global_rank"
-                else not lockstep.rank()
-            )
+        places = {"global_rank": lockstep.rank, "local_rank": lockstep.local_rank, "world_size": lockstep.size}
+        if name in places or name == "is_global_zero":
+            return places[name]() if name in places else lockstep.rank() == 0
         raise LockstepError(f"self.trainer.{name} is not available", "Lockstep replaces Lightning's Trainer")
 
 
@@ -150,7 +160,7 @@ def adopt(script: Script, module: nn.Module) -> None:
         return model.configure_optimizers()
 
     vars(loss)["stands_for"] = "training_step"
-    vars(configure_optimizers).update(default_interval="epoch", users=adapter.trainer.optimizers)
+    vars(configure_optimizers).update(default_interval="epoch", trainer=adapter.trainer)
     functions = {"training_step": ("loss", loss), "validation_step": ("metrics", metrics)}
     if overrides(model, "configure_optimizers") and takes_no_arguments(model.configure_optimizers):
         functions["configure_optimizers"] = "optimizer", configure_optimizers  # type: ignore[assignment]

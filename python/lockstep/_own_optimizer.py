@@ -20,8 +20,9 @@ from . import _abi, _collectives
 from ._library import CHECKPOINT, LockstepError
 from ._messages import listing, note, recipe, warn
 from ._replica import Replica
-from ._schedule import Schedule, unpack
+from ._schedule import Schedule, direction_of, unpack
 from ._script import Script
+from ._seeds import derive, seed_all, seed_host
 
 SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
 
@@ -61,7 +62,8 @@ def call_file(script: Script, model: nn.Module) -> tuple[list[Any], list[Any]]:
     wants_parameters = next(iter(inspect.signature(function).parameters)) in ("params", "parameters")
     made = script.call_with_task("optimizer", model.parameters() if wants_parameters else model)
     optimizers, schedulers = unpack(made, getattr(function, "default_interval", "step"))
-    getattr(function, "users", [])[:] = optimizers  # self.trainer.optimizers of a LightningModule
+    if trainer := getattr(function, "trainer", None):  # of a LightningModule
+        trainer.optimizers, trainer.lr_scheduler_configs = optimizers, schedulers
     if script.defines("scheduler") and not schedulers and takes_model(script.module.scheduler):
         return unpack([[each, script.call_with_task("scheduler", each)] for each in optimizers], "step")
     return optimizers, schedulers
@@ -90,7 +92,8 @@ class OwnOptimizer:
         with self.parameters.masters():
             self.optimizers, schedulers = call_file(script, replica.model)
         for each in schedulers:
-            each.monitor = each.monitor or best.partition("=")[0]
+            if each.follows_evaluations and each.scheduler.mode == direction_of(best):
+                each.monitor = each.monitor or best.partition("=")[0]
             if each.follows_evaluations and not periodic:
                 warn("ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs or eval.every_steps")
         self.schedule = Schedule(self.optimizers, schedulers, script.task, replica.device.type == "cuda")
@@ -100,6 +103,7 @@ class OwnOptimizer:
         # The config's schedule, divided by this, multiplies the learning rates of the file.
         self.unit, self.factor = rounded(own_peak if sets_peak else peak), 1.0
         self.fused = all(map(is_fused_adam, self.optimizers))
+        self.may_draw = any(not type(each).__module__.startswith("torch.optim") for each in self.optimizers)
         self.sparse = {
             each
             for optimizer in self.optimizers
@@ -160,6 +164,9 @@ class OwnOptimizer:
                     each.grad_scale, each.found_inf = factor.reciprocal(), (skipped != 0).float() if on_gpu else None
             elif on_gpu or factor.item() != 1:
                 flat.mul_(factor)
+            if self.may_draw:
+                seed = derive(replica.script.task.seed, "optimizer", self.schedule.step)  # the same on all ranks
+                seed_host(seed) if replica.keeps_gpu_seed else seed_all(seed, replica.device)
             with self.parameters.masters(values), self._scaled_rates():
                 for parameter, view, flag in zip(self.parameters.trainable, views, self._usage(used, once_used)):
                     if flag:
@@ -250,6 +257,7 @@ class OwnOptimizer:
         if saved["layout"] != self._layout():
             message = "optimizer() returns other optimizers or parameter groups than the checkpoint has"
             raise LockstepError(message, "restore them, or start a new run with init.weights", CHECKPOINT)
+        self.schedule.keep_implementation([group for each in saved["optimizers"] for group in each["param_groups"]])
         with self.parameters.masters():
             for each, state in zip(self.optimizers, saved["optimizers"]):
                 each.load_state_dict(state)

@@ -15,6 +15,32 @@ from ._messages import listing
 from ._task import Task
 
 FORMS = "return an optimizer, or an optimizer and a scheduler"
+COUNTS = ("samples", "tokens", "elements")
+# How a step is computed depends on the device, so a resumed run takes these from the file.
+IMPLEMENTATION = ("fused", "foreach", "capturable")
+
+
+def direction_of(criterion: str) -> str:
+    """Of a value of eval.best, or the name of a metric."""
+    name, _, direction = criterion.partition("=")
+    return direction or ("min" if any(each in name for each in ("loss", "rmse", "mae", "perplexity")) else "max")
+
+
+def is_scheduler(value: Any) -> bool:
+    return hasattr(value, "optimizer") and hasattr(value, "state_dict")
+
+
+def state_of(scheduler: Any) -> dict[str, Any]:
+    """Without bound methods and wrapped schedulers, through which a copy would include the model."""
+    state = scheduler.state_dict().items()
+    return {key: state_of(value) if is_scheduler(value) else value for key, value in state if not callable(value)}
+
+
+def load_state(scheduler: Any, state: dict[str, Any]) -> None:
+    wrapped = {key: value for key, value in vars(scheduler).items() if is_scheduler(value) and key in state}
+    for key, each in wrapped.items():
+        load_state(each, state[key])
+    scheduler.load_state_dict({**state, **wrapped})
 
 
 @dataclass
@@ -40,8 +66,9 @@ class Scheduler:
             self.scheduler.step()
 
     def observe(self, values: dict[str, float]) -> None:
-        name = self.monitor or ("loss" if self.scheduler.mode == "min" else next(iter(values)))
-        if name not in values or (name == "loss" and self.scheduler.mode == "max"):
+        rising = (name for name in values if direction_of(name) == "max" and name not in COUNTS)
+        name = self.monitor or ("loss" if self.scheduler.mode == "min" else next(rising, ""))
+        if name not in values:
             message = f"ReduceLROnPlateau has no metric to follow among {listing(values)}"
             raise LockstepError(message, "set eval.best, or the scheduler's `monitor`, to one of them")
         self.scheduler.step(values[name])
@@ -97,20 +124,21 @@ class Schedule:
 
     def state(self) -> dict[str, Any]:
         groups = [{key: value for key, value in each.items() if key != "params"} for each in self.groups]
-        # Some schedulers have bound methods in their state, through which a copy would include the model.
-        schedulers = [
-            {key: value for key, value in each.scheduler.state_dict().items() if not callable(value)}
-            for each in self.schedulers
-        ]
+        schedulers = [state_of(each.scheduler) for each in self.schedulers]
         return copy.deepcopy({"step": self.step, "observed": self.observed, "groups": groups, "schedulers": schedulers})
 
     def restore(self, state: dict[str, Any]) -> None:
         state = copy.deepcopy(state)
         self.step, self.observed = state["step"], state["observed"]
         for each, saved in zip(self.schedulers, state["schedulers"]):
-            each.scheduler.load_state_dict(saved)
+            load_state(each.scheduler, saved)
         for group, saved in zip(self.groups, state["groups"]):
             group.update(saved)
+        self.keep_implementation(self.groups)
+
+    def keep_implementation(self, groups: list[dict[str, Any]]) -> None:
+        for group, initial in zip(groups, self.initial["groups"]):
+            group.update({key: initial[key] for key in IMPLEMENTATION if key in initial})
 
     def advance(self, step: int, evaluation: tuple[int, dict[str, float]] | None) -> None:
         if step < self.step and self.previous:
@@ -143,6 +171,7 @@ class Schedule:
             group.update({key: value for key, value in now.items() if repr(value) != repr(then.get(key))})
             if replays and (self.schedulers or saved["schedulers"]):
                 group["lr"] = copy.deepcopy(now["lr"])
+        self.keep_implementation(self.groups)
         self.observed, self.previous = saved["observed"], None
 
 

@@ -23,6 +23,9 @@ MODULE = """
             weights = torch.tensor([1.0, 4, 2], device=self.device)
             loss = F.cross_entropy(self.net(batch[0]), batch[1], weights) * (1 + self.current_epoch + batch_idx / 7)
             self.log("lr", self.optimizers().param_groups[0]["lr"], prog_bar=True)
+            self.log("scheduled", self.lr_schedulers().get_last_lr()[0])
+            if self.logger:
+                self.logger.experiment.add_scalar("loss", loss, self.global_step)
             return {"loss": loss}
         def validation_step(self, batch, batch_idx):
             logits = self.net(batch[0])

@@ -159,10 +159,9 @@ def test_plateau_scheduler_follows_the_evaluations_across_a_resume(project):
             return made, torch.optim.lr_scheduler.ReduceLROnPlateau(made, patience=1, factor=0.5, threshold=0.9)
     """
     project.write(scheduler)
-    project.train("eval.every_steps=2", "run.log_every=1", "train.steps=7")
+    project.train("eval.every_steps=2", "run.log_every=1", "train.steps=7", "eval.best=accuracy")
     project.resume("train.steps=12")
-    # The evaluation that ends the first run counts too.
-    assert rates(project) == pytest.approx([0.1] * 6 + [0.05] * 2 + [0.025] * 4)
+    assert rates(project) == pytest.approx([0.1] * 6 + [0.05] * 4 + [0.025] * 2)
 
 
 def test_config_scales_the_rates_and_a_longer_run_follows_the_new_schedule(project):
@@ -173,6 +172,31 @@ def test_config_scales_the_rates_and_a_longer_run_follows_the_new_schedule(proje
     project.train("train.steps=4", "rate.peak=0.1", "rate.warmup_steps=2", "run.log_every=1")
     project.resume("train.steps=8")
     assert rates(project) == pytest.approx([0.05, 0.075, 0.05, 0.025, 0.05, 0.0375, 0.025, 0.0125])
+
+
+def test_wrapped_scheduler_and_noisy_optimizer_resume_exactly(project):
+    wrapped = """
+        class Noisy(torch.optim.SGD):
+            def step(self):
+                super().step()
+                for each in self.param_groups[0]["params"]:
+                    each.data.add_(torch.randn_like(each), alpha=1e-3)
+        class Delayed:
+            def __init__(self, inner): self.optimizer, self.inner, self.steps = inner.optimizer, inner, 0
+            def state_dict(self): return {"inner": self.inner, "steps": self.steps}
+            def load_state_dict(self, state): vars(self).update(state)
+            def step(self):
+                self.steps += 1
+                if self.steps > 3:
+                    self.inner.step()
+        def optimizer(model):
+            made = Noisy(model.parameters(), 0.1)
+            return made, Delayed(torch.optim.lr_scheduler.ExponentialLR(made, 0.9))
+    """
+    project.write(wrapped, INTERRUPTED)
+    assert hashes(interrupt_and_resume(project, ranks=2, resumed_ranks=2)) == hashes(
+        project.train(run="whole", ranks=2)
+    )
 
 
 def test_optimizer_of_the_config_wins_with_a_warning(project):

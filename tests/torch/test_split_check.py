@@ -63,6 +63,7 @@ def test_class_that_is_absent_from_the_checked_batch_is_weighted_too(project):
     "expression, remedy",
     [
         ("F.cross_entropy(logits @ logits.T, torch.arange(len(logits)).to(labels))", "lockstep.allgather()"),
+        ("logits.square().sum() + 0.05 * model[0].weight.square().sum()", "return a mean"),
         ("logits.var(0).sum() * (1 + torch.distributed.is_initialized())", "torch.distributed is not initialised"),
         ("F.cross_entropy(logits, labels, ignore_index=1) + logits.square().mean()", "means over different things"),
     ],
@@ -71,7 +72,9 @@ def test_loss_that_cannot_be_corrected_gets_a_warning(project, expression, remed
     project.write(with_loss(expression))
     project.train("train.steps=1")
     (warning,) = project.warnings()
-    assert "loss() depends on the microbatch size" in warning and " %" in warning and remedy in warning
+    assert (
+        "loss() " in warning and "depends on the microbatch size" in warning and " %" in warning and remedy in warning
+    )
 
 
 def test_noise_dropout_and_batch_norm_raise_no_alarm_and_hide_no_fault(project):
@@ -95,6 +98,39 @@ def test_noise_dropout_and_batch_norm_raise_no_alarm_and_hide_no_fault(project):
     project.write(net, with_loss("(logits - logits.mean(0)).square().mean()"))
     project.train("train.steps=1", run="faulty")
     assert len(project.warnings()) == 1
+
+
+def test_rejection_sampling_ends(project):
+    project.write("""
+        def loss(model, batch):
+            negatives = batch[1].clone()
+            while (same := negatives == batch[1]).any():
+                negatives = torch.where(same, torch.randint_like(negatives, 3), negatives)
+            return model(batch[0]).gather(1, negatives[:, None]).mean()
+    """)
+    project.train("train.steps=1")
+    assert levels(project, "loss") == ["skipped"]
+
+
+def test_corrected_loss_keeps_its_count_when_a_term_is_added_and_metrics_have_no_graph(project):
+    project.write("""
+        def loss(model, batch, task=None):
+            main = F.cross_entropy(model(batch[0]), batch[1], ignore_index=1)
+            if task and task.step > 1:
+                return main + 0 * F.cross_entropy(model(batch[0]), batch[1])
+            return main
+        def metrics(model, batch): return {"size": model(batch[0]).cpu().numpy().mean()}
+    """)
+    project.train("train.steps=5", ranks=2)
+    assert_weights(project.weights(), Plain(project).train(5))
+
+
+def test_denominator_that_torch_compile_hides_gets_a_warning(project):
+    if not hasattr(torch.compiler, "set_stance"):
+        pytest.skip("this PyTorch cannot run compiled functions eagerly")
+    project.write(with_loss(CORRECTED["class weights"]), "loss = torch.compile(loss, backend='aot_eager')")
+    project.train("train.steps=1")
+    assert "a sum and a count" in project.warnings()[0]
 
 
 def test_buffers_that_are_no_means_are_named(project):

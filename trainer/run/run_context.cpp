@@ -217,7 +217,8 @@ void RunContext::restore() {
   note(load_residuals(found, engine->compression(), control));
   note(load_replicas(found, *engine, world.size()));
   progress.load(shared.scope("progress"), found.step);
-  if (!progress.latest.empty()) workload->evaluated(progress.evaluated, progress.latest);
+  const bool on_interval = evaluate_every > 0 && progress.evaluated % evaluate_every == 0;
+  if (on_interval && !progress.latest.empty()) workload->evaluated(progress.evaluated, progress.latest);
   if (!optimizer->opaque() && !on_plateau_)
     note(longer_text(config, options.run_directory, plan, progress.done));
 }
@@ -269,9 +270,9 @@ float RunContext::scheduled_rate(std::int64_t step) const {
 bool RunContext::record_evaluation(const Evaluation& result) {
   const double value = result.values.front().second;
   progress.latest = result.values;
-  workload->evaluated(progress.done, result.values);
   // A repeated evaluation, or one that only ends the run, must not change the schedule of a resumed run.
   const bool regular = progress.evaluated != progress.done && progress.due(evaluate_every);
+  if (regular) workload->evaluated(progress.done, result.values);
   if (on_plateau_ && regular && progress.done >= rate.warmup_steps())
     progress.plateau = plateau_after(progress.plateau, value, result.larger_is_better,
                                      config.part("rate_shape"), rate.peak());

@@ -41,7 +41,7 @@ def denominators(loss: torch.Tensor) -> dict[str, Denominator]:
             times[name] += 1
             found[f"{name}{times[name]}"] = denominator
         if name in SCALAR_OPERATIONS or combines_terms or (name == "Mean" and not node._saved_self_sym_sizes):
-            pending += inputs
+            pending += reversed(inputs)  # so that a term that is added later does not renumber the others
     return found
 
 

@@ -20,6 +20,7 @@ from torch import nn
 DROPOUT = ("dropout", "feature_dropout", "alpha_dropout", "feature_alpha_dropout")
 NOISE = ("rand", "randn", "randint", "rand_like", "randn_like", "randint_like", "normal")
 NOISE_IN_PLACE = ("bernoulli_", "uniform_", "normal_")
+MOST_DRAWS = 2000  # per pass
 MISSING = object()
 
 
@@ -44,12 +45,14 @@ class Isolation:
         self.noise: dict[Any, torch.Tensor] = {}
         self.statistics: dict[Any, tuple[torch.Tensor, torch.Tensor]] = {}
         self.rows = slice(0, samples)
+        self.draws = 0
         self.host_draws: set[str] = set()
         self.random = False  # the passes have drawn different random numbers after all
         self.asked_distributed = False  # the code has looked for a process group
 
     @contextlib.contextmanager
     def of_rows(self, rows: slice) -> Iterator[None]:
+        self.draws = 0
         self.rows, before = rows, [each.get_state() for each in self.generators]
         with contextlib.ExitStack() as stack:
             for owner, name, value in self._replacements():
@@ -113,6 +116,10 @@ class Isolation:
 
     def _draw(self, original: Callable[..., torch.Tensor], *arguments: Any, **options: Any) -> torch.Tensor:
         """Gives each sample the noise that it had in the whole batch."""
+        self.draws += 1
+        if self.draws > MOST_DRAWS:  # rejection sampling would never end with the same numbers
+            self.random = True
+            return original(*arguments, **options)
         states = [each.get_state() for each in self.generators]
         drawn = original(*arguments, **options)
         for generator, state in zip(self.generators, states):

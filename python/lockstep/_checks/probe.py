@@ -21,6 +21,7 @@ from .._objective import Loss
 from .._settings import Settings
 from .._state import StatePlan, unsupported_by_rule
 from .._variables import GLOBAL, Counter, ExtraState, Global, Variable
+from .denominators import denominators
 
 SMALL = 1024  # elements; a buffer up to this size is saved even if the trial passes do not change it
 Snapshot = dict[Variable, torch.Tensor]
@@ -78,6 +79,7 @@ class Probe:
         self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
         self.fired: list[nn.Parameter] = []
         self.plan = StatePlan()
+        self.denominators: set[str] = set()  # those that training can read, which torch.compile may hide
         self.accumulating: set[Variable] = set()  # a second pass on the same example changes them again
         self._run()
         tracked = {*self.plan.averaged, *self.plan.exact}
@@ -154,6 +156,7 @@ class Probe:
                 raise backward_in_loss()
             if loss.mean.requires_grad:
                 self._warn_of_outsiders(loss.mean)
+                self.denominators = set(denominators(loss.mean))
                 loss.mean.backward()
         if not self.fired and loss.labels != 0:
             hint = "compute it from the model's output, without detach(), item() or no_grad()"

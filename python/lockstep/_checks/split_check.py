@@ -69,6 +69,13 @@ def difference(reading: Reading, whole: Observation, parts: list[Observation]) -
     return float(((combined - expected).norm() / expected.norm()).nan_to_num(math.inf, math.inf))
 
 
+def counts_labels(key: str, whole: Observation, part: Observation) -> bool:
+    """Whether a denominator depends on the labels, as class weights and masked labels make it do."""
+    denominator, other = whole.denominators[key], part.denominators.get(key)
+    uneven = other is not None and other.value * whole.samples != denominator.value * part.samples
+    return denominator.by_labels or (uneven and key.startswith("NllLoss"))
+
+
 def percent(fraction: float) -> str:
     return f"{100 * fraction:.0f} %" if fraction < 100 else "orders of magnitude"
 
@@ -173,7 +180,7 @@ class SplitCheck:
             readings[Reading()] = "returns a mean and a second value that is not its count: ignoring that value"
         else:
             readings[Reading()] = "is a mean over samples: weighting the microbatches by samples instead of labels"
-        for key in varying:
+        for key in varying if whole.count is None else ():
             per_sample = whole.denominators[key].value / whole.samples
             text = "is a mean over labels or weights whose number varies: weighting the microbatches by that number"
             readings[Reading("", key, per_sample)] = text
@@ -201,12 +208,15 @@ class SplitCheck:
         comparable = usable and not self.isolation.random
         bound = min(self.tolerance, error / 10) if comparable and error > ROUNDING else -1
         fitting = [each for each in readings if errors[each] < bound]
-        # Rare classes or masked labels may be absent from this batch, and noise may hide their effect.
-        terms = [whole.denominators[key] for key in varying]
-        single = len({each.value for each in terms}) == 1 and whole.count is None
+        # Rare classes or masked labels may be absent from this batch, and noise or rounding may hide their effect.
+        single = len({whole.denominators[key].value for key in varying}) == 1 and whole.count is None
         if not fitting and single and (not comparable or error <= self.tolerance):
-            fitting = [each for each in readings if whole.denominators.get(each.weight, Denominator(0)).by_labels]
-        if fitting:
+            fitting = [each for each in readings if each.needs_graph and counts_labels(each.weight, whole, parts[0])]
+        if fitting and not self._can_apply(fitting[0], errors[fitting[0]]):
+            problem = f"{self.name} {readings[fitting[0]].partition(':')[0]}, and so {DEPENDS}"
+            remedy = "return a mean, or a sum and a count"
+            finding("loss", "warning", f"{problem}: the gradient is off by {percent(error)}; {remedy}")
+        elif fitting:
             self.objective.reading = fitting[0]
             size = f"; the gradient would be off by {percent(error)}" if comparable and error > self.tolerance else ""
             finding("loss", "corrected", f"{self.name} {readings[fitting[0]]}{size}")
@@ -218,6 +228,13 @@ class SplitCheck:
         else:
             problem = f"{self.name} {DEPENDS}: the gradients of a batch and of its parts differ by {percent(error)}"
             finding("loss", "warning", f"{problem}; {self._remedy(whole, parts, varying)}")
+
+    def _can_apply(self, reading: Reading, error: float) -> bool:
+        if reading.needs_graph:
+            return reading.weight in self.probe.denominators
+        # Scaling a sum would also scale a penalty that is added to it, however small that is at first.
+        precise = self.replica.device.type == "cpu" and self.tolerance < 0.1
+        return reading.divisor != "rows" or error < (ROUNDING if precise else self.tolerance / 3)
 
     def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:
         if self.isolation.asked_distributed:

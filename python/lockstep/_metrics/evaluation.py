@@ -167,7 +167,9 @@ class Metrics:
 
     def _call(self, batch: Any, rows: int, usage: Usage) -> Returned:
         self.model.eval()
-        return Returned.parse(self.script.task.given_to(self.script.module.metrics, 2)(self.model, batch), rows, usage)
+        with torch.set_grad_enabled(self.runner.evaluates_gradients):  # the loss may need a graph for its count
+            values = self.script.task.given_to(self.script.module.metrics, 2)(self.model, batch)
+        return Returned.parse(values, rows, usage)
 
     def _add(self, batch: Any, rows: int, trial: bool, repeated: bool = False) -> None:
         records = trial or (self.check.keeps_columns and not self.share.obstacle)
