@@ -80,6 +80,11 @@ def is_fused_adam(optimizer: Any) -> bool:
     return plain and all(group.get("fused") for group in optimizer.param_groups)
 
 
+def numbers_of(optimizer: Any) -> dict[str, Any]:
+    """Some optimizers keep a counter or a flag in an attribute, which state_dict() leaves out."""
+    return {name: value for name, value in vars(optimizer).items() if type(value) in (bool, int, float)}
+
+
 def rounded(value: float) -> float:
     """To f32, as the trainer's learning rate is."""
     return ctypes.c_float(value).value
@@ -104,17 +109,20 @@ class OwnOptimizer:
         self.unit, self.factor = rounded(own_peak if sets_peak else peak), 1.0
         self.fused = all(map(is_fused_adam, self.optimizers))
         self.may_draw = any(not type(each).__module__.startswith("torch.optim") for each in self.optimizers)
+        # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as row-wise Adagrad.
         self.sparse = {
             each
             for optimizer in self.optimizers
-            if isinstance(optimizer, torch.optim.SparseAdam)
             for group in optimizer.param_groups
             for each in group["params"]
+            if isinstance(optimizer, torch.optim.SparseAdam)
+            or (each in replica.preparation.sparse and not type(optimizer).__module__.startswith("torch."))
         }
         self.used = [False] * len(self.parameters.trainable)  # in any step so far
         self.evaluation: tuple[int, dict[str, float]] | None = None
         self.lock = threading.Lock()  # another thread may save a checkpoint while the next step begins
         self._check()
+        self.initial_numbers = list(map(numbers_of, self.optimizers))
         names = " and ".join(type(each).__name__ for each in self.optimizers)
         rate = f"{peak:g} (rate.peak)" if sets_peak else f"{own_peak:g}"
         recipe["optimizer"] = (
@@ -214,7 +222,8 @@ class OwnOptimizer:
                     if gradient is not None:
                         view.add_(gradient, alpha=weight)
                 totals += weight * torch.stack([loss.mean.detach(), flat.new_ones(())])
-            if replica.settings.ranks > 1:
+        if replica.settings.ranks > 1:
+            with replica.collectives.between_passes():
                 for each in flat, totals:
                     _collectives.allreduce_(each, op=_collectives.Sum)
         flat.div_(totals[1].clamp_(min=1e-30))
@@ -238,6 +247,10 @@ class OwnOptimizer:
                 "layout": self._layout(),
                 "definition": self.definition,
                 "optimizers": [each.state_dict() for each in self.optimizers],
+                "numbers": [
+                    dict(numbers_of(each).items() - initial.items())
+                    for each, initial in zip(self.optimizers, self.initial_numbers)
+                ],
                 "schedule": self.schedule.state(),
                 "initial": self.schedule.initial,
                 "previous": self.schedule.previous,
@@ -259,8 +272,9 @@ class OwnOptimizer:
             raise LockstepError(message, "restore them, or start a new run with init.weights", CHECKPOINT)
         self.schedule.keep_implementation([group for each in saved["optimizers"] for group in each["param_groups"]])
         with self.parameters.masters():
-            for each, state in zip(self.optimizers, saved["optimizers"]):
+            for each, state, numbers in zip(self.optimizers, saved["optimizers"], saved["numbers"]):
                 each.load_state_dict(state)
+                vars(each).update(numbers)
         if len(saved["used"]) == len(self.used):
             self.used = saved["used"]
         if saved["definition"] == self.definition:

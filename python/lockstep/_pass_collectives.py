@@ -145,6 +145,10 @@ class PassCollectives:
         """Around the forward or the backward half of a training pass, which all ranks run together."""
         return self.job.running(Mode.TRAINING if self.plan else Mode.ALONE)
 
+    def between_passes(self) -> contextlib.AbstractContextManager[None]:
+        """Around collectives that every rank calls once, however many microbatches it has."""
+        return self.job.running(Mode.TOGETHER)
+
     def without_labels(self, loss: torch.Tensor) -> torch.Tensor:
         """What to differentiate for a microbatch whose loss does not count, and may be NaN.
 

@@ -97,7 +97,8 @@ def test_replicas_of_local_sgd_keep_their_own_momentum(project):
 
 def test_lbfgs_evaluates_the_global_batch_again(project):
     project.write("def optimizer(model): return torch.optim.LBFGS(model.parameters(), 0.1, max_iter=3)")
-    project.train("train.steps=2", "batch.microbatch=2", ranks=3)
+    project.train("train.steps=2", "batch.microbatch=3", ranks=3)
+    assert not project.warnings()
     plain = Plain(project)
     optimizer = plain.net["optimizer"](plain.model)
     for step in range(2):
@@ -111,8 +112,13 @@ def test_lbfgs_evaluates_the_global_batch_again(project):
     assert_weights(project.weights(), plain.model, 2e-4)
 
 
-def test_two_optimizers_with_sparse_and_unused_parameters(project):
-    project.write("""
+@pytest.mark.parametrize("sparse", ["torch.optim.SparseAdam", "RowWise"])
+def test_two_optimizers_with_sparse_and_unused_parameters(project, sparse):
+    net = """
+        class RowWise(torch.optim.Adagrad):
+            def step(self):
+                assert self.param_groups[0]["params"][0].grad.is_sparse
+                super().step()
         class Net(nn.Module):
             def __init__(self):
                 super().__init__()
@@ -124,8 +130,9 @@ def test_two_optimizers_with_sparse_and_unused_parameters(project):
         def model(task): return Net()
         def optimizer(model):
             dense = [*model.net.parameters(), *model.rare.parameters()]
-            return torch.optim.SparseAdam([model.table.weight], 0.01, eps=1e-3), torch.optim.SGD(dense, 0.1, 0.9)
-    """)
+            return SPARSE([model.table.weight], 0.01, eps=1e-3), torch.optim.SGD(dense, 0.1, 0.9)
+    """
+    project.write(net, f"SPARSE = {sparse}")
     project.train(ranks=3)
     plain, unused = Plain(project), 0
     optimizers = plain.net["optimizer"](plain.model)
@@ -179,8 +186,9 @@ def test_wrapped_scheduler_and_noisy_optimizer_resume_exactly(project):
         class Noisy(torch.optim.SGD):
             def step(self):
                 super().step()
+                self.steps = getattr(self, "steps", 0) + 1  # not in its state dict
                 for each in self.param_groups[0]["params"]:
-                    each.data.add_(torch.randn_like(each), alpha=1e-3)
+                    each.data.add_(torch.randn_like(each), alpha=1e-2 / self.steps)
         class Delayed:
             def __init__(self, inner): self.optimizer, self.inner, self.steps = inner.optimizer, inner, 0
             def state_dict(self): return {"inner": self.inner, "steps": self.steps}

@@ -1,5 +1,7 @@
 """The default loss of a transformers model is its own, weighted by what that is a mean over."""
 
+import math
+
 import pytest
 from harness import Plain, assert_weights
 
@@ -44,3 +46,12 @@ def test_weights_equal_those_of_one_device(project, net):
     assert "; loss of the model" in project.log and not project.warnings()
     assert_weights(project.weights(), plain.train(4), 2e-4)
     assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-4)
+
+
+def test_metric_that_is_a_function_of_the_loss_covers_the_whole_split(project):
+    metrics = "def metrics(model, batch): return {'perplexity': model(**batch).loss.exp()}"
+    project.write("import transformers", SEGMENTATION, metrics)
+    summary = project.train("train.steps=1", "batch.microbatch=2", ranks=3)
+    plain = Plain(project)
+    plain.train(1)
+    assert summary["eval"]["perplexity"] == pytest.approx(math.exp(plain.test_loss()), rel=1e-4)

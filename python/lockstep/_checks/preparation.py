@@ -74,6 +74,9 @@ class Preparation:
         )
         self.plan = StatePlan({variables[name]: momentum for name, momentum in result["averaged"]}, exact, idle)
         self.fired = [parameters[name] for name in result["fired"]]
+        tables = [each for each in self.replica.model.modules() if isinstance(each, (nn.Embedding, nn.EmbeddingBag))]
+        unused = {each.weight for each in tables if each.sparse}.difference(self.fired)
+        self.sparse = {*(parameters[name] for name in result["sparse"]), *unused}
         self.counts: bool = result["counts"]
         if counters := [user_name(each) for each in exact if isinstance(each, Global)]:
             finding(
@@ -116,6 +119,7 @@ class Preparation:
             **{key: [each.name for each in value] for key, value in {**lists, "unsaved": probe.unsaved}.items()},
             "averaged": [(each.name, momentum) for each, momentum in probe.plan.averaged.items()],
             "fired": [self.stored[each] for each in probe.fired],
+            "sparse": [self.stored[each] for each in probe.sparse],
             "counts": counts or objective.needs_graph,
             "communicates": replica.collectives.used,
         }

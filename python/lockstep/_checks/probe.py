@@ -78,6 +78,7 @@ class Probe:
                 raise LockstepError(message, 'use "pattern=mean" or "pattern=first"')
         self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
         self.fired: list[nn.Parameter] = []
+        self.sparse: list[nn.Parameter] = []  # those with a sparse gradient
         self.plan = StatePlan()
         self.denominators: set[str] = set()  # those that training can read, which torch.compile may hide
         self.accumulating: set[Variable] = set()  # a second pass on the same example changes them again
@@ -145,6 +146,8 @@ class Probe:
     def _backward(self) -> Loss:
         def record(parameter: nn.Parameter) -> None:
             self.fired.append(parameter)
+            if parameter.grad is not None and parameter.grad.is_sparse:
+                self.sparse.append(parameter)
             parameter.grad = None
 
         with contextlib.ExitStack() as hooks:

@@ -33,7 +33,7 @@ def set_epoch(iterable: Any, epoch: int) -> None:
 def length_of(iterable: Any) -> int | None:
     try:
         return len(iterable)
-    except (TypeError, NotImplementedError, OverflowError):
+    except (TypeError, ValueError, NotImplementedError, OverflowError):
         return None
 
 

@@ -26,6 +26,7 @@ from .._objective import Loss, is_pair, main_output
 from .builtin import BuiltinMetric
 from .mean_check import NO_REPLAY, REMEDY, TOO_LARGE, Example, MeanCheck, Run, Verdict, generator_states, is_generator
 from .objects import IN_LOSS, MetricObjects, Total, Usage
+from .of_loss import OfLoss
 from .reachable import reachable
 from .recording import MOST_BYTES, Columns, Recording, bytes_in
 from .values import (
@@ -53,6 +54,7 @@ class Share:
     arguments: dict[str, list[list[Any]]] = field(default_factory=dict)  # of each function, per microbatch
     totals: dict[str, Total] = field(default_factory=dict)
     columns: list[tuple[int, Columns]] = field(default_factory=list)  # per microbatch, with the number of rows
+    of_loss: OfLoss = field(default_factory=OfLoss)
     kept_bytes: int = 0
     obstacle: str = ""  # why `columns` is incomplete
 
@@ -65,6 +67,7 @@ class Share:
     def extend(self, other: Share) -> None:
         add_sums(self.sums, other.sums)
         self.rows += other.rows
+        self.of_loss.extend(other.of_loss)
         self.varied |= other.varied
         for name, arguments in other.arguments.items():
             self.arguments.setdefault(name, []).extend(arguments)
@@ -150,7 +153,9 @@ class Metrics:
         if self.builtin:
             self.builtin.add(untouched, outputs, loss, rows)
         if self.own:
-            self._add(untouched, rows, trial)
+            sums = self._add(untouched, rows, trial)
+            if not self.objective.builtin_metrics:  # the trainer counts those labels
+                self.share.of_loss.add(loss, sums, rows)
         return loss, self._accuracy(outputs[0], untouched) if default and len(outputs) == 1 else {}
 
     def _accuracy(self, output: Any, batch: Any) -> Sums:
@@ -171,7 +176,7 @@ class Metrics:
             values = self.script.task.given_to(self.script.module.metrics, 2)(self.model, batch)
         return Returned.parse(values, rows, usage)
 
-    def _add(self, batch: Any, rows: int, trial: bool, repeated: bool = False) -> None:
+    def _add(self, batch: Any, rows: int, trial: bool, repeated: bool = False) -> Sums:
         records = trial or (self.check.keeps_columns and not self.share.obstacle)
         recording, usage = Recording(self.model, batch, rows, trial) if records else None, Usage()
         if not trial or rows == 1:
@@ -182,8 +187,7 @@ class Metrics:
         # The first call may have created and stored torchmetrics objects, which then went unobserved.
         if self.first is None and not repeated and self.objects.discover():
             self.objects.clear()
-            self._add(original, rows, trial, repeated=True)
-            return
+            return self._add(original, rows, trial, repeated=True)
         self.first = self.first or First(original, rows, usage, returned.sums, returned.readings, recording)
         self.share.rows += rows
         self.share.add_sums(returned.sums)
@@ -195,6 +199,7 @@ class Metrics:
             self.objects.add(name, metric, tuple(arguments), usage)
         if recording and not trial:
             self._keep(recording)
+        return returned.sums
 
     def _keep(self, recording: Recording) -> None:
         share, verdict = self.share, self.check.verdict
@@ -219,8 +224,12 @@ class Metrics:
     def finish_trial(self, example: Example) -> None:
         """Call it after evaluate(), with the same microbatch."""
         if (first := self.first) and first.recording:
+            of_loss = self.share.of_loss.values()
+            for name in of_loss:
+                finding("metrics", "ok", f"the metric '{name}' is computed from the loss of the whole split")
+            sums = {name: pair for name, pair in first.sums.items() if name not in of_loss}
             self.check.before_training(
-                self._run_with(first.usage), first.recording, first.sums, example, self.runner.microbatch
+                self._run_with(first.usage), first.recording, sums, example, self.runner.microbatch
             )
             self.names = [*first.sums, *self._trial_names(first)]
             for name in self.names[len(first.sums) :]:
@@ -339,6 +348,7 @@ class Metrics:
             if first := self.first:
                 usage = self.objects.final(first.usage)
                 derived = self._from_readings(first, usage) if usage.readings else {}
+                derived = self.share.of_loss.values() | derived
                 self.check.give_up(derived)
                 values |= {**self._corrected(first, usage), **derived}
             for name in *self.functions, *self.returned_objects:
