@@ -6,7 +6,7 @@ A replay cannot correct them if the model itself has computed the loss, or if ba
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from .._objective import Loss
 from .values import Sums, mean_of
