@@ -3,9 +3,10 @@
 #
 #   quickstart   ./quickstart.sh, which installs MPICH and the compiler from conda-forge; then the commands that it suggests
 #   tests        ./test.sh
+#   mpi_tests    the same build, but only the tests that start processes or use MPI; the others run ranks as threads
 #   slurm        two-node jobs of that build survive a time limit on the Slurm of tests/cluster/slurm.sh, with srun and with mpirun
 #
-# The default is all parts. Compiler warnings are failures. Run it as root on Debian or Ubuntu: it switches to the user `nobody`. That user's
+# The default is quickstart, tests and slurm. Compiler warnings are failures. Run it as root on Debian or Ubuntu: it switches to the user `nobody`. That user's
 # home, $LOCKSTEP_TEST_HOME (default: /var/tmp/lockstep-conda), is kept, so a second run is incremental. Exits with 77 if it cannot run here.
 set -euo pipefail
 script=$(realpath "$0")
@@ -58,6 +59,8 @@ try_quickstart() {
 
 try_tests() { readme_command ./test.sh; }
 
+try_mpi_tests() { readme_command "./test.sh --all -R '^(mpi|api|core|slurm|cli|compat|project)\.'"; }
+
 try_slurm() { tests/cluster/slurm.sh --nodes 2 -- "$script" --on-cluster; }
 
 # The jobs sleep for 64 s in total, so they cannot finish within one limit. The conda environment is never activated.
@@ -86,7 +89,7 @@ if [ "${1:-}" = --on-cluster ]; then
   exit
 fi
 [ $# -gt 0 ] || set -- quickstart tests slurm
-for part in "$@"; do declare -F "try_$part" >/dev/null || fail "unknown part '$part'; use quickstart, tests or slurm" 2; done
+for part in "$@"; do declare -F "try_$part" >/dev/null || fail "unknown part '$part'; use quickstart, tests, mpi_tests or slurm" 2; done
 [ "$(id -u)" -eq 0 ] || fail "only root can switch to another user" 77
 for tool in micromamba rsync setpriv dpkg pgrep; do command -v $tool >/dev/null || fail "$tool is not installed" 77; done
 log=$(mktemp)
