@@ -128,6 +128,11 @@ class PassCollectives:
             raise LockstepError(f"{what} needs all ranks to run each pass together, but {obstacle[0]}", obstacle[1])
         self.used = not for_norm
         self._keep_in_step()
+        if self.used and self.settings.evaluates:
+            note(
+                "in evaluation, collectives cover only one microbatch, so the evaluation loss may depend on its size: "
+                "choose the best checkpoint by a metric of the whole split (eval.best)"
+            )
         if plan.microbatches > plan.ranks:
             (note if for_norm else warn)(
                 f"with gradient accumulation, {what} covers only the {plan.ranks * plan.microbatch} samples of the "

@@ -75,6 +75,7 @@ class Scheduler:
 
     def __str__(self) -> str:
         unit = "evaluation" if self.follows_evaluations else self.interval
+        unit = "epoch" if getattr(self.scheduler, "t_in_epochs", False) else unit  # timm
         return f"{type(self.scheduler).__name__} per {unit}"
 
 

@@ -12,7 +12,7 @@ COUNTING = """
         def __getitem__(self, i):
             self.reads += 1
             x, y = super().__getitem__(i)
-            return x * (self.reads % 7), y
+            return x * (self.reads / 999), y
     def dataset(split): return Data(*pairs(split)) if split == "train" else torch.utils.data.TensorDataset(*pairs(split))
 """
 
@@ -71,7 +71,7 @@ def test_a_counter_in_the_dataset_breaks_resume(project, check):
 
 
 def test_an_unseeded_generator_is_not_blamed_on_the_checkpoint(project, check):
-    project.write(COUNTING.replace("(self.reads % 7)", "os.urandom(1)[0] / 256"))
+    project.write(COUNTING.replace("(self.reads / 999)", "os.urandom(1)[0] / 256"))
     assert check(status=1) == only(resume="FAILED") and "even two uninterrupted runs" in project.log
 
 

@@ -58,9 +58,12 @@ def test_other_criterion_at_resume_restarts_the_comparison(project):
     "setting, message",
     [("eval.best=scores=max", "loss, "), ("eval.best=score", "score=max"), ("train.until.score=1", "score=max")],
 )
-def test_unknown_name_or_direction_fails_before_training(project, setting, message):
+def test_unknown_name_or_direction_is_reported_before_training(project, setting, message):
     assert message in project.train(*script(project, SCORES), setting, status=2)
-    assert not (project.path / "run/checkpoints").exists()
+    before_training = project.log.partition("\nstep ")[0]
+    assert setting.split("=")[0].removesuffix(".score") in before_training
+    # metrics() may return further names in a real evaluation, so an unknown one is only noted until then.
+    assert (project.path / "run/checkpoints").exists() == ("scores" in setting)
 
 
 def test_report_ranks_runs_in_the_direction_of_their_metric(project):

@@ -41,7 +41,11 @@ def assert_values(result, expected, tolerance=1e-5):
 
 
 def findings(project):
-    return [(each["level"], each["text"]) for each in project.read("run/checks.json")["findings"]]
+    return [
+        (each["level"], each["text"])
+        for each in project.read("run/checks.json")["findings"]
+        if each["topic"] == "metrics"
+    ]
 
 
 @pytest.mark.basic
@@ -351,10 +355,10 @@ def test_a_transformers_style_batch_and_a_model_with_parts_are_replayed(project)
             output = model(**batch)
             positive = torch.tensor([name == "class 2" for name in batch["names"]], device=features.device)
             values = {"auc": auc(output["logits"][:, 2], positive), "spread": features.std()}
-            return {**values, "entropy": output["loss"], "perplexity": output["loss"].exp()}
+            return {**values, "entropy": output["loss"], "perplexity": output["loss"].exp(), "cube": output["loss"] ** 3}
         """,
     )
     result = project.train("train.steps=20", ranks=3)["eval"]
     (warning,) = [line for line in project.log.splitlines() if "warning" in line]
-    assert "'perplexity' is not a mean" in warning
-    assert_values(result, {name: value for name, value in whole_split(project).items() if name != "perplexity"})
+    assert "'cube' is not a mean" in warning
+    assert_values(result, {name: value for name, value in whole_split(project).items() if name != "cube"})
