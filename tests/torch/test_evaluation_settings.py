@@ -61,7 +61,7 @@ def test_other_criterion_at_resume_restarts_the_comparison(project):
 def test_unknown_name_or_direction_is_reported_before_training(project, setting, message):
     assert message in project.train(*script(project, SCORES), setting, status=2)
     before_training = project.log.partition("\nstep ")[0]
-    assert setting.split("=")[0].removesuffix(".score") in before_training
+    assert message in before_training
     # metrics() may return further names in a real evaluation, so an unknown one is only noted until then.
     assert (project.path / "run/checkpoints").exists() == ("scores" in setting)
 

@@ -49,7 +49,9 @@ class Observation(NamedTuple):
     def weighted(self, reading: Reading) -> tuple[float, float]:
         """The factor that makes a mean of the value, and the weight of that mean."""
         count = self.count or 0
-        factor = 1 / (count or math.inf) if reading.divisor == "count" else 1 / self.rows if reading.divisor else 1
+        factor = (
+            1 / (count or math.inf) if reading.divisor == "count" else 1 / (self.rows or 1) if reading.divisor else 1
+        )
         if reading.weight in self.denominators:
             return factor, self.denominators[reading.weight].value
         weights = {"samples": self.samples, "count": count, "labels": self.labels or 0}
@@ -239,6 +241,8 @@ class SplitCheck:
     def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:
         if self.isolation.asked_distributed:
             return "torch.distributed is not initialised here: use lockstep.allgather(), rank() and size() instead"
+        if difference(Reading("rows"), whole, parts) < difference(Reading(), whole, parts) / 2:
+            return "a part of it is a sum over samples: return a mean"
         shares = {
             round(parts[0].weighted(Reading("", key))[1] / (whole.denominators[key].value or 1), 4) for key in varying
         }
