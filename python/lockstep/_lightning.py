@@ -24,8 +24,17 @@ from ._task import Task
 
 SET_UP = {"setup": ("fit",), "configure_model": ()}
 VALIDATION = ("on_validation_epoch_start", "validation_step", "on_validation_epoch_end")
-OTHER_HOOKS = ("backward", "optimizer_step", "optimizer_zero_grad", "lr_scheduler_step", "configure_callbacks")
-OTHER_HOOKS += ("configure_gradient_clipping", "transfer_batch_to_device", "train_dataloader", "val_dataloader")
+OTHER_HOOKS = (
+    "backward",
+    "optimizer_step",
+    "optimizer_zero_grad",
+    "lr_scheduler_step",
+    "configure_callbacks",
+    "configure_gradient_clipping",
+    "transfer_batch_to_device",
+    "train_dataloader",
+    "val_dataloader",
+)
 
 
 class Ignored:

@@ -14,8 +14,21 @@ import torch
 
 MEAN = 1  # at::Reduction::Mean
 # The search passes through these and ends at reductions, so it only visits operations on scalars.
-SCALAR_OPERATIONS = ("Add", "Sub", "Mul", "Div", "Neg", "ToCopy", "View", "Reshape", "Squeeze", "Unsqueeze", "Clone")
-SCALAR_OPERATIONS += ("Alias", "Stack")
+SCALAR_OPERATIONS = (
+    "Add",
+    "Sub",
+    "Mul",
+    "Div",
+    "Neg",
+    "ToCopy",
+    "View",
+    "Reshape",
+    "Squeeze",
+    "Unsqueeze",
+    "Clone",
+    "Alias",
+    "Stack",
+)
 
 
 class Denominator(NamedTuple):

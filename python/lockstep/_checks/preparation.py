@@ -51,7 +51,7 @@ class Preparation:
         self.choices = self.trials.get("loss", settings.loss)
         if self.choices:
             replica.objective.restore(self.choices)
-        self.result = self.trials.get("passes", self.facts) if self.choices else None
+        self.result: Any = self.trials.get("passes", self.facts) if self.choices else None
         self.reused = self.result is not None
         self.first_note, self.first_finding = len(notes), len(findings)
         for each in self.choices["findings"] if self.choices else ():

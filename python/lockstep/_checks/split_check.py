@@ -40,7 +40,7 @@ class Observation(NamedTuple):
     samples: int
     rows: int  # of the batch's first tensor
     value: float
-    count: float | None  # that loss() returned
+    returned_count: float | None
     labels: float | None  # counted on the host
     denominators: dict[str, Denominator]
     gradient: torch.Tensor  # of `value`
@@ -48,7 +48,7 @@ class Observation(NamedTuple):
 
     def weighted(self, reading: Reading) -> tuple[float, float]:
         """The factor that makes a mean of the value, and the weight of that mean."""
-        count = self.count or 0
+        count = self.returned_count or 0
         factor = (
             1 / (count or math.inf) if reading.divisor == "count" else 1 / (self.rows or 1) if reading.divisor else 1
         )
@@ -60,7 +60,7 @@ class Observation(NamedTuple):
 
 def difference(reading: Reading, whole: Observation, parts: list[Observation]) -> float:
     """Between the gradient of the whole and the one that the trainer would compute from the parts, relative."""
-    if reading.divisor == "count" and any(not each.count and each.value for each in (whole, *parts)):
+    if reading.divisor == "count" and any(not each.returned_count and each.value for each in (whole, *parts)):
         return math.inf  # a sum over no labels is 0
     terms = [(*each.weighted(reading), each.gradient) for each in parts]
     total = sum(weight for _, weight, _ in terms)
@@ -173,8 +173,8 @@ class SplitCheck:
     def _readings(self, whole: Observation, parts: list[Observation], varying: list[str]) -> dict[Reading, str]:
         """The alternatives to the declared reading, the more plausible first, each with its explanation."""
         readings = {}
-        if whole.count is not None:
-            if whole.count > 1:
+        if whole.returned_count is not None:
+            if whole.returned_count > 1:
                 readings[Reading("count", "samples")] = (
                     "returns a count that does not grow with the batch: weighting by samples"
                 )
@@ -182,7 +182,7 @@ class SplitCheck:
             readings[Reading()] = "returns a mean and a second value that is not its count: ignoring that value"
         else:
             readings[Reading()] = "is a mean over samples: weighting the microbatches by samples instead of labels"
-        for key in varying if whole.count is None else ():
+        for key in varying if whole.returned_count is None else ():
             per_sample = whole.denominators[key].value / whole.samples
             text = "is a mean over labels or weights whose number varies: weighting the microbatches by that number"
             readings[Reading("", key, per_sample)] = text
@@ -193,7 +193,7 @@ class SplitCheck:
         return readings
 
     def _check_loss(self, whole: Observation, parts: list[Observation]) -> None:
-        declared = Reading("count", "count") if whole.count is not None else Reading()
+        declared = Reading("count", "count") if whole.returned_count is not None else Reading()
         declared = Reading("", "labels") if whole.labels is not None else declared
         varying = [
             key
@@ -201,7 +201,7 @@ class SplitCheck:
             if any(key in part.denominators and part.denominators[key].value != each.value for part in parts)
         ]
         readings = self._readings(whole, parts, varying)
-        if not 0 <= (whole.count or 0) < math.inf:
+        if not 0 <= (whole.returned_count or 0) < math.inf:
             return  # the first step reports it
         errors = {each: difference(each, whole, parts) for each in (declared, *readings)}
         if not self.objective.correctable:  # the trainer weights its own losses, so only the model can be at fault
@@ -211,7 +211,7 @@ class SplitCheck:
         bound = min(self.tolerance, error / 10) if comparable and error > ROUNDING else -1
         fitting = [each for each in readings if errors[each] < bound]
         # Rare classes or masked labels may be absent from this batch, and noise or rounding may hide their effect.
-        single = len({whole.denominators[key].value for key in varying}) == 1 and whole.count is None
+        single = len({whole.denominators[key].value for key in varying}) == 1 and whole.returned_count is None
         if not fitting and single and (not comparable or error <= self.tolerance):
             fitting = [each for each in readings if each.needs_graph and counts_labels(each.weight, whole, parts[0])]
         if fitting and not self._can_apply(fitting[0], errors[fitting[0]]):

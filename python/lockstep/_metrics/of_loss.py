@@ -6,12 +6,13 @@ A replay cannot correct them if the model itself has computed the loss, or if ba
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from .._objective import Loss
 from .values import Sums, mean_of
 
-FUNCTIONS = {
+FUNCTIONS: dict[str, Callable[[float], float]] = {
     "identity": lambda x: x,
     "exp": lambda x: math.exp(x) if x < 700 else math.inf,
     "sqrt": lambda x: math.sqrt(x) if x >= 0 else math.nan,
