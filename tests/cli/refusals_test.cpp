@@ -119,7 +119,7 @@ TEST_F(Refusal, run_that_is_refused_leaves_no_directory) {
   const std::vector<std::pair<int, std::string>> refused{
       {3, "--set data.files=[/nowhere/d.h5]"},
       {3, "--set data.split=none"},
-      {3, "--set eval.split=none"},
+      {3, "--set eval.split=absent"},
       {2, "--set batch.global=200"},
       {6, "--set init.weights=/nowhere/w.h5"},
       {2, "--set device.name=reference --set train.precision=f16"}};

@@ -56,7 +56,7 @@ class Preparation:
         self.first_note, self.first_finding = len(notes), len(findings)
         for each in self.choices["findings"] if self.choices else ():
             finding(**each)
-        if self.reused:
+        if self.result is not None:
             for text in self.result["notes"]:
                 note(text)
             if self.result["communicates"]:

@@ -60,8 +60,8 @@ class Observation(NamedTuple):
 
 def difference(reading: Reading, whole: Observation, parts: list[Observation]) -> float:
     """Between the gradient of the whole and the one that the trainer would compute from the parts, relative."""
-    if reading.divisor == "count" and any(not each.returned_count and each.value for each in (whole, *parts)):
-        return math.inf  # a sum over no labels is 0
+    if reading.divisor == "count" and not whole.returned_count:
+        return math.inf  # it has a gradient, so it is no sum over no labels
     terms = [(*each.weighted(reading), each.gradient) for each in parts]
     total = sum(weight for _, weight, _ in terms)
     expected = whole.weighted(reading)[0] * whole.gradient
@@ -207,6 +207,7 @@ class SplitCheck:
         if not self.objective.correctable:  # the trainer weights its own losses, so only the model can be at fault
             errors[declared], readings = min(errors.values()), {}
         error, usable = errors[declared], bool(whole.gradient.isfinite().all() and whole.gradient.any())
+        usable = usable and not torch.equal(parts[0].gradient, parts[1].gradient)  # as from a penalty alone
         comparable = usable and not self.isolation.random
         bound = min(self.tolerance, error / 10) if comparable and error > ROUNDING else -1
         fitting = [each for each in readings if errors[each] < bound]
@@ -225,7 +226,7 @@ class SplitCheck:
         elif error <= self.tolerance:
             finding("loss", "ok", f"{self.name} gives the same gradient for a batch and for its parts")
         elif not comparable:
-            reason = "it draws random numbers" if usable else "its gradient is zero or not finite"
+            reason = "it draws random numbers" if usable else "its gradient is constant or not finite"
             finding("loss", "skipped", f"{self.name} was not checked: {reason}")
         else:
             problem = f"{self.name} {DEPENDS}: the gradients of a batch and of its parts differ by {percent(error)}"
