@@ -117,12 +117,9 @@ TEST_F(Refusal, evaluation_split_of_another_shape_is_named_before_a_step_is_trai
 TEST_F(Refusal, run_that_is_refused_leaves_no_directory) {
   const std::string given = " --run-dir " + dir() + "/deep/run ", taken = "$L train " + dir() + "/c.yaml ";
   const std::vector<std::pair<int, std::string>> refused{
-      {3, "--set data.files=[/nowhere/d.h5]"},
-      {3, "--set data.split=none"},
-      {3, "--set eval.split=absent"},
-      {2, "--set batch.global=200"},
-      {6, "--set init.weights=/nowhere/w.h5"},
-      {2, "--set device.name=reference --set train.precision=f16"}};
+      {3, "--set data.files=[/nowhere/d.h5]"}, {3, "--set data.split=none"},
+      {3, "--set eval.split=absent"},          {2, "--set batch.global=200"},
+      {6, "--set init.weights=/nowhere/w.h5"}, {2, "--set device.name=reference --set train.precision=f16"}};
   for (const auto& [code, words] : refused) {
     for (const char* launcher : {"", "$MPI -n 2 "}) {
       const Ran ran = shell(launcher + taken + given + words);
