@@ -1,10 +1,11 @@
-# Fixtures that several test programs share.
-set(sources compress_rig.cpp shell.cpp tiny_run.cpp)
-if(dnnl_FOUND OR LOCKSTEP_CUDA) # compare a backend with the reference
-  list(APPEND sources ops/op_cases.cpp ops/op_cases_convolution.cpp ops/op_cases_image.cpp ops/op_cases_loss.cpp
-              ops/op_cases_sequence.cpp ops/train_once.cpp ops/twin.cpp)
+# Fixtures that several test programs share. There is one library per layer, so that a change to the trainer does not make the
+# sanitizer stages of comm/ and models/ due.
+add_subdirectory(compress)
+if(dnnl_FOUND OR LOCKSTEP_CUDA)
+  add_subdirectory(ops)
 endif()
-add_library(lockstep_test_support STATIC ${sources})
+
+add_library(lockstep_test_support STATIC shell.cpp tiny_run.cpp)
 lockstep_use_profile(lockstep_test_support test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(lockstep_test_support PUBLIC lockstep::trainer)
 

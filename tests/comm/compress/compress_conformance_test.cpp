@@ -8,7 +8,7 @@
 #include "comm/compress/rules.h"
 #include "comm/worlds.h"
 #include "core/error.h"
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 #include "tests/support/rank_counts.h"
 #include "tests/support/refusal.h"
 

@@ -13,7 +13,7 @@
 #include "tests/comm/compress/compress_lab.h"
 #include "tests/comm/sums.h"
 #include "tests/core/backwards_padded.h"
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 
 namespace lockstep::comm::compress::compress_math_test {
 namespace {

@@ -9,7 +9,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/compress/compress_lab.h"
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 
 namespace lockstep::comm::compress::compress_momentum_test {
 namespace {

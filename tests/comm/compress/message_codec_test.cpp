@@ -7,7 +7,7 @@
 #include <numeric>
 
 #include "core/random.h"
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 
 namespace lockstep::comm::message_codec_test {
 

@@ -1,7 +1,7 @@
 // The promises of every compressor over MPI.
 #include <gtest/gtest.h>
 
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 #include "tests/support/mpi_main.h"
 
 namespace lockstep::comm::compress::compress_mpi_test {

@@ -11,7 +11,7 @@
 
 #include "comm/worlds.h"
 #include "core/system/host_name.h"
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 #include "tests/support/scratch_directory.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/partial_files.h"

@@ -5,4 +5,4 @@ lockstep_test(
           sync_conformance_test.cpp
           async_hybrid_test.cpp parameter_server_test.cpp
   SOURCES compressed_rules_test.cpp
-  LINKS lockstep::trainer lockstep_test_support)
+  LINKS lockstep::trainer lockstep_test_compress lockstep_test_support)

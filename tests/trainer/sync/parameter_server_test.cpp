@@ -8,7 +8,7 @@
 
 #include "comm/worlds.h"
 #include "core/random.h"
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 #include "tests/support/scratch_directory.h"
 #include "trainer/sync/async/arrival_log.h"
 #include "trainer/sync/async/parameter_server.h"

@@ -3,4 +3,4 @@ lockstep_test(
   LABELS gpu
   RANKS 1 2
   UNSANITIZED autotune_device_test.cpp compress_exchange_test.cpp device_transport_test.cpp peer_test.cpp
-  LINKS lockstep::comm lockstep_test_support)
+  LINKS lockstep::comm lockstep_test_compress)

@@ -4,7 +4,7 @@
 
 #include "comm/device_transport.h"
 #include "tests/comm/cuda/twins.h"
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 #include "tests/support/mpi_main.h"
 
 namespace lockstep::comm::compress::compress_exchange_test {

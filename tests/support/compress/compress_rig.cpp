@@ -1,4 +1,4 @@
-#include "tests/support/compress_rig.h"
+#include "tests/support/compress/compress_rig.h"
 
 #include <gtest/gtest.h>
 
