@@ -27,7 +27,18 @@ std::string key_value_lines(const RunOutcome& outcome) {
   return lines;
 }
 
-/// A write error, such as a full disk, does not fail the run.
+std::string host_of_current_failure() {
+  try {
+    throw;
+  } catch (const comm::SharedError& error) {
+    return error.host();
+  } catch (const Error&) {
+    return this_host();
+  }
+}
+
+}  // namespace
+
 void write_outcome_files(const std::string& directory, RunOutcome outcome, RunStatus at) {
   if (at.step == 0) {  // this process ran no step, so the checkpoint of an earlier one counts
     const auto step = newest_step(checkpoints_of(directory));
@@ -44,18 +55,6 @@ void write_outcome_files(const std::string& directory, RunOutcome outcome, RunSt
   if (!failure) failure = replace_file(directory + "/.outcome", key_value_lines(outcome));
   if (failure) log::warn("cannot write outcome.json or .outcome in {}: {}", directory, failure.message());
 }
-
-std::string host_of_current_failure() {
-  try {
-    throw;
-  } catch (const comm::SharedError& error) {
-    return error.host();
-  } catch (const Error&) {
-    return this_host();
-  }
-}
-
-}  // namespace
 
 void open_outcome(const std::string& directory, const std::string& launch) {
   write_outcome_files(directory, {.status = "running", .launch = launch}, {});

@@ -6,9 +6,14 @@
 #include <optional>
 #include <string>
 
+#include "trainer/report/run_files.h"
 #include "trainer/run/training.h"
 
 namespace lockstep::trainer {
+
+/// Writes both files, and adds the Slurm job and this host. A write error, such as a full disk, is only
+/// logged.
+void write_outcome_files(const std::string& directory, RunOutcome outcome, RunStatus at);
 
 /// Marks the run as running from the existing checkpoint. This job must hold the lock on `directory`.
 /// `launch` distinguishes the ranks of this launch from those of earlier ones that are still alive.
