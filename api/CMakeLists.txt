@@ -5,10 +5,11 @@ lockstep_sources(
   PROFILE general
   SOURCES command.cpp
           context.cpp
+          script_run.cpp
           status.cpp
           train.cpp
           weights.cpp
-  LINKS MPI::MPI_CXX)
+  LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)
 add_subdirectory(collectives)
 target_compile_definitions(lockstep_shared_general PRIVATE LOCKSTEP_VERSION="${PROJECT_VERSION}")
 target_link_libraries(lockstep_shared PRIVATE lockstep::cli)

@@ -8,6 +8,7 @@
 
 struct lockstep_context {
   std::unique_ptr<lockstep::comm::World> world;
+  int communicator = 0;  ///< Fortran handle of a duplicate of its ranks, from which groups are created
 };
 
 namespace lockstep::api {

@@ -18,6 +18,7 @@ lockstep_library(
           predict.cpp
           recipe.cpp
           report.cpp
+          run.cpp
           scale/scale.cpp
           scale/scale_arguments.cpp
           scale/scale_nodes.cpp
@@ -28,7 +29,7 @@ lockstep_library(
           trained_model.cpp
           version.cpp
   LINKS lockstep::tools
-  PRIVATE_LINKS cxxopts::cxxopts)
+  PRIVATE_LINKS cxxopts::cxxopts nlohmann_json::nlohmann_json)
 # A --set value may contain commas, so only repeated options make a list.
 target_compile_definitions(lockstep_cli_general PRIVATE "CXXOPTS_VECTOR_DELIMITER=char(31)" LOCKSTEP_VERSION="${PROJECT_VERSION}")
 

@@ -49,7 +49,7 @@ struct Command {
 };
 
 extern const Command kBench, kCheck, kData, kDoctor, kEval, kExport, kForecast, kGenerate, kPredict, kReport,
-    kScale, kSlurm, kTrain;
+    kRun, kScale, kSlurm, kTrain;
 
 /// Runs a command line and returns its exit code. An error ends the process.
 int dispatch(int argc, char** argv);

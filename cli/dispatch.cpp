@@ -42,8 +42,8 @@ bool Context::works_alone() const {
 
 namespace {
 
-const Command* const kCommands[] = {&kTrain, &kCheck, &kEval,     &kPredict, &kGenerate, &kExport, &kData,
-                                    &kBench, &kScale, &kForecast, &kReport,  &kSlurm,    &kDoctor};
+const Command* const kCommands[] = {&kTrain, &kRun,   &kCheck, &kEval,     &kPredict, &kGenerate, &kExport,
+                                    &kData,  &kBench, &kScale, &kForecast, &kReport,  &kSlurm,    &kDoctor};
 
 void print_overview() {
   std::printf(

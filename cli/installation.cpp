@@ -23,24 +23,6 @@ constexpr const char* kMallocTunables =
     "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:"
     "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=8388608:glibc.malloc.trim_threshold=1073741824";
 
-[[noreturn]] void exec_python(const Context& context, const Config& config, const std::string& python) {
-  const std::filesystem::path package = shared_directory("python");
-  if (package.empty())
-    throw Error(Fault::config, "the Python package of '" + program_path().string() + "' is missing",
-                "install with `cmake --install`, the .deb or pip instead of copying the executable");
-  std::vector<std::string> words{python, package / "lockstep/_launch.py", program_path()};
-  words.insert(words.end(), context.argv(), context.argv() + context.argc());
-  std::vector<char*> arguments(words.size() + 1);
-  for (std::size_t i = 0; i < words.size(); ++i) arguments[i] = words[i].data();
-  ::setenv("PYTHONHASHSEED", "0", 0);  // a vocabulary built from a set must be the same on all ranks
-  if (!trainer::wants_gpu(config)) ::setenv("GLIBC_TUNABLES", kMallocTunables, 0);
-  trainer::hand_over_signals();
-  ::execvp(python.c_str(), arguments.data());
-  throw Error(Fault::config, "cannot run '" + python + "': " + std::strerror(errno),
-              "install Python and PyTorch (python3 -m pip install torch), or set model.torch.python to an "
-              "interpreter that has PyTorch");
-}
-
 }  // namespace
 
 std::filesystem::path program_path() {
@@ -58,10 +40,33 @@ std::filesystem::path shared_directory(const std::string& name) {
   return {};
 }
 
+void exec_python(const PythonCommand& command) {
+  const std::filesystem::path package = shared_directory("python");
+  if (package.empty())
+    throw Error(Fault::config, "the Python package of '" + program_path().string() + "' is missing",
+                "install with `cmake --install`, the .deb or pip instead of copying the executable");
+  std::vector<std::string> words{command.python, package / "lockstep/_launch.py", program_path()};
+  words.insert(words.end(), command.arguments.begin(), command.arguments.end());
+  std::vector<char*> arguments(words.size() + 1);
+  for (std::size_t i = 0; i < words.size(); ++i) arguments[i] = words[i].data();
+  if (command.on_cpu) ::setenv("GLIBC_TUNABLES", kMallocTunables, 0);
+  trainer::hand_over_signals();
+  ::execvp(command.python.c_str(), arguments.data());
+  throw Error(Fault::config, "cannot run '" + command.python + "': " + std::strerror(errno),
+              "install Python and PyTorch (python3 -m pip install torch), or set " + command.setting +
+                  " to an interpreter that has PyTorch");
+}
+
 void load_python_model(const Context& context, const Config& config, const trainer::ModelUse& use) {
   const auto workload = trainer::workload_of(config);
   const std::optional<std::string> python = workload->needs().python;
-  if (python && trainer::python_frontend() == nullptr) exec_python(context, config, expand_path(*python));
+  if (python && trainer::python_frontend() == nullptr) {
+    ::setenv("PYTHONHASHSEED", "0", 0);  // a vocabulary built from a set must be the same on all ranks
+    exec_python({.python = expand_path(*python),
+                 .setting = "model.torch.python",
+                 .arguments = {context.argv(), context.argv() + context.argc()},
+                 .on_cpu = !trainer::wants_gpu(config)});
+  }
   workload->load(use);
 }
 

@@ -74,5 +74,7 @@ lockstep_library(
           scaling/study_report.cpp
           scaling/tables.cpp
           scaling/traces.cpp
+          script/loop_settings.cpp
+          script/script_command.cpp
   LINKS lockstep::trainer lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)

@@ -8,60 +8,28 @@
 #include <set>
 #include <vector>
 
-#include "comm/compress/compressor.h"
-#include "comm/compress/rules.h"
-#include "comm/exchange_settings.h"
 #include "core/device/backends.h"
 #include "core/device/event_state.h"
 #include "core/random.h"
+#include "tools/script/loop_settings.h"
 #include "trainer/setup/parts.h"
-#include "trainer/setup/schema.h"
 
 namespace lockstep::api {
 namespace {
 
 constexpr double kYear_s = 365.0 * 24 * 3600;
 
-Config default_loop_config() {
-  Schema schema = trainer::trainer_schema();
-  const std::set<std::string> kept{"run", "train", "allreduce", "compress", "exchange", "transport"};
-  std::erase_if(schema.sections, [&](const SectionSchema& section) { return !kept.contains(section.path); });
-  std::erase_if(schema.kinds, [&](const KindSchema& kind) { return !kept.contains(kind.kind); });
-  return Config::parse("{}", "settings", {}, std::move(schema));
-}
-
-void reject_trainer_components(const Config& config) {
-  for (const std::string kind : {"allreduce", "compress"}) {
-    if (config.part_name(kind) == "auto")
-      throw Error(Fault::config, kind + ".name 'auto' needs Lockstep's training loop", "choose one by name");
-  }
-  for (const std::string& name : comm::SlotRules(comm::exchange_options(config, {}).compression).names()) {
-    if (!comm::fits(name, {}))
-      throw Error(Fault::config, "compressor '" + name + "' needs Lockstep's optimizer",
-                  "choose another, such as powersgd, or use `lockstep train`");
-  }
-}
-
-Config with_loop_settings(const Config& base, const char* const* settings) {
-  constexpr std::string_view kKeys[] = {"allreduce.", "compress.", "exchange.", "transport.",
-                                        "run.deadline_s="};
+Config with_setting_list(const Config& base, const char* const* settings) {
   std::vector<std::string> overrides;
-  for (; settings != nullptr && *settings != nullptr; ++settings) {
-    const std::string& setting = overrides.emplace_back(*settings);
-    if (std::ranges::none_of(kKeys, [&](std::string_view key) { return setting.starts_with(key); }))
-      throw Error(Fault::config, "'" + setting + "' does not apply to your own training loop",
-                  "the settings are allreduce.*, compress.*, exchange.*, transport.* and run.deadline_s");
-  }
-  Config config = base.with(overrides);
-  reject_trainer_components(config);
-  return config;
+  for (; settings != nullptr && *settings != nullptr; ++settings) overrides.emplace_back(*settings);
+  return script::with_loop_settings(base, overrides);
 }
 
 }  // namespace
 
 Communicator::Communicator(comm::World& world, const char* const* settings)
     : world_(world),
-      config_(with_loop_settings(default_loop_config(), settings)),
+      config_(with_setting_list(script::default_loop_config(), settings)),
       deadline_s_(std::min(config_.section("run").real("deadline_s"), kYear_s)),
       control_(world.transport(kYear_s)),
       matcher_(make_stream(Device{}, {.name = "match calls"})) {
@@ -69,7 +37,7 @@ Communicator::Communicator(comm::World& world, const char* const* settings)
 }
 
 Config Communicator::configure(const char* const* settings) const {
-  return with_loop_settings(config_, settings);
+  return with_setting_list(config_, settings);
 }
 
 void Communicator::compare(const std::string& call) {
@@ -96,6 +64,11 @@ void Communicator::match(const std::string& call, Timeout timeout) {
     throw Error(Fault::communication, fmt::format("not all ranks reached {} within {} s", call, deadline_s_),
                 "if a rank needs longer between two collectives, increase run.deadline_s");
   result.get();
+}
+
+std::uint64_t Communicator::exclusive_or(std::uint64_t value) {
+  control_.reduce(std::span(&value, 1), std::bit_xor<>());
+  return value;
 }
 
 std::unique_ptr<comm::Collectives> Communicator::connect(const Config& config, Device device) {
@@ -143,9 +116,7 @@ void Communicator::complete(Device device) {
   if (const auto failure = stream(device).record().state()->failure()) throw Error(*failure);
 }
 
-void Communicator::run(const std::string& call, Device device,
-                       const std::function<void(comm::Collectives&, Stream&)>& work) {
-  match(call);
+void Communicator::launch(Device device, const std::function<void(comm::Collectives&, Stream&)>& work) {
   Stream& ordered = stream(device);
   std::unique_ptr<comm::Collectives>& collectives = channel(device).collectives;
   in_order(device, [&] {

@@ -18,6 +18,7 @@ class Communicator {
   /// Collective. `world` must outlive it.
   Communicator(comm::World& world, const char* const* settings);
 
+  [[nodiscard]] int rank() const noexcept { return world_.rank(); }
   [[nodiscard]] int size() const noexcept { return world_.size(); }
   /// Its config with more settings. Throws Fault::config for those that need the trainer.
   [[nodiscard]] Config configure(const char* const* settings) const;
@@ -25,6 +26,8 @@ class Communicator {
   void match(const std::string& call, Timeout timeout = Timeout::deadline);
   /// Collective, blocks; only after match().
   [[nodiscard]] bool on_any_rank(bool condition) { return control_.any(condition); }
+  /// Collective, blocks; only after match(). The XOR of the values of all ranks.
+  [[nodiscard]] std::uint64_t exclusive_or(std::uint64_t value);
   /// Collective; only after match(). A new connection. Ranks that share a GPU default to MPI.
   [[nodiscard]] std::unique_ptr<comm::Collectives> connect(const Config& config, Device device);
 
@@ -38,9 +41,8 @@ class Communicator {
   [[nodiscard]] Stream& stream(Device device);
   /// Waits for the host stream, but not for that of a GPU. Throws the failure of either.
   void complete(Device device);
-  /// Collective. Matches `call`, enqueues `work` and completes it.
-  void run(const std::string& call, Device device,
-           const std::function<void(comm::Collectives&, Stream&)>& work);
+  /// Collective; only after match(). Enqueues `work` and completes it.
+  void launch(Device device, const std::function<void(comm::Collectives&, Stream&)>& work);
 
  private:
   struct Channel {

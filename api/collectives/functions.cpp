@@ -1,5 +1,6 @@
 // The functions of lockstep/collectives.h: argument checks and conversions.
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
 #include <set>
@@ -62,8 +63,38 @@ void run_collective(lockstep_comm* handle, const std::string& name, FlatSpan dat
   const std::string call =
       fmt::format("{} of {} {} on {}", name, data.count, name_of(data.dtype), backend_of(data.device).name);
   Communicator& ranks = pointee(handle, "comm").ranks;
-  if (data.count == 0) return ranks.match(tagged(call, tag));
-  ranks.run(tagged(call, tag), data.device, work);
+  ranks.match(tagged(call, tag));
+  if (data.count > 0) ranks.launch(data.device, work);
+}
+
+/// `counts` elements per rank, or equal shares if it is null. They must add up to `total`.
+comm::Chunks chunks_with(const std::int64_t* counts, int ranks, std::int64_t total) {
+  comm::Chunks chunks{comm::rank_order(ranks), {0}};
+  for (int rank = 0; rank < ranks; ++rank) {
+    const std::int64_t count = counts != nullptr ? counts[rank] : total / ranks;
+    if (count < 0) throw Error(Fault::config, "a count is negative");
+    chunks.bounds.push_back(chunks.bounds.back() + count);
+  }
+  if (chunks.bounds.back() != total)
+    throw Error(Fault::config,
+                fmt::format("the buffer has {} elements, but the parts of its {} ranks have {} in total",
+                            total, ranks, chunks.bounds.back()));
+  return chunks;
+}
+
+FlatSpan part_for_rank(FlatSpan data, const comm::Chunks& chunks, int rank) {
+  const auto bounds = chunks.bounds.begin() + rank;
+  return data.part(bounds[0], bounds[1] - bounds[0]);
+}
+
+/// Both ends of a message compute this, so the values of a consistent all-to-all cancel.
+std::uint64_t message_hash(int from, int to, const FlatSpan& data) {
+  return name_hash(fmt::format("{} {} {}", from, to, data.count));
+}
+
+void require_summable(const FlatSpan& data, const std::string& collective) {
+  if (data.dtype == Dtype::u8 || data.dtype == Dtype::u16)
+    throw Error(Fault::config, collective + " does not support unsigned integers", "convert them to I32");
 }
 
 SlotLayout gradient_layout(const lockstep_parameter* parameters, std::int64_t count) {
@@ -141,8 +172,7 @@ int lockstep_comm_stream(lockstep_comm* comm, int gpu, void** stream) {
 int lockstep_allreduce(lockstep_comm* comm, const lockstep_buffer* buffer, const char* tag) {
   return guarded([&] {
     const FlatSpan data = buffer_span(buffer);
-    if (data.dtype == Dtype::u8 || data.dtype == Dtype::u16)
-      throw Error(Fault::config, "all-reduce does not support unsigned integers", "convert them to I32");
+    require_summable(data, "all-reduce");
     run_collective(comm, "all-reduce", data, tag,
                    [&](auto& ranks, Stream& stream) { ranks.sum(data, stream); });
   });
@@ -165,6 +195,46 @@ int lockstep_broadcast(lockstep_comm* comm, const lockstep_buffer* buffer, int r
       throw Error(Fault::config, fmt::format("root rank {} is not between 0 and {}", root, size - 1));
     run_collective(comm, fmt::format("broadcast from rank {}", root), data, tag,
                    [&](auto& ranks, Stream& stream) { ranks.broadcast(data, root, stream); });
+  });
+}
+
+int lockstep_reduce_scatter(lockstep_comm* comm, const lockstep_buffer* buffer, const int64_t* counts,
+                            const char* tag) {
+  return guarded([&] {
+    const FlatSpan data = buffer_span(buffer);
+    require_summable(data, "reduce-scatter");
+    const comm::Chunks chunks = chunks_with(counts, pointee(comm, "comm").ranks.size(), data.count);
+    const std::uint64_t parts = name_hash(fmt::format("{}", fmt::join(chunks.bounds, " ")));
+    run_collective(comm, fmt::format("reduce-scatter with parts {:x}", parts), data, tag,
+                   [&](auto& ranks, Stream& stream) { ranks.reduce_scatter(data, chunks, stream); });
+  });
+}
+
+int lockstep_alltoall(lockstep_comm* comm, const lockstep_buffer* input, const int64_t* input_counts,
+                      const lockstep_buffer* output, const int64_t* output_counts, const char* tag) {
+  return guarded([&] {
+    const FlatSpan source = buffer_span(input), target = buffer_span(output);
+    if (source.dtype != target.dtype || source.device != target.device)
+      throw Error(Fault::config, "the input and the output of an all-to-all differ in dtype or device");
+    Communicator& ranks = pointee(comm, "comm").ranks;
+    const comm::Chunks sent = chunks_with(input_counts, ranks.size(), source.count);
+    const comm::Chunks received = chunks_with(output_counts, ranks.size(), target.count);
+    std::vector<comm::Send> sends;
+    std::vector<comm::Recv> receives;
+    std::uint64_t messages = 0;
+    for (int peer = 0; peer < ranks.size(); ++peer) {
+      sends.push_back({peer, part_for_rank(source, sent, peer)});
+      receives.push_back({peer, part_for_rank(target, received, peer)});
+      messages ^= message_hash(ranks.rank(), peer, sends.back().data) ^
+                  message_hash(peer, ranks.rank(), receives.back().data);
+    }
+    ranks.match(tagged(
+        fmt::format("all-to-all of {} on {}", name_of(source.dtype), backend_of(source.device).name), tag));
+    if (ranks.exclusive_or(messages) != 0)
+      throw Error(Fault::config,
+                  "mismatched collectives: the counts of an all-to-all differ between the ranks",
+                  "each rank must expect as many elements from a peer as that peer sends to it");
+    ranks.launch(source.device, [&](auto& all, Stream& stream) { all.exchange(sends, receives, stream); });
   });
 }
 

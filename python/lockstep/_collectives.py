@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import torch
 
 from ._abi import CPU, DTYPES
-from ._job import HOST, Buffer, allgather_object, broadcast_object, gather_integers, job, rank, size
+from ._job import HOST, Buffer, Group, allgather_object, broadcast_object, gather_integers, job, rank, size
 from ._library import LockstepError
 
 DTYPE_CODES = {dtype: code for code, dtype in DTYPES.items()}
@@ -42,13 +42,13 @@ def divisor(op: ReduceOp) -> int:
 class Channel:
     """Where the library takes the tensors of a device: on that GPU if it was built with CUDA, else on the host."""
 
-    def __init__(self, device: torch.device) -> None:
-        handle = c_void_p()
+    def __init__(self, device: torch.device, group: Group | None = None) -> None:
+        self.group, handle = group or job(), c_void_p()
         if device.type == "cuda":
             with torch.cuda.device(device):
-                job().call("comm_stream", device.index, byref(handle))
+                self.group.call("comm_stream", device.index, byref(handle))
         self.stream = torch.cuda.ExternalStream(handle.value, device) if handle else None
-        self.device = device if handle or job().alone else CPU
+        self.device = device if handle or self.group.alone else CPU
         self.gpu: int = device.index if handle else HOST
 
     @contextlib.contextmanager
@@ -70,7 +70,7 @@ class Channel:
     def call(self, function: str, data: torch.Tensor, *arguments: object, tag: str) -> None:
         buffer = Buffer(data.data_ptr(), data.numel(), DTYPE_CODES[data.dtype], self.gpu)
         with self.ordered():
-            job().call(function, byref(buffer), *arguments, tag.encode())
+            self.group.call(function, byref(buffer), *arguments, tag.encode())
 
 
 class _Differentiable(torch.autograd.Function):

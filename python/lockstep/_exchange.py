@@ -13,7 +13,7 @@ import torch
 from . import _abi
 from ._buckets import Bucket
 from ._collectives import DTYPE_CODES, Channel
-from ._job import allgather_object, job, setting_list
+from ._job import Group, job, setting_list
 from ._library import check, library
 from ._messages import with_status
 
@@ -33,24 +33,31 @@ def _real_shape(tensor: torch.Tensor) -> list[int]:
     return [*leading, 2 * last if tensor.is_complex() else last]
 
 
-def _free_abandoned() -> None:
+def _free_abandoned(group: Group) -> None:
     """Freeing is collective, so the garbage collector cannot do it."""
-    exchanges = list(job().exchanges)
-    for exchange, *abandoned in zip(exchanges, *allgather_object([each.owner() is None for each in exchanges])):
+    exchanges = list(group.exchanges)
+    for exchange, *abandoned in zip(exchanges, *group.allgather_object([each.owner() is None for each in exchanges])):
         if all(abandoned):
             exchange.free()
 
 
 class Exchange:
-    def __init__(self, owner: object, parameters: Mapping[str, torch.Tensor], settings: Mapping[str, object]) -> None:
-        _free_abandoned()
+    def __init__(
+        self,
+        owner: object,
+        parameters: Mapping[str, torch.Tensor],
+        settings: Mapping[str, object],
+        group: Group | None = None,
+    ) -> None:
+        self.group = group or job()
+        _free_abandoned(self.group)
         self.owner, self.names, self.handle = weakref.ref(owner), list(parameters), c_void_p()
-        self.channel = Channel(parameters[self.names[0]].device)
+        self.channel = Channel(parameters[self.names[0]].device, self.group)
         specs = [_abi.parameter(name, _real_shape(each)) for name, each in parameters.items()]
         layout = (_abi.Parameter * len(specs))(*specs), c_int64(len(specs)), self.channel.gpu
         with self.channel.ordered():
-            job().call("exchange_create", *layout, setting_list(settings), byref(self.handle))
-        job().exchanges.append(self)
+            self.group.call("exchange_create", *layout, setting_list(settings), byref(self.handle))
+        self.group.exchanges.append(self)
         library().lockstep_exchange_describe.restype = POINTER(Info)
         library().lockstep_exchange_bytes_sent.restype = c_int64
         info, device = library().lockstep_exchange_describe(self.handle).contents, self.channel.device
@@ -77,7 +84,7 @@ class Exchange:
     def free(self) -> None:
         self.wait_for_readers()
         self.call("free")
-        job().exchanges.remove(self)
+        self.group.exchanges.remove(self)
 
     def bytes_sent(self) -> int:
         return int(library().lockstep_exchange_bytes_sent(self.handle))
@@ -100,7 +107,7 @@ class Exchange:
             factor = torch.where(finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan)
         if self.compresses and rate > 0:
             for name in [name for name in self.names if name not in gradients or name in self.deferred]:
-                released = self.views[name] * (0 if name in gradients else rate / job().place.size)
+                released = self.views[name] * (0 if name in gradients else rate / self.group.place.size)
                 self.deferred[name] = torch.where(finite, released, self.deferred[name] if name in self.deferred else 0)
         for bucket in self.buckets:
             bucket.unpack(gradients, factor)
@@ -113,7 +120,7 @@ class Exchange:
             mine[tensor.contents.name.decode()] = tensor.contents.view().clone()
 
         self.call("save", _abi.OnTensor(with_status(visit)), None)
-        tensors = {name: tensor for each in allgather_object(mine) for name, tensor in each.items()}
+        tensors = {name: tensor for each in self.group.allgather_object(mine) for name, tensor in each.items()}
         deferred = {name: tensor.cpu() for name, tensor in self.deferred.items()}
         return {"order": list(self.names), "tensors": tensors, "deferred": deferred}
 

@@ -10,13 +10,14 @@ import os
 import pickle
 import sys
 from array import array
-from collections.abc import Mapping
-from ctypes import Array, Structure, addressof, byref, c_char, c_char_p, c_int32, c_int64, c_void_p, sizeof
+from collections.abc import Mapping, Sequence
+from ctypes import Array, Structure, addressof, byref, c_char, c_char_p, c_int, c_int32, c_int64, c_void_p, sizeof
 from typing import Any, NamedTuple, NoReturn, TypeVar, cast
 
 from ._library import LockstepError, check, library
 
 T = TypeVar("T")
+G = TypeVar("G", bound="Group")
 I32, U8, HOST = 5, 7, -1  # include/lockstep/collectives.h
 PARENT = "LOCKSTEP_PARENT_RANK"  # gives spawned workers the Place of their rank
 
@@ -32,23 +33,80 @@ class Place(NamedTuple):
     local_size: int = 1  # 0: the local values are not known yet
 
 
-class Job:
+class Group:
+    """Ranks that communicate with each other: a lockstep_context and its lockstep_comm. One thread at a time."""
+
     def __init__(self, place: Place, process: int) -> None:
         """Only `process` may communicate. It is 0 in a spawned worker."""
         self.place, self.process = place, process
         self.context, self.comm = c_void_p(), c_void_p()
-        self.optimizers = 0
         self.exchanges: list[Any] = []
-        self.overwritten: list[Any] = []  # initial weights, until the first step; see _replicas.py
 
-    def visible_place(self) -> Place:
-        """What rank() and size() report."""
-        return self.place
+    @classmethod
+    def connect(cls: type[G], context: c_void_p, settings: Mapping[str, object]) -> G:
+        """Collective. Takes ownership of `context`."""
+        group = cls(Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)), os.getpid())
+        try:
+            check(library().lockstep_comm_create(context, setting_list(settings), byref(group.comm)))
+        except LockstepError:
+            library().lockstep_finalize(context)
+            raise
+        group.context = context
+        return group
+
+    def subgroup(self, ranks: Sequence[int], settings: Mapping[str, object]) -> Group:
+        """Collective over `ranks` only. They may be all ranks, for use by another thread."""
+        context = c_void_p()
+        check(library().lockstep_init_group(self.context, (c_int * len(ranks))(*ranks), len(ranks), byref(context)))
+        return Group.connect(context, settings)
+
+    def close(self) -> None:
+        """Collective, with no timeout."""
+        for exchange in self.exchanges:
+            exchange.wait_for_readers()
+        self.call("comm_free")
+        library().lockstep_finalize(self.context)
+        self.context, self.comm = c_void_p(), c_void_p()
 
     @property
     def alone(self) -> bool:
         """Whether collectives bypass the library, and so take tensors on any device."""
         return False
+
+    def require_active(self) -> None:
+        if self.process != os.getpid():
+            kind = "forked" if self.process else "spawned"
+            raise LockstepError(f"a {kind} process cannot communicate", "call collectives outside DataLoader workers")
+
+    def call(self, function: str, *arguments: object) -> None:
+        self.require_active()
+        check(getattr(library(), "lockstep_" + function)(self.comm, *arguments))
+
+    def gather_integers(self, value: int, tag: str) -> list[int]:
+        mine, everyone = c_int64(value), (c_int64 * self.visible_place().size)()
+        self.call("allgather", _bytes_of(mine), everyone, tag.encode())
+        return list(everyone)
+
+    def allgather_object(self, obj: T) -> list[T]:
+        pickled = pickle.dumps(obj)
+        block = c_char * max(self.gather_integers(len(pickled), "allgather_object"))
+        mine, everyone = block(), (block * self.visible_place().size)()
+        mine.raw = pickled
+        self.call("allgather", _bytes_of(mine), everyone, b"allgather_object")
+        return [pickle.loads(each) for each in everyone]
+
+    def visible_place(self) -> Place:
+        """What rank() and size() report."""
+        return self.place
+
+
+class Job(Group):
+    """The ranks of lockstep.init()."""
+
+    def __init__(self, place: Place, process: int) -> None:
+        super().__init__(place, process)
+        self.optimizers = 0
+        self.overwritten: list[Any] = []  # initial weights, until the first step; see _replicas.py
 
     @property
     def synchronises_norm(self) -> bool:
@@ -61,16 +119,11 @@ class Job:
     def require_active(self) -> None:
         if self is not _current:
             raise LockstepError("lockstep.shutdown() has been called")
-        if not self.active:
-            kind = "forked" if self.process else "spawned"
-            raise LockstepError(f"a {kind} process cannot communicate", "call collectives outside DataLoader workers")
-
-    def call(self, function: str, *arguments: object) -> None:
-        self.require_active()
-        check(getattr(library(), "lockstep_" + function)(self.comm, *arguments))
+        super().require_active()
 
 
 _current: Job | None = None
+default_settings: dict[str, str] = {}  # of init(): those of `lockstep run --set`
 
 
 def current() -> Job | None:
@@ -114,18 +167,12 @@ def init(comm: Any = None, *, settings: Mapping[str, object] | None = None) -> N
         raise LockstepError("comm is not an mpi4py communicator", "for a subset of ranks, use MPI.COMM_WORLD.Split()")
     with contextlib.suppress(ModuleNotFoundError):
         importlib.import_module("torch")  # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
-    context, handle, texts = c_void_p(), c_void_p(), setting_list(settings or {})
+    context = c_void_p()
     if comm is None:
         check(library().lockstep_init_world(byref(context)))
     else:
         check(library().lockstep_init_fortran(comm.py2f(), byref(context)))
-    try:
-        check(library().lockstep_comm_create(context, texts, byref(handle)))
-    except LockstepError:
-        library().lockstep_finalize(context)
-        raise
-    started = Job(Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)), os.getpid())
-    started.context, started.comm = context, handle
+    started = Job.connect(context, {**default_settings, **(settings or {})})
     begin(started)
     _install_exit_handlers(started)
 
@@ -134,10 +181,7 @@ def shutdown() -> None:
     """Waits for all ranks and disconnects them. It runs automatically at exit."""
     global _current
     if _current is not None and _current.context and _current.active:
-        for exchange in _current.exchanges:
-            exchange.wait_for_readers()
-        _current.call("comm_free")
-        library().lockstep_finalize(_current.context)
+        _current.close()
         _current = None
         os.environ.pop(PARENT, None)
 
@@ -224,9 +268,7 @@ def _bytes_of(data: Any) -> object:
 
 
 def gather_integers(value: int, tag: str) -> list[int]:
-    mine, everyone = c_int64(value), (c_int64 * size())()
-    job().call("allgather", _bytes_of(mine), everyone, tag.encode())
-    return list(everyone)
+    return job().gather_integers(value, tag)
 
 
 def allreduce_counts(counts: array[int], tag: str) -> None:
@@ -245,9 +287,4 @@ def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None) -> T:
 
 def allgather_object(obj: T, name: str | None = None) -> list[T]:
     """Returns the objects of all ranks, in rank order."""
-    pickled = pickle.dumps(obj)
-    block = c_char * max(gather_integers(len(pickled), "allgather_object"))
-    mine, everyone = block(), (block * size())()
-    mine.raw = pickled
-    job().call("allgather", _bytes_of(mine), everyone, b"allgather_object")
-    return [pickle.loads(each) for each in everyone]
+    return job().allgather_object(obj)

@@ -29,8 +29,8 @@ def reject(problem: str, hint: str) -> None:
     sys.exit(2)
 
 
-def require_torch(program: str) -> None:
-    other = "set model.torch.python to an interpreter that has it"
+def require_torch(program: str, setting: str) -> None:
+    other = "set %s to an interpreter that has it" % setting
     if sys.hexversion < 0x03090000:
         reject("'%s' is older than Python 3.9" % sys.executable, "install a newer Python with PyTorch, or " + other)
     import lockstep  # noqa: F401  (preloads the C++ runtime of a conda build)
@@ -49,16 +49,23 @@ def require_torch(program: str) -> None:
 
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
-    if not (is_rank_zero() and os.isatty(2)):
+    runs_script = sys.argv[2] == "run"
+    if not runs_script and not (is_rank_zero() and os.isatty(2)):
         os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     package = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]
-    require_torch(sys.argv[1])  # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
+    # First, so that PyTorch gets its own NCCL, cuDNN and OpenMP.
+    require_torch(sys.argv[1], "--python" if runs_script else "model.torch.python")
 
-    from lockstep._frontend import run_command
     from lockstep._library import LockstepError
 
     try:
+        if runs_script:
+            from lockstep._run.launcher import run_script
+
+            sys.exit(run_script(sys.argv[3], sys.argv[4:]))
+        from lockstep._frontend import run_command
+
         sys.exit(run_command(sys.argv[1:]))
     except LockstepError as error:
         reject(error.message, error.hint)

@@ -1,0 +1,54 @@
+// What `lockstep run` needs besides the public API (python/lockstep/_run/): the lock and the outcome of its
+// run directory, which are those of `lockstep train`, and the heartbeat.
+#include <cstdio>
+#include <nlohmann/json.hpp>
+#include <string>
+
+#include "api/call.h"
+#include "comm/transport/rank_loss.h"
+#include "comm/worlds.h"
+#include "trainer/files/run_lock.h"
+#include "trainer/run/outcome_file.h"
+
+/// For rank 0. Creates or continues the run directory, and locks it until the process ends. `path` stays
+/// valid as long.
+extern "C" int lockstep_private_open_run(const char* wanted, const char* name, const char* config,
+                                         const char* launch, const char** path) {
+  using namespace lockstep;
+  return api::guarded([&] {
+    static std::string directory;
+    static trainer::RunLock lock({.on_loss = [] {
+      std::fprintf(stderr, "\nlockstep: busy error: another job has taken over the run directory\n");
+      comm::abort_job(static_cast<int>(Fault::busy));
+    }});
+    directory = trainer::make_run_directory(wanted, name, true, config, &lock);
+    trainer::open_outcome(directory, launch);
+    *path = directory.c_str();
+  });
+}
+
+/// `fields` is a JSON object with keys of outcome.json. Only the first result of a launch is recorded.
+extern "C" int lockstep_private_end_run(const char* directory, const char* fields) {
+  using namespace lockstep;
+  return api::guarded([&] {
+    const auto given = nlohmann::json::parse(fields);
+    const trainer::RunOutcome recorded = trainer::read_outcome(directory);
+    if (recorded.status != "running" || recorded.launch != given.value("launch", "")) return;
+    trainer::write_outcome_files(directory,
+                                 {.status = given.value("status", ""),
+                                  .exit_code = given.value("exit_code", 0),
+                                  .reason = given.value("reason", ""),
+                                  .error = given.value("error", ""),
+                                  .hint = given.value("hint", ""),
+                                  .launch = recorded.launch,
+                                  .failed_host = given.value("failed_host", "")},
+                                 {.step = given.value("step", std::int64_t{0})});
+  });
+}
+
+/// The host of a rank that was lost, or "". Valid until this thread's next call.
+extern "C" const char* lockstep_private_lost_host(const lockstep_context* context) {
+  thread_local std::string host;
+  host = lockstep::comm::lost_host(*context->world);
+  return host.c_str();
+}

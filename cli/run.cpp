@@ -1,0 +1,104 @@
+// lockstep run [OPTIONS] train.py [ARGUMENT...]
+//
+// Checks the options and becomes Python. python/lockstep/_run/ launches and supervises the script.
+#include <algorithm>
+#include <array>
+#include <cstdlib>
+#include <cxxopts.hpp>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "cli/command.h"
+#include "cli/config_file.h"
+#include "cli/installation.h"
+#include "tools/script/loop_settings.h"
+#include "tools/script/script_command.h"
+#include "trainer/run/signals.h"
+
+namespace lockstep::cli {
+
+namespace {
+
+cxxopts::Options script_run_usage() {
+  cxxopts::Options options("lockstep run",
+                           "Runs a script that was written for torchrun, in one process or under mpirun / "
+                           "srun.\nSee docs/guides/scripts.md.\n");
+  options.custom_help("[OPTION...] SCRIPT.py | -m MODULE [ARGUMENT...]");
+  options.add_options()  //
+      ("s,set", "a setting of allreduce.*, compress.*, exchange.*, transport.* or run.deadline_s",
+       cxxopts::value<std::vector<std::string>>())  //
+      ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
+       cxxopts::value<std::string>()->default_value(""))  //
+      ("steps", "end the script after this many optimizer steps",
+       cxxopts::value<std::int64_t>())  //
+      ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
+       cxxopts::value<std::string>()->default_value("lockstep"))                              //
+      ("python", "the interpreter", cxxopts::value<std::string>()->default_value("python3"))  //
+      ("h,help", "show this help");
+  return options;
+}
+
+/// The index of the script, of -m or of `--`. The options after it belong to the script.
+int end_of_run_options(const Context& context) {
+  constexpr std::array<std::string_view, 6> kWithValue{"-s",      "--set",         "--run-dir",
+                                                       "--steps", "--cpu-backend", "--python"};
+  int index = 1;
+  while (index < context.argc()) {
+    const std::string_view word = context.argv()[index];
+    if (!word.starts_with('-') || word == "-m" || word == "--module" || word == "--") break;
+    index += std::ranges::find(kWithValue, word) == kWithValue.end() ? 1 : 2;
+  }
+  return std::min(index, context.argc());
+}
+
+/// Looks for the drivers' device files. Asking PyTorch would initialise CUDA before the script has had a
+/// chance to set CUDA_VISIBLE_DEVICES.
+bool may_have_accelerator() {
+  const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES");
+  if (visible != nullptr && (*visible == '\0' || *visible == '-')) return false;
+  constexpr std::array kDevices{"/dev/nvidiactl", "/dev/nvmap",  "/dev/kfd",      "/dev/dxg",
+                                "/dev/accel",     "/dev/accel0", "/dev/davinci0", "/dev/dri/renderD128"};
+  std::error_code unknown;
+  return std::ranges::any_of(kDevices,
+                             [&](const char* path) { return std::filesystem::exists(path, unknown); });
+}
+
+/// The fields of Options in python/lockstep/_run/options.py.
+nlohmann::json script_run_options(const cxxopts::ParseResult& words, const script::ScriptCommand& command) {
+  const Config config = script::with_loop_settings(script::default_loop_config(), overrides_of(words));
+  const std::int64_t steps = words.count("steps") > 0 ? words["steps"].as<std::int64_t>() : 0;
+  if (words.count("steps") > 0 && steps < 1)
+    throw Error(Fault::config, "--steps must be at least 1", "omit it to run the whole script");
+  const auto backend = words["cpu-backend"].as<std::string>();
+  if (backend != "lockstep" && backend != "gloo")
+    throw Error(Fault::config, "unknown CPU backend '" + backend + "'", "use lockstep or gloo");
+  return {{"name", command.name()},
+          {"run_directory", path_word(words, "run-dir")},
+          {"settings", overrides_of(words)},
+          {"deadline_s", config.section("run").real("deadline_s")},
+          {"steps", steps},
+          {"cpu_backend", backend},
+          {"accelerator", may_have_accelerator()}};
+}
+
+int run_script(Context& context) {
+  const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
+  int end = end_of_run_options(context);
+  const auto words = parse_words(script_run_usage(), Context(end, context.argv()));
+  if (!words) return 0;
+  if (end < context.argc() && std::string_view(context.argv()[end]) == "--") ++end;
+  const script::ScriptCommand command({context.argv() + end, context.argv() + context.argc()});
+  command.require_file();
+  std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
+  arguments.insert(arguments.end(), command.words().begin(), command.words().end());
+  exec_python({.python = path_word(*words, "python"),
+               .setting = "--python",
+               .arguments = arguments,
+               .on_cpu = !may_have_accelerator()});
+}
+
+}  // namespace
+
+const Command kRun{"run", "run a PyTorch script that was written for torchrun", run_script};
+
+}  // namespace lockstep::cli

@@ -1,0 +1,50 @@
+#include "tools/script/loop_settings.h"
+
+#include <algorithm>
+#include <array>
+#include <set>
+
+#include "comm/compress/compressor.h"
+#include "comm/compress/rules.h"
+#include "comm/exchange_settings.h"
+#include "trainer/setup/schema.h"
+
+namespace lockstep::script {
+namespace {
+
+void reject_trainer_components(const Config& config) {
+  for (const std::string kind : {"allreduce", "compress"}) {
+    if (config.part_name(kind) == "auto")
+      throw Error(Fault::config, kind + ".name 'auto' needs Lockstep's training loop", "choose one by name");
+  }
+  for (const std::string& name : comm::SlotRules(comm::exchange_options(config, {}).compression).names()) {
+    if (!comm::fits(name, {}))
+      throw Error(Fault::config, "compressor '" + name + "' needs Lockstep's optimizer",
+                  "choose another, such as powersgd, or use `lockstep train`");
+  }
+}
+
+}  // namespace
+
+Config default_loop_config() {
+  Schema schema = trainer::trainer_schema();
+  const std::set<std::string> kept{"run", "train", "allreduce", "compress", "exchange", "transport"};
+  std::erase_if(schema.sections, [&](const SectionSchema& section) { return !kept.contains(section.path); });
+  std::erase_if(schema.kinds, [&](const KindSchema& kind) { return !kept.contains(kind.kind); });
+  return Config::parse("{}", "settings", {}, std::move(schema));
+}
+
+Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides) {
+  constexpr std::array<std::string_view, 5> kKeys{"allreduce.", "compress.", "exchange.", "transport.",
+                                                  "run.deadline_s="};
+  for (const std::string& setting : overrides) {
+    if (std::ranges::none_of(kKeys, [&](std::string_view key) { return setting.starts_with(key); }))
+      throw Error(Fault::config, "'" + setting + "' does not apply to your own training loop",
+                  "the settings are allreduce.*, compress.*, exchange.*, transport.* and run.deadline_s");
+  }
+  Config config = base.with(overrides);
+  reject_trainer_components(config);
+  return config;
+}
+
+}  // namespace lockstep::script

@@ -1,0 +1,17 @@
+// The settings of programs that have their own training loop: scripts under `lockstep run`, and callers of
+// lockstep/collectives.h.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "core/config/options.h"
+
+namespace lockstep::script {
+
+[[nodiscard]] Config default_loop_config();
+
+/// `base` with "key=value" overrides. Throws Fault::config for settings that need Lockstep's trainer.
+[[nodiscard]] Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides);
+
+}  // namespace lockstep::script
