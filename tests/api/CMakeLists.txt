@@ -1,5 +1,5 @@
 # liblockstep as its users see it: these tests link only the shared library.
-add_executable(test_api main.cpp collectives_test.cpp errors_test.cpp training_test.cpp)
+add_executable(test_api main.cpp collectives_test.cpp errors_test.cpp groups_test.cpp training_test.cpp)
 lockstep_use_profile(test_api test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(test_api PRIVATE lockstep_shared MPI::MPI_CXX lockstep_sanitizer_defaults)
 
