@@ -3,48 +3,123 @@
 import importlib
 from typing import TYPE_CHECKING
 
-from ._job import allgather_object, barrier, broadcast_object, init, is_initialized, local_rank, local_size
-from ._job import rank, shutdown, size
+from ._horovod.process_sets import ProcessSet, add_process_set, global_process_set, remove_process_set
+from ._horovod.queries import ccl_built, cross_rank, cross_size, cuda_built, ddl_built, gloo_built, gloo_enabled
+from ._horovod.queries import is_homogeneous, mpi_built, mpi_enabled, mpi_threads_supported, nccl_built, rocm_built
+from ._job import allgather_object, barrier, broadcast_object, init, is_initialized, local_rank, local_size, rank
+from ._job import shutdown, size
 from ._library import LockstepError
+from ._stop import should_stop
+
+HorovodInternalError = LockstepError
+
+_TORCH_MODULES = (
+    "._horovod.reduction",
+    "._horovod.compression",
+    "._collectives",
+    "._horovod.calls",
+    "._horovod.asynchronous",
+    "._batch_norm",
+    "._optimizer",
+)
+_TIMELINE = "use torch.profiler"
+_ABSENT = {
+    "join": "give all ranks equally many batches, as DistributedSampler does, or call step() without a backward pass",
+    "elastic": "save checkpoints, and let `lockstep slurm` restart the script after a failure",
+    "run": "start the script with mpirun or srun",
+    "start_timeline": _TIMELINE,
+    "stop_timeline": _TIMELINE,
+}
 
 if TYPE_CHECKING:
     from ._batch_norm import SyncBatchNorm
-    from ._collectives import Average, Sum, allgather, allreduce, allreduce_, broadcast, broadcast_
-    from ._collectives import broadcast_optimizer_state, broadcast_parameters
-    from ._optimizer import Compression, DistributedOptimizer
+    from ._collectives import allgather, allreduce, allreduce_, broadcast, broadcast_, broadcast_optimizer_state
+    from ._collectives import broadcast_parameters
+    from ._horovod.asynchronous import allgather_async, allreduce_async, allreduce_async_, alltoall_async
+    from ._horovod.asynchronous import broadcast_async, broadcast_async_, grouped_allgather_async
+    from ._horovod.asynchronous import grouped_allreduce_async, grouped_allreduce_async_, grouped_reducescatter_async
+    from ._horovod.asynchronous import poll, reducescatter_async, sparse_allreduce_async, synchronize
+    from ._horovod.calls import alltoall, grouped_allgather, grouped_allreduce, grouped_allreduce_
+    from ._horovod.calls import grouped_reducescatter, reducescatter
+    from ._horovod.compression import Compression
+    from ._horovod.reduction import Adasum, Average, Max, Min, Product, Sum
+    from ._optimizer import DistributedOptimizer
 else:
 
     def __getattr__(name):
         """Imports PyTorch only when a name that needs it is used."""
-        if name not in __all__:
-            raise AttributeError(f"module 'lockstep' has no attribute '{name}'")
-        modules = {"Compression": "._optimizer", "DistributedOptimizer": "._optimizer", "SyncBatchNorm": "._batch_norm"}
-        module = modules.get(name, "._collectives")
-        return globals().setdefault(name, getattr(importlib.import_module(module, __name__), name))
+        for module in _TORCH_MODULES if name in __all__ else ():
+            if name in (names := vars(importlib.import_module(module, __name__))):
+                return globals().setdefault(name, names[name])
+        remedy = f": Horovod's {name} is not available; {_ABSENT[name]}" if name in _ABSENT else ""
+        raise AttributeError(f"module 'lockstep' has no attribute '{name}'{remedy}")
 
 
 __all__ = [
+    "Adasum",
     "Average",
     "Compression",
     "DistributedOptimizer",
+    "HorovodInternalError",
     "LockstepError",
+    "Max",
+    "Min",
+    "ProcessSet",
+    "Product",
     "Sum",
     "SyncBatchNorm",
+    "add_process_set",
     "allgather",
+    "allgather_async",
     "allgather_object",
     "allreduce",
     "allreduce_",
+    "allreduce_async",
+    "allreduce_async_",
+    "alltoall",
+    "alltoall_async",
     "barrier",
     "broadcast",
     "broadcast_",
+    "broadcast_async",
+    "broadcast_async_",
     "broadcast_object",
     "broadcast_optimizer_state",
     "broadcast_parameters",
+    "ccl_built",
+    "cross_rank",
+    "cross_size",
+    "cuda_built",
+    "ddl_built",
+    "global_process_set",
+    "gloo_built",
+    "gloo_enabled",
+    "grouped_allgather",
+    "grouped_allgather_async",
+    "grouped_allreduce",
+    "grouped_allreduce_",
+    "grouped_allreduce_async",
+    "grouped_allreduce_async_",
+    "grouped_reducescatter",
+    "grouped_reducescatter_async",
     "init",
+    "is_homogeneous",
     "is_initialized",
     "local_rank",
     "local_size",
+    "mpi_built",
+    "mpi_enabled",
+    "mpi_threads_supported",
+    "nccl_built",
+    "poll",
     "rank",
+    "reducescatter",
+    "reducescatter_async",
+    "remove_process_set",
+    "rocm_built",
+    "should_stop",
     "shutdown",
     "size",
+    "sparse_allreduce_async",
+    "synchronize",
 ]

@@ -15,7 +15,7 @@ from torch import nn
 from torch.autograd.function import once_differentiable
 
 from ._collectives import Channel, gather_blocks, uncompiled
-from ._job import current
+from ._job import current, job
 
 TAG = "SyncBatchNorm"
 _pytorch_forward = nn.SyncBatchNorm.forward
@@ -29,7 +29,7 @@ def _global_statistics(x: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, tor
         mine[0] = x.numel() // channels
         # On the CPU, the running statistics determine the type of the results.
         mine[1], mine[2] = torch.batch_norm_update_stats(x, mine[1], mine[2], 0.0)
-    counts, means, variances = gather_blocks(mine, len(mine), TAG).to(x.device).unbind(1)
+    counts, means, variances = gather_blocks(mine, len(mine), job(), TAG).to(x.device).unbind(1)
     count = counts.sum(0).clamp_(min=1)
     shares = counts / count
     mean = (shares * means).sum(0)
@@ -96,8 +96,8 @@ class SyncBatchNorm(nn.SyncBatchNorm):
     """Horovod's name. Unlike nn.SyncBatchNorm, it uses Lockstep even if torch.distributed is initialised."""
 
     def forward(self, input: torch.Tensor) -> torch.Tensor:
-        job = current()
-        if self.training and job is not None and job.synchronises_norm:
+        running = current()
+        if self.training and running is not None and running.synchronises_norm:
             return _synchronised(self, input)
         return nn.modules.batchnorm._BatchNorm.forward(self, input)
 

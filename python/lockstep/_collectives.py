@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import contextlib
-import enum
+import dataclasses
 import io
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from ctypes import byref, c_void_p
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from ctypes import byref, c_int64, c_void_p
 from typing import Any, TypeVar
 
 import torch
 
 from ._abi import CPU, DTYPES
-from ._job import HOST, Buffer, Group, allgather_object, broadcast_object, gather_integers, job, rank, size
-from ._library import LockstepError
+from ._horovod.compression import compressor
+from ._horovod.process_sets import ProcessSet
+from ._horovod.reduction import FOLDS, Average, ReduceOp, Reduction, chosen_op, is_integer
+from ._horovod.reduction import Sum as Sum
+from ._job import HOST, Buffer, Group, group_of, job, rank
+from ._library import ArgumentError, LockstepError
 
 DTYPE_CODES = {dtype: code for code, dtype in DTYPES.items()}
 F = TypeVar("F", bound=Callable[..., Any])
@@ -23,20 +28,6 @@ def uncompiled(function: F) -> F:
     """Like torch.compiler.disable(), but it imports Dynamo only at the first call."""
     disable: Callable[[F], F] = vars(torch)["_disable_dynamo"]
     return disable(function)
-
-
-class ReduceOp(enum.Enum):
-    Average = enum.auto()
-    Sum = enum.auto()
-
-
-Average, Sum = ReduceOp.Average, ReduceOp.Sum
-
-
-def divisor(op: ReduceOp) -> int:
-    if not isinstance(op, ReduceOp):
-        raise LockstepError(f"op={op!r} is not supported", "use lockstep.Average or lockstep.Sum")
-    return size() if op is Average else 1
 
 
 class Channel:
@@ -67,10 +58,12 @@ class Channel:
             raise LockstepError("this collective needs a dense tensor", "use broadcast_object() or allgather_object()")
         return torch.empty(tensor.shape, dtype=dtype or tensor.dtype, device=self.device).copy_(tensor.detach())
 
+    def buffer(self, data: torch.Tensor) -> object:
+        return byref(Buffer(data.data_ptr(), data.numel(), DTYPE_CODES[data.dtype], self.gpu))
+
     def call(self, function: str, data: torch.Tensor, *arguments: object, tag: str) -> None:
-        buffer = Buffer(data.data_ptr(), data.numel(), DTYPE_CODES[data.dtype], self.gpu)
         with self.ordered():
-            self.group.call(function, byref(buffer), *arguments, tag.encode())
+            self.group.call(function, self.buffer(data), *arguments, tag.encode())
 
 
 class _Differentiable(torch.autograd.Function):
@@ -84,10 +77,10 @@ class _Differentiable(torch.autograd.Function):
         return context.adjoint(gradient), None, None
 
 
-_differentiable: Callable[..., torch.Tensor] = _Differentiable.apply
+differentiable: Callable[..., torch.Tensor] = _Differentiable.apply
 
 
-def _describe(tensor: torch.Tensor) -> str:
+def describe(tensor: torch.Tensor) -> str:
     if not isinstance(tensor, torch.Tensor):
         raise LockstepError(f"expected a tensor, but got {type(tensor).__name__}", "convert it with torch.as_tensor()")
     return f"{tensor.dtype} {list(tensor.shape)}"
@@ -97,113 +90,221 @@ def _as_bytes(tensor: torch.Tensor) -> torch.Tensor:
     return tensor.as_strided((tensor.numel(),), (1,)).view(torch.uint8)
 
 
-def _is_integer(tensor: torch.Tensor) -> bool:
-    return not (tensor.is_floating_point() or tensor.is_complex())
+def _part_sizes(rows: Sequence[int], data: torch.Tensor, unit: int) -> object:
+    """The counts for the library, if an element of `data` has `unit` elements of the buffer."""
+    row = math.prod(data.shape[1:]) * unit
+    return (c_int64 * len(rows))(*(count * row for count in rows))
 
 
-def reduce_sparse(tensor: torch.Tensor | None, op: ReduceOp) -> torch.Tensor:
+def _even_rows(count: int, ranks: int) -> list[int]:
+    return [count // ranks + (index < count % ranks) for index in range(ranks)]
+
+
+def gather_blocks(mine: torch.Tensor, rows: int, group: Group, tag: str) -> torch.Tensor:
+    """Stacks the tensors of all ranks, each padded to so many rows. The result may be on the host."""
+    channel, place = Channel(mine.device, group), group.visible_place()
+    blocks = torch.empty((place.size, rows, *mine.shape[1:]), dtype=mine.dtype, device=channel.device)
+    blocks[place.rank, : len(mine)] = mine
+    channel.call("allgather", _as_bytes(blocks[place.rank]), c_void_p(blocks.data_ptr()), tag=tag)
+    return blocks
+
+
+def _gather_rows(mine: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
+    blocks = gather_blocks(mine, max(rows), group, tag)
+    return torch.cat([block[:count] for block, count in zip(blocks, rows)]).to(mine.device)
+
+
+def exchange_rows(mine: torch.Tensor, sent: list[int], received: list[int], group: Group, tag: str) -> torch.Tensor:
+    """An all-to-all with so many rows to and from each rank. The result may be on the host."""
+    channel = Channel(mine.device, group)
+    source = channel.copy(mine)
+    target = source.new_empty((sum(received), *mine.shape[1:]))
+    sends, receives = (_part_sizes(rows, mine, mine.itemsize) for rows in (sent, received))
+    channel.call("alltoall", _as_bytes(source), sends, channel.buffer(_as_bytes(target)), receives, tag=tag)
+    return source if group.alone else target
+
+
+def reduce_sparse(tensor: torch.Tensor | None, op: ReduceOp, group: Group) -> torch.Tensor:
     """All-reduces COO tensors on the host. Some ranks may have none."""
     mine = None if tensor is None else tensor.detach().coalesce().cpu()
-    first, *rest = (each for each in allgather_object(mine) if each is not None)
+    first, *rest = (each for each in group.allgather_object(mine) if each is not None)
     total = sum(rest, first).coalesce()
-    return total if op is Sum else total / divisor(op)
+    return total if op is Sum else total / group.visible_place().size
 
 
-def _reduce(tensor: torch.Tensor, op: ReduceOp) -> torch.Tensor:
-    ranks, tag = divisor(op), f"{op} of {_describe(tensor)}"
-    if tensor.is_sparse:
-        job().call("barrier", tag.encode())
-        return reduce_sparse(tensor, op).to(tensor.device)
-    channel, integer = Channel(tensor.device), _is_integer(tensor)
-    total = channel.copy(tensor, torch.promote_types(tensor.dtype, torch.int64 if integer else torch.float32))
-    channel.call("allreduce", torch.view_as_real(total) if total.is_complex() else total, tag=tag)
-    if integer:
-        return (total if op is Sum else total.double() / ranks).to(tensor.device)
-    return total.div_(ranks).to(tensor)
+def _fold_scatter(data: torch.Tensor, rows: list[int], op: ReduceOp, group: Group, tag: str) -> torch.Tensor:
+    """A reduce-scatter with Min, Max or Product. It sends as many bytes as that of a sum."""
+    mine = rows[group.visible_place().rank]
+    parts = exchange_rows(data, rows, [mine] * len(rows), group, tag)
+    return FOLDS[op](parts.view(len(rows), mine, *data.shape[1:]), 0)
+
+
+def _reduce(tensor: torch.Tensor, how: Reduction, group: Group, scatter: bool) -> torch.Tensor:
+    place, tag = group.visible_place(), f"{'reducescatter with ' * scatter}{how} of {describe(tensor)}"
+    how.require_support(tensor)
+    if tensor.is_sparse and not scatter:
+        group.call("barrier", tag.encode())
+        total = reduce_sparse(tensor, how.op, group).to(tensor.device)
+        return total * (how.prescale * how.postscale) if how.scales else total
+    channel = Channel(tensor.device, group)
+    total = channel.copy(tensor, how.working_type(tensor))
+    how.before(total)
+    real = torch.view_as_real(total) if total.is_complex() else total
+    rows = _even_rows(len(total) if scatter else total.numel(), place.size) if scatter or how.op in FOLDS else []
+    if how.op in FOLDS:
+        part = _fold_scatter(total if scatter else total.view(-1), rows, how.op, group, tag)
+        total = part if scatter else _gather_rows(part, rows, group, tag).view(total.shape)
+    elif scatter:
+        channel.call("reduce_scatter", real, _part_sizes(rows, real, 1), tag=tag)
+        total = total.split(rows)[place.rank].clone()  # a view would keep all rows in memory
+    else:
+        channel.call("allreduce", real, tag=tag)
+    return how.after(total, place.size, tensor.dtype).to(tensor.device)
+
+
+def _fold_gradient(tensor: torch.Tensor, total: torch.Tensor, how: Reduction, group: Group) -> torch.Tensor:
+    """Differentiates Min, Max or Product on the inputs of all ranks. `total` is the sum of the output gradients."""
+    inputs = gather_blocks(tensor[None], 1, group, f"the gradient of {how}")[:, 0].to(tensor.device).requires_grad_()
+    with torch.enable_grad():
+        output = FOLDS[how.op](inputs * how.prescale, 0) * how.postscale
+    return torch.autograd.grad(output, inputs, total.to(output.dtype))[0][group.visible_place().rank]
+
+
+def reduce_with_gradient(
+    tensor: torch.Tensor, how: Reduction, group: Group, compression: Any = None, scatter: bool = False
+) -> torch.Tensor:
+    """An all-reduce, or with `scatter` a reduce-scatter."""
+    describe(tensor)
+    if scatter and tensor.ndim == 0:
+        raise ArgumentError("reducescatter cannot split a scalar", "use allreduce()")
+    codec = compressor(compression)
+    sent, context = codec.compress(tensor)
+    if sent is not tensor:
+        how = dataclasses.replace(how, compressed=True)
+    saved = sent.detach().clone() if how.op in FOLDS and sent.requires_grad else None
+    ranks, count = group.visible_place().size, len(sent) if scatter else 0
+
+    def adjoint(gradient: torch.Tensor) -> torch.Tensor:
+        whole = _gather(gradient, _even_rows(count, ranks), group, "the gradient of reducescatter") if scatter else None
+        if saved is not None:
+            total = reduce_with_gradient(gradient, Reduction(Sum), group) if whole is None else whole
+            return _fold_gradient(saved, total, how, group)
+        if whole is None:
+            return reduce_with_gradient(gradient, how, group)
+        return whole * (how.prescale * how.postscale / (ranks if how.op is Average else 1))
+
+    result: torch.Tensor = codec.decompress(
+        differentiable(sent, lambda x: _reduce(x, how, group, scatter), adjoint), context
+    )
+    return result
 
 
 @uncompiled
 def allreduce(
-    tensor: torch.Tensor, average: bool | None = None, name: str | None = None, *, op: ReduceOp | None = None
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    compression: Any = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
 ) -> torch.Tensor:
-    """Returns the average, or with op=Sum the sum, over all ranks. Integers give float64 and int64. Differentiable."""
-    if average is not None and (op is not None or not isinstance(average, int)):
-        raise LockstepError("average must be a bool, and cannot be combined with op", "pass only op=...")
-    chosen = op if op is not None else Average if average is None or average else Sum
-    return _differentiable(tensor, lambda x: _reduce(x, chosen), lambda x: allreduce(x, op=chosen))
+    """Returns the average over all ranks, or the result of another op. Differentiable.
+
+    Without scale factors, integers give a float64 average and an int64 sum.
+    """
+    op = chosen_op(average, op)
+    widens = op in (Average, Sum) and prescale_factor == postscale_factor == 1
+    how = Reduction(op, prescale_factor, postscale_factor, widens)
+    return reduce_with_gradient(tensor, how, group_of(process_set), compression)
 
 
 def allreduce_(
-    tensor: torch.Tensor, average: bool | None = None, name: str | None = None, *, op: ReduceOp | None = None
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
 ) -> torch.Tensor:
     """The in-place version of allreduce(). Not differentiable."""
     with torch.no_grad():
-        result = allreduce(tensor, average, op=op)
-        if _is_integer(tensor) and not _is_integer(result):
+        result = allreduce(tensor, average, name, None, op, prescale_factor, postscale_factor, process_set)
+        if is_integer(tensor) and not is_integer(result):
             raise LockstepError("cannot average an integer tensor in place", "use allreduce(), or op=lockstep.Sum")
         return tensor.copy_(result)
 
 
-def gather_blocks(mine: torch.Tensor, rows: int, tag: str) -> torch.Tensor:
-    """Stacks the tensors of all ranks, each padded to so many rows. The result may be on the host."""
-    channel = Channel(mine.device)
-    blocks = torch.empty((size(), rows, *mine.shape[1:]), dtype=mine.dtype, device=channel.device)
-    blocks[rank(), : len(mine)] = mine
-    channel.call("allgather", _as_bytes(blocks[rank()]), c_void_p(blocks.data_ptr()), tag=tag)
-    return blocks
-
-
-@uncompiled
-def allgather(tensor: torch.Tensor, name: str | None = None) -> torch.Tensor:
-    """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
-    tensor = torch.atleast_1d(tensor)
-    tag = f"allgather of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
-    rows = gather_integers(len(tensor), tag)
-
-    def gather(mine: torch.Tensor) -> torch.Tensor:
-        blocks = gather_blocks(mine, max(rows), tag)
-        return torch.cat([block[:count] for block, count in zip(blocks, rows)]).to(mine.device)
-
-    return _differentiable(tensor, gather, lambda x: allreduce(x, op=Sum).split(rows)[rank()])
-
-
-def _as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
-    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights that it had."""
-    for each in job().overwritten:
-        if each.is_stored_in(tensor):
-            job().overwritten.remove(each)
-            return each.own_value(tensor) if rank() == root_rank else tensor
-    return tensor
-
-
-def _broadcast(tensor: torch.Tensor, root_rank: int, label: str = "") -> torch.Tensor:
-    tag = label + _describe(tensor)
-    if tensor.is_sparse:
-        return broadcast_object(tensor.detach().cpu(), root_rank).to(tensor.device, copy=True)
-    channel = Channel(tensor.device)
-    data = channel.copy(_as_initialised(tensor, root_rank))
-    channel.call("broadcast", _as_bytes(data), root_rank, tag=tag)
-    return data.to(tensor.device)
-
-
-@uncompiled
-def broadcast(tensor: torch.Tensor, root_rank: int = 0, name: str | None = None) -> torch.Tensor:
-    """Returns a copy of the root's tensor. Differentiable."""
-    return _differentiable(
-        tensor, lambda x: _broadcast(x, root_rank), lambda x: allreduce(x, op=Sum) * (rank() == root_rank)
+def _gather(tensor: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
+    return differentiable(
+        tensor,
+        lambda x: _gather_rows(x, rows, group, tag),
+        lambda x: reduce_with_gradient(x, Reduction(Sum), group).split(rows)[group.visible_place().rank],
     )
 
 
-def broadcast_(tensor: torch.Tensor, root_rank: int = 0, name: str | None = None) -> torch.Tensor:
+@uncompiled
+def allgather(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> torch.Tensor:
+    """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
+    tensor, group = torch.atleast_1d(tensor), group_of(process_set)
+    tag = f"allgather of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
+    return _gather(tensor, group.gather_integers(len(tensor), tag), group, tag)
+
+
+def as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
+    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights that it had."""
+    describe(tensor)
+    for each in () if tensor.is_sparse else job().overwritten:
+        if each.is_stored_in(tensor):
+            job().overwritten.remove(each)
+            return each.own_value(tensor).to(tensor.device) if rank() == root_rank else tensor
+    return tensor
+
+
+def broadcast_from(tensor: torch.Tensor, root: int, group: Group, label: str = "") -> torch.Tensor:
+    """`root` is a rank of the group."""
+    if tensor.is_sparse:
+        return group.broadcast_object(tensor.detach().cpu(), root).to(tensor.device, copy=True)
+    channel = Channel(tensor.device, group)
+    data = channel.copy(tensor)
+    channel.call("broadcast", _as_bytes(data), root, tag=label + describe(tensor))
+    return data.to(tensor.device)
+
+
+def _broadcast(tensor: torch.Tensor, root_rank: int, group: Group, label: str = "") -> torch.Tensor:
+    return broadcast_from(as_initialised(tensor, root_rank), group.index_of(root_rank), group, label)
+
+
+@uncompiled
+def broadcast(
+    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+) -> torch.Tensor:
+    """Returns a copy of the root's tensor. Differentiable."""
+    group = group_of(process_set)
+    return differentiable(
+        tensor,
+        lambda x: _broadcast(x, root_rank, group),
+        lambda x: reduce_with_gradient(x, Reduction(Sum), group) * (rank() == root_rank),
+    )
+
+
+def broadcast_(
+    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+) -> torch.Tensor:
     """The in-place version of broadcast(). Not differentiable."""
     with torch.no_grad():
-        return tensor.copy_(_broadcast(tensor, root_rank))
+        return tensor.copy_(_broadcast(tensor, root_rank, group_of(process_set)))
 
 
-def broadcast_parameters(params: Mapping[str, Any] | Iterable[Any], root_rank: int = 0) -> None:
+def broadcast_parameters(
+    params: Mapping[str, Any] | Iterable[Any], root_rank: int = 0, process_set: ProcessSet | None = None
+) -> None:
     """Overwrites the tensors of a state_dict(), named_parameters() or parameters() with those of the root."""
     items: list[Any] = sorted(params.items()) if isinstance(params, Mapping) else list(params)
-    job().call("barrier", f"broadcast_parameters with {len(items)} entries".encode())
+    group = group_of(process_set)
+    group.call("barrier", f"broadcast_parameters with {len(items)} entries".encode())
     for index, item in enumerate(items):
         name, tensor = item if isinstance(item, tuple) else (index, item)
         if not isinstance(tensor, torch.Tensor) or tensor.layout != torch.strided:
@@ -211,14 +312,22 @@ def broadcast_parameters(params: Mapping[str, Any] | Iterable[Any], root_rank: i
             raise LockstepError(f"'{name}' is not a dense tensor, so it cannot be overwritten in place", hint)
         # An expanded buffer can only be written through one of its repetitions.
         once = tuple(slice(None if stride else 1) for stride in tensor.stride())
-        tensor.detach()[once] = _broadcast(tensor, root_rank, f"'{name}' ")[once]
+        tensor.detach()[once] = _broadcast(tensor, root_rank, group, f"'{name}' ")[once]
 
 
-def broadcast_optimizer_state(optimizer: torch.optim.Optimizer, root_rank: int = 0) -> None:
-    """Loads the root's state_dict(), including its hyperparameters, on all other ranks."""
-    file = io.BytesIO()
-    if rank() == root_rank:
+def copy_optimizer_state(optimizer: torch.optim.Optimizer, root: int, group: Group) -> None:
+    """`root` is a rank of the group."""
+    file, is_root = io.BytesIO(), group.visible_place().rank == root
+    if is_root:
         torch.save(optimizer.state_dict(), file)
-    saved = broadcast_object(file.getvalue(), root_rank)
-    if rank() != root_rank:
+    saved = group.broadcast_object(file.getvalue(), root)
+    if not is_root:
         optimizer.load_state_dict(torch.load(io.BytesIO(saved), map_location="cpu", weights_only=False))
+
+
+def broadcast_optimizer_state(
+    optimizer: torch.optim.Optimizer, root_rank: int = 0, model: object = None, process_set: ProcessSet | None = None
+) -> None:
+    """Loads the root's state_dict(), including its hyperparameters, on all other ranks. `model` is not needed."""
+    group = group_of(process_set)
+    copy_optimizer_state(optimizer, group.index_of(root_rank), group)

@@ -17,7 +17,7 @@ from typing import Any
 from ._job import Job, Place, allgather_object, setting_list
 from ._library import COMMUNICATION, UNFIT, LockstepError, check, library
 
-COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast")
+COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter", "alltoall")
 
 
 class Mode(enum.Enum):
@@ -49,7 +49,6 @@ class CommandJob(Job):
     def __init__(self) -> None:
         super().__init__(read_place(), os.getpid())
         self.mode = Mode.APART
-        self.settings: dict[str, object] = {}  # of the connection
         self.before_collective: Callable[[bytes], None] = lambda tag: None  # in a training pass
         self.consulted = False  # the user's code has read the place
         self.in_step = False  # every training callback ends with meet() or report()
@@ -76,6 +75,14 @@ class CommandJob(Job):
     @property
     def synchronises_norm(self) -> bool:
         return self.mode is Mode.TRAINING and self.place.size > 1
+
+    @property
+    def defers(self) -> bool:
+        return False  # a pass must not leave work for a later one, in which the ranks may not run together
+
+    def require_subgroups(self) -> None:
+        hint = "use collectives on all ranks, or keep your own training loop and start it with `lockstep run`"
+        raise LockstepError("process sets are not available under `lockstep train`", hint)
 
     def call(self, function: str, *arguments: Any) -> None:
         if function not in (*COLLECTIVES, "comm_stream"):

@@ -100,6 +100,7 @@ class Exchange:
 
     def finish(self, gradients: Mapping[str, torch.Tensor], divisor: int, rate: float) -> None:
         """Writes the results into `gradients`. With compression, NaN or Inf on any rank makes them all NaN."""
+        self.group.calls += 1
         self.call("finish")
         finite: Any = self.nonfinite == 0
         factor: Any = 1 / divisor

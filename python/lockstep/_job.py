@@ -10,15 +10,20 @@ import os
 import pickle
 import sys
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from ctypes import Array, Structure, addressof, byref, c_char, c_char_p, c_int, c_int32, c_int64, c_void_p, sizeof
-from typing import Any, NamedTuple, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, TypeVar, cast
 
-from ._library import LockstepError, check, library
+from ._horovod.requests import ROUND, Requests
+from ._library import ArgumentError, LockstepError, check, library
+
+if TYPE_CHECKING:
+    from ._horovod.process_sets import ProcessSet
 
 T = TypeVar("T")
 G = TypeVar("G", bound="Group")
 I32, U8, HOST = 5, 7, -1  # include/lockstep/collectives.h
+LOCAL_CALLS = ("comm_check", "comm_stream")  # all other functions of a lockstep_comm are collective
 PARENT = "LOCKSTEP_PARENT_RANK"  # gives spawned workers the Place of their rank
 
 
@@ -41,6 +46,12 @@ class Group:
         self.place, self.process = place, process
         self.context, self.comm = c_void_p(), c_void_p()
         self.exchanges: list[Any] = []
+        self.requests = Requests(self)
+        self.groups: dict[int, Group | None] = {}  # subgroups that close with this one; None if this rank is outside
+        self.parent_ranks: list[int] | None = None  # of a subgroup
+        self.calls = 0  # collectives that this rank has begun, for hang reports
+        self.optimizers = 0
+        self.closed = False
 
     @classmethod
     def connect(cls: type[G], context: c_void_p, settings: Mapping[str, object]) -> G:
@@ -58,15 +69,29 @@ class Group:
         """Collective over `ranks` only. They may be all ranks, for use by another thread."""
         context = c_void_p()
         check(library().lockstep_init_group(self.context, (c_int * len(ranks))(*ranks), len(ranks), byref(context)))
-        return Group.connect(context, settings)
+        group = Group.connect(context, settings)
+        group.parent_ranks = list(ranks)
+        return group
 
     def close(self) -> None:
         """Collective, with no timeout."""
         for exchange in self.exchanges:
             exchange.wait_for_readers()
         self.call("comm_free")
+        self.comm, self.closed = c_void_p(), True
+        for group in filter(None, self.groups.values()):  # all ranks have created them in the same order
+            group.close()
         library().lockstep_finalize(self.context)
-        self.context, self.comm = c_void_p(), c_void_p()
+        self.context = c_void_p()
+
+    @property
+    def active(self) -> bool:
+        return not self.closed and self.process == os.getpid()
+
+    @property
+    def defers(self) -> bool:
+        """Whether asynchronous collectives run later, matched by name, and not at once."""
+        return self.place.size > 1
 
     @property
     def alone(self) -> bool:
@@ -74,18 +99,53 @@ class Group:
         return False
 
     def require_active(self) -> None:
+        if self.closed:
+            raise LockstepError("the process set has been removed, or lockstep.shutdown() has been called")
         if self.process != os.getpid():
             kind = "forked" if self.process else "spawned"
             raise LockstepError(f"a {kind} process cannot communicate", "call collectives outside DataLoader workers")
 
     def call(self, function: str, *arguments: object) -> None:
+        while not self.attempt(function, *arguments):
+            self.requests.join_round(blocked=True)
+
+    def attempt(self, function: str, *arguments: object) -> bool:
+        """Returns False on all ranks if only some of them have started a round of asynchronous collectives."""
         self.require_active()
-        check(getattr(library(), "lockstep_" + function)(self.comm, *arguments))
+        self.calls += function not in LOCAL_CALLS
+        try:
+            check(getattr(library(), "lockstep_" + function)(self.comm, *arguments))
+        except LockstepError as error:
+            if error.message.startswith("mismatched collectives") and ROUND in error.message:
+                return False
+            raise
+        return True
+
+    def index_of(self, root_rank: int) -> int:
+        """As in Horovod, the root of a broadcast is a rank of the job, also in a process set."""
+        if self.parent_ranks is None:
+            return root_rank
+        if root_rank not in self.parent_ranks:
+            hint = "root_rank is a value of rank(), not an index into the set"
+            raise ArgumentError(f"root rank {root_rank} is not in the process set {self.parent_ranks}", hint)
+        return self.parent_ranks.index(root_rank)
 
     def gather_integers(self, value: int, tag: str) -> list[int]:
         mine, everyone = c_int64(value), (c_int64 * self.visible_place().size)()
         self.call("allgather", _bytes_of(mine), everyone, tag.encode())
         return list(everyone)
+
+    def allreduce_counts(self, counts: array[int], tag: str) -> None:
+        """Sums an array of type "i" in place."""
+        self.call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag.encode())
+
+    def broadcast_object(self, obj: T, root: int = 0) -> T:
+        is_root = self.visible_place().rank == root
+        pickled = pickle.dumps(obj) if is_root else b""
+        data = (c_char * max(self.gather_integers(len(pickled), "broadcast_object")))()
+        data.raw = pickled
+        self.call("broadcast", _bytes_of(data), root, b"broadcast_object")
+        return obj if is_root else cast(T, pickle.loads(memoryview(data)))
 
     def allgather_object(self, obj: T) -> list[T]:
         pickled = pickle.dumps(obj)
@@ -105,7 +165,8 @@ class Job(Group):
 
     def __init__(self, place: Place, process: int) -> None:
         super().__init__(place, process)
-        self.optimizers = 0
+        self.settings: dict[str, object] = {}  # of the connection
+        self.places: list[Place] = []  # of all ranks, if they are on several nodes
         self.overwritten: list[Any] = []  # initial weights, until the first step; see _replicas.py
 
     @property
@@ -120,6 +181,9 @@ class Job(Group):
         if self is not _current:
             raise LockstepError("lockstep.shutdown() has been called")
         super().require_active()
+
+    def require_subgroups(self) -> None:
+        """Raises if this kind of job cannot have process sets."""
 
 
 _current: Job | None = None
@@ -142,6 +206,12 @@ def job() -> Job:
     return found
 
 
+def group_of(process_set: ProcessSet | None) -> Group:
+    if process_set is not None and not hasattr(process_set, "process_set_id"):
+        raise ArgumentError(f"{process_set!r} is not a ProcessSet", "pass the result of add_process_set()")
+    return job() if process_set is None else process_set._group()
+
+
 def begin(new: Job) -> None:
     global _current
     _current, os.environ[PARENT] = new, json.dumps(new.place)
@@ -154,11 +224,24 @@ def setting_list(settings: Mapping[str, object]) -> Array[c_char_p]:
     return (c_char_p * (len(texts) + 1))(*(text.encode() for text in texts))
 
 
-def init(comm: Any = None, *, settings: Mapping[str, object] | None = None) -> None:
+def init(
+    comm: Any = None,
+    process_sets: Iterable[ProcessSet] | str | None = None,
+    *,
+    settings: Mapping[str, object] | None = None,
+) -> None:
     """Connects all ranks, or those of an mpi4py communicator. Further calls without arguments do nothing.
 
-    It also does nothing under the `lockstep` command and in DataLoader workers, which already belong to a job.
+    It connects nothing under `lockstep train` and in DataLoader workers, which already belong to a job.
+    Horovod's process_sets="dynamic" has no effect, because add_process_set() always works.
     """
+    _connect(comm, settings)
+    if process_sets is not None and str(process_sets).lower() != "dynamic":
+        for each in process_sets:
+            importlib.import_module("._horovod.process_sets", __package__).add_process_set(each)
+
+
+def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
     if (running := current()) is not None:
         if (comm is not None or settings) and running.context and running.active:
             raise LockstepError("Lockstep is already initialised", "pass the arguments to the first init()")
@@ -172,9 +255,13 @@ def init(comm: Any = None, *, settings: Mapping[str, object] | None = None) -> N
         check(library().lockstep_init_world(byref(context)))
     else:
         check(library().lockstep_init_fortran(comm.py2f(), byref(context)))
-    started = Job.connect(context, {**default_settings, **(settings or {})})
+    chosen = {**default_settings, **(settings or {})}
+    started = Job.connect(context, chosen)
+    started.settings = chosen
     begin(started)
     _install_exit_handlers(started)
+    if started.place.local_size < started.place.size:  # now, because cross_rank() is not collective
+        started.places = started.allgather_object(started.place)
 
 
 def shutdown() -> None:
@@ -259,32 +346,24 @@ def local_size() -> int:
     return _local_place().local_size
 
 
-def barrier() -> None:
-    job().call("barrier", None)
+def barrier(process_set: ProcessSet | None = None) -> None:
+    """Also completes the asynchronous collectives that all of its ranks have called."""
+    group = group_of(process_set)
+    if group.requests.pending:
+        group.requests.start_round(blocked=False)
+    group.call("barrier", None)
 
 
 def _bytes_of(data: Any) -> object:
     return byref(Buffer(addressof(data), sizeof(data), U8, HOST))
 
 
-def gather_integers(value: int, tag: str) -> list[int]:
-    return job().gather_integers(value, tag)
-
-
-def allreduce_counts(counts: array[int], tag: str) -> None:
-    """Sums an array of type "i" in place."""
-    job().call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag.encode())
-
-
-def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None) -> T:
+def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None) -> T:
     """Returns the root's object, which must be picklable."""
-    pickled = pickle.dumps(obj) if rank() == root_rank else b""
-    data = (c_char * max(gather_integers(len(pickled), "broadcast_object")))()
-    data.raw = pickled
-    job().call("broadcast", _bytes_of(data), root_rank, b"broadcast_object")
-    return obj if rank() == root_rank else cast(T, pickle.loads(memoryview(data)))
+    group = group_of(process_set)
+    return group.broadcast_object(obj, group.index_of(root_rank))
 
 
-def allgather_object(obj: T, name: str | None = None) -> list[T]:
+def allgather_object(obj: T, name: str | None = None, process_set: ProcessSet | None = None) -> list[T]:
     """Returns the objects of all ranks, in rank order."""
-    return job().allgather_object(obj)
+    return group_of(process_set).allgather_object(obj)

@@ -23,6 +23,10 @@ class LockstepError(RuntimeError):
         return f"{self.message}\n  hint: {self.hint}" if self.hint else self.message
 
 
+class ArgumentError(LockstepError, ValueError):
+    """Horovod scripts expect a ValueError for an invalid argument."""
+
+
 def find_library() -> Path | None:
     candidates = (parent / LIBRARY for parent in Path(os.path.abspath(__file__)).parents)
     return next(filter(Path.exists, candidates), None)

@@ -10,24 +10,20 @@ from typing import Any, NoReturn, cast
 
 import torch
 
-from ._collectives import Average, ReduceOp, allreduce
-from ._job import gather_integers
-from ._library import LockstepError
+from ._horovod.process_sets import ProcessSet, global_process_set, optimizer_group
+from ._horovod.reduction import Average, ReduceOp
+from ._library import ArgumentError, LockstepError
 from ._reducer import Reducer
 from ._replicas import Replicas
-
-
-class Compression:
-    """Horovod's names for two values of `compression`."""
-
-    none = "none"
-    fp16 = "fp16"
 
 
 def _component(kind: str, text: str | None) -> dict[str, object]:
     """The settings for a text such as "powersgd:rank=2"."""
     if text is None:
         return {}
+    if not isinstance(text, str) and hasattr(text, "compress"):
+        hint = "use Compression.fp16, or the name of one of Lockstep's compressors, such as 'topk:density=0.01'"
+        raise ArgumentError("DistributedOptimizer does not support a compressor class of your own", hint)
     name, _, options = str(text).partition(":")
     pairs = [option.split("=", 1) for option in options.split(",") if option]
     if not isinstance(text, str) or any(len(pair) != 2 for pair in pairs):
@@ -38,8 +34,9 @@ def _component(kind: str, text: str | None) -> dict[str, object]:
 class DistributedOptimizer(torch.optim.Optimizer):
     """Extends `optimizer` in place and returns it, so that LR schedulers can be created before or afterwards.
 
-    `backward_passes_per_step` and `gradient_predivide_factor` are accepted for Horovod scripts and have no effect:
-    any number of backward passes may precede a step.
+    `backward_passes_per_step`, `gradient_predivide_factor`, `num_groups` and `groups` are accepted for Horovod scripts
+    and have no effect: any number of backward passes may precede a step, and gradients are always sent in buckets.
+    With a `process_set`, its first rank takes the place of rank 0, and ranks outside it train alone.
 
     Collective. As with DDP, all ranks start from rank 0's weights, and there is a warning if they drift apart later.
     `check_replicas=False` turns both off.
@@ -68,6 +65,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
         backward_passes_per_step: int = 1,
         op: ReduceOp = Average,
         gradient_predivide_factor: float = 1.0,
+        num_groups: int = 0,
+        groups: object = None,
+        sparse_as_dense: bool = False,
+        process_set: ProcessSet | None = None,
         *,
         algorithm: str | None = None,
         settings: Mapping[str, object] | None = None,
@@ -75,12 +76,17 @@ class DistributedOptimizer(torch.optim.Optimizer):
     ) -> None:
         pairs = list(named_parameters or ())
         if not all(isinstance(pair, tuple) for pair in pairs) or len(dict(pairs)) < len(pairs):
-            raise LockstepError("named_parameters must be (name, parameter) pairs with unique names")
+            raise ArgumentError("named_parameters must be (name, parameter) pairs with unique names")
         chosen = {**(settings or {}), **_component("compress", compression), **_component("allreduce", algorithm)}
         if "betas" in optimizer.defaults:  # as with Lockstep's AdamW
             chosen.setdefault("compress.random_k.feedback", chosen.get("compress.random_k.adam_feedback", False))
-        self._reducer = Reducer(optimizer, {id(parameter): name for name, parameter in pairs}, op, chosen)
+        names = {id(parameter): name for name, parameter in pairs}
+        self._reducer = Reducer(optimizer, names, op, chosen, optimizer_group(process_set), sparse_as_dense)
         self._replicas = Replicas(self._reducer, dict(pairs), check_replicas)
+        self.process_set, self.backward_passes_per_step = process_set or global_process_set, backward_passes_per_step
+
+    def set_backward_passes_per_step(self, passes: int) -> None:
+        self.backward_passes_per_step = passes
 
     def synchronize(self) -> None:
         """Collective. Averages the gradients now, for example to clip them. step() does not average them again."""
@@ -121,7 +127,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def _distribute(self, closure: Callable[[], Any]) -> Callable[[], Any]:
         # PyTorch's optimizers call the closure first. Others, such as SAM, also use the gradients from before.
         foreign = not super().step.__module__.startswith("torch.optim.")
-        if foreign and any(gather_integers(len(self._reducer.overlap.passes), "step(closure)")):
+        if foreign and any(self._reducer.group.gather_integers(len(self._reducer.overlap.passes), "step(closure)")):
             self._reducer.synchronize("step(closure)")
         return functools.partial(self._run_closure, closure)
 
@@ -130,8 +136,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         loss = closure()
         self._reducer.synchronize("the closure")
         if isinstance(loss, (int, float)):
-            return allreduce(torch.tensor(loss, dtype=torch.float64), op=self._reducer.op).item()
-        return allreduce(loss.detach(), op=self._reducer.op) if isinstance(loss, torch.Tensor) else loss
+            return self._reducer.allreduce(torch.tensor(loss, dtype=torch.float64)).item()
+        return self._reducer.allreduce(loss.detach()) if isinstance(loss, torch.Tensor) else loss
 
     def zero_grad(self, *arguments: Any, **options: Any) -> None:
         self._reducer.averaged = None
@@ -145,14 +151,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
             # An earlier unscale_() may have checked only this rank's gradients.
             state = getattr(sys._getframe(1).f_locals.get("self"), "_per_optimizer_states", {}).get(id(self), {})
             for found in state.get("found_inf_per_device", {}).values():
-                found.copy_(allreduce(found) > 0)
+                found.copy_(self._reducer.allreduce(found) > 0)
         name = "_step_supports_amp_scaling"
         return bool(vars(self).get(name, getattr(super(), name, False)))
 
     @property
     def bytes_sent(self) -> int:
         """The bytes that this rank has sent for gradient buckets."""
-        self._reducer.job.require_active()
+        self._reducer.group.require_active()
         exchange = self._reducer.exchange
         return self._reducer.earlier_bytes + (0 if exchange is None else exchange.bytes_sent())
 

@@ -16,10 +16,11 @@ from typing import Any
 
 import torch
 
-from ._collectives import ReduceOp, allreduce, divisor, reduce_sparse
+from ._collectives import reduce_sparse, reduce_with_gradient, uncompiled
 from ._exchange import Exchange
-from ._job import allreduce_counts, broadcast_object, job, setting_list
-from ._library import LockstepError
+from ._horovod.reduction import Average, ReduceOp, Reduction, Sum
+from ._job import Group, setting_list
+from ._library import ArgumentError, LockstepError
 from ._overlap import Overlap
 
 
@@ -39,13 +40,22 @@ def _remove_hooks(hooks: dict[str, Any]) -> None:
 
 class Reducer:
     def __init__(
-        self, optimizer: torch.optim.Optimizer, names: Mapping[int, str], op: ReduceOp, settings: Mapping[str, object]
+        self,
+        optimizer: torch.optim.Optimizer,
+        names: Mapping[int, str],
+        op: ReduceOp,
+        settings: Mapping[str, object],
+        group: Group,
+        sparse_as_dense: bool,
     ) -> None:
-        self.job, self.optimizer, self.names = job(), weakref.proxy(optimizer), names
-        self.op, self.divisor, self.settings = op, divisor(op), settings
-        self.job.call("comm_check", setting_list(settings))
-        self.job.optimizers += 1
-        self.number, self.overlap, self.lock = self.job.optimizers, Overlap(), threading.Lock()
+        self.group, self.optimizer, self.names = group, weakref.proxy(optimizer), names
+        self.op, self.reduction, self.settings = op, Reduction(op, widens_integers=True), settings
+        if op not in (Average, Sum):
+            raise ArgumentError(f"gradients cannot be reduced with {op.name}", "use lockstep.Average or lockstep.Sum")
+        self.divisor, self.sparse_as_dense = group.place.size if op is Average else 1, sparse_as_dense
+        self.group.call("comm_check", setting_list(settings))
+        self.group.optimizers += 1
+        self.number, self.overlap, self.lock = self.group.optimizers, Overlap(), threading.Lock()
         self.exchange: Exchange | None = None
         self.parameters: dict[str, torch.Tensor] = {}
         self.trainable = array("i")  # a flag for each parameter
@@ -61,7 +71,7 @@ class Reducer:
 
     def find_parameters(self) -> int:
         """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and types."""
-        self.job.require_active()
+        self.group.require_active()
         every = [each for group in self.optimizer.param_groups for each in group["params"]]
         lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]  # has no shape yet
         description = [
@@ -90,7 +100,7 @@ class Reducer:
         return max((abs(float(rate)) for rate in rates if rate is not None), default=1.0)
 
     def send(self) -> None:
-        if self.exchange is not None and self.exchange.overlap and self.job.active:
+        if self.exchange is not None and self.exchange.overlap and self.group.active:
             if not self.overlap.sent:
                 self.overlap.rate = self.rate()
             self.overlap.send(self.exchange, self.parameters)
@@ -112,11 +122,20 @@ class Reducer:
             self.update_buckets(layout, dense | (trainable - self.sparse))
             self.reduce_dense(dense, gradients)
             for name in sorted(sparse - dense):
-                parameter = self.parameters[name]
-                gradients[name] = parameter.grad = reduce_sparse(parameter.grad, self.op).to(parameter.device)
+                gradients[name] = self.parameters[name].grad = self.sparse_result(self.parameters[name])
         self.overlap.next_step()
         self.reductions += 1
         self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
+
+    @uncompiled
+    def allreduce(self, tensor: torch.Tensor) -> torch.Tensor:
+        return reduce_with_gradient(tensor, self.reduction, self.group)
+
+    def sparse_result(self, parameter: torch.Tensor) -> torch.Tensor:
+        if not self.sparse_as_dense:
+            return reduce_sparse(parameter.grad, self.op, self.group).to(parameter.device)
+        dense = torch.zeros_like(parameter) if parameter.grad is None else parameter.grad.to_dense()
+        return self.allreduce(dense).to_sparse(min(dense.ndim, 1))  # by rows, like the gradient of an embedding
 
     def survey(
         self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
@@ -130,7 +149,7 @@ class Reducer:
                 flags[len(names) + index] = name in gradients and gradients[name].is_sparse
         flags.append(old is None or any(name not in old or old[name]() is not each for name, each in gradients.items()))
         flags.append(self.overlap.is_stale(gradients, rate))  # last, so that a GPU is still busy during the rest
-        allreduce_counts(flags, tag)
+        self.group.allreduce_counts(flags, tag)
         dense, sparse, trainable = (set(itertools.compress(names, flags[i * len(names) :])) for i in range(3))
         return bool(flags[-2]), bool(flags[-1]), dense, sparse, trainable
 
@@ -154,7 +173,7 @@ class Reducer:
             self.bucketed = wanted
             return
         position = {name: index for index, name in enumerate(self.overlap.versions)}
-        order = broadcast_object(sorted(names, key=lambda name: position.get(name, len(position))))
+        order = self.group.broadcast_object(sorted(names, key=lambda name: position.get(name, len(position))))
         resized = any(name in present and present[name].shape != self.parameters[name].shape for name in names)
         self.rebuild(layout, order, {} if resized else self.state_dict())
 
@@ -165,7 +184,7 @@ class Reducer:
             self.exchange.free()
         self.exchange, self.layout, self.bucketed = None, layout, set()
         if order:
-            self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings)
+            self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings, self.group)
             if state:
                 self.exchange.load_state_dict(state)
 
@@ -183,17 +202,17 @@ class Reducer:
         for name in sorted(used.difference(() if self.exchange is None else self.exchange.names)):
             others.setdefault((mine[name].dtype, mine[name].device), []).append(mine[name])
         for group in others.values():
-            total = allreduce(torch.cat([each.reshape(-1) for each in group]), op=self.op)
+            total = self.allreduce(torch.cat([each.reshape(-1) for each in group]))
             for gradient, result in zip(group, total.split([each.numel() for each in group])):
                 gradient.copy_(result.view(gradient.shape))
 
     def state_dict(self) -> dict[str, Any]:
-        self.job.call("barrier", f"compression_state_dict() of optimizer {self.number}".encode())
+        self.group.call("barrier", f"compression_state_dict() of optimizer {self.number}".encode())
         self.cancel()
         return {} if self.exchange is None else self.exchange.state_dict()
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        self.job.call("barrier", f"load_compression_state_dict() of optimizer {self.number}".encode())
+        self.group.call("barrier", f"load_compression_state_dict() of optimizer {self.number}".encode())
         if state and "order" not in state:
             raise LockstepError("this is not the result of compression_state_dict()")
         layout, order = self.find_parameters(), state.get("order", [])

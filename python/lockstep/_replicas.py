@@ -14,8 +14,8 @@ from typing import Any
 
 import torch
 
-from ._collectives import broadcast, broadcast_optimizer_state
-from ._job import allgather_object, gather_integers, rank, size
+from ._collectives import broadcast_from, copy_optimizer_state
+from ._job import Group, job
 from ._messages import listing
 from ._nested import tensors_in
 from ._overlap import INTEGERS
@@ -43,38 +43,38 @@ def _checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
     return torch.stack([each.to(sums[0].device) for each in sums]).tolist() if sums else []
 
 
-def _all_equal(value: object, tag: str) -> bool:
-    return len(set(gather_integers(zlib.crc32(repr(value).encode()), tag))) == 1
+def _all_equal(group: Group, value: object, tag: str) -> bool:
+    return len(set(group.gather_integers(zlib.crc32(repr(value).encode()), tag))) == 1
 
 
-def _differing(mine: Mapping[str, object]) -> dict[str, list[Any]]:
+def _differing(group: Group, mine: Mapping[str, object]) -> dict[str, list[Any]]:
     """Collective. The values of all ranks for each key in which they differ."""
-    if _all_equal(mine, "the comparison of the replicas"):
+    if _all_equal(group, mine, "the comparison of the replicas"):
         return {}
-    everyone = allgather_object(mine)
+    everyone = group.allgather_object(mine)
     values = {key: [each.get(key) for each in everyone] for key in everyone[0]}
     return {key: found for key, found in values.items() if len(set(map(repr, found))) > 1}
 
 
-def _differing_weights(parameters: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
+def _differing_weights(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
     """Collective. Leaves out those that do not have the same shape and type on all ranks."""
     plain = {name: each for name, each in parameters.items() if _is_plain(each)}
     sums = _checksums(plain.values())
     found = _differing(
-        {name: (each.shape, each.dtype, each.is_cuda, s) for (name, each), s in zip(plain.items(), sums)}
+        group, {name: (each.shape, each.dtype, each.is_cuda, s) for (name, each), s in zip(plain.items(), sums)}
     )
     return {name: plain[name] for name, values in found.items() if all(v and v[:3] == values[0][:3] for v in values)}
 
 
-def _distances(parameters: Mapping[str, torch.Tensor]) -> dict[str, float]:
+def _distances(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, float]:
     """Collective. The largest relative distance of a rank from rank 0, for those where rounding cannot explain it."""
     mine = []
     for each in parameters.values():
-        first = broadcast(each.data).to(torch.promote_types(each.dtype, torch.float32))
+        first = broadcast_from(each.data, 0, group).to(torch.promote_types(each.dtype, torch.float32))
         distance = float(((each.data - first).norm() / torch.maximum(first.norm(), each.data.norm())).nan_to_num())
         rounding = max(ROUNDING, torch.finfo(each.dtype).eps) if each.is_floating_point() else ROUNDING
         mine.append(distance if distance > rounding else 0)
-    largest = map(max, zip(*allgather_object(mine))) if parameters else ()
+    largest = map(max, zip(*group.allgather_object(mine))) if parameters else ()
     return {name: distance for name, distance in zip(parameters, largest) if distance}
 
 
@@ -85,11 +85,6 @@ def _as_numbers(value: object) -> object:
     if isinstance(value, torch.Tensor) and value.numel() == 1:
         return value.item()
     return float(value) if isinstance(value, (int, float)) else None
-
-
-def _warn(text: str) -> None:
-    if rank() == 0:
-        warnings.warn(f"{text}. {OPT_OUT}", stacklevel=1)
 
 
 @dataclass(eq=False)
@@ -112,18 +107,25 @@ class Overwritten:
 class Replicas:
     def __init__(self, reducer: Reducer, named: Mapping[str, torch.Tensor], enabled: bool) -> None:
         """Collective if enabled. Copies rank 0's weights now, because the first gradient must be computed with them."""
-        self.reducer, self.enabled = reducer, enabled and size() > 1
+        self.reducer, self.group, self.enabled = reducer, reducer.group, enabled and reducer.group.place.size > 1
         self.due = self.steps = self.checked_steps = 0
         self.rates = 0  # a hash of the learning rates since the last check
         self.local = False  # a step has used gradients that were not averaged
         self.known: set[str] = set()  # the parameters of earlier checks
         self.overwritten: list[Overwritten] = []
         frozen = {name: each for name, each in named.items() if not each.requires_grad}
-        for name, each in _differing_weights({**frozen, **reducer.parameters}).items() if self.enabled else ():
-            own = each.data.to("cpu", copy=True) if rank() else None
-            each.data.copy_(broadcast(each.data))
+        for name, each in (
+            _differing_weights(self.group, {**frozen, **reducer.parameters}).items() if self.enabled else ()
+        ):
+            own = each.data.to("cpu", copy=True) if self.group.place.rank else None
+            each.data.copy_(broadcast_from(each.data, 0, self.group))
             self.overwritten.append(Overwritten(name, each, own, _checksums([each])))
-        reducer.job.overwritten += self.overwritten
+        job().overwritten += self.overwritten
+
+    def _warn(self, text: str) -> None:
+        if self.group.place.rank == 0:
+            within = f" (ranks count within the process set {ranks})" if (ranks := self.group.parent_ranks) else ""
+            warnings.warn(f"{text}{within}. {OPT_OUT}", stacklevel=1)
 
     def record_step(self, local: bool) -> None:
         """Runs at every step, so it must not wait for a GPU."""
@@ -140,23 +142,23 @@ class Replicas:
         first, self.due = self.due == 0, reductions + min(max(reductions, 1), LONGEST_INTERVAL)
         if first:
             self._report_overwritten()
-        if any(gather_integers(self.local, "the comparison of the replicas")):
+        if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
             self.enabled = False  # local steps under skip_synchronize() separate the replicas on purpose
             return
         with torch.inference_mode(False), torch.no_grad():
-            distances = _distances(_differing_weights(parameters))
+            distances = _distances(self.group, _differing_weights(self.group, parameters))
             self._adopt_new([name for name in distances if name not in self.known])
             if first and self._state_differs():
                 self._adopt_state()
             if cause := self._cause({name: each for name, each in distances.items() if name in self.known}):
                 self.enabled = False
-                _warn(f"the replicas are drifting apart at step {self.steps + 1}: {cause}")
+                self._warn(f"the replicas are drifting apart at step {self.steps + 1}: {cause}")
         self.known, self.checked_steps, self.rates = set(parameters), self.steps, 0
 
     def _report_overwritten(self) -> None:
-        pending = self.reducer.job.overwritten
+        pending = job().overwritten
         if names := [each.name for each in self.overwritten if each in pending]:
-            _warn(
+            self._warn(
                 f"the ranks had different initial values of {listing(names)}, so all start from rank 0's; to copy "
                 "the buffers too, call lockstep.broadcast_parameters(model.state_dict())"
             )
@@ -165,9 +167,10 @@ class Replicas:
     def _adopt_new(self, names: list[str]) -> None:
         """These were loaded, materialised or added after the optimizer had been created."""
         for name in names:
-            self.reducer.parameters[name].data.copy_(broadcast(self.reducer.parameters[name].data))
+            data = self.reducer.parameters[name].data
+            data.copy_(broadcast_from(data, 0, self.group))
         if names:
-            _warn(
+            self._warn(
                 f"the ranks computed their first gradients of {listing(names)} with different weights, and continue "
                 "with rank 0's; call lockstep.broadcast_parameters() after creating or loading weights"
             )
@@ -175,13 +178,14 @@ class Replicas:
     def _state_differs(self) -> bool:
         state = self.reducer.optimizer.state
         values = [state[each] for each in self.reducer.parameters.values() if each in state]
-        return not _all_equal(_checksums(filter(_is_plain, tensors_in(values))), "the comparison of optimizer state")
+        sums = _checksums(filter(_is_plain, tensors_in(values)))
+        return not _all_equal(self.group, sums, "the comparison of optimizer state")
 
     def _adopt_state(self) -> None:
         """Typically, only rank 0 has loaded a checkpoint."""
-        if gather_integers(len(self.reducer.optimizer.state), "the comparison of optimizer state")[0]:
-            broadcast_optimizer_state(self.reducer.optimizer)
-            _warn(
+        if self.group.gather_integers(len(self.reducer.optimizer.state), "the comparison of optimizer state")[0]:
+            copy_optimizer_state(self.reducer.optimizer, 0, self.group)
+            self._warn(
                 "the ranks had different optimizer state, so all start from rank 0's; call "
                 "lockstep.broadcast_optimizer_state() after loading it, and load the LR scheduler on all ranks"
             )
@@ -195,14 +199,14 @@ class Replicas:
             for key in sorted(optimizer.defaults.keys() & group.keys())
         }
         schedule = "give the LR scheduler the same input on all ranks, such as lockstep.allreduce(validation_loss)"
-        for what, values in _differing(settings).items():
+        for what, values in _differing(self.group, settings).items():
             other = next(index for index, each in enumerate(values) if repr(each) != repr(values[0]))
             remedy = schedule if what.startswith("the learning rate") else "use the same value on all ranks"
             return f"{what} is {values[0]} on rank 0, but {values[other]} on rank {other}; {remedy}"
         if not distances:
             return ""
         effect = f"the weights differ by up to {100 * max(distances.values()):.2g} % in {listing(distances)}"
-        if not _all_equal(self.rates, "the comparison of learning rates"):
+        if not _all_equal(self.group, self.rates, "the comparison of learning rates"):
             return f"{effect}, because the learning rates differed after step {self.checked_steps}; {schedule}"
         outside = "changed outside the optimizer, such as by load_state_dict() on one rank or by Embedding(max_norm=)"
         if self._state_differs():

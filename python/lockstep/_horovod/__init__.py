@@ -1,0 +1,1 @@
+"""The parts of Horovod's API beyond the basic collectives and DistributedOptimizer."""
