@@ -134,7 +134,10 @@ class Reducer:
     def sparse_result(self, parameter: torch.Tensor) -> torch.Tensor:
         if not self.sparse_as_dense:
             return reduce_sparse(parameter.grad, self.op, self.group).to(parameter.device)
-        dense = torch.zeros_like(parameter) if parameter.grad is None else parameter.grad.to_dense()
+        dense = torch.zeros_like(parameter)
+        if parameter.grad is not None:
+            mine = parameter.grad.coalesce()
+            dense[tuple(mine.indices())] = mine.values()  # PyTorch's to_dense() drops a single value with stride 0
         return self.allreduce(dense).to_sparse(min(dense.ndim, 1))  # by rows, like the gradient of an embedding
 
     def survey(

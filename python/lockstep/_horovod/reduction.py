@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import warnings
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import torch
@@ -21,7 +22,8 @@ class ReduceOp(enum.Enum):
 
 
 Average, Sum, Min, Max, Product, Adasum = ReduceOp
-FOLDS = {Min: torch.amin, Max: torch.amax, Product: torch.prod}  # the library itself only adds
+# The library itself only adds.
+FOLDS: dict[ReduceOp, Callable[..., torch.Tensor]] = {Min: torch.amin, Max: torch.amax, Product: torch.prod}
 
 
 def is_integer(tensor: torch.Tensor) -> bool:
