@@ -24,6 +24,7 @@ CONTEXT_LOSS = re.compile(
     r"CUDA error: (an illegal (memory access|instruction)|unspecified launch failure|the launch timed out"
     r"|hardware stack error|misaligned address|operation not supported on global/shared|invalid program counter)"
 )
+OWN_FILES = os.path.dirname(__file__) + "/"
 
 notes: list[str] = []
 recipe: dict[str, str] = {}  # for the start-up summary; see Workload::recipe() in trainer/run/workload.h
@@ -59,11 +60,13 @@ def listing(names: Iterable[str]) -> str:
 
 
 def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> LockstepError:
+    return error if isinstance(error, LockstepError) else with_traceback(error, status, context)
+
+
+def with_traceback(error: BaseException, status: int, context: str = "") -> LockstepError:
     """Keeps the traceback from the first frame outside this package."""
-    if isinstance(error, LockstepError):
-        return error
     frames = error.__traceback__
-    while frames and frames.tb_next and frames.tb_frame.f_code.co_filename.startswith(os.path.dirname(__file__) + "/"):
+    while frames and frames.tb_next and frames.tb_frame.f_code.co_filename.startswith(OWN_FILES):
         frames = frames.tb_next
     text = "".join(traceback.format_exception(type(error), error, frames)).rstrip()
     summary = ": ".join([type(error).__name__, *str(error).splitlines()[:1]])

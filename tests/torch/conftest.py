@@ -50,3 +50,10 @@ def project(tmp_path, warm_python):
     from harness import Project
 
     return Project(tmp_path, warm_python)
+
+
+@pytest.fixture
+def scripts(tmp_path, warm_python):
+    from scripted import Scripts
+
+    return Scripts(tmp_path, warm_python)

@@ -4,6 +4,7 @@ The client passes its arguments, environment and standard streams to a fork of t
 It does not forward signals, so tests of signals use the real interpreter.
 """
 
+import atexit
 import contextlib
 import ctypes
 import fcntl
@@ -44,8 +45,10 @@ def run_script(client):
     signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
     fcntl.fcntl(client, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)  # if the client is killed, SIGIO ends this process
+    atexit._clear()  # they are the test's, and `lockstep run` calls a script's
     try:
         runpy.run_path(sys.argv[0], run_name="__main__")
+        sys.exit(0)
     except SystemExit as ending:
         if "PMI_FD" in environment:  # MPICH disconnects from the launcher in an exit handler
             ctypes.PyDLL(None).exit(ending.code)

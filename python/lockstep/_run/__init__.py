@@ -1,0 +1,1 @@
+"""`lockstep run`: launches and supervises a script that was written for torchrun. Start with launcher.py."""

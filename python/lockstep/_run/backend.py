@@ -1,0 +1,293 @@
+"""A torch.distributed backend that gives the script's Gloo process groups Lockstep's collectives.
+
+It wraps the Gloo backend, which keeps what Lockstep would not make faster: sends and receives, other reductions,
+sparse and GPU tensors. Each process group has a connection, and a thread that runs its collectives in order.
+"""
+
+from __future__ import annotations
+
+import os
+import queue
+import threading
+from collections.abc import Callable, Sequence
+from ctypes import byref, c_int64, c_void_p
+from datetime import timedelta
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from .._collectives import DTYPE_CODES
+from .._job import HOST, U8, Buffer, Group
+from .._library import COMMUNICATION, LockstepError
+from .groups import Groups
+from .options import Options
+
+Base: Any = torch._C._distributed_c10d.Backend if hasattr(torch._C._distributed_c10d, "Backend") else object
+SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
+# Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
+GLOO_COLLECTIVES = (
+    "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather gather_single scatter "
+    "reduce_scatter alltoall"
+).split()
+GLOO_METHODS = "send recv recv_anysource set_timeout get_error abort shutdown split merge _set_group_uid".split()
+
+
+class Work(dist.Work):
+    def __init__(self) -> None:
+        super().__init__()
+        self.source: torch.futures.Future[Any] = torch.futures.Future()
+
+    def wait(self, timeout: timedelta | None = None) -> bool:
+        self.source.wait()
+        return True
+
+    def get_future(self) -> torch.futures.Future[Any]:
+        """C++ callers, such as DDP, only see the error of a future whose callback has raised."""
+        return self.source.then(lambda done: done.wait())
+
+    def is_completed(self) -> bool:
+        return self.source.done()
+
+    def result(self) -> Any:
+        return self.source.wait()
+
+
+def _is_direct(*tensors: torch.Tensor) -> bool:
+    """Equal on all ranks, unlike the strides."""
+    return all(each.is_cpu and each.layout == torch.strided and not each.is_quantized for each in tensors)
+
+
+def _sums(tensor: torch.Tensor, op: Any) -> bool:
+    averages = op == dist.ReduceOp.AVG and tensor.is_floating_point()
+    return _is_direct(tensor) and tensor.dtype in SUMMABLE and (op == dist.ReduceOp.SUM or averages)
+
+
+def _numbers(tensor: torch.Tensor) -> Any:
+    return byref(Buffer(tensor.data_ptr(), tensor.numel(), DTYPE_CODES[tensor.dtype], HOST))
+
+
+def _bytes(tensor: torch.Tensor) -> Any:
+    return byref(Buffer(tensor.data_ptr(), tensor.nbytes, U8, HOST))
+
+
+def _write(tensor: torch.Tensor, fill: Callable[[torch.Tensor], object]) -> None:
+    """`fill` modifies a contiguous version of the tensor."""
+    dense = tensor.contiguous()
+    fill(dense)
+    if dense is not tensor:
+        tensor.copy_(dense)
+
+
+class LockstepBackend(Base):  # type: ignore[misc]
+    def __init__(self, gloo: Any, group: Group, groups: Groups) -> None:
+        super().__init__(gloo.rank(), gloo.size())
+        self.gloo, self.group, self.groups = gloo, group, groups
+        self.collectives = 0
+        self.worker = Worker(groups)
+
+    def getBackendName(self) -> str:
+        return "lockstep"
+
+    @property
+    def options(self) -> Any:
+        return self.gloo.options
+
+    @property
+    def supports_splitting(self) -> bool:
+        return bool(self.gloo.supports_splitting)
+
+    def _get_sequence_number_for_group(self) -> int:
+        return self.collectives
+
+    def _set_sequence_number_for_group(self) -> None:
+        pass
+
+    def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
+        self.collectives += 1
+        return self.worker.submit(task, outputs, getattr(options, "asyncOp", True))
+
+    def _with_gloo(self, method: str, *arguments: Any) -> Any:
+        self.collectives += 1
+        return getattr(self.gloo, method)(*arguments)
+
+    def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
+        op = options.reduceOp
+        if len(tensors) != 1 or not _sums(tensors[0], op):
+            return self._with_gloo("allreduce", tensors, options)
+        average = op == dist.ReduceOp.AVG
+
+        def reduce(dense: torch.Tensor) -> None:
+            self.group.call("allreduce", _numbers(dense), None)
+            if average:
+                dense.div_(self.size())
+
+        return self._submit(lambda: _write(tensors[0], reduce), tensors, options)
+
+    def broadcast(self, tensors: list[torch.Tensor], options: Any) -> Any:
+        if len(tensors) != 1 or not _is_direct(*tensors):
+            return self._with_gloo("broadcast", tensors, options)
+        root = options.rootRank
+
+        def spread(dense: torch.Tensor) -> None:
+            self.group.call("broadcast", _bytes(dense), root, None)
+
+        return self._submit(lambda: _write(tensors[0], spread), tensors, options)
+
+    def _matches(self, whole: torch.Tensor, part: torch.Tensor) -> bool:
+        """If not, Gloo raises the error."""
+        return _is_direct(whole, part) and whole.dtype == part.dtype and whole.numel() == part.numel() * self.size()
+
+    def all_gather_single(self, output: torch.Tensor, mine: torch.Tensor, options: Any) -> Any:
+        return self.all_gather_single_coalesced([output], [mine], options)
+
+    def all_gather_single_coalesced(self, outputs: list[torch.Tensor], inputs: list[torch.Tensor], options: Any) -> Any:
+        if not all(map(self._matches, outputs, inputs)):
+            return self._with_gloo("all_gather_single_coalesced", outputs, inputs, options)
+
+        def gather(output: torch.Tensor, mine: torch.Tensor) -> None:
+            part = mine.contiguous()
+            _write(output, lambda dense: self.group.call("allgather", _bytes(part), c_void_p(dense.data_ptr()), None))
+
+        return self._submit(lambda: list(map(gather, outputs, inputs)), outputs, options)
+
+    def reduce_scatter_single(self, output: torch.Tensor, whole: torch.Tensor, options: Any) -> Any:
+        return self.reduce_scatter_single_coalesced([output], [whole], options)
+
+    def reduce_scatter_single_coalesced(
+        self, outputs: list[torch.Tensor], inputs: list[torch.Tensor], options: Any
+    ) -> Any:
+        op = options.reduceOp
+        if not all(self._matches(whole, part) and _sums(whole, op) for whole, part in zip(inputs, outputs)):
+            return self._with_gloo("reduce_scatter_single_coalesced", outputs, inputs, options)
+        average = op == dist.ReduceOp.AVG
+
+        def scatter(output: torch.Tensor, whole: torch.Tensor) -> None:
+            sums = whole.clone(memory_format=torch.contiguous_format)
+            self.group.call("reduce_scatter", _numbers(sums), None, None)
+            output.copy_(sums.view(self.size(), *output.shape)[self.rank()])
+            if average:
+                output.div_(self.size())
+
+        return self._submit(lambda: list(map(scatter, outputs, inputs)), outputs, options)
+
+    def all_to_all_single(
+        self, output: torch.Tensor, source: torch.Tensor, received: list[int], sent: list[int], options: Any
+    ) -> Any:
+        if not _is_direct(output, source) or output.dtype != source.dtype or not (output.ndim and source.ndim):
+            return self._with_gloo("all_to_all_single", output, source, received, sent, options)
+
+        def counts(tensor: torch.Tensor, rows: Sequence[int]) -> Any:
+            rows = rows or [len(tensor) // self.size()] * self.size()
+            if len(rows) != self.size() or sum(rows) != len(tensor):
+                raise RuntimeError(f"the split sizes {list(rows)} do not divide {len(tensor)} rows among the ranks")
+            return (c_int64 * len(rows))(*(each * tensor.nbytes // max(len(tensor), 1) for each in rows))
+
+        sent_bytes, received_bytes = counts(source, sent), counts(output, received)
+
+        def exchange(dense: torch.Tensor) -> None:
+            mine = source.clone() if source.data_ptr() == dense.data_ptr() else source
+            mine = mine.contiguous()
+            self.group.call("alltoall", _bytes(mine), sent_bytes, _bytes(dense), received_bytes, None)
+
+        return self._submit(lambda: _write(output, exchange), [output], options)
+
+    def barrier(self, options: Any) -> Work:
+        """Completes after the earlier collectives of both libraries."""
+        return self._submit(self.gloo.barrier(options).wait, [], options)
+
+    def monitored_barrier(self, options: Any, wait_all_ranks: bool) -> None:
+        self._with_gloo("monitored_barrier", options.timeout, wait_all_ranks)
+
+
+def _delegate(method: str, counted: bool) -> None:
+    def delegated(self: LockstepBackend, *arguments: Any) -> Any:
+        self.collectives += counted
+        return getattr(self.gloo, method)(*arguments)
+
+    setattr(LockstepBackend, method, delegated)
+
+
+class Worker:
+    """Runs tasks in order. ctypes releases the GIL, so they overlap with the backward pass."""
+
+    def __init__(self, groups: Groups) -> None:
+        self.groups = groups
+        self.tasks: queue.SimpleQueue[tuple[Callable[[], object], list[torch.Tensor], Work]] = queue.SimpleQueue()
+        self.pending, self.counting, self.running = 0, threading.Lock(), threading.Lock()
+        self.thread = threading.Thread(target=self._serve, name="lockstep backend", daemon=True)
+        self.thread.start()
+
+    def submit(self, task: Callable[[], object], outputs: list[torch.Tensor], asynchronous: bool) -> Work:
+        work = Work()
+        with self.counting:
+            self.pending += 1
+            # A callback of a future runs on the worker, and may wait for the collective that it starts.
+            at_once = (self.pending == 1 and not asynchronous) or threading.current_thread() is self.thread
+        if at_once:
+            self._run(task, outputs, work)
+        else:
+            self.tasks.put((task, outputs, work))
+        return work
+
+    def _serve(self) -> None:
+        while True:
+            self._run(*self.tasks.get())
+
+    def _run(self, task: Callable[[], object], outputs: list[torch.Tensor], work: Work) -> None:
+        failure = None
+        try:
+            with self.running, torch.inference_mode(any(map(torch.is_inference, outputs))), torch.no_grad():
+                task()
+        except Exception as error:
+            failure = error
+            if isinstance(error, LockstepError) and error.status == COMMUNICATION:
+                self.groups.failure = self.groups.failure or error
+        with self.counting:
+            self.pending -= 1
+        if failure is None:
+            work.source.set_result(outputs)
+        else:
+            work.source.set_exception(failure)
+
+
+def _accepts_python_backends() -> bool:
+    try:
+        type("Trial", (Base,), {})(0, 1)
+    except TypeError:
+        return False
+    return hasattr(dist.Backend, "_ensure_backend_registered") and hasattr(Base, "all_gather_single_coalesced")
+
+
+def _job_ranks(gloo: Any, rank: int) -> list[int]:
+    """Collective. The script may number its ranks in another way. This also applies Gloo's timeout to an absent one."""
+    everyone = torch.empty(gloo.size(), dtype=torch.int64, device="cpu")
+    gloo.all_gather_single(everyone, torch.tensor([rank], device="cpu")).wait()
+    return everyone.tolist()
+
+
+def install(options: Options, groups: Groups) -> str:
+    """Returns what serves the CPU collectives."""
+    if options.cpu_backend == "gloo":
+        return "Gloo"
+    if not _accepts_python_backends():
+        return f"Gloo, because PyTorch {torch.__version__} does not accept backends in Python"
+    for method in *GLOO_COLLECTIVES, *GLOO_METHODS:
+        _delegate(method, method in GLOO_COLLECTIVES)
+    registry: Any = dist.Backend
+    registry._ensure_backend_registered("gloo")
+    plugin, place = registry._plugins["GLOO"], groups.world.place
+    settings = {key: value for key, value in options.settings.items() if not key.startswith("compress.")}
+
+    def create(request: Any, backend_options: Any) -> Any:
+        gloo = plugin.creator_fn(request, backend_options)
+        world_size = dist.get_world_size() if dist.is_initialized() else request.group_size
+        if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
+            return gloo
+        timeout = {"run.deadline_s": request.timeout.total_seconds()}
+        groups.served.add(request.group_id)
+        return LockstepBackend(gloo, groups.connect(_job_ranks(gloo, place.rank), {**settings, **timeout}), groups)
+
+    # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
+    registry.register_backend("gloo", create, extended_api=True, devices=registry.backend_capability["gloo"])
+    return "Lockstep's backend"

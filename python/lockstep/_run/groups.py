@@ -1,0 +1,86 @@
+"""The connections of a supervised job, and how many collectives this rank has begun in each process group."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from collections.abc import Mapping, Sequence
+from ctypes import byref, c_char_p, c_void_p
+from typing import NamedTuple, NoReturn
+
+import torch.distributed as dist
+
+from .. import _job
+from .._job import Group
+from .._library import LockstepError, check, library
+from .options import Options
+
+NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
+
+
+class Count(NamedTuple):
+    members: Sequence[int]
+    collectives: int
+    exact: bool  # PyTorch's own backends may also count sends and receives
+
+
+class Groups:
+    def __init__(self, options: Options) -> None:
+        """Collective. Starts MPI."""
+        context = c_void_p()
+        check(library().lockstep_init_world(byref(context)))
+        self.options = options
+        self.world = Group.connect(context, NO_DEADLINE)  # for the main thread
+        self.everyone = range(self.world.place.size)
+        self.hosts = self.world.allgather_object(socket.gethostname())
+        self.connected: list[Group] = []
+        self.control = self.connect(self.everyone, NO_DEADLINE)  # for the thread that exchanges stop requests
+        self.counted: dict[str, tuple[Sequence[int], Group]] = {}
+        self.served: set[str] = set()  # the names of the process groups that backend.py serves
+        self.failure: LockstepError | None = None  # the first communication error of that backend
+
+    def connect(self, members: Sequence[int], settings: Mapping[str, object], name: str = "") -> Group:
+        """Collective over `members`. It stays open until the job ends: closing is collective too, and a script that
+        destroys its process group while it handles an error must not wait for other ranks."""
+        group = self.world.subgroup(members, settings)
+        self.connected.append(group)
+        if name:
+            self.counted[f"{name} {sum(ranks == members for ranks, _ in self.counted.values())}"] = members, group
+        return group
+
+    def has_torch_ranks(self) -> bool:
+        """Whether the ranks of torch.distributed are those of the job. A script may number them itself."""
+        return (dist.get_rank(), dist.get_world_size()) == self.world.place[:2]
+
+    def counts(self) -> dict[str, Count]:
+        """By a name that is equal on all members. Any thread; it only reads counters."""
+        found = {
+            name: Count(ranks, getattr(group, "calls", 0), True) for name, (ranks, group) in list(self.counted.items())
+        }
+        if (job := _job.current()) is not None and job.place.size == len(self.everyone):
+            found["lockstep.init()"] = Count(self.everyone, getattr(job, "calls", 0), True)
+        state = dist.distributed_c10d._world
+        for group, name in list(state.pg_names.items()):
+            # The group may be destroyed meanwhile, and other backends need not count.
+            with contextlib.suppress(KeyError, RuntimeError):
+                members, count = list(state.pg_group_ranks[group]), group._get_sequence_number_for_group()
+                found[f"process group {name}"] = Count(members, count, name in self.served)
+        return found
+
+    def lost_host(self) -> str:
+        library().lockstep_private_lost_host.restype = c_char_p
+        return os.fsdecode(library().lockstep_private_lost_host(self.world.context))
+
+    def close(self, exit_code: int) -> None:
+        """Collective. Ends MPI."""
+        if any(self.world.gather_integers(self.failure is not None, "the end of the script")):
+            self.abort(exit_code)  # the script has caught a timeout, but a thread is still waiting inside MPI
+        for group in self.connected:
+            group.close()
+        self.world.close()
+
+    @staticmethod
+    def abort(exit_code: int) -> NoReturn:
+        library().lockstep_comm_abort(exit_code)
+        raise AssertionError("lockstep_comm_abort() has returned")

@@ -1,0 +1,190 @@
+"""Reports which ranks have not arrived at a collective, and the line of Python at which each rank stands.
+
+A rank is blocked while its stack, its step and its counts of collectives stay the same. After run.deadline_s it starts
+an inquiry, which the others answer through the store. It waits for them if it has begun more collectives than they
+have, or if it is inside a call of torch.distributed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import itertools
+import json
+import os
+import sys
+import sysconfig
+import threading
+import time
+import traceback
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+
+from .._library import COMMUNICATION, LockstepError
+from .._messages import OWN_FILES
+from .groups import Groups
+from .options import Options
+from .run_directory import RunDirectory
+from .steps import Steps
+
+ANSWER_WITHIN_S = 5
+AFTER_AN_END_S = 3  # once a rank has finished the script, those that wait for it need not wait for the deadline
+MOST_LINES = 12
+LIBRARIES = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
+COMMUNICATING = ("distributed/distributed_c10d.py", "distributed/rendezvous.py", OWN_FILES + "_job.py")
+
+
+class Position(NamedTuple):
+    line: str
+    step: int
+    counts: dict[str, int]
+    communicating: bool
+    ended: bool
+    blocked_s: float
+
+
+def _ranks_text(ranks: Iterable[int]) -> str:
+    """ "rank 3" or "ranks 0-2, 5"."""
+    ordered = sorted(ranks)
+    runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda at: at[1] - at[0])]
+    listed = ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
+    return f"rank{'s' * (len(ordered) > 1)} {listed}"
+
+
+def _line_of(stack: traceback.StackSummary) -> str:
+    """The innermost line of the user's code, and the library function that it is in."""
+    own = [each for each in stack if "-packages/" not in each.filename and not each.filename.startswith(LIBRARIES)]
+    outside = [each for each in stack if not each.filename.startswith(LIBRARIES)] or list(stack)
+    frame, inner = (own or outside)[-1], outside[-1]
+    text = f"{frame.filename}:{frame.lineno}: {frame.line}"
+    if inner is frame:
+        return text
+    return f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
+
+
+class Hangs:
+    def __init__(self, options: Options, groups: Groups, directory: RunDirectory, steps: Steps) -> None:
+        self.groups, self.directory, self.steps, self.deadline_s = groups, directory, steps, options.deadline_s
+        # Otherwise the timeouts that the script has chosen end the job, as under torchrun.
+        self.ends_job = "run.deadline_s" in options.settings
+        self.rank = groups.world.place.rank
+        self.some_ended = self.ended = False
+        self.state: object = None
+        self.changed_at = self.armed_at = self.asked_at = 0.0
+        self.reported, self.answered = False, 0
+
+    def _frame(self) -> Any:
+        return sys._current_frames()[threading.main_thread().ident or 0]
+
+    def poll(self, store: dist.Store, ended: bool) -> None:
+        now, self.ended = time.monotonic(), ended
+        stack = [(id(frame), frame.f_lasti) for frame, _ in traceback.walk_stack(self._frame())]
+        if (state := (stack, self.steps.count, self.groups.counts())) != self.state:
+            self.state, self.changed_at, self.reported = state, now, False
+        if now - self.armed_at > self.deadline_s / 8:
+            # If a call holds the GIL, this thread cannot answer, but faulthandler's still writes the stacks.
+            faulthandler.dump_traceback_later(max(self.deadline_s, ANSWER_WITHIN_S) * 0.9, file=self.directory.log)
+            self.armed_at = now
+        if (inquiry := store.add("inquiries", 0)) != self.answered:
+            self._answer(store, inquiry)
+        overdue = now - self.changed_at >= self.deadline_s and not self.reported
+        abandoned = self.some_ended and min(now - self.changed_at, (now - self.asked_at) / 4) >= AFTER_AN_END_S
+        if not ended and (overdue or abandoned):
+            self.reported, self.asked_at = self.reported or overdue, now
+            self._investigate(store, overdue)
+
+    def _answer(self, store: dist.Store, inquiry: int) -> None:
+        self.answered, stack = inquiry, traceback.extract_stack(self._frame())
+        position = Position(
+            "has finished the script" if self.ended else "at " + _line_of(stack),
+            self.steps.count,
+            {name: count.collectives for name, count in self.groups.counts().items()},
+            not self.ended and any(each.filename.endswith(COMMUNICATING) for each in stack),
+            self.ended,
+            time.monotonic() - self.changed_at,
+        )
+        store.set(f"position/{inquiry}/{self.rank}", json.dumps(position))
+        if not self.some_ended:
+            self._keep_records(stack)
+
+    def _keep_records(self, stack: traceback.StackSummary) -> None:
+        with contextlib.suppress(OSError, RuntimeError):
+            os.makedirs(records := f"{self.directory.path}/flight-records", exist_ok=True)
+            with open(f"{records}/rank-{self.rank}.stack", "w") as file:
+                file.writelines(stack.format())
+            # NCCL counts a collective when it is enqueued. Only its flight recorder knows which ones have completed.
+            if torch.cuda.is_initialized() and hasattr(torch._C._distributed_c10d, "_dump_nccl_trace"):
+                with open(f"{records}/nccl_trace_rank_{self.rank}", "wb") as trace:
+                    trace.write(torch._C._distributed_c10d._dump_nccl_trace())
+
+    def _inquire(self, store: dist.Store) -> dict[int, Position]:
+        """The positions of the ranks that answer. Ranks that ask at the same time share one inquiry."""
+        began, inquiry = time.monotonic(), store.add("inquiries", 0)
+        if inquiry == 0 or store.check([f"closed/{inquiry}"]):
+            inquiry += 1
+            if store.add(f"opened/{inquiry}", 1) == 1:
+                store.add("inquiries", 1)
+        self._answer(store, inquiry)
+        keys = {rank: f"position/{inquiry}/{rank}" for rank in self.groups.everyone}
+        while not store.check(list(keys.values())) and time.monotonic() - began < ANSWER_WITHIN_S:
+            time.sleep(0.1)
+        store.set(f"closed/{inquiry}", "")
+        return {rank: Position(*json.loads(store.get(key))) for rank, key in keys.items() if store.check([key])}
+
+    def _absent(self, positions: dict[int, Position], exact_only: bool = False) -> set[int]:
+        """The ranks that this one has to wait for, by their counts."""
+        return {
+            rank
+            for name, count in self.groups.counts().items()
+            if (count.exact or not exact_only) and name in positions[self.rank].counts
+            for rank in count.members
+            if rank in positions and positions[rank].counts.get(name, 1 << 62) < positions[self.rank].counts[name]
+        }
+
+    def _investigate(self, store: dist.Store, overdue: bool) -> None:
+        positions = self._inquire(store)
+        if any(positions[rank].ended for rank in self._absent(positions, exact_only=True)):
+            problem = "a collective cannot complete, because a rank has finished the script without it"
+            hint = "give all ranks equally many batches, or use DistributedDataParallel.join()"
+            self.directory.abort(LockstepError(f"{problem}\n{self._report(positions)}", hint, COMMUNICATION))
+        silent = len(positions) < len(self.groups.everyone)
+        waits = bool(self._absent(positions)) or positions[self.rank].communicating
+        all_blocked = all(each.blocked_s >= self.deadline_s / 2 and not each.ended for each in positions.values())
+        if not overdue or not (waits or silent or all_blocked):
+            return
+        verb = "has waited for other ranks" if waits or silent else "and all others have made no progress"
+        text = f"rank {self.rank} {verb} for {self.deadline_s:g} s\n{self._report(positions)}"
+        if self.ends_job and (waits or silent):
+            hint = "if a rank needs longer between two collectives, increase run.deadline_s"
+            self.directory.abort(LockstepError(text, hint, COMMUNICATION))
+        if store.add(f"warned/{self.answered}", 1) == 1:
+            remedy = "" if self.ends_job else "\n  hint: set run.deadline_s to end the job at this point"
+            self.directory.print(f"warning: {text}{remedy}")
+
+    def positions(self, store: dist.Store) -> str:
+        """For the report of a communication error."""
+        return self._report(self._inquire(store))
+
+    def _report(self, positions: dict[int, Position]) -> str:
+        absent, lines = self._absent(positions), []
+        if not absent and positions[self.rank].communicating:
+            absent = {rank for rank, each in positions.items() if not each.communicating}
+        alike: dict[tuple[bool, int, str], list[int]] = {}
+        for rank, each in positions.items():
+            alike.setdefault((rank not in absent, each.step, each.line), []).append(rank)
+        if silent := set(self.groups.everyone) - positions.keys():
+            lines.append(
+                f"  {self._where(silent)} did not answer: stopped, cut off, or in a call that holds the GIL; "
+                f"see rank-{min(silent)}.log"
+            )
+        for (arrived, step, line), ranks in sorted(alike.items()):
+            lines.append(f"  {self._where(ranks)}{'' if arrived else ' did not arrive'}, after step {step}, {line}")
+        more = [f"  ... see {self.directory.path}/flight-records"] if len(lines) > MOST_LINES else []
+        return "\n".join(lines[:MOST_LINES] + more)
+
+    def _where(self, ranks: Iterable[int]) -> str:
+        hosts = list(dict.fromkeys(self.groups.hosts[rank] for rank in sorted(ranks)))
+        return f"{_ranks_text(ranks)} on {', '.join(hosts[:4])}{', ...' * (len(hosts) > 4)}"

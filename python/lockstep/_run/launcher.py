@@ -1,0 +1,154 @@
+"""One rank of `lockstep run`, from start to end.
+
+The script runs on the main thread. Two threads supervise it: one exchanges stop requests over MPI, and so also notices
+a lost rank; the other talks to the store, which still answers when a rank does not, to report hangs and drift.
+"""
+
+from __future__ import annotations
+
+import atexit
+import faulthandler
+import os
+import threading
+import time
+from collections.abc import Callable
+from typing import NoReturn, TypeVar
+
+from torch.optim import Optimizer
+
+from .. import _job, _stop
+from .._library import COMMUNICATION, LockstepError
+from . import backend, compression, rendezvous, script
+from .drift import Drift
+from .groups import Groups
+from .hangs import Hangs
+from .options import Options
+from .run_directory import STOPPED, RunDirectory
+from .step_log import StepLog
+from .steps import Steps
+from .stop import Stop
+
+T = TypeVar("T")
+INTERVAL_S = 0.25  # between two rounds of a supervising thread
+LET_CAUSE_REPORT_S = 2.0  # a communication error is usually the result of another rank's error
+
+
+def run_script(options: str, command: list[str]) -> int:
+    """Returns the exit code. A failure ends the whole job instead."""
+    return Launcher(Options.parse(options, command)).run()
+
+
+class Launcher:
+    def __init__(self, options: Options) -> None:
+        """Collective. Connects the ranks and prepares the script's environment."""
+        self.options, self.groups = options, Groups(options)
+        self.directory = RunDirectory(options, self.groups)
+        self.ended, self.all_ended = threading.Event(), threading.Event()
+        self.stop, self.steps = Stop(self.groups, self.directory), Steps()
+        self.store = self.guarded(lambda: rendezvous.prepare(options, self.groups, self.directory))
+        self.hangs = Hangs(options, self.groups, self.directory, self.steps)
+        self.drift = Drift(self.groups, self.directory)
+        self.log = StepLog(self.directory.path, self.groups.world, options)
+
+    def run(self) -> int:
+        self.guarded(self.install)
+        threads = [self.supervise(self.exchange_rounds), self.supervise(self.store_rounds)]
+        self.guarded(self.execute)
+        self.ended.set()
+        for thread in threads:
+            thread.join()
+        return self.guarded(self.finish)
+
+    def install(self) -> None:
+        options, place = self.options, self.groups.world.place
+        _job.default_settings.update(options.settings)
+        _stop.supervisor = self.stop.poll
+        served_by = backend.install(options, self.groups)
+        compression.install(options, self.groups, self.directory)
+        self.steps.install(self.drift.before_step, self.after_step)
+        self.drift.install()
+        self.stop.install()
+        self.directory.note(
+            f"running {options.name} on {place.size} rank{'s' * (place.size > 1)}; CPU collectives use {served_by}; "
+            f"run directory {self.directory.path}"
+        )
+
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        self.directory.step = step
+        self.log.record(step, optimizer)
+        if 0 < self.options.steps <= step:
+            raise script.Ended
+        self.stop.after_step(step)
+
+    def execute(self) -> None:
+        try:
+            script.execute(self.options.command)
+        except script.Ended:
+            pass
+        except KeyboardInterrupt:
+            self.directory.abort_stopped("SIGINT")
+        except SystemExit as ending:
+            if ending.code == STOPPED:
+                self.stop.reason = self.stop.reason or f"the script exited with status {STOPPED}"
+            elif ending.code and not self.stop.was_passed_on():
+                raise
+        # What Python does at exit, because the script's threads and handlers may still communicate.
+        vars(threading)["_shutdown"]()
+        atexit._run_exitfuncs()
+
+    def exchange_rounds(self) -> None:
+        while (ended := self.stop.exchange(self.ended.is_set())) < self.groups.world.place.size:
+            self.hangs.some_ended = ended > 0
+            if self.ended.is_set():
+                time.sleep(INTERVAL_S / 10)
+            self.ended.wait(INTERVAL_S)
+        self.all_ended.set()
+
+    def store_rounds(self) -> None:
+        interval_s = max(INTERVAL_S, self.groups.world.place.size / 2000)  # bounds the load on the store
+        while self.groups.world.place.size > 1:
+            last = self.all_ended.wait(interval_s)
+            with self.store.connection() as store:
+                if store is not None:
+                    self.hangs.poll(store, self.ended.is_set())
+                    self.drift.poll(store)
+            if last:
+                faulthandler.cancel_dump_traceback_later()
+                return
+
+    def finish(self) -> int:
+        """Collective."""
+        self.stop.was_passed_on()
+        reason = next(filter(None, self.groups.world.allgather_object(self.stop.reason)), "")
+        compression.finish()
+        self.log.close("stopped" if reason else "done")
+        code = STOPPED if reason else 0
+        if reason:
+            self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
+        if self.groups.world.place.rank == 0:
+            self.directory.record(status="stopped" if reason else "done", exit_code=code, reason=reason)
+        self.groups.close(code)
+        return code
+
+    def supervise(self, rounds: Callable[[], None]) -> threading.Thread:
+        thread = threading.Thread(target=self.guarded, args=(rounds,), name="lockstep " + rounds.__name__, daemon=True)
+        thread.start()
+        return thread
+
+    def guarded(self, work: Callable[[], T]) -> T:
+        try:
+            return work()
+        except BaseException as raised:
+            if os.getpid() != self.groups.world.process:  # a fork of the script has returned
+                raise
+            self.fail(script.describe(raised, self.groups.failure), raised)
+
+    def fail(self, error: LockstepError, raised: BaseException) -> NoReturn:
+        """The first rank to get here reports, and ends the job."""
+        if error.status == COMMUNICATION and not isinstance(raised, SystemExit):
+            time.sleep(LET_CAUSE_REPORT_S)
+            if not self.groups.lost_host() and hasattr(self, "hangs"):
+                with self.store.connection() as store:
+                    positions = self.hangs.positions(store) if store is not None else ""
+                error = LockstepError(f"{error.message}\n{positions}".rstrip(), error.hint, error.status)
+        self.directory.abort(error)

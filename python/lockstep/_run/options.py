@@ -1,0 +1,30 @@
+"""The options of `lockstep run`, as cli/run.cpp has checked them."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Options:
+    name: str  # of the script
+    run_directory: str  # empty: a new one
+    settings: dict[str, str]  # of --set
+    deadline_s: float
+    steps: int  # 0: no limit
+    cpu_backend: str
+    accelerator: bool  # this node may have one
+    command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
+
+    @staticmethod
+    def parse(text: str, command: list[str]) -> Options:
+        fields = json.loads(text)
+        fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
+        return Options(**fields, command=command)
+
+    @property
+    def compressor(self) -> str:
+        """Empty without compression."""
+        name = self.settings.get("compress.name", "none")
+        return name if name != "none" else "compress.rules" if "compress.rules" in self.settings else ""

@@ -1,0 +1,174 @@
+"""Gives the script torchrun's environment. Rank 0 serves the store on a free port, and MPI carries its address."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import functools
+import os
+import socket
+import struct
+import sys
+import threading
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from .._job import Group
+from .._library import COMMUNICATION, LockstepError
+from .groups import Groups
+from .options import Options
+from .run_directory import RunDirectory
+
+SIOCGIFADDR = 0x8915
+PROBE_S, STORE_TIMEOUT = 5, timedelta(seconds=30)
+AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
+
+
+class Store:
+    """The store's server on rank 0, and a client for each supervising thread."""
+
+    def __init__(self, address: str, port: int, server: object) -> None:
+        self.address, self.port, self.server, self.clients = address, port, server, threading.local()
+
+    @contextlib.contextmanager
+    def connection(self) -> Iterator[dist.Store | None]:
+        """Ignores the store's errors: if rank 0 is lost, MPI reports that."""
+        if getattr(self.clients, "store", None) is None:
+            self.clients.store = None
+            with contextlib.suppress(RuntimeError, OSError):
+                client = dist.TCPStore(self.address, self.port, timeout=STORE_TIMEOUT)
+                self.clients.store = dist.PrefixStore("lockstep", client)
+        try:
+            yield self.clients.store
+        except RuntimeError:
+            self.clients.store = None
+
+
+def _interfaces() -> dict[str, str]:
+    """The names of this node's interfaces by their IPv4 addresses, without the loopback."""
+    found = {}
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with contextlib.suppress(OSError):  # it has no address
+                found[socket.inet_ntoa(fcntl.ioctl(probe, SIOCGIFADDR, struct.pack("256s", name.encode()))[20:24])] = (
+                    name
+                )
+    return {address: name for address, name in found.items() if not address.startswith("127.")}
+
+
+def _listen(everywhere: bool) -> socket.socket:
+    if everywhere and socket.has_dualstack_ipv6():
+        return socket.create_server(("", 0), family=socket.AF_INET6, backlog=65535, dualstack_ipv6=True)
+    return socket.create_server(("" if everywhere else "127.0.0.1", 0), backlog=65535)
+
+
+def _reach(address: str, port: int) -> tuple[str, str] | None:
+    """The addresses of both ends of a connection."""
+    try:
+        with socket.create_connection((address, port), PROBE_S) as connection:
+            return connection.getsockname()[0], connection.getpeername()[0]
+    except OSError:
+        return None
+
+
+def _choose_address(world: Group, on_first_node: bool) -> str:
+    """Collective. The first name or address of rank 0 that all nodes reach. Host names do not resolve at all sites."""
+    with _listen(True) if world.place.rank == 0 else contextlib.nullcontext() as probe:
+        names = [*filter(None, [os.environ.get("MASTER_ADDR")]), socket.gethostname(), *_interfaces()]
+        port, candidates = world.allgather_object((probe.getsockname()[1], names) if probe else None)[0] or (0, [])
+        for address in candidates:
+            ends = _reach(address, port)
+            everyone = world.allgather_object((ends, on_first_node))
+            if ends and all(each for each, _ in everyone):
+                remote = next(each[1] for each, first in everyone if each and not first)
+                _choose_gloo_interface(remote if on_first_node else ends[0])
+                return address
+    hint = "allow TCP connections between the nodes, or set MASTER_ADDR to an address of rank 0's node"
+    raise LockstepError(f"not all nodes can reach rank 0 at {', '.join(candidates)}", hint, COMMUNICATION)
+
+
+def _choose_gloo_interface(own_address: str) -> None:
+    """Gloo listens on the address of the host name, which Debian maps to the loopback."""
+    with contextlib.suppress(OSError):
+        if not socket.gethostbyname(socket.gethostname()).startswith("127."):
+            return
+    if name := _interfaces().get(own_address):
+        os.environ.setdefault("GLOO_SOCKET_IFNAME", name)
+
+
+def _serve(world: Group, hosts: list[str]) -> Store:
+    """Collective."""
+    several = len(set(hosts)) > 1
+    address = _choose_address(world, hosts[world.place.rank] == hosts[0]) if several else "127.0.0.1"
+    port, server = 0, None
+    if world.place.rank == 0:
+        listener = _listen(several)
+        port = listener.getsockname()[1]
+        server = dist.TCPStore(
+            address, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
+        )
+    return Store(address, world.gather_integers(port, "the port of the store")[0], server)
+
+
+def _allow_own_rendezvous(port: int, directory: RunDirectory, ranks: int) -> None:
+    """A script that chooses its own port, or starts its own processes, must serve the store itself."""
+    rendezvous, spawn = (
+        vars(sys.modules[name]) for name in ("torch.distributed.rendezvous", "torch.multiprocessing.spawn")
+    )
+    create_store, start_processes = rendezvous["_create_c10d_store"], spawn["start_processes"]
+
+    @functools.wraps(create_store)
+    def create_own_store(hostname: str, wanted: int, *arguments: Any, **options: Any) -> Any:
+        os.environ[AGENT_STORE] = str(int(wanted) == port)
+        return create_store(hostname, wanted, *arguments, **options)
+
+    @functools.wraps(start_processes)
+    def start_own_processes(*arguments: Any, **options: Any) -> Any:
+        os.environ[AGENT_STORE] = "False"
+        copies = f", and each of the {ranks} ranks starts its own" if ranks > 1 else ""
+        directory.note(
+            f"warning: the script starts processes with torch.multiprocessing. They are not supervised{copies}; "
+            "to train with them as ranks, call the worker function directly with the variables RANK and WORLD_SIZE"
+        )
+        return start_processes(*arguments, **options)
+
+    rendezvous["_create_c10d_store"], spawn["start_processes"] = create_own_store, start_own_processes
+
+
+def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Store:
+    """Collective. The variables are those of torch/distributed/elastic/agent/server/local_elastic_agent.py."""
+    place, hosts = groups.world.place, groups.hosts
+    store, nodes = _serve(groups.world, hosts), list(dict.fromkeys(hosts))
+    restarts = sum(int(os.environ.get(name) or 0) for name in ("SLURM_RESTART_COUNT", "LOCKSTEP_RELAUNCH"))
+    variables = {
+        "RANK": place.rank,
+        "WORLD_SIZE": place.size,
+        "LOCAL_RANK": place.local_rank,
+        "LOCAL_WORLD_SIZE": place.local_size,
+        "GROUP_RANK": nodes.index(hosts[place.rank]),
+        "GROUP_WORLD_SIZE": len(nodes),
+        "ROLE_NAME": "default",
+        "ROLE_RANK": place.rank,
+        "ROLE_WORLD_SIZE": place.size,
+        "MASTER_ADDR": store.address,
+        "MASTER_PORT": store.port,
+        "TORCHELASTIC_RESTART_COUNT": restarts,
+        "TORCHELASTIC_MAX_RESTARTS": 0,
+        "TORCHELASTIC_RUN_ID": directory.launch,  # Lightning then starts no processes and ignores Slurm's variables
+        AGENT_STORE: True,
+        "LOCKSTEP_RUN_DIR": directory.path,
+    }
+    os.environ.update({name: str(value) for name, value in variables.items()})
+    os.environ.setdefault("TORCH_NCCL_ASYNC_ERROR_HANDLING", "1")
+    if not options.accelerator:
+        os.environ.setdefault("ACCELERATE_USE_CPU", "true")  # otherwise each rank of Accelerate silently trains alone
+    threads = os.environ.get("SLURM_CPUS_PER_TASK") or ("1" if place.local_size > 1 else "")
+    if threads and "OMP_NUM_THREADS" not in os.environ:
+        os.environ["OMP_NUM_THREADS"] = threads
+        torch.set_num_threads(int(threads))  # it has already read the variable
+    _allow_own_rendezvous(store.port, directory, place.size)
+    return store

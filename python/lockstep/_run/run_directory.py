@@ -1,0 +1,149 @@
+"""The run directory of a script: its logs, its outcome, and the one report of a failure."""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import io
+import json
+import os
+import socket
+import sys
+import threading
+import time
+import uuid
+from ctypes import byref, c_char_p
+from pathlib import Path
+from typing import Any, NoReturn
+
+import torch
+
+from .._library import COMMUNICATION, DEVICE, UNFIT, LockstepError, check, library
+from .groups import Groups
+from .options import Options
+
+STOPPED = 75
+FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device", 73: "busy"}
+LET_REPORTER_ABORT_S = 10
+
+
+class Tee(io.FileIO):
+    """A standard stream that is also appended to a log. Unlike a pipe, it stays a terminal if it is one."""
+
+    def __init__(self, descriptor: int, log: int) -> None:
+        super().__init__(descriptor, "w", closefd=False)
+        self.log = log
+
+    def write(self, data: Any) -> int:
+        rest = memoryview(data).cast("B")
+        size = len(rest)
+        with contextlib.suppress(OSError):  # a full disk must not end the training
+            os.write(self.log, rest)
+        while rest:
+            rest = rest[super().write(rest) or 0 :]
+        return size
+
+
+class RunDirectory:
+    def __init__(self, options: Options, groups: Groups) -> None:
+        """Collective. Raises on all ranks if rank 0 cannot create or lock it."""
+        self.groups, self.rank, self.step = groups, groups.world.place.rank, 0
+        self.aborting = threading.Lock()
+        opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
+        if isinstance(opened, LockstepError):
+            if self.rank == 0:
+                self._print_error(opened, "")
+            groups.close(opened.status)
+            sys.exit(opened.status)
+        assert opened is not None
+        self.path, self.launch = opened
+        os.makedirs(self.path, exist_ok=True)  # if the nodes share no file system
+        self.log = os.open(f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
+        sys.stdout, sys.stderr = (
+            io.TextIOWrapper(Tee(number, self.log), stream.encoding, stream.errors, line_buffering=True)
+            for number, stream in ((1, sys.stdout), (2, sys.stderr))
+        )
+        faulthandler.enable(2)
+
+    @staticmethod
+    def _open(options: Options) -> tuple[str, str] | LockstepError:
+        launch, created = uuid.uuid4().hex, c_char_p()
+        config = "".join(f"{key}: {value}\n" for key, value in options.settings.items())
+        texts = map(os.fsencode, (options.run_directory, options.name, config, launch))
+        facts = dict(command=options.command, directory=os.getcwd(), python=sys.executable, torch=torch.__version__)
+        try:
+            check(library().lockstep_private_open_run(*texts, byref(created)))
+            path = Path(os.fsdecode(created.value or b"")).absolute()
+            (path / "config.yaml").write_text(config)
+            (path / "script.json").write_text(json.dumps(facts, indent=2) + "\n")
+            for stale in (*path.glob(".reporter-*"), *path.glob("summary.json")):
+                stale.unlink()
+        except LockstepError as error:
+            return error
+        except OSError as error:
+            return LockstepError(f"cannot write to the run directory: {error}", "choose another with --run-dir")
+        return str(path), launch
+
+    def note(self, text: str) -> None:
+        """Only rank 0 prints. Standard output belongs to the script."""
+        if self.rank == 0:
+            self.print(text)
+
+    def print(self, text: str) -> None:
+        data = f"lockstep: {text}\n".encode(errors="replace")
+        with contextlib.suppress(OSError):
+            Tee(2, self.log).write(data)  # the script may have redirected sys.stderr
+
+    def record(self, **fields: object) -> None:
+        """Writes outcome.json, unless this launch already has a result."""
+        text = json.dumps({**fields, "launch": self.launch, "step": self.step}, ensure_ascii=False)
+        library().lockstep_private_end_run(os.fsencode(self.path), text.encode(errors="replace"))
+
+    def abort(self, error: LockstepError) -> NoReturn:
+        """Ends the job. Of the ranks that fail, the first one reports."""
+        if self._becomes_reporter():
+            where = f" [rank {self.rank} on {socket.gethostname()}]" if self.groups.world.place.size > 1 else ""
+            self.record(
+                status="failed",
+                exit_code=error.status,
+                reason=f"{FAULTS.get(error.status, 'script')} error{where}: {error.message}",
+                error=error.message,
+                hint=error.hint,
+                failed_host=socket.gethostname() if error.status == UNFIT else self.groups.lost_host(),
+            )
+            self._print_error(error, where)
+        else:
+            with contextlib.suppress(OSError):
+                os.write(self.log, f"{error}\n".encode(errors="replace"))
+            time.sleep(LET_REPORTER_ABORT_S)
+        self.groups.abort(error.status)
+
+    def abort_stopped(self, reason: str) -> NoReturn:
+        """Ends the job at once, as one that can be started again."""
+        if self._becomes_reporter():
+            self.record(status="stopped", exit_code=STOPPED, reason=reason)
+            self.print(f"stopped by {reason} after {self.step} steps")
+        else:
+            time.sleep(LET_REPORTER_ABORT_S)
+        self.groups.abort(STOPPED)
+
+    def _becomes_reporter(self) -> bool:
+        self.aborting.acquire()  # any other thread that fails waits for the end of the process
+        for stream in sys.stdout, sys.stderr:
+            with contextlib.suppress(Exception):
+                stream.flush()
+        try:
+            Path(self.path, f".reporter-{self.launch}").touch(exist_ok=False)
+        except OSError as error:
+            return not isinstance(error, FileExistsError)
+        return True
+
+    def _print_error(self, error: LockstepError, where: str) -> None:
+        text = f"{FAULTS.get(error.status, 'script')} error{where}: {error}"
+        if hasattr(self, "log"):
+            self.print(text)
+        else:
+            print(f"lockstep: {text.replace('script', 'config', 1) if error.status == 2 else text}", file=sys.stderr)
+        with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
+            fields = dict(status="failed", exit_code=error.status, reason=text, error=error.message, hint=error.hint)
+            json.dump(fields, file)  # as cli/dispatch.cpp does, for `lockstep scale`

@@ -1,0 +1,85 @@
+"""Executes the script as Python would, and classifies its errors."""
+
+from __future__ import annotations
+
+import builtins
+import importlib.machinery
+import os
+import re
+import runpy
+import sys
+import types
+
+from .._library import COMMUNICATION, CONFIG, DEVICE, LockstepError
+from .._messages import with_traceback
+
+# PyTorch's distributed exceptions, and the plain RuntimeErrors of Gloo and of older releases.
+COMMUNICATION_TYPES = {"DistBackendError", "DistNetworkError", "DistStoreError"}
+COMMUNICATION_TEXT = re.compile(
+    r"gloo/transport/|Connection closed by peer|NCCL (error|communicator)|monitoredBarrier|Socket Timeout"
+)
+USAGE_TEXT = re.compile(r"ncclInvalid(Usage|Argument)|Duplicate GPU")  # a retry would fail again
+
+
+class Ended(SystemExit):
+    """Ends the script after a step. Like sys.exit(), it passes `except Exception` and runs `finally` blocks."""
+
+
+def execute(command: list[str]) -> None:
+    """Unlike runpy.run_path(), this leaves __main__ in place, for exit handlers and workers that unpickle from it."""
+    main = sys.modules["__main__"] = types.ModuleType("__main__")
+    vars(main)["__builtins__"] = builtins
+    run_as_main = vars(runpy)["_run_module_as_main"]  # what the interpreter itself calls
+    if command[0] == "-m":
+        sys.argv = ["-m", *command[2:]]
+        sys.path.insert(0, os.getcwd())
+        run_as_main(command[1])
+        return
+    sys.argv, path = list(command), os.path.abspath(command[0])
+    if os.path.isdir(path) or path.endswith((".zip", ".pyz")):
+        sys.path.insert(0, path)
+        run_as_main("__main__", False)
+        return
+    sys.path.insert(0, os.path.dirname(os.path.realpath(path)))
+    main.__file__ = path
+    main.__loader__ = loader = importlib.machinery.SourceFileLoader("__main__", path)
+    exec(loader.source_to_code(loader.get_data(path), path), vars(main))
+
+
+def _is_communication(error: BaseException | None, depth: int = 0) -> bool:
+    """Also follows the causes, because frameworks wrap errors."""
+    if error is None or depth > 8 or USAGE_TEXT.search(str(error)):
+        return False
+    if isinstance(error, LockstepError):
+        return error.status == COMMUNICATION
+    if type(error).__name__ in COMMUNICATION_TYPES:
+        return True
+    if (isinstance(error, RuntimeError) or type(error).__name__ == "CheckpointException") and COMMUNICATION_TEXT.search(
+        str(error)
+    ):
+        return True
+    return _is_communication(error.__cause__, depth + 1)
+
+
+def describe(raised: BaseException, backend_failure: LockstepError | None) -> LockstepError:
+    """Only COMMUNICATION, UNFIT and a lost CUDA context make a Slurm job try again."""
+    if isinstance(raised, SystemExit):
+        if isinstance(raised.code, int):
+            return LockstepError(f"the script exited with status {raised.code}", "", raised.code % 256 or 1)
+        return LockstepError(f"the script exited: {raised.code}", "", 1)
+    if isinstance(raised, LockstepError) and not _passed_through_script(raised):
+        return raised
+    # PyTorch's futures turn the backend's error into a RuntimeError.
+    from_backend = backend_failure is not None and backend_failure.message.partition("\n")[0] in str(raised)
+    status = raised.status if isinstance(raised, LockstepError) else CONFIG
+    error = with_traceback(raised, COMMUNICATION if from_backend or _is_communication(raised) else status)
+    if error.status == DEVICE and "batch.microbatch" in error.hint:
+        return LockstepError(error.message, "lower the batch size, or shard the model with FSDP2", DEVICE)
+    return error
+
+
+def _passed_through_script(error: BaseException) -> bool:
+    frames = error.__traceback__
+    while frames is not None and frames.tb_frame.f_code is not execute.__code__:
+        frames = frames.tb_next
+    return frames is not None

@@ -1,0 +1,143 @@
+"""Turns a stop signal to any rank into something that the script understands, at the same step on all ranks.
+
+A script that calls lockstep.should_stop() gets True. Otherwise, after an agreed step, a script with a SIGTERM handler
+gets that signal, and any other is ended. Between two steps it is not in the middle of saving a checkpoint.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+import threading
+import time
+from array import array
+from ctypes import byref
+
+from .._job import HOST, I32, Buffer, Group
+from .._stop import SIGNALS
+from .groups import NO_DEADLINE, Groups
+from .run_directory import RunDirectory
+from .script import Ended
+
+TERMINATE_WITHIN_S = 20  # without a handler and without another step; Slurm kills after 30 s by default
+LONGEST_TIMER_S = 10
+
+
+def _add(group: Group, values: list[int], tag: bytes) -> list[int]:
+    counts = array("i", values)
+    group.call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag)
+    return counts.tolist()
+
+
+class Stop:
+    def __init__(self, groups: Groups, directory: RunDirectory) -> None:
+        """Collective."""
+        self.groups, self.directory = groups, directory
+        self.polls = groups.connect(groups.everyone, NO_DEADLINE, "lockstep.should_stop()")
+        self.received: set[int] = set()  # by this rank
+        self.unhandled: set[int] = set()  # those of them that no handler of the script has seen
+        self.requested = 0  # the signal, once the ranks have agreed
+        self.requested_at, self.last_step = 0.0, 0
+        self.step, self.lock = 0, threading.Lock()
+        self.polled = False
+        self.reason = ""  # set once the script has been told
+
+    def install(self) -> None:
+        self.pipe, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
+        for number in SIGNALS:
+            signal.signal(number, self._on_signal)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        os.register_at_fork(after_in_child=self._reset_in_child)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [*SIGNALS, signal.SIGINT, signal.SIGHUP])  # see cli/run.cpp
+
+    def _on_signal(self, number: int, frame: object) -> None:
+        self.received.add(number)
+        caller = sys._getframe().f_back
+        if caller is frame:  # and not a handler of the script that passes the signal on, as Lightning's does
+            self.unhandled.add(number)
+
+    def _has_handler(self, number: int) -> bool:
+        handler = signal.getsignal(number)
+        return callable(handler) and handler != self._on_signal
+
+    def _reset_in_child(self) -> None:
+        """A pool ends its workers with SIGTERM, and Slurm may send the others to every process of the job."""
+        signal.set_wakeup_fd(-1)
+        if not self._has_handler(signal.SIGTERM):
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+    def _signal(self) -> int:
+        """The descriptor has the signals whose handlers the script has replaced, and it needs no main thread."""
+        with contextlib.suppress(BlockingIOError):
+            self.received.update(set(os.read(self.pipe, 4096)) & set(SIGNALS))
+        return max(self.received, default=0)
+
+    def _name(self) -> str:
+        return signal.Signals(self.requested or self._signal() or signal.SIGTERM).name
+
+    def exchange(self, ended: bool) -> int:
+        """Collective, on a supervising thread. Returns the number of ranks whose script has ended."""
+        control = self.groups.control
+        count, signals = _add(control, [ended, self._signal() > 0], b"a round of supervision")
+        if signals and not self.requested:
+            with self.lock:  # no rank passes a step while they agree on the last one
+                steps, numbers = zip(*control.allgather_object((self.step, self._signal())))
+                self.requested, self.requested_at, self.last_step = max(numbers), time.monotonic(), max(steps) + 1
+            self.directory.note(f"received {self._name()}; stopping")
+        if self.requested and not (ended or self.polled or self.reason):
+            self._stop_without_step()
+        return count
+
+    def _stop_without_step(self) -> None:
+        """Before the first step there is nothing to save, and a script need not use torch.optim at all."""
+        overdue = self.requested == signal.SIGTERM and time.monotonic() - self.requested_at > TERMINATE_WITHIN_S
+        if self.last_step > 1 and not overdue:
+            return
+        if not self._is_handled():
+            self.directory.abort_stopped(self._name())
+        self.reason = self._name()
+        if not any(map(self._has_handler, tuple(self.received))):
+            os.kill(os.getpid(), self._signal_for_script())
+
+    def _is_handled(self) -> bool:
+        return self._has_handler(signal.SIGTERM) or self._has_handler(self.requested)
+
+    def _was_handled(self) -> bool:
+        """Whether a handler of the script has run on this rank. For the main thread, which runs all handlers."""
+        return bool(self.received - self.unhandled)
+
+    def _signal_for_script(self) -> int:
+        return self.requested if self._has_handler(self.requested) else signal.SIGTERM
+
+    def after_step(self, step: int) -> None:
+        with self.lock:
+            self.step = step
+        if not 0 < self.last_step <= step or self.polled:
+            return
+        if not self._is_handled() and not self.reason:
+            self.reason = self._name()
+            raise Ended
+        if not self.reason:
+            self.reason = self._name()
+            if not self._was_handled():
+                signal.raise_signal(self._signal_for_script())
+            # The handler of transformers.Trainer acts after a delay, at which the ranks would be in different steps.
+            for thread in threading.enumerate():
+                if isinstance(thread, threading.Timer) and thread.interval <= LONGEST_TIMER_S:
+                    thread.join(LONGEST_TIMER_S)
+
+    def poll(self) -> bool:
+        """Collective. lockstep.should_stop()."""
+        self.polled = True
+        if _add(self.polls, [self._signal() > 0], b"lockstep.should_stop()")[0]:
+            self.reason = self.reason or self._name()
+        return bool(self.reason)
+
+    def was_passed_on(self) -> bool:
+        """Whether the script may be ending because of a signal. It may have handled one before the agreed step."""
+        if not self.reason and self._signal() and self._was_handled():
+            self.reason = self._name()
+        return bool(self.reason)

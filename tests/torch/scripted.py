@@ -1,0 +1,65 @@
+"""A directory in which scripts run under `lockstep run` and, for comparison, under torchrun."""
+
+import json
+import sys
+import textwrap
+from pathlib import Path
+
+import torch
+import torch._dynamo  # torch.optim imports it; this way the fork server has it too
+from conftest import PROGRAM, launch
+
+SCRIPTS = Path(__file__).parent / "scripts"
+# The start of a script. It trains with `step()`.
+DDP_SCRIPT = """
+import os, signal, sys, time
+import torch, torch.distributed as dist
+from torch.nn.parallel import DistributedDataParallel as DDP
+dist.init_process_group("gloo")
+rank = dist.get_rank()
+torch.manual_seed(0)
+net = torch.nn.Sequential(torch.nn.Linear(64, 96), torch.nn.Tanh(), torch.nn.Linear(96, 64))
+model = DDP(net)
+optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
+torch.manual_seed(rank)
+
+def step():
+    x = torch.randn(16, 64)
+    loss = (model(x) - x).square().mean()
+    optimizer.zero_grad()
+    loss.backward()
+    optimizer.step()
+    return loss.item()
+"""
+
+
+class Scripts:
+    def __init__(self, path, python):
+        self.path, self.python, self.log = path, python, ""
+
+    def write(self, *parts):
+        (self.path / "train.py").write_text("\n".join(map(textwrap.dedent, parts)))
+
+    def run(self, *arguments, **options):
+        """`arguments` are options of the command, and then the script, if it is not train.py."""
+        named = any(str(each).endswith(".py") or each == "-m" for each in arguments)
+        command = [PROGRAM, "run", "--python", self.python, "--run-dir", "run", *arguments]
+        self.log = launch(command + ([] if named else ["train.py"]), self.path, **options)
+        return self.log
+
+    def torchrun(self, *arguments, ranks, env=None):
+        options = [f"--nproc-per-node={ranks}", "--standalone", "--local-addr=127.0.0.1", "--no-python", self.python]
+        return launch([sys.executable, "-m", "torch.distributed.run", *options, *arguments], self.path, env=env)
+
+    def mpirun(self, ranks):
+        return launch([self.python, "train.py"], self.path, ranks=ranks)
+
+    def read(self, name):
+        text = (self.path / "run" / name).read_text()
+        return [json.loads(line) for line in text.splitlines()] if name.endswith(".jsonl") else json.loads(text)
+
+    def saved(self, name, ranks):
+        return [torch.load(self.path / f"{name}.{rank}") for rank in range(ranks)]
+
+    def warnings(self):
+        return [line for line in self.log.splitlines() if "lockstep: warning" in line]

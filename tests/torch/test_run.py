@@ -1,0 +1,134 @@
+"""`lockstep run` gives unchanged scripts the results that they have under torchrun."""
+
+import importlib
+import importlib.util
+
+import pytest
+import torch
+from conftest import DEVICE
+from scripted import DDP_SCRIPT, SCRIPTS
+
+HAS_BACKEND = hasattr(torch.distributed.Backend, "_ensure_backend_registered")
+FRAMEWORKS = {"lightning": "lightning", "accelerate": "accelerate", "trainer": "transformers.trainer"}
+for module in FRAMEWORKS.values():  # for the fork server
+    if importlib.util.find_spec(module.partition(".")[0]):
+        importlib.import_module(module)
+
+
+def assert_as_under_torchrun(scripts, script, *arguments, ranks, torchrun_env=None):
+    """Two ranks add in only one order. More ranks differ by rounding."""
+    scripts.torchrun(SCRIPTS / script, "theirs", *arguments, ranks=ranks, env=torchrun_env)
+    scripts.run(SCRIPTS / script, "ours", *arguments, ranks=ranks)
+    tolerance = 0 if ranks == 2 else 1e-5
+    torch.testing.assert_close(
+        *(scripts.saved(name, ranks) for name in ("ours", "theirs")), rtol=tolerance, atol=tolerance
+    )
+
+
+@pytest.mark.basic
+@pytest.mark.parametrize("ranks", [2, 4])
+def test_ddp_equals_torchrun(scripts, ranks):
+    assert_as_under_torchrun(
+        scripts, "parallel.py", "environment", "ddp", "ddp_with_uneven_inputs", "zero", ranks=ranks
+    )
+    assert not scripts.warnings()
+    assert ("CPU collectives use Lockstep's backend" if HAS_BACKEND else "does not accept backends") in scripts.log
+    assert scripts.log.count("served by LockstepBackend") == (ranks if HAS_BACKEND else 0)
+
+
+@pytest.mark.parametrize("ranks", [2, 3, 4])
+def test_collectives_and_sharded_models_equal_torchrun(scripts, ranks):
+    scenarios = ["reductions", "movements", "fsdp2"] + ["hsdp"] * (ranks != 3)
+    scenarios += ["ddp_with_sparse_gradients", "ddp_with_own_hook"] * (DEVICE == "cpu")
+    assert_as_under_torchrun(scripts, "parallel.py", *scenarios, ranks=ranks)
+    assert not scripts.warnings()
+
+
+@pytest.mark.parametrize("ranks", [2, 4])
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+def test_framework_equals_torchrun(scripts, framework, ranks):
+    pytest.importorskip(FRAMEWORKS[framework])
+    # Without this variable, torchrun's CPU ranks of Accelerate would train alone.
+    assert_as_under_torchrun(
+        scripts, "frameworks.py", framework, ranks=ranks, torchrun_env={"ACCELERATE_USE_CPU": "true"}
+    )
+    first, *others = (each["weights"] for each in scripts.saved("ours", ranks))
+    torch.testing.assert_close(others, [first] * len(others), rtol=0, atol=0)
+    assert not scripts.warnings()
+
+
+def test_gloo_serves_on_request(scripts):
+    scripts.run("--cpu-backend", "gloo", SCRIPTS / "parallel.py", "ours", "ddp", ranks=2)
+    assert "CPU collectives use Gloo" in scripts.log and "LockstepBackend" not in scripts.log
+
+
+@pytest.mark.basic
+def test_run_directory_has_logs_steps_and_outcome(scripts):
+    scripts.write(DDP_SCRIPT, "print('hello from', rank, sys.argv[1:])", "while True: step()")
+    scripts.run("--steps", "5", "train.py", "--steps", "9", "--help", ranks=3)
+    assert "hello from 2 ['--steps', '9', '--help']" in (scripts.path / "run/rank-2.log").read_text()
+    assert [each["step"] for each in scripts.read("metrics.jsonl") if each["event"] == "step"] == [1, 2, 3, 4, 5]
+    outcome, summary = scripts.read("outcome.json"), scripts.read("summary.json")
+    assert (outcome["status"], outcome["exit_code"], outcome["step"]) == ("done", 0, 5)
+    assert (summary["steps"], summary["ranks"]) == (5, 3)
+
+
+def test_module_runs_without_a_launcher_and_with_exit_handlers(scripts):
+    (scripts.path / "project").mkdir()
+    (scripts.path / "project/sibling.py").write_text("value = 7")
+    handler = (
+        "atexit.register(lambda: print('at exit', sibling.value, sys.argv[1:], dist.get_world_size(), step() > 0))"
+    )
+    (scripts.path / "project/main.py").write_text(f"{DDP_SCRIPT}\nimport atexit\nfrom . import sibling\n{handler}")
+    assert "at exit 7 ['-m', 'x'] 1 True" in scripts.run("-m", "project.main", "-m", "x")
+
+
+def test_script_with_its_own_port_serves_its_own_store(scripts):
+    scripts.write(
+        """
+        import socket, lockstep, torch.distributed as dist
+        lockstep.init()
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = lockstep.broadcast_object(free.getsockname()[1])
+        rank = 1 - lockstep.rank()
+        dist.init_process_group("gloo", init_method=f"tcp://127.0.0.1:{port}", rank=rank, world_size=2)
+        dist.broadcast_object_list(found := [lockstep.rank()], src=0)
+        print("the first rank is", found)
+        """
+    )
+    assert scripts.run(ranks=2).count("the first rank is [1]") == 2
+
+
+def test_one_step_is_counted_for_several_and_nested_optimizers(scripts):
+    scripts.write(
+        """
+        import torch
+        class Logged(torch.optim.SGD):
+            def step(self):
+                super().step()
+        weights = [torch.nn.Parameter(torch.ones(1)) for _ in range(3)]
+        optimizers = [torch.optim.SGD(weights[:1], lr=1), Logged(weights[1:2], lr=1), torch.optim.Adam(weights[2:])]
+        for _ in range(6):
+            for each in optimizers[1], optimizers[0], optimizers[2]:
+                each.step()
+        """
+    )
+    scripts.run()
+    assert scripts.read("outcome.json")["step"] == 6
+
+
+@pytest.mark.parametrize(
+    "arguments, message",
+    [
+        (["missing.py"], "the script 'missing.py' does not exist"),
+        (["torchrun", "train.py"], "'torchrun' is not a script"),
+        (["--set", "rate.peak=1", "train.py"], "does not apply to your own training loop"),
+        (["--set", "compress.name=powersdg", "train.py"], "powersgd"),
+        (["--nproc-per-node=2", "train.py"], "has no option '--nproc-per-node'"),
+        (["--steps", "0", "train.py"], "at least 1"),
+        (["--run-dir", "train.py/run", "train.py"], "train.py/run"),
+    ],
+)
+def test_bad_command_line_is_a_config_error(scripts, arguments, message):
+    scripts.write("print('started')")
+    assert message in scripts.run(*arguments, status=2) and "started" not in scripts.log

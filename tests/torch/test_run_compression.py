@@ -1,0 +1,94 @@
+"""Compression of the gradients of unchanged DDP and HSDP scripts."""
+
+import re
+
+import pytest
+import torch
+from scripted import DDP_SCRIPT
+
+TRAIN = """
+losses = [step() for _ in range(30)]
+weights = [(each.full_tensor() if hasattr(each, "full_tensor") else each).detach() for each in net.parameters()]
+torch.save((losses, weights), f"{sys.argv[1]}.{rank}")
+"""
+HSDP = """
+import lockstep
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+torch.manual_seed(0)
+model = net = torch.nn.Sequential(torch.nn.Linear(64, 96), torch.nn.Tanh(), torch.nn.Linear(96, 64))
+mesh = init_device_mesh("cpu", (2, 2), mesh_dim_names=("replicas", "shards"))
+for layer in net[0], net:
+    fully_shard(layer, mesh=mesh)
+lockstep.compress_replicas(net)
+optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
+torch.manual_seed(rank)
+"""
+
+
+def train(scripts, name, *settings, ranks):
+    scripts.run(*[word for each in settings for word in ("--set", each)], "train.py", name, ranks=ranks)
+    (losses, weights), *others = scripts.saved(name, ranks)
+    torch.testing.assert_close([each[1] for each in others], [weights] * len(others), rtol=0, atol=0)
+    return losses, weights
+
+
+def percent_sent(scripts):
+    return float(re.search(r"sends ([\d.]+) % of the bytes", scripts.log)[1])
+
+
+@pytest.mark.parametrize(
+    "model, ranks",
+    [
+        pytest.param("", 3, marks=pytest.mark.basic),
+        ("model = DDP(net, bucket_cap_mb=0.001, gradient_as_bucket_view=True, find_unused_parameters=True)", 2),
+        (HSDP, 4),
+    ],
+    ids=["ddp", "buckets", "hsdp"],
+)
+def test_compressors_save_bytes_and_keep_the_replicas_equal(scripts, model, ranks):
+    scripts.write(DDP_SCRIPT.replace("DDP(net)", "None") if model else DDP_SCRIPT, model, TRAIN)
+    exact_losses, exact = train(scripts, "exact", ranks=ranks)
+    assert "of the bytes" not in scripts.log
+
+    # Top-k with all elements loses nothing, so this checks the scale and the place of every gradient.
+    _, dense = train(scripts, "dense", "compress.name=topk", "compress.topk.density=1", ranks=ranks)
+    torch.testing.assert_close(dense, exact, rtol=1e-4, atol=1e-5)
+    assert "so it saves nothing" in scripts.warnings()[0]
+
+    losses, weights = train(scripts, "low", "compress.name=powersgd", "compress.powersgd.rank=4", ranks=ranks)
+    assert percent_sent(scripts) < 20 and not scripts.warnings()
+    assert not torch.allclose(weights[0], exact[0], atol=1e-4)
+    assert losses[-1] - exact_losses[-1] < (exact_losses[0] - exact_losses[-1]) / 3
+
+
+def test_infinite_gradient_reaches_all_ranks_and_training_recovers(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        for _ in range(4): step()
+        (model(torch.ones(1, 64)).sum() * (float("inf") if rank else 1)).backward()
+        assert not net[0].weight.grad.isfinite().any()
+        assert all(step() < 2 for _ in range(3))
+        """,
+    )
+    scripts.run("--set", "compress.name=int8", ranks=2)
+
+
+@pytest.mark.parametrize(
+    "script, warning",
+    [
+        ("import torch", "int8 was not applied"),
+        (
+            DDP_SCRIPT + "from torch.distributed.algorithms.ddp_comm_hooks.debugging_hooks import noop_hook\n"
+            "model.register_comm_hook(None, noop_hook)\nfor _ in range(5): step()",
+            "the script registers its own DDP hook",
+        ),
+    ],
+    ids=["no_model", "own_hook"],
+)
+def test_compressor_that_is_not_applied_says_so(scripts, script, warning):
+    scripts.write(script)
+    scripts.run("--set", "compress.name=int8", ranks=2)
+    assert warning in scripts.warnings()[0]
+    assert ("trains alone" in scripts.log) == ("noop_hook" in script)  # the script's hook has run

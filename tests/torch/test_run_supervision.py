@@ -1,0 +1,192 @@
+"""What `lockstep run` does about errors, hangs, stop signals and replicas that differ."""
+
+import re
+import socket
+
+import pytest
+from scripted import DDP_SCRIPT
+
+HOST = socket.gethostname()
+BACKENDS = pytest.mark.parametrize("backend", ["lockstep", "gloo"])
+
+
+def ended(scripts):
+    outcome = scripts.read("outcome.json")
+    return outcome["status"], outcome["exit_code"]
+
+
+@pytest.mark.basic
+@BACKENDS
+def test_exception_gives_one_traceback_with_its_rank(scripts, backend):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        try:
+            for index in range(9):
+                step()
+                assert (rank, index) != (1, 3), "a bad batch"
+        finally:
+            dist.destroy_process_group()  # Gloo's other ranks fail too
+        """,
+    )
+    scripts.run("--cpu-backend", backend, ranks=3, status=2)
+    assert scripts.log.count("Traceback") == 1 and "_run/" not in scripts.log
+    assert f"script error [rank 1 on {HOST}]: AssertionError: a bad batch" in scripts.log
+    assert ended(scripts) == ("failed", 2) and "a bad batch" in scripts.read("outcome.json")["error"]
+
+
+def test_exception_on_all_ranks_is_reported_once(scripts):
+    scripts.write("def broken(:")
+    assert scripts.run(ranks=3, status=2).count("lockstep: script error") == 1
+
+
+def test_exit_status_of_one_rank_ends_the_job(scripts):
+    scripts.write(DDP_SCRIPT, "if rank == 1: sys.exit(9)", "step()")
+    assert "the script exited with status 9" in scripts.run(ranks=2, status=9)
+    assert ended(scripts) == ("failed", 9)
+
+
+def test_lost_rank_is_a_communication_error(scripts):
+    scripts.write(DDP_SCRIPT, "step()", "if rank == 0: os.kill(os.getpid(), signal.SIGKILL)", "time.sleep(60)")
+    # As in a Slurm job, the launcher does not see the loss.
+    wrapper = scripts.path / "python"
+    wrapper.write_text(f'#!/bin/sh\n"{scripts.python}" "$@"\ncode=$?\n[ $code != 137 ] || sleep 60\nexit $code\n')
+    wrapper.chmod(0o700)
+    scripts.python = wrapper
+    scripts.run(ranks=3, status=4)
+    assert ended(scripts) == ("failed", 4) and scripts.read("outcome.json")["failed_host"] == HOST
+
+
+@pytest.mark.basic
+@BACKENDS
+def test_hang_report_names_the_absent_rank_and_each_line(scripts, backend):
+    scripts.write(DDP_SCRIPT, "step()", "while rank == 1: time.sleep(0.01)", "step()")
+    scripts.run("--cpu-backend", backend, "--set", "run.deadline_s=4", ranks=3, status=4)
+    assert re.search(rf"rank 1 on {HOST} did not arrive, after step 1, at .*train.py:\d+: while rank == 1", scripts.log)
+    assert re.search(rf"ranks 0, 2 on {HOST}, after step 1, at .*train.py:\d+: ", scripts.log)
+    assert scripts.log.count("did not arrive") == 1 and ended(scripts) == ("failed", 4)
+
+
+def test_rank_that_holds_the_gil_is_reported_with_its_stack(scripts):
+    scripts.write(DDP_SCRIPT, "import ctypes", "time.sleep(1)", "if rank == 0: ctypes.PyDLL(None).sleep(60)", "step()")
+    assert f"rank 0 on {HOST} did not answer" in scripts.run("--set", "run.deadline_s=4", ranks=2, status=4)
+    assert re.search(r'train.py", line \d+ in <module>', (scripts.path / "run/rank-0.log").read_text())
+
+
+def test_rank_that_finishes_early_is_reported_before_the_deadline(scripts):
+    scripts.write(DDP_SCRIPT, "for _ in range(3 + rank): step()")
+    assert f"rank 0 on {HOST} did not arrive, after step 3, has finished the script" in scripts.run(ranks=2, status=4)
+
+
+def test_long_work_without_a_waiting_rank_is_no_hang(scripts):
+    scripts.write(DDP_SCRIPT, "step()", "if rank == 0: time.sleep(8)")
+    scripts.run("--set", "run.deadline_s=4", ranks=2)
+    assert not scripts.warnings() and ended(scripts) == ("done", 0)
+
+
+def test_timeout_of_the_script_ends_the_job_with_a_report(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        "group = dist.new_group(timeout=__import__('datetime').timedelta(seconds=5))",
+        "time.sleep(60 * rank)",
+        "dist.all_reduce(torch.ones(1), group=group)",
+    )
+    assert f"rank 1 on {HOST} did not arrive" in scripts.run(ranks=2, status=4)
+
+
+# Only the last rank gets the signal.
+SIGNALLED = """
+def train(stop):
+    for index in range(1, 100_000):
+        step()
+        if (rank, index) == (2, 3):
+            os.kill(os.getpid(), signal.{})
+        if stop():
+            return index
+"""
+
+
+def saved_steps(scripts):
+    return [int(each) for each in re.findall(r"saved step (\d+)", scripts.log)]
+
+
+@pytest.mark.basic
+def test_should_stop_is_true_at_the_same_step_on_all_ranks(scripts):
+    scripts.write(
+        DDP_SCRIPT, SIGNALLED.format("SIGUSR1"), "import lockstep", "print('saved step', train(lockstep.should_stop))"
+    )
+    scripts.run(ranks=3, status=75)
+    assert saved_steps(scripts) == [3] * 3
+    assert ended(scripts) == ("stopped", 75) and scripts.read("outcome.json")["reason"] == "SIGUSR1"
+
+
+@pytest.mark.parametrize("start", ["lockstep.init()", "dist.init_process_group('gloo')"])
+def test_should_stop_works_without_the_command(scripts, start):
+    scripts.write(
+        f"import os, signal, lockstep, torch.distributed as dist; {start}; step = lambda: None",
+        "rank = lockstep.rank() if lockstep.is_initialized() else dist.get_rank()",
+        SIGNALLED.format("SIGUSR1"),
+        "print('saved step', train(lockstep.should_stop)); lockstep.shutdown()",
+    )
+    scripts.log = scripts.mpirun(ranks=3) if "lockstep" in start else scripts.torchrun("train.py", ranks=3)
+    assert saved_steps(scripts) == [3] * 3
+
+
+@pytest.mark.parametrize("delay", [False, True])
+def test_handler_of_the_script_gets_sigterm_at_the_same_step_on_all_ranks(scripts, delay):
+    action = "threading.Timer(0.3 * rank, asked.set).start()" if delay else "asked.set()"
+    scripts.write(
+        DDP_SCRIPT,
+        SIGNALLED.format("SIGUSR1"),
+        f"import threading; asked = threading.Event(); signal.signal(signal.SIGTERM, lambda *_: {action})",
+        "print('saved step', train(asked.is_set))",
+    )
+    scripts.run(ranks=3, status=75)
+    assert saved_steps(scripts) == [scripts.read("outcome.json")["step"]] * 3
+
+
+@pytest.mark.parametrize("name", ["SIGUSR1", "SIGTERM"])
+def test_script_without_a_handler_is_ended_between_steps(scripts, name):
+    scripts.write(DDP_SCRIPT, SIGNALLED.format(name), "try: train(lambda: False)", "finally: print('cleaned up')")
+    assert scripts.run(ranks=3, status=75).count("cleaned up") == 3
+    assert ended(scripts) == ("stopped", 75) and "Traceback" not in scripts.log
+
+
+def test_signal_before_the_first_step_stops_at_once(scripts):
+    scripts.write(DDP_SCRIPT, "os.kill(os.getpid(), signal.SIGUSR1)", "time.sleep(60)", "print('too late')")
+    assert "too late" not in scripts.run(ranks=2, status=75) and ended(scripts) == ("stopped", 75)
+
+
+def test_pool_of_the_script_can_terminate_its_workers(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        import multiprocessing
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            pool.apply_async(time.sleep, [600])
+            time.sleep(0.3)
+        time.sleep(0.6)
+        """,
+    )
+    scripts.run(timeout=120)
+    assert ended(scripts) == ("done", 0)
+
+
+@pytest.mark.parametrize(
+    "mistake, warning",
+    [
+        ("model = net", "each of the 3 ranks trains alone"),
+        (
+            "optimizer.param_groups[0]['lr'] *= 1 + (rank == 2) / 10",
+            "'2.bias' differ between ranks 0 and 2 after step 1",
+        ),
+        (
+            "model = net; del DDP; optimizer.register_step_post_hook(lambda *_: dist.barrier()); forget()",
+            "all parameters",
+        ),
+    ],
+)
+def test_replicas_that_differ_are_reported(scripts, mistake, warning):
+    scripts.write(DDP_SCRIPT, "from gc import collect as forget", mistake, "for _ in range(6): step()")
+    scripts.run(ranks=3)
+    assert any(warning in each for each in scripts.warnings()), scripts.log
