@@ -21,6 +21,7 @@ _TORCH_MODULES = (
     "._horovod.asynchronous",
     "._batch_norm",
     "._optimizer",
+    "._run.compression",
 )
 _TIMELINE = "use torch.profiler"
 _ABSENT = {
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from ._horovod.compression import Compression
     from ._horovod.reduction import Adasum, Average, Max, Min, Product, Sum
     from ._optimizer import DistributedOptimizer
+    from ._run.compression import compress_replicas
 else:
 
     def __getattr__(name):
@@ -87,6 +89,7 @@ __all__ = [
     "broadcast_optimizer_state",
     "broadcast_parameters",
     "ccl_built",
+    "compress_replicas",
     "cross_rank",
     "cross_size",
     "cuda_built",

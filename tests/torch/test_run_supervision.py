@@ -132,12 +132,12 @@ def test_should_stop_works_without_the_command(scripts, start):
     assert saved_steps(scripts) == [3] * 3
 
 
-@pytest.mark.parametrize("delay", [False, True])
-def test_handler_of_the_script_gets_sigterm_at_the_same_step_on_all_ranks(scripts, delay):
+@pytest.mark.parametrize("name, delay", [("SIGUSR1", False), ("SIGTERM", True)])
+def test_handler_of_the_script_gets_sigterm_at_the_same_step_on_all_ranks(scripts, name, delay):
     action = "threading.Timer(0.3 * rank, asked.set).start()" if delay else "asked.set()"
     scripts.write(
         DDP_SCRIPT,
-        SIGNALLED.format("SIGUSR1"),
+        SIGNALLED.format(name),
         f"import threading; asked = threading.Event(); signal.signal(signal.SIGTERM, lambda *_: {action})",
         "print('saved step', train(asked.is_set))",
     )

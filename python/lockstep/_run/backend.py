@@ -30,7 +30,7 @@ GLOO_COLLECTIVES = (
     "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather gather_single scatter "
     "reduce_scatter alltoall"
 ).split()
-GLOO_METHODS = "send recv recv_anysource set_timeout get_error abort shutdown split merge _set_group_uid".split()
+GLOO_METHODS = "send recv recv_anysource set_timeout get_error abort shutdown split merge".split()
 
 
 class Work(dist.Work):

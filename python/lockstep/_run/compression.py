@@ -7,7 +7,6 @@ the script's checkpoints, so a restart drops them.
 from __future__ import annotations
 
 import functools
-import sys
 import weakref
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -187,7 +186,7 @@ def finish() -> None:
         return
     for average in _context.averages:
         average.report()
-    if not _context.averages and "lockstep._optimizer" not in sys.modules:  # DistributedOptimizer has the settings too
+    if not _context.averages and not _context.groups.own_loop:  # DistributedOptimizer has the settings too
         _context.directory.note(
             f"warning: {_context.options.compressor} was not applied: the script used neither "
             "DistributedDataParallel nor lockstep.compress_replicas()"

@@ -19,7 +19,6 @@ import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from .. import _job
 from .._messages import listing
 from .groups import Groups
 from .run_directory import RunDirectory
@@ -79,7 +78,7 @@ class Drift:
         self.due = completed + min(completed, LONGEST_INTERVAL)
         if completed <= ALONE_AFTER:
             self._check_alone(completed)
-        if self.enabled and _job.current() is None:  # DistributedOptimizer compares its replicas itself
+        if self.enabled and not self.groups.own_loop:  # DistributedOptimizer compares its replicas itself
             with contextlib.suppress(RuntimeError):  # a wrapper may have released the storage of a parameter
                 self._sample(completed, optimizer)
 

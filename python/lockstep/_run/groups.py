@@ -38,6 +38,7 @@ class Groups:
         self.control = self.connect(self.everyone, NO_DEADLINE)  # for the thread that exchanges stop requests
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
         self.served: set[str] = set()  # the names of the process groups that backend.py serves
+        self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 
     def connect(self, members: Sequence[int], settings: Mapping[str, object], name: str = "") -> Group:
@@ -55,11 +56,9 @@ class Groups:
 
     def counts(self) -> dict[str, Count]:
         """By a name that is equal on all members. Any thread; it only reads counters."""
-        found = {
-            name: Count(ranks, getattr(group, "calls", 0), True) for name, (ranks, group) in list(self.counted.items())
-        }
+        found = {name: Count(ranks, group.calls, True) for name, (ranks, group) in list(self.counted.items())}
         if (job := _job.current()) is not None and job.place.size == len(self.everyone):
-            found["lockstep.init()"] = Count(self.everyone, getattr(job, "calls", 0), True)
+            found["lockstep.init()"] = Count(self.everyone, job.calls, True)
         state = dist.distributed_c10d._world
         for group, name in list(state.pg_names.items()):
             # The group may be destroyed meanwhile, and other backends need not count.

@@ -76,6 +76,8 @@ class Launcher:
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.directory.step = step
         self.log.record(step, optimizer)
+        if (job := _job.current()) is not None and job.optimizers:
+            self.groups.own_loop = True
         if 0 < self.options.steps <= step:
             raise script.Ended
         self.stop.after_step(step)

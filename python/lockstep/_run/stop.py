@@ -2,6 +2,9 @@
 
 A script that calls lockstep.should_stop() gets True. Otherwise, after an agreed step, a script with a SIGTERM handler
 gets that signal, and any other is ended. Between two steps it is not in the middle of saving a checkpoint.
+
+The script's SIGTERM handler also waits for that step if the signal comes from outside. Lightning's handler calls a
+collective, and the ranks of transformers.Trainer would otherwise save different steps.
 """
 
 from __future__ import annotations
@@ -9,11 +12,12 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import sys
 import threading
 import time
 from array import array
+from collections.abc import Callable
 from ctypes import byref
+from typing import Any
 
 from .._job import HOST, I32, Buffer, Group
 from .._stop import SIGNALS
@@ -37,7 +41,8 @@ class Stop:
         self.groups, self.directory = groups, directory
         self.polls = groups.connect(groups.everyone, NO_DEADLINE, "lockstep.should_stop()")
         self.received: set[int] = set()  # by this rank
-        self.unhandled: set[int] = set()  # those of them that no handler of the script has seen
+        self.handler: Any = signal.SIG_DFL  # the script's, of SIGTERM
+        self.releases = False  # it runs as soon as the signal arrives
         self.requested = 0  # the signal, once the ranks have agreed
         self.requested_at, self.last_step = 0.0, 0
         self.step, self.lock = 0, threading.Lock()
@@ -50,24 +55,41 @@ class Stop:
         for number in SIGNALS:
             signal.signal(number, self._on_signal)
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        os.register_at_fork(after_in_child=self._reset_in_child)
+        self._intercept_sigterm_handler()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [*SIGNALS, signal.SIGINT, signal.SIGHUP])  # see cli/run.cpp
+
+    def _intercept_sigterm_handler(self) -> None:
+        set_handler, get_handler, process = signal.signal, signal.getsignal, os.getpid()
+
+        def is_ours(number: int) -> bool:
+            return number == signal.SIGTERM and os.getpid() == process
+
+        def set_or_keep(signalnum: int, handler: Any) -> Any:
+            if not is_ours(signalnum):
+                return set_handler(signalnum, handler)
+            set_handler(signalnum, self._on_signal)  # raises outside the main thread, as libraries expect
+            previous, self.handler = self.handler, handler
+            return previous
+
+        def restore_in_child() -> None:
+            """A pool ends its workers with SIGTERM."""
+            signal.set_wakeup_fd(-1)
+            if get_handler(signal.SIGTERM) == self._on_signal:
+                set_handler(signal.SIGTERM, self.handler)
+
+        signal.signal = set_or_keep
+        signal.getsignal = lambda signalnum: self.handler if is_ours(signalnum) else get_handler(signalnum)
+        os.register_at_fork(after_in_child=restore_in_child)
 
     def _on_signal(self, number: int, frame: object) -> None:
         self.received.add(number)
-        caller = sys._getframe().f_back
-        if caller is frame:  # and not a handler of the script that passes the signal on, as Lightning's does
-            self.unhandled.add(number)
+        if number == signal.SIGTERM and (self.releases or self.polled) and callable(self.handler):
+            self.releases = False
+            self.handler(number, frame)
 
     def _has_handler(self, number: int) -> bool:
         handler = signal.getsignal(number)
         return callable(handler) and handler != self._on_signal
-
-    def _reset_in_child(self) -> None:
-        """A pool ends its workers with SIGTERM, and Slurm may send the others to every process of the job."""
-        signal.set_wakeup_fd(-1)
-        if not self._has_handler(signal.SIGTERM):
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def _signal(self) -> int:
         """The descriptor has the signals whose handlers the script has replaced, and it needs no main thread."""
@@ -98,32 +120,31 @@ class Stop:
             return
         if not self._is_handled():
             self.directory.abort_stopped(self._name())
-        self.reason = self._name()
-        if not any(map(self._has_handler, tuple(self.received))):
-            os.kill(os.getpid(), self._signal_for_script())
+        self._pass_on(lambda number: os.kill(os.getpid(), number))
 
     def _is_handled(self) -> bool:
         return self._has_handler(signal.SIGTERM) or self._has_handler(self.requested)
 
-    def _was_handled(self) -> bool:
-        """Whether a handler of the script has run on this rank. For the main thread, which runs all handlers."""
-        return bool(self.received - self.unhandled)
+    def _has_seen_signal(self) -> bool:
+        """The script's handlers of the other signals run at once."""
+        return any(map(self._has_handler, self.received - {signal.SIGTERM}))
 
-    def _signal_for_script(self) -> int:
-        return self.requested if self._has_handler(self.requested) else signal.SIGTERM
+    def _pass_on(self, send: Callable[[int], None]) -> None:
+        self.reason = self._name()
+        if not self._has_seen_signal():
+            self.releases = True
+            send(self.requested if self._has_handler(self.requested) else signal.SIGTERM)
 
     def after_step(self, step: int) -> None:
         with self.lock:
             self.step = step
         if not 0 < self.last_step <= step or self.polled:
             return
-        if not self._is_handled() and not self.reason:
+        if not self._is_handled():
             self.reason = self._name()
             raise Ended
         if not self.reason:
-            self.reason = self._name()
-            if not self._was_handled():
-                signal.raise_signal(self._signal_for_script())
+            self._pass_on(signal.raise_signal)
             # The handler of transformers.Trainer acts after a delay, at which the ranks would be in different steps.
             for thread in threading.enumerate():
                 if isinstance(thread, threading.Timer) and thread.interval <= LONGEST_TIMER_S:
@@ -138,6 +159,6 @@ class Stop:
 
     def was_passed_on(self) -> bool:
         """Whether the script may be ending because of a signal. It may have handled one before the agreed step."""
-        if not self.reason and self._signal() and self._was_handled():
+        if not self.reason and self._signal() and self._has_seen_signal():
             self.reason = self._name()
         return bool(self.reason)
