@@ -24,7 +24,9 @@ lockstep_library(
           scale/scale_nodes.cpp
           slurm.cpp
           slurm_arguments.cpp
+          slurm_job.cpp
           slurm_request.cpp
+          slurm_script.cpp
           train.cpp
           trained_model.cpp
           version.cpp

@@ -1,4 +1,5 @@
 // lockstep slurm RECIPE [--nodes N] [--ranks-per-node R] ... [--submit] [-o FILE] [OPTIONS OF SBATCH]
+// lockstep slurm [OPTIONS] [--checkpoints DIR] -- train.py [ARGUMENT...]
 //
 // Its options are the settings of the section slurm: in a recipe, which they override.
 #include <algorithm>
@@ -28,6 +29,11 @@ namespace lockstep::cli {
 namespace {
 
 namespace fs = std::filesystem;
+
+constexpr auto kNoCheckpointsNote =
+    "note: the job ends after three starts without a new checkpoint, and looks for those in the run "
+    "directory "
+    "($LOCKSTEP_RUN_DIR); if the script saves them elsewhere, add --checkpoints DIR\n";
 
 /// As the script chooses it. `lockstep train` numbers its runs too, so the job's number may be taken.
 std::string run_of_job(const slurm::Job& job, const std::string& number) {
@@ -81,12 +87,14 @@ int run_slurm(Context& context) {
   const auto words = parse_arguments(slurm_usage(), all.ours);
   if (!words) return 0;
   if (words->count("print-runtime") > 0) return print_runtime((*words)["print-runtime"].as<std::string>());
-  const jobs::SlurmRequest request = read_request(*words, all.sbatch);
+  const jobs::SlurmRequest request = read_request(*words, all.sbatch, all.script);
   ::unsetenv(slurm::kCodeVariable);  // a job that submits another passes on the current files, not its own
   for (const jobs::RequestedRun& run : request.runs)
-    load_python_model(context, run.config, {trainer::ModelUse::Purpose::check, run.directory});
+    if (request.job.script.empty())
+      load_python_model(context, run.config, {trainer::ModelUse::Purpose::check, run.directory});
   for (const std::string& note : request.notes) std::fprintf(stderr, "note: %s\n", readable(note).c_str());
   slurm::Job job = request.job;
+  if (!job.script.empty() && job.checkpoints.empty()) std::fputs(kNoCheckpointsNote, stderr);
   job.code = jobs::submitted_code();
   jobs::add_lead_time(job);
   const jobs::JobFindings findings = check_job(request);

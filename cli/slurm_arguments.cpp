@@ -38,9 +38,10 @@ std::string letter_of(const std::string& option) {
 cxxopts::Options slurm_usage() {
   cxxopts::Options options(
       "lockstep slurm",
-      "Writes or submits a Slurm batch script that trains a config. The job saves a checkpoint before\n"
-      "its time limit, requeues itself and resumes. Options not listed here are passed to sbatch.\n");
-  options.positional_help("CONFIG.yaml | --run-dir RUN [SBATCH OPTIONS]");
+      "Writes or submits a Slurm batch script that trains a config, or runs a PyTorch script with\n"
+      "`lockstep run`. The job saves a checkpoint before its time limit, requeues itself and resumes.\n"
+      "Options not listed here are passed to sbatch.\n");
+  options.positional_help("[SBATCH OPTIONS] CONFIG.yaml | --run-dir RUN | -- SCRIPT.py [ARGUMENT...]");
   auto add = options.add_options();
   add("config", "config file or name of a bundled recipe; must come first", cxxopts::value<std::string>());
   add("s,set", "override a config setting, e.g. --set train.epochs=20",
@@ -51,6 +52,11 @@ cxxopts::Options slurm_usage() {
       "resubmit a run with the current config file, ignoring its stored settings and job options");
   add("o,script", "write the script to this file", cxxopts::value<std::string>());
   add("print-runtime", "print the shell code that the templates in slurm/ evaluate, for srun or mpirun",
+      cxxopts::value<std::string>());
+  add("checkpoints", "for a script: the directory in which it saves checkpoints (default: the run directory)",
+      cxxopts::value<std::string>());
+  add("python", "for a script: the interpreter (default: python3)", cxxopts::value<std::string>());
+  add("cpu-backend", "for a script: what serves its Gloo process groups, lockstep (default) or gloo",
       cxxopts::value<std::string>());
   add("h,help", "show this help");
   for (const Setting& setting : slurm_settings()) {
@@ -86,17 +92,33 @@ Known look_up(const std::string& word) {
   for (const Setting& setting : slurm_settings())
     if (is_option(setting) && slurm_option(setting) == name)
       return {true, separate && setting.type != SettingType::boolean};
-  return {name == "set" || name == "script" || name == "print-runtime", separate};
+  for (const char* known : {"set", "script", "print-runtime", "checkpoints", "python", "cpu-backend"})
+    if (name == known) return {true, separate};
+  return {false, separate};
+}
+
+/// Whether `word`, which follows `--`, begins a script's command line. After a config, -m is sbatch's.
+bool begins_script(const std::string& word, bool has_config) {
+  return !word.starts_with('-') || (!has_config && (word == "-m" || word == "--module"));
 }
 
 }  // namespace
 
 SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) {
   SlurmArguments words;
-  bool value_of_sbatch = false;
+  bool value_of_sbatch = false, has_config = false;
   for (std::size_t i = 0; i < arguments.size(); ++i) {
     const std::string& word = arguments[i];
+    if (word == "--") {
+      if (i + 1 < arguments.size() && begins_script(arguments[i + 1], has_config)) {
+        words.script.assign(arguments.begin() + static_cast<std::ptrdiff_t>(i + 1), arguments.end());
+        break;
+      }
+      value_of_sbatch = false;
+      continue;
+    }
     if (word.size() < 2 || word[0] != '-') {
+      has_config = has_config || (i > 0 && !value_of_sbatch);
       if (value_of_sbatch)
         words.sbatch.back() += ' ' + slurm::sbatch_quote(word);
       else

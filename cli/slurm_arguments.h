@@ -22,8 +22,10 @@ namespace lockstep::cli {
 struct SlurmArguments {
   std::vector<std::string> ours;
   std::vector<std::string> sbatch;  ///< one option and its value per entry, in #SBATCH syntax
+  std::vector<std::string> script;  ///< what follows `--`: train.py ARGS, or -m MODULE ARGS
 };
 /// Separates Lockstep's arguments from sbatch's. A non-option argument after an sbatch option is its value.
+/// `--` begins a script's command line, unless more options follow it.
 [[nodiscard]] SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments);
 /// parse_words() for a command line that was taken apart; the first argument names the command.
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,

@@ -7,14 +7,12 @@
 
 #include "cli/config_file.h"
 #include "cli/config_source.h"
-#include "cli/installation.h"
-#include "cli/slurm_arguments.h"
+#include "cli/slurm_job.h"
+#include "cli/slurm_script.h"
 #include "core/config/config_text.h"
 #include "core/config/yaml_text.h"
 #include "core/excerpt.h"
-#include "core/system/path_text.h"
 #include "slurm/allocation.h"
-#include "slurm/sbatch_options.h"
 #include "slurm/sweep.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/external/torch_model.h"
@@ -27,17 +25,6 @@ namespace fs = std::filesystem;
 using Strings = std::vector<std::string>;
 
 constexpr const char* kJobNameLabel = "job name";
-
-Strings concatenated(Strings first, const Strings& second) {
-  first.insert(first.end(), second.begin(), second.end());
-  return first;
-}
-
-std::string yaml_list(const Strings& items) {
-  YamlValue list{YamlForm::list, {}};
-  for (const std::string& item : items) list.items.push_back({item, true});
-  return to_text(list);
-}
 
 bool has_entry(const fs::path& directory, const char* name) {
   std::error_code unknown;
@@ -59,86 +46,9 @@ Strings settings_of(const ConfigSource& source, bool (*wanted)(const YamlLeaf&))
 bool was_typed(const YamlLeaf& leaf) { return leaf.comment == "--set"; }
 bool is_job_setting(const YamlLeaf& leaf) { return leaf.path.starts_with("slurm."); }
 
-/// The options of `lockstep slurm` itself, as overrides of the section slurm:.
-Strings typed_job_settings(const cxxopts::ParseResult& words) {
-  Strings overrides;
-  for (const Setting& setting : slurm_settings()) {
-    const std::string option = slurm_option(setting);
-    if (words.count(option) == 0) continue;
-    std::string value;
-    if (setting.type == SettingType::texts)
-      value = yaml_list(words[option].as<Strings>());
-    else if (setting.type == SettingType::boolean)
-      value = words[option].as<bool>() ? "true" : "false";
-    else
-      value = words[option].as<std::string>();
-    if (setting.type == SettingType::text) value = to_text(YamlScalar{value, true});
-    overrides.push_back("slurm." + std::string(setting.key) + "=" + value);
-  }
-  return overrides;
-}
-
-/// The job itself expands `~` and variables.
-std::string absolute_container_path(const std::string& path) {
-  return path.empty() || path.find_first_of("/~$") == 0
-             ? path
-             : (fs::path(trainer::working_directory()) / path).string();
-}
-
-/// A text setting of the job. Image files become absolute, so that the run can be resubmitted from any
-/// directory.
-std::string job_text(const Options& job, std::string_view key) {
-  if (key != "apptainer" && key != "pyxis") return job.text(key);
-  const std::string& text = job.text(key);
-  std::error_code unknown;
-  const bool is_file =
-      fs::is_regular_file(text, unknown) || text.starts_with('.') ||
-      (text.find(':') == std::string::npos && (key == "apptainer" || text.ends_with(".sqsh")));
-  return is_file ? absolute_container_path(text) : text;
-}
-
-Strings job_mounts(const Options& job) {
-  Strings mounts = job.texts("mounts");
-  std::ranges::transform(mounts, mounts.begin(), absolute_container_path);
-  return mounts;
-}
-
-/// The options of `job` as the user would type them: sbatch's node count includes the spares.
-std::string typed_options_of(slurm::Job job) {
-  std::string text =
-      " --nodes=" + (job.fewer_nodes.empty() ? "" : std::to_string(job.fewer_nodes.back()) + "-") +
-      std::to_string(job.nodes);
-  if (job.spare_nodes > 0) text += " --spare-nodes=" + std::to_string(job.spare_nodes);
-  job.spare_nodes = 0;
-  job.fewer_nodes.clear();
-  for (const std::string& option : slurm::requested_options(job))
-    if (option != "--nodes=" + std::to_string(job.nodes)) text += " " + option;
-  return text;
-}
-
-/// A recipe that reproduces `config` and its job. The run directory is left out because runs can be moved.
+/// A recipe that reproduces `config` and its job.
 std::string snapshot_of(const Config& config) {
-  const Options job = config.section("slurm");
-  std::string text = trainer::stored_config_text(config);
-  for (const Setting& setting : slurm_settings()) {
-    if (!job.given(setting.key) || setting.key == "run_dir") continue;
-    text += "slurm." + std::string(setting.key) + ": ";
-    if (setting.type == SettingType::texts) {
-      Strings items = setting.key == "mounts" ? job_mounts(job) : job.texts(setting.key);
-      if (setting.key == "options") {
-        items = slurm::single_options(items);
-        std::erase_if(items, slurm::applies_once);
-      }
-      text += yaml_list(items);
-    } else if (setting.type == SettingType::boolean) {
-      text += job.boolean(setting.key) ? "true" : "false";
-    } else {
-      text += setting.type == SettingType::text ? to_text(YamlScalar{job_text(job, setting.key), true})
-                                                : std::to_string(job.integer(setting.key));
-    }
-    text += job.where(setting.key).ends_with("(--set)") ? "  # --set\n" : "\n";
-  }
-  return text;
+  return trainer::stored_config_text(config) + job_settings_text(config.section("slurm"));
 }
 
 std::vector<slurm::SweepTask> sweep_of(const Config& config) {
@@ -185,7 +95,7 @@ class RequestReader {
 
   jobs::SlurmRequest read(const Strings& sbatch) {
     const ConfigSource source = base_source();
-    add_sbatch_options(source.resolve(typed_).section("slurm"), sbatch);
+    add_sbatch_options(source.resolve(typed_).section("slurm"), sbatch, submission_.has_value(), typed_);
     const Config config = source.resolve(typed_);
     const Options options = config.section("slurm");
     refuse_swept_allocation(options);
@@ -260,33 +170,6 @@ class RequestReader {
     return source;
   }
 
-  /// Merges the typed sbatch options into slurm.options, and drops what any typed option replaces.
-  void add_sbatch_options(const Options& job, const Strings& sbatch) {
-    Strings typed = sbatch;
-    for (const auto& [key, option] : {std::pair{"nodes", "--nodes"},
-                                      {"ranks_per_node", "--ntasks-per-node"},
-                                      {"cpus_per_rank", "--cpus-per-task"},
-                                      {"gpus_per_node", "--gpus-per-node"},
-                                      {"time", "--time"},
-                                      {"account", "--account"},
-                                      {"partition", "--partition"},
-                                      {"lead_s", "--signal"}})
-      if (sets_key(typed_, std::string("slurm.") + key)) typed.emplace_back(option);
-    // The task count of the last job does not fit another number of nodes or ranks.
-    if (submission_ && (slurm::sbatch_value(typed, "nodes") || slurm::sbatch_value(typed, "ntasks-per-node")))
-      typed.emplace_back("--ntasks");
-    const auto replaced = [&](const std::string& earlier) {
-      return std::ranges::any_of(typed,
-                                 [&](const std::string& option) { return slurm::replaces(option, earlier); });
-    };
-    if (replaced("--gpus-per-node") && !sets_key(typed_, "slurm.gpus_per_node"))
-      typed_.emplace_back("slurm.gpus_per_node=0");
-    Strings options = slurm::single_options(job.texts("options"));
-    const bool dropped = !sets_key(typed_, "slurm.options") && std::erase_if(options, replaced) > 0;
-    if (dropped || !sbatch.empty())
-      typed_.push_back("slurm.options=" + yaml_list(concatenated(options, sbatch)));
-  }
-
   [[nodiscard]] std::string job_name() const {
     if (recipe_) return slurm::folder_name(fs::path(words_["config"].as<std::string>()).stem().string());
     const std::string stored = submission_ ? read_annotation(submission_->text(), kJobNameLabel) : "";
@@ -294,34 +177,12 @@ class RequestReader {
   }
 
   [[nodiscard]] slurm::Job job_of(const Config& config) const {
-    const Options options = config.section("slurm");
-    const auto number = [&](const char* key) { return static_cast<int>(options.integer(key)); };
-    slurm::Job job{.name = job_name(),
-                   .program = program_path().string(),
-                   .snapshot = snapshot_of(config) + annotation(kJobNameLabel, job_name()),
-                   .folder = trainer::working_directory(),
-                   .run_directory = run_,
-                   .settings = set_,
-                   .sweep = sweep_of(config),
-                   .spare_nodes = number("spare_nodes"),
-                   .ranks_per_node = number("ranks_per_node"),
-                   .cpus_per_rank = number("cpus_per_rank"),
-                   .gpus_per_node = number("gpus_per_node"),
-                   .time = options.text("time"),
-                   .account = options.text("account"),
-                   .partition = options.text("partition"),
-                   .options = slurm::single_options(options.texts("options")),
-                   .lead_s = number("lead_s"),
-                   .setup = options.texts("setup"),
-                   .apptainer = job_text(options, "apptainer"),
-                   .pyxis = job_text(options, "pyxis"),
-                   .mounts = job_mounts(options),
-                   .doctor = options.boolean("doctor")};
-    slurm::set_nodes(job, options.text("nodes"));
-    if (job.ranks_per_node == 0) job.ranks_per_node = slurm::default_ranks_per_node(job);
-    slurm::translate_per_gpu_options(job);
-    if (job.cpus_per_rank == 0)
-      job.cpus_per_rank = slurm::allocation_of(job).gpus_per_node > 0 ? gpu_rank_cores(config) : 1;
+    slurm::Job job = job_with(config.section("slurm"), [&] { return gpu_rank_cores(config); });
+    job.name = job_name();
+    job.snapshot = snapshot_of(config) + annotation(kJobNameLabel, job.name);
+    job.run_directory = run_;
+    job.settings = set_;
+    job.sweep = sweep_of(config);
     return job;
   }
 
@@ -372,7 +233,10 @@ class RequestReader {
 
 }  // namespace
 
-jobs::SlurmRequest read_request(const cxxopts::ParseResult& words, const std::vector<std::string>& sbatch) {
+jobs::SlurmRequest read_request(const cxxopts::ParseResult& words, const std::vector<std::string>& sbatch,
+                                const std::vector<std::string>& script) {
+  if (!script.empty() || resubmits_script(words)) return read_script_request(words, sbatch, script);
+  reject_script_options(words);
   return RequestReader(words).read(sbatch);
 }
 

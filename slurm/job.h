@@ -50,8 +50,14 @@ struct Job {
   bool doctor = false;                     ///< check the nodes before training
   bool mpi_over_tcp = false;               ///< NCCL carries the gradients, and MPI only control messages
   /// Not empty: the job runs `lockstep scale` with these arguments instead of training, in `run_directory`.
+  /// With a `script`, the command is `lockstep scale SETTINGS STUDY -- SCRIPT`, without `run_options`.
   std::vector<std::string> study = {};
   std::string code = {};  ///< a PyTorch model's files as lines of Base64, embedded together with `snapshot`
+  /// Not empty: the job runs this PyTorch script (`train.py ARGS` or `-m MODULE ARGS`) with `lockstep run`.
+  /// `snapshot` then only records the submission.
+  std::vector<std::string> script = {};
+  std::vector<std::string> run_options = {};  ///< of `lockstep run`: "--python=PATH"
+  std::string checkpoints = {};               ///< where the script saves; empty: the run directory
 
   /// Whether the job keeps its allocation when it loses a node.
   [[nodiscard]] bool elastic() const { return spare_nodes > 0 || !fewer_nodes.empty(); }

@@ -93,6 +93,13 @@ std::string setting_words(const std::vector<std::string>& settings) {
   return words;
 }
 
+/// Each argument is preceded by a space.
+std::string quoted_arguments(const std::vector<std::string>& arguments) {
+  std::string words;
+  for (const std::string& argument : arguments) words += " " + shell_quote(argument);
+  return words;
+}
+
 void add_setup(const Job& job, Script& script) {
   if (!job.folder.empty()) script.line("cd " + shell_quote(job.folder) + " || exit 2");
   script.line("lockstep_shell_options=$(set +o | grep -v xtrace; shopt -p)");
@@ -207,8 +214,9 @@ std::string study_script(const Job& job, Script& script) {
   add_setup(job, script);
   script.line("run=" + shell_quote(job.run_directory));
   add_settings(job, script);
-  std::string command = "exec " + shell_quote(job.program) + R"( scale "$recipe" "${settings[@]}")";
-  for (const std::string& argument : job.study) command += " " + shell_quote(argument);
+  std::string command = "exec " + shell_quote(job.program) +
+                        (job.script.empty() ? R"( scale "$recipe")" : " scale") + R"( "${settings[@]}")" +
+                        quoted_arguments(job.study);
   if (!job.apptainer.empty() || !job.pyxis.empty()) {
     add_program(job, script);
     if (!job.pyxis.empty()) add_srun_options(job, script);
@@ -217,7 +225,7 @@ std::string study_script(const Job& job, Script& script) {
   script.line("run+=/jobs");
   script.line(std::string("submission=$run/") + kSubmissionFile);
   add_snapshot(job, script);
-  script.line(command);
+  script.line(job.script.empty() ? command : command + " --" + quoted_arguments(job.script));
   return script.text();
 }
 

@@ -56,6 +56,28 @@ class JobChecker {
     check_device(run.config);
     if (!run.directory.empty()) compare_ranks(run.directory);
   }
+  /// A script brings its own model, data and GPU support, so this build of Lockstep does not matter.
+  void check_script(const slurm::Job& job) {
+    const std::string& file = job.script.front();
+    std::error_code unknown;
+    if (file != "-m" && !std::filesystem::exists(std::filesystem::path(job.folder) / file, unknown)) {
+      if (job.apptainer.empty() && job.pyxis.empty())
+        reject(Fault::data, "the script '" + file + "' does not exist",
+               "check the path; for an installed module, pass -m MODULE");
+      else
+        warn("the script '" + file + "' does not exist on this machine, so it must be in the container");
+    }
+    check_idle_gpus();
+    if (allocation_.gpus_per_node > 0 && allocation_.ranks_per_node > allocation_.gpus_per_node)
+      warn(std::to_string(allocation_.ranks_per_node) + " ranks per node would share " +
+           std::to_string(allocation_.gpus_per_node) + " GPU(s), but most scripts use GPU number LOCAL_RANK");
+    if (!job.fewer_nodes.empty())
+      warn(
+          "with a range of nodes, the script must be able to resume on another number of ranks, which "
+          "usually "
+          "changes its global batch size");
+    if (!job.run_directory.empty()) compare_ranks(job.run_directory);
+  }
   /// Slurm ends a job without any output when it cannot open the log.
   void check_log(const slurm::Job& job, const std::string& option) {
     const std::filesystem::path directory =
@@ -217,14 +239,18 @@ class JobChecker {
              device == "cuda"
                  ? "install the CUDA build with LOCKSTEP_CUDA=on (docs/guides/install.md), or train on CPUs"
                  : "choose another device, or submit with a build that has it (docs/guides/install.md)");
-    if (allocation_.idle_gpus > 0)
-      warn(std::to_string(allocation_.idle_gpus) + " GPU(s) would be idle, because each rank uses one GPU: " +
-           "request as many ranks as GPUs (--ranks-per-node " + std::to_string(allocation_.gpus_per_node) +
-           ")");
+    check_idle_gpus();
     if (device == "cuda")
       check_gpu_job(config);
     else
       check_cpu_job(config);
+  }
+
+  void check_idle_gpus() {
+    if (allocation_.idle_gpus > 0)
+      warn(std::to_string(allocation_.idle_gpus) + " GPU(s) would be idle, because each rank uses one GPU: " +
+           "request as many ranks as GPUs (--ranks-per-node " + std::to_string(allocation_.gpus_per_node) +
+           ")");
   }
 
   void check_gpu_job(const Config& config) {
@@ -288,7 +314,11 @@ bool threads_unset(const Config& config) {
 
 JobFindings check_job(const SlurmRequest& request) {
   JobChecker checker(request.job);
-  for (const RequestedRun& run : request.runs) checker.check(run);
+  if (request.job.script.empty()) {
+    for (const RequestedRun& run : request.runs) checker.check(run);
+  } else {
+    checker.check_script(request.job);
+  }
   for (const char* option : {"output", "error"}) checker.check_log(request.job, option);
   if (request.mpi != "auto" && request.launcher != "mpirun") checker.check_mpi_plugin(request.mpi);
   checker.check_gpu_binding(request.job);

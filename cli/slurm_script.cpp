@@ -1,0 +1,173 @@
+#include "cli/slurm_script.h"
+
+#include <algorithm>
+#include <array>
+#include <filesystem>
+#include <utility>
+
+#include "cli/config_file.h"
+#include "cli/slurm_arguments.h"
+#include "cli/slurm_job.h"
+#include "core/config/config_text.h"
+#include "core/config/yaml_text.h"
+#include "slurm/allocation.h"
+#include "slurm/sweep.h"
+#include "tools/script/loop_settings.h"
+#include "tools/script/script_command.h"
+#include "trainer/setup/input_paths.h"
+
+namespace lockstep::cli {
+namespace {
+
+/// One each for the training loop, NCCL's proxy thread, pinning memory and a DataLoader worker.
+constexpr int kScriptGpuCores = 4;
+
+/// The section script: of a stored submission. The first kScriptOptions settings are command-line options.
+constexpr std::array kScriptSection{
+    Setting{"checkpoints", SettingType::text, "", "where the script saves"},
+    Setting{"python", SettingType::text, "", "the interpreter"},
+    Setting{"cpu_backend", SettingType::text, "lockstep", "what serves Gloo groups", "lockstep|gloo"},
+    Setting{"directory", SettingType::text, "", "the working directory"},
+    Setting{"command", SettingType::texts, "[]", "the script and its arguments"},
+    Setting{"settings", SettingType::texts, "[]", "for `lockstep run --set`"}};
+constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(3);
+
+std::string script_override(std::string_view key, const std::string& text) {
+  return "script." + std::string(key) + "=" + to_text(YamlScalar{text, true});
+}
+
+/// The text of the last submission to `run`; empty if there is none.
+std::string last_submission(const std::string& run) {
+  const std::filesystem::path file = std::filesystem::path(run) / slurm::kSubmissionFile;
+  std::error_code unknown;
+  return !run.empty() && std::filesystem::exists(file, unknown) ? read_config_text(file) : "";
+}
+
+bool is_script_submission(const std::string& text) {
+  return text.find("\nscript.command: ") != std::string::npos;
+}
+
+Config script_job_config(const std::string& submission, const std::vector<std::string>& overrides) {
+  Schema schema = script::default_loop_config().schema();
+  schema.sections.push_back({"slurm", slurm_settings()});
+  schema.sections.push_back({"script", kScriptSection});
+  return Config::parse(submission.empty() ? "{}" : submission, slurm::kSubmissionFile, overrides,
+                       std::move(schema));
+}
+
+std::string script_submission_text(const Config& config) {
+  const Options stored = config.section("script");
+  std::string text = job_settings_text(config.section("slurm"));
+  for (const Setting& setting : kScriptSection)
+    text += "script." + std::string(setting.key) + ": " +
+            (setting.type == SettingType::texts ? yaml_list(stored.texts(setting.key))
+                                                : to_text(YamlScalar{stored.text(setting.key), true})) +
+            "\n";
+  return text;
+}
+
+/// The command line as overrides, except for the settings of `lockstep run`.
+std::vector<std::string> typed_script_job(const cxxopts::ParseResult& words,
+                                          const std::vector<std::string>& command) {
+  std::vector<std::string> typed = overrides_of(words);
+  std::erase_if(typed, [](const std::string& setting) { return !setting.starts_with("slurm"); });
+  typed = concatenated(std::move(typed), typed_job_settings(words));
+  for (const Setting& setting : kScriptOptions)
+    if (const std::string option = slurm_option(setting); words.count(option) > 0)
+      typed.push_back(script_override(setting.key, words[option].as<std::string>()));
+  if (command.empty()) return typed;
+  typed.push_back("script.command=" + yaml_list(script::ScriptCommand(command).words()));
+  typed.push_back(script_override("directory", trainer::working_directory()));
+  return typed;
+}
+
+/// The `stored` settings of `lockstep run`, updated by --set.
+std::vector<std::string> script_run_settings(std::vector<std::string> stored,
+                                             const cxxopts::ParseResult& words) {
+  for (const std::string& setting : overrides_of(words)) {
+    if (setting.starts_with("slurm")) continue;
+    std::erase(stored, setting);
+    stored.push_back(setting);
+  }
+  return stored;
+}
+
+slurm::Job script_job(const Config& config, const std::string& run) {
+  const Options stored = config.section("script");
+  slurm::Job job = job_with(config.section("slurm"), [] { return kScriptGpuCores; });
+  job.script = stored.texts("command");
+  job.name = slurm::folder_name(script::ScriptCommand(job.script).name());
+  job.snapshot = script_submission_text(config);
+  const bool elsewhere = job.folder != stored.text("directory");
+  job.run_directory = elsewhere ? (std::filesystem::path(job.folder) / run).string() : run;
+  job.folder = stored.text("directory");
+  job.settings = stored.texts("settings");
+  job.checkpoints = stored.text("checkpoints");
+  if (!stored.text("python").empty()) job.run_options.push_back("--python=" + stored.text("python"));
+  if (stored.text("cpu_backend") != "lockstep")
+    job.run_options.push_back("--cpu-backend=" + stored.text("cpu_backend"));
+  // All other settings concern gradients that pass through Lockstep, and possibly through MPI.
+  const auto is_deadline = [](const std::string& setting) { return setting.starts_with("run."); };
+  job.mpi_over_tcp =
+      slurm::allocation_of(job).gpus_per_node > 0 && std::ranges::all_of(job.settings, is_deadline);
+  return job;
+}
+
+/// Throws Fault::config if `run` belongs to a config, whose files a script's job would overwrite.
+std::string script_submission_in(const std::string& run) {
+  std::string text = last_submission(run);
+  if (!text.empty() && !is_script_submission(text))
+    throw Error(Fault::config, "'" + run + "' is the run directory of a config, not of a script",
+                "choose another --run-dir");
+  return text;
+}
+
+}  // namespace
+
+bool resubmits_script(const cxxopts::ParseResult& words) {
+  return words.count("config") == 0 && words.count("run-dir") > 0 &&
+         is_script_submission(last_submission(path_word(words, "run-dir")));
+}
+
+jobs::SlurmRequest read_script_request(const cxxopts::ParseResult& words,
+                                       const std::vector<std::string>& sbatch,
+                                       const std::vector<std::string>& command) {
+  if (words.count("config") > 0)
+    throw Error(Fault::config,
+                "both a config ('" + words["config"].as<std::string>() + "') and a script are given",
+                "give only one; the arguments of a script follow its name");
+  const bool reload = words.count("reload-recipe") > 0;
+  if (reload && command.empty())
+    throw Error(Fault::config, "--reload-recipe ignores the stored script", "add -- SCRIPT.py ARGUMENTS");
+  std::vector<std::string> typed = typed_script_job(words, command);
+  const std::string run = words.count("run-dir") > 0
+                              ? path_word(words, "run-dir")
+                              : script_job_config("", typed).section("slurm").text("run_dir");
+  const std::string stored = reload ? "" : script_submission_in(run);
+  const Config before = script_job_config(stored, typed);
+  if (!before.section("slurm").texts("array").empty())
+    throw Error(
+        Fault::config, "--array does not apply to a script: all tasks would share its checkpoints",
+        "submit one job per value; or pass sbatch's -a 0-3, and let the script choose its settings and "
+        "its checkpoint directory by SLURM_ARRAY_TASK_ID");
+  add_sbatch_options(before.section("slurm"), sbatch, !stored.empty(), typed);
+  const std::vector<std::string> settings =
+      script_run_settings(before.section("script").texts("settings"), words);
+  typed.push_back("script.settings=" + yaml_list(settings));
+  const Config config = script::with_loop_settings(script_job_config(stored, typed), settings);
+  const Options options = config.section("slurm");
+  jobs::SlurmRequest request{script_job(config, run), options.text("launcher"), options.text("mpi"), {}, {}};
+  request.runs.push_back({config, run});
+  if (!stored.empty())
+    request.notes.push_back("resubmitting " + run + " with" + typed_options_of(request.job));
+  return request;
+}
+
+void reject_script_options(const cxxopts::ParseResult& words) {
+  for (const Setting& setting : kScriptOptions)
+    if (words.count(slurm_option(setting)) > 0)
+      throw Error(Fault::config, "--" + slurm_option(setting) + " applies only to a script",
+                  "remove it, or end the command with -- SCRIPT.py ARGUMENTS instead of giving a config");
+}
+
+}  // namespace lockstep::cli
