@@ -1,4 +1,4 @@
-// lockstep doctor [RECIPE] [--run-dir DIR] [--scratch DIR] [--json FILE] [--time-limit SECONDS]
+// lockstep doctor [RECIPE | --for-script] [--run-dir DIR] [--scratch DIR] [--json FILE] [--time-limit S]
 #include <chrono>
 #include <cstdio>
 #include <cstdlib>
@@ -35,9 +35,10 @@ cxxopts::Options doctor_usage() {
       "Launch it like the job itself, under mpirun or srun. Exits with code 77 if the job should not "
       "start.\n");
   options.positional_help("[CONFIG.yaml]").show_positional_help();
-  options.add_options()                                                                               //
-      ("config", "also check the dataset of this config", cxxopts::value<std::string>())              //
-      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
+  options.add_options()                                                                                  //
+      ("config", "also check the dataset of this config", cxxopts::value<std::string>())                 //
+      ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())     //
+      ("for-script", "check for `lockstep run`, which uses GPUs even without a CUDA build of Lockstep")  //
       ("run-dir", "run directory to check",
        cxxopts::value<std::string>()->default_value("runs"))  //
       ("scratch", "node-local scratch directory (default: $SLURM_TMPDIR, $TMPDIR or /tmp)",
@@ -181,6 +182,7 @@ int examine(comm::World& world, const Config& config, const cxxopts::ParseResult
                     .control = control,
                     .config = config,
                     .recipe = words.count("config") > 0,
+                    .for_script = words.count("for-script") > 0,
                     .launch = beginning.launch,
                     .signals = beginning.signals,
                     .run_directory = path_word(words, "run-dir"),

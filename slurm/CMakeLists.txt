@@ -1,8 +1,8 @@
 # Floor 2: jobs for the batch system Slurm. Knows core/ only.
 
 # Embeds each script/NAME.sh, without its first two lines, as a constant in script_parts.h.
-set(parts hydra job launch mpirun nodes open_mpi srun)
-set(constants kHydra kJob kLaunch kMpirun kNodes kOpenMpi kSrun)
+set(parts hydra job launch mpirun nodes open_mpi run srun train)
+set(constants kHydra kJob kLaunch kMpirun kNodes kOpenMpi kRun kSrun kTrain)
 set(definitions "")
 foreach(part constant IN ZIP_LISTS parts constants)
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS script/${part}.sh)

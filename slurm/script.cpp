@@ -131,7 +131,12 @@ void add_program(const Job& job, Script& script) {
     return script.line("program=(" + shell_quote(job.program) + ")");
   script.line(R"(mounts=$(realpath -ms -- "$run"))");
   script.line("mounts=$PWD:$PWD,$mounts:$mounts");
-  for (const std::string& mount : job.mounts) {
+  std::vector<std::string> mounts = job.mounts;
+  if (!job.checkpoints.empty()) {
+    script.line("mkdir -p -- " + shell_path(job.checkpoints) + " || exit 2");
+    mounts.insert(mounts.begin(), job.checkpoints);
+  }
+  for (const std::string& mount : mounts) {
     const std::size_t colon = mount.find(':');
     script.line("mounts+=,$(realpath -ms -- " + shell_path(mount.substr(0, colon)) +
                 ") && mounts+=:$(realpath -ms -- " +
@@ -193,6 +198,15 @@ void add_run(const Job& job, Script& script) {
   script.line("esac");
 }
 
+void add_pytorch_script(const Job& job, Script& script) {
+  const std::string arguments = quoted_arguments(job.run_options) + " --" + quoted_arguments(job.script);
+  script.line("script=(" + arguments.substr(1) + ")", "for `lockstep run`");
+  if (job.checkpoints.empty()) return script.line("checkpoints=$run", "where the script saves");
+  script.line("checkpoints=$(printf %s " + shell_path(job.checkpoints) + ") || exit 2",
+              "where the script saves");
+  script.line("[[ $checkpoints != -* ]] || checkpoints=./$checkpoints");
+}
+
 /// No line can end its here-document: each of a resolved recipe holds a colon, and Base64 has no underscore.
 void add_snapshot(const Job& job, Script& script) {
   if (job.snapshot.empty()) return script.raw(kCopyRecipe);
@@ -229,14 +243,16 @@ std::string study_script(const Job& job, Script& script) {
   return script.text();
 }
 
-void add_supervision(JobLauncher::Kind launcher, Script& script) {
+/// `command` is the part that defines what the ranks run.
+void add_supervision(JobLauncher::Kind launcher, const char* command, Script& script) {
   if (launcher == JobLauncher::Kind::srun) {
     script.raw(script_parts::kSrun);
   } else {
     script.raw(script_parts::kMpirun);
     script.raw(launcher == JobLauncher::Kind::hydra ? script_parts::kHydra : script_parts::kOpenMpi);
   }
-  for (const char* part : {script_parts::kNodes, script_parts::kLaunch, script_parts::kJob}) script.raw(part);
+  for (const char* part : {script_parts::kNodes, script_parts::kLaunch, command, script_parts::kJob})
+    script.raw(part);
 }
 
 }  // namespace
@@ -248,7 +264,7 @@ std::string template_runtime(const JobLauncher& launcher) {
   script.raw(kCopyRecipe);
   script.line(R"(mpirun=${mpirun:-mpirun} srun_options=(--job-name=lockstep "${srun_options[@]}"))");
   script.line("mpi=${mpi:-${SLURM_MPI_TYPE:-" + shell_quote(launcher.mpi) + "}}");
-  add_supervision(launcher.kind, script);
+  add_supervision(launcher.kind, script_parts::kTrain, script);
   return script.text();
 }
 
@@ -263,10 +279,11 @@ std::string batch_script(const Job& job) {
   script.raw(kSignals);
   add_setup(job, script);
   add_run(job, script);
+  if (!job.script.empty()) add_pytorch_script(job, script);
   add_program(job, script);
   add_snapshot(job, script);
   add_launcher(job, script);
-  add_supervision(job.launcher.kind, script);
+  add_supervision(job.launcher.kind, job.script.empty() ? script_parts::kTrain : script_parts::kRun, script);
   return script.text();
 }
 

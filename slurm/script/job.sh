@@ -2,14 +2,10 @@
 # shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
 # ---- The job: launch until training is complete.
-newest() { # the latest checkpoint; falls back to the highest step if there is no symlink
-  readlink "$run/checkpoints/latest" || find "$run/checkpoints/" -maxdepth 1 -name 'step-*' -printf '%f\n' 2>/dev/null | sort -V | tail -n 1 | grep .
-}
-
 # Counts consecutive starts without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
 count_start() {
   local last=1 old=''
-  before=$(newest) starts=1
+  before=$(progress) starts=1
   if ((${SLURM_RESTART_COUNT:-0} + LOCKSTEP_RELAUNCH > 0)); then
     [ ! -f "$run/.starts" ] || read -r last old <"$run/.starts"
     [ "$before" != "$old" ] || starts=$((last + 1))
@@ -18,8 +14,8 @@ count_start() {
 }
 
 require_progress() {
-  if [ "$starts" -ge 3 ] && [ "$(newest)" = "$before" ]; then
-    say "no new checkpoint after three starts: not requeuing; check the log above"
+  if [ "$starts" -ge 3 ] && [ "$(progress)" = "$before" ]; then
+    say "no new checkpoint after three starts: not requeuing; $no_progress_hint"
     exit 78
   fi
 }
@@ -44,7 +40,7 @@ requeue() {
 check_nodes() {
   local report=$run/doctor.json verdict=$run/.doctor known=${#unfit[@]} node
   rm -f -- "$report" "$verdict"
-  run_ranks doctor "$recipe" --run-dir "$run" --json "$report" --verdict "$verdict" --time-limit 300 "${settings[@]}"
+  run_doctor --run-dir "$run" --json "$report" --verdict "$verdict" --time-limit 300
   if [ ! -s "$verdict" ]; then
     ((code != 0)) || code=4
   elif grep -qx fit=true "$verdict"; then
@@ -58,17 +54,9 @@ check_nodes() {
 }
 
 train() {
-  run_ranks train "$recipe" --run-dir "$run" --resume "${settings[@]}"
+  run_training
   # mpirun may return 0 after losing a node. summary.json is no proof either: it may be from an earlier, shorter run.
   if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
-}
-
-# An error that destroys the CUDA context is either a passing hardware fault, or a wrong kernel that fails again at the same step.
-retries_device_error() {
-  [ "$(outcome context_lost)" = true ] || return 1
-  local previous=${context_lost_at:-}
-  context_lost_at=$(newest || echo start)
-  [ "$context_lost_at" != "$previous" ]
 }
 
 # Classifies the host that the ranks reported, if any, after the nodes were probed.
@@ -80,7 +68,7 @@ handle_failed_host() {
     record_gpu_fault "$suspect"
   elif [[ " ${active[*]} " != *" $suspect "* ]]; then
     dead+=("$suspect")
-  elif ((${#lost[@]} == 0)) && [ "$suspect" = "$previous" ] && [ "$(newest)" = "$before" ]; then
+  elif ((${#lost[@]} == 0)) && [ "$suspect" = "$previous" ] && [ "$(progress)" = "$before" ]; then
     refill $((count + 1))
     ((${#active[@]} > count)) || return 0
     say "$suspect failed twice without a new checkpoint: replacing it with a spare"
@@ -93,7 +81,7 @@ export LOCKSTEP_RELAUNCH=0
 mapfile -t active < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
 fit_nodes || { say "the job has ${#active[@]} node(s), but needs at least ${node_counts[-1]}" && exit 2; }
 count_start
-say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from ${before:-the beginning}"
+say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from $(newest || echo the beginning)"
 while [ -z "$warned$terminated" ] && ((starts <= 3)); do
   code=0 retired=${#unfit[@]}
   start_sentinel
@@ -104,11 +92,8 @@ while [ -z "$warned$terminated" ] && ((starts <= 3)); do
     train
   fi
   say "exited with code $code; latest checkpoint: $(newest || echo none)"
-  case $code in
-    0 | 2 | 3 | 6 | 7) exit "$code" ;; # finished, or an error that a retry cannot fix (config, data, checkpoint, divergence)
-    5) retries_device_error || exit 5 ;;
-    73 | 75) break ;; # the run directory is in use, or training stopped cleanly
-  esac
+  if is_final; then exit "$code"; fi
+  ((code != 73 && code != 75)) || break # the run directory is in use, or training stopped cleanly
   [ -z "$warned$terminated" ] || break
 
   # A rank, node or link failed. Probe all nodes, because the rank that reported it may be the one that was cut off.
@@ -120,7 +105,7 @@ while [ -z "$warned$terminated" ] && ((starts <= 3)); do
   replace_nodes || { say "too few healthy nodes: ${#active[@]} of at least ${node_counts[-1]}" && break; }
   rm -f -- "$run"/.rescue-*
   LOCKSTEP_RELAUNCH=$((LOCKSTEP_RELAUNCH + 1))
-  if ((${#unfit[@]} == retired)) || [ "$(newest)" != "$before" ]; then count_start; fi
-  say "relaunch $LOCKSTEP_RELAUNCH on $(scontrol show hostlist "$(commas "${active[@]}")"): $run from ${before:-the beginning}"
+  if ((${#unfit[@]} == retired)) || [ "$(progress)" != "$before" ]; then count_start; fi
+  say "relaunch $LOCKSTEP_RELAUNCH on $(scontrol show hostlist "$(commas "${active[@]}")"): $run from $(newest || echo the beginning)"
 done
 requeue

@@ -69,3 +69,11 @@ run_ranks() {
   } 2>/dev/null
   rm -f -- "$run/.exit-$SLURM_JOB_ID"-*
 }
+
+# An error that destroys the CUDA context is either a passing hardware fault, or a wrong kernel that fails again at the same step.
+retries_device_error() {
+  [ "$(outcome context_lost)" = true ] || return 1
+  local previous=${context_lost_at:-}
+  context_lost_at=$(progress || echo start)
+  [ "$context_lost_at" != "$previous" ]
+}

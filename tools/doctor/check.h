@@ -65,7 +65,8 @@ struct Job {
   comm::World& world;
   comm::Control& control;
   const Config& config;
-  bool recipe = false;  ///< the user gave a config, so its data should exist
+  bool recipe = false;      ///< the user gave a config, so its data should exist
+  bool for_script = false;  ///< PyTorch will use the GPUs, whether or not this build can
   Launch launch;
   Signals signals;
   std::string run_directory, scratch;

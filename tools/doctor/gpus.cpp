@@ -8,6 +8,7 @@
 
 #include "core/device/backends.h"
 #include "core/system/command_output.h"
+#include "core/system/gpu_inventory.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::doctor {
@@ -71,6 +72,37 @@ std::optional<Finding> gather_problems(Job& job, const std::optional<Error>& own
   for (const int rank : job.control.ranks_where(own && own->fault() == Fault::unfit))
     found.avoid.push_back(job.places.host(rank));
   return found;
+}
+
+/// What nvidia-smi reports about the GPUs that Slurm allocated on this node, if it is a fault.
+std::optional<Error> driver_problem(const std::string& host, int allocated, const GpuListing& listing) {
+  const std::string hint = "check nvidia-smi and the Xid messages in dmesg, or exclude this node";
+  if (listing.count < allocated)
+    return Error(Fault::unfit,
+                 "Slurm allocated " + std::to_string(allocated) + " GPU(s) on " + host +
+                     ", but nvidia-smi lists " + std::to_string(listing.count),
+                 hint);
+  if (listing.count > allocated) return std::nullopt;  // a faulty GPU may belong to another job
+  const std::vector<GpuHealth> unhealthy = read_gpu_health(unhealthy_gpus());
+  if (unhealthy.empty()) return std::nullopt;
+  const std::string& gpu = unhealthy.front().identity;
+  return Error(Fault::unfit, gpu + " on " + host + ": " + complaint(gpu, unhealthy), hint);
+}
+
+/// Collective. For GPUs that this build cannot open.
+Finding check_gpus_with_driver(Job& job) {
+  const int allocated = job.places.is_node_leader(job.world.rank()) ? allocated_gpus() : 0;
+  const auto listing = allocated > 0 ? list_gpus() : std::nullopt;
+  auto found =
+      gather_problems(job, listing ? driver_problem(job.world.host(), allocated, *listing) : std::nullopt);
+  const std::string limit = "all allocated GPUs respond, no ECC errors, no throttling";
+  if (found) {
+    found->limit = limit;
+    return *found;
+  }
+  if (job.control.any(listing.has_value())) return {.value = "nvidia-smi reports no fault", .limit = limit};
+  return {.value = job.control.any(allocated > 0) ? "not checked: nvidia-smi is missing or does not respond"
+                                                  : "not checked: Slurm allocated no GPUs"};
 }
 
 }  // namespace
@@ -144,14 +176,16 @@ Finding check_gpus(Job& job) {
   if (named != "auto" && named != "cuda") return {.value = "not checked: the config sets device: " + named};
   const bool is_node_leader = job.places.is_node_leader(job.world.rank());
   auto problem = is_node_leader ? trainer::gpu_hardware_fault(job.config, job.world.host()) : std::nullopt;
-  if (is_node_leader && !problem) problem = trainer::unused_gpu(job.config, job.world.host());
+  if (is_node_leader && !problem && !job.for_script)
+    problem = trainer::unused_gpu(job.config, job.world.host());
   if (const auto found = gather_problems(job, problem)) return *found;
   std::string why;
   const int visible = visible_devices(DeviceKind::cuda, why);
   const Device own = own_device(job);
   const auto identities = job.control.gather(visible > 0 ? backend_of(own).identity(own) : "");
   if (std::ranges::all_of(identities, &std::string::empty) && named != "cuda")
-    return {.value = "none: ranks compute on CPUs (" + why + ")"};
+    return job.for_script ? check_gpus_with_driver(job)
+                          : Finding{.value = "none: ranks compute on CPUs (" + why + ")"};
   const auto told = job.control.gather(is_node_leader ? unhealthy_gpus() : "");
   std::vector<std::vector<GpuHealth>> health;
   for (int node = 0; node < job.places.nodes.nodes(); ++node)
