@@ -1,0 +1,84 @@
+// `lockstep slurm -- train.py`: the command line, the checks before submission, and resubmission.
+#include "tests/cli/program_test.h"
+
+namespace lockstep::cli::slurm_script_test {
+namespace {
+
+class SlurmScript : public ProgramTest {
+ protected:
+  SlurmScript() {
+    write_text(file("train.py"), "");
+    write_text(file("sbatch"), "#!/bin/bash\necho 4711\n");
+    run("chmod +x " + file("sbatch"));
+  }
+  /// In the scratch directory, whose programs come first on the PATH.
+  [[nodiscard]] Ran in_scratch(const std::string& command) const {
+    return shell("cd " + file("") + "; export XDG_STATE_HOME=$PWD PATH=$PWD:$PATH; " + command);
+  }
+  [[nodiscard]] Ran slurm(const std::string& words) const { return in_scratch("$L slurm " + words); }
+};
+
+TEST_F(SlurmScript, options_go_to_sbatch_to_run_and_to_the_script) {
+  const Ran ran = slurm(
+      "-N 3 --gpus-per-task 1 --ranks-per-node 4 --exclusive --checkpoints out --python py --cpu-backend "
+      "gloo "
+      "--set slurm.time=30 --set compress.name=powersgd --apptainer a.sif -- train.py --nodes 9 -o 'a,b c' "
+      "--");
+  EXPECT_EQ(ran.code, 0) << ran.output;
+  for (const char* text :
+       {"--job-name=train\n", "#SBATCH --nodes=3\n", "#SBATCH --gpus-per-node=4\n", "#SBATCH --time=30\n",
+        "#SBATCH --exclusive\n", "$(realpath -ms -- out)", "\nsettings=(--set compress.name=powersgd)\n",
+        "train.py --nodes 9 -o 'a,b c' --)"})
+    EXPECT_PRED2(holds, ran.output, text);
+  for (const char* option : {"--python=py", "--cpu-backend=gloo"})
+    EXPECT_PRED2(holds, after(ran.output, "\nscript=("), option);
+  EXPECT_FALSE(holds(ran.output, "#SBATCH --gpus-per-task"));
+  EXPECT_FALSE(holds(ran.output, "note:"));
+  EXPECT_PRED2(holds, slurm("-- -m project.fit").output, "add --checkpoints DIR");
+}
+
+TEST_F(SlurmScript, a_gpu_job_is_submitted_by_any_build_and_repeated_from_any_directory) {
+  const Ran first =
+      slurm("-N 3 --gpus-per-node 4 --qos=high --checkpoints out --submit -- train.py 'a: #b' 1");
+  EXPECT_EQ(first.output, "submitted job 4711: run directory runs/train-4711, log train-4711.out\n");
+  const Ran again = in_scratch("cd runs; $L slurm --run-dir train-4711 -t 5");
+  for (const char* text : {"--nodes=3\n", "--qos=high\n", "--time=5\n", "script=(-- train.py 'a: #b' 1)",
+                           "/runs/train-4711\n", "printf %s out"})
+    EXPECT_PRED2(holds, again.output, text);
+  EXPECT_FALSE(holds(again.output, "warning"));
+}
+
+TEST_F(SlurmScript, mistakes_are_rejected_before_submission) {
+  EXPECT_PRED2(holds, slurm("--submit -- gone.py").output, "the job would fail: the script 'gone.py'");
+  EXPECT_EQ(slurm("--submit --force -- gone.py").code, 0);
+  expect_refused(slurm("-- torchrun train.py"), 2, {"'torchrun' is not a script"});
+  expect_refused(slurm("--set rate.peak=1 -- train.py"), 2, {"rate.peak"});
+  expect_refused(slurm("--cpu-backend mpi -- train.py"), 2, {"gloo"});
+  expect_refused(slurm("--array compress.name=none,topk -- train.py"), 2, {"--array"});
+  expect_refused(slurm("quickstart -- train.py"), 2, {"both a config"});
+  expect_refused(slurm("quickstart --checkpoints out"), 2, {"--checkpoints applies only to a script"});
+}
+
+TEST_F(SlurmScript, options_after_the_dashes_still_go_to_sbatch) {
+  const Ran ran = slurm("quickstart -- -m cyclic --qos=high");
+  EXPECT_EQ(ran.code, 0) << ran.output;
+  EXPECT_PRED2(holds, ran.output, "\n#SBATCH -m cyclic\n#SBATCH --qos=high\n");
+}
+
+TEST_F(SlurmScript, doctor_asks_the_driver_about_gpus_that_it_cannot_open) {
+  if (holds(shell("$L --version").output, "CUDA      yes")) return;  // it opens them itself
+  write_text(file("nvidia-smi"),
+             "#!/bin/sh\n[ $1 = -L ] && echo 'GPU 0: H200' || echo \"GPU-1, $ERRORS, Not Active\"\n");
+  const auto doctor = [&](const std::string& variables, const std::string& option) {
+    return in_scratch("chmod +x nvidia-smi; unset CUDA_VISIBLE_DEVICES; " + variables + " $L doctor " +
+                      option)
+        .output;
+  };
+  EXPECT_PRED2(holds, doctor("SLURM_GPUS_ON_NODE=1 ERRORS=0", ""), "Lockstep cannot use");
+  EXPECT_PRED2(holds, doctor("SLURM_GPUS_ON_NODE=1 ERRORS=0", "--for-script"), "ok    gpus");
+  EXPECT_PRED2(holds, doctor("SLURM_GPUS_ON_NODE=1 ERRORS=3", "--for-script"), "3 uncorrectable ECC");
+  EXPECT_PRED2(holds, doctor("SLURM_GPUS_ON_NODE=2 ERRORS=0", "--for-script"), "nvidia-smi lists 1");
+}
+
+}  // namespace
+}  // namespace lockstep::cli::slurm_script_test
