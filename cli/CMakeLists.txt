@@ -22,6 +22,7 @@ lockstep_library(
           scale/scale.cpp
           scale/scale_arguments.cpp
           scale/scale_nodes.cpp
+          scale/scale_script.cpp
           slurm.cpp
           slurm_arguments.cpp
           slurm_request.cpp

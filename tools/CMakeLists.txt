@@ -50,6 +50,7 @@ lockstep_library(
           report/run_record.cpp
           report/runs_page.cpp
           report/runs_text.cpp
+          report/script_record.cpp
           report/statistics.cpp
           scaling/analysis.cpp
           scaling/bottleneck.cpp
@@ -62,10 +63,12 @@ lockstep_library(
           scaling/launch/jobs.cpp
           scaling/launch/launch.cpp
           scaling/launch/rounds.cpp
+          scaling/launch/script_launch.cpp
           scaling/launch/target.cpp
           scaling/machine.cpp
           scaling/plan.cpp
           scaling/run_times.cpp
+          scaling/script_study.cpp
           scaling/study.cpp
           scaling/study_csv.cpp
           scaling/study_figures.cpp

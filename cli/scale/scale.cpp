@@ -1,5 +1,6 @@
 // lockstep scale CONFIG --ranks 1,2,4 [--mode strong|weak|both] [--sweep KEY=VALUE,...] [--forecast 64,1024]
 // lockstep scale CONFIG --nodes 1,2,4 [OPTIONS OF LOCKSTEP SLURM] [--submit]
+// lockstep scale [OPTIONS] -- train.py [ARGUMENT...]
 //
 // Trains for some steps on each number of ranks, several times in turn, and reports how that scales.
 #include <algorithm>
@@ -12,6 +13,7 @@
 #include "cli/recipe.h"
 #include "cli/scale/scale_arguments.h"
 #include "cli/scale/scale_nodes.h"
+#include "cli/scale/scale_script.h"
 #include "cli/version.h"
 #include "tools/jobs/submission.h"
 #include "tools/scaling/launch/folder.h"
@@ -61,8 +63,14 @@ Study planned(const cxxopts::ParseResult& words, const Config& config) {
   const std::vector<std::string> left_out = leave_out_impossible(words, wanted);
   Study study = scaling::plan_study(wanted);
   study.notes = left_out;
-  study.launcher = launcher_text(words);
   return study;
+}
+
+void describe_launcher(const ScaleRequest& request, Study& study) {
+  study.launcher = launcher_text(request.words);
+  if (request.jobs.ranks_per_node > 0)
+    study.launcher += ", " + scaling::ranks_text(request.jobs.ranks_per_node) + " per node";
+  study.separate_jobs = request.words.count("only-nodes") > 0;
 }
 
 /// Refuses points that training would refuse, before the first launch.
@@ -81,14 +89,12 @@ void check_points(const Study& study, const cxxopts::ParseResult& words,
 Study described(const ScaleRequest& request, const Config& config, const Config& training) {
   const cxxopts::ParseResult& words = request.words;
   Study study = planned(words, config);
-  if (request.jobs.ranks_per_node > 0)
-    study.launcher += ", " + scaling::ranks_text(request.jobs.ranks_per_node) + " per node";
+  describe_launcher(request, study);
   study.recipe = words.count("study-name") > 0 ? words["study-name"].as<std::string>()
                                                : fs::path(words["config"].as<std::string>()).stem().string();
   study.config = config.resolved();
   study.training = training.resolved();
   study.target = trainer::Target(training).text();
-  study.separate_jobs = words.count("only-nodes") > 0;
   return study;
 }
 
@@ -116,13 +122,40 @@ scaling::StudyJobs with_code(scaling::StudyJobs study) {
   return study;
 }
 
+/// Submits the jobs of the study, or measures it here.
+int carry_out(const ScaleRequest& request, scaling::Rounds rounds, const scaling::ForecastRequest& forecast,
+              const trainer::SignalWatch& signals, Study& study) {
+  const std::optional<double> min_efficiency = min_efficiency_of(request.words);
+  if (request.as_jobs && rounds.minutes > 0) {
+    if (const std::optional<int> code = submit_study(with_code(request.jobs), rounds, signals, study))
+      return *code;
+    rounds.minutes = 0;
+  }
+  const auto claim = scaling::claim_study_folder(rounds.folder, rounds.only_ranks > 0);
+  merge_stored_study(rounds.folder, false, study);
+  study.min_efficiency = min_efficiency.value_or(study.min_efficiency);
+  study.add_facts({"build: " + version_line()});
+  save_study(study, rounds.folder);
+  return run_study(rounds, forecast, signals, study);
+}
+
+int scale_script(const ScaleRequest& request, const trainer::SignalWatch& signals) {
+  Study study = plan_script_study(request);
+  describe_launcher(request, study);
+  scaling::Rounds rounds = rounds_of(request.words, study.recipe);
+  place_on_nodes(request, rounds);
+  launch_script(study, rounds);
+  return carry_out(request, rounds, {}, signals, study);
+}
+
 int run_scale(Context& context) {
   if (!context.works_alone()) return 0;
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
   const std::optional<ScaleRequest> request = read_scale_request(context);
   if (!request) return 0;
+  refuse_foreign_options(*request);
+  if (!request->script.empty()) return scale_script(*request, signals);
   const cxxopts::ParseResult& words = request->words;
-  const std::optional<double> min_efficiency = min_efficiency_of(words);
   const std::vector<std::string> timing = timing_of(words);
   const Config config = load_config(words, timing), training = load_config(words);
   Study study = described(*request, config, training);
@@ -137,17 +170,7 @@ int run_scale(Context& context) {
   scaling::Rounds rounds = rounds_for(*request, study, timing);
   rounds.config = &config;
   check_trainings(rounds, training, study);
-  if (request->as_jobs && rounds.minutes > 0) {
-    if (const std::optional<int> code = submit_study(with_code(request->jobs), rounds, signals, study))
-      return *code;
-    rounds.minutes = 0;
-  }
-  const auto claim = scaling::claim_study_folder(rounds.folder, rounds.only_ranks > 0);
-  merge_stored_study(rounds.folder, false, study);
-  study.min_efficiency = min_efficiency.value_or(study.min_efficiency);
-  study.add_facts({"build: " + version_line()});
-  save_study(study, rounds.folder);
-  return run_study(rounds, forecast, signals, study);
+  return carry_out(*request, rounds, forecast, signals, study);
 }
 
 }  // namespace

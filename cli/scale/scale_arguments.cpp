@@ -140,8 +140,11 @@ cxxopts::Options scale_usage() {
       "lockstep scale",
       "Runs a scaling study: trains briefly at each rank count, in several interleaved rounds,\n"
       "and writes a report. If the config sets train.until, it also trains each configuration to that\n"
-      "target. Run the same command again to resume an interrupted study.\n");
-  options.positional_help("CONFIG.yaml").show_positional_help();
+      "target. Run the same command again to resume an interrupted study.\n\n"
+      "A script after `--` is launched with `lockstep run`. Its arguments may contain {batch} (per rank)\n"
+      "or {global_batch}, with --set batch.per_rank=N or batch.global=N; {ranks}, {nodes},\n"
+      "{ranks_per_node}; and {run_dir}, an empty directory for each launch.\n");
+  options.positional_help("CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();
   options.add_options()                                                                     //
       ("config", "config file or name of a bundled recipe", cxxopts::value<std::string>())  //
       ("ranks", "rank counts, e.g. 1,2,4; the smallest is the baseline",
@@ -156,6 +159,10 @@ cxxopts::Options scale_usage() {
   add_forecast_options(options);
   add_launch_options(options);
   add_node_options(options);
+  options.add_options("Script")                                                               //
+      ("python", "the interpreter", cxxopts::value<std::string>()->default_value("python3"))  //
+      ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
+       cxxopts::value<std::string>()->default_value("lockstep"));
   options.parse_positional({"config"});
   return options;
 }
@@ -234,18 +241,25 @@ void keep_threads_equal(const cxxopts::ParseResult& words) {
     ::unsetenv("SLURM_CPUS_PER_TASK");
 }
 
-scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config) {
-  const Options batch = config.section("batch");
-  const std::int64_t global = batch.integer("global");
+scaling::Wanted wanted_sizes(const cxxopts::ParseResult& words, bool strong_by_default) {
   scaling::Wanted wanted{.ranks = parse_rank_counts("--ranks", text_of(words, "ranks"), kMostStudyRanks)};
-  wanted.modes = modes_of(words.count("mode") > 0 ? text_of(words, "mode") : global > 0 ? "strong" : "weak");
-  wanted.servers = trainer::sync_options(config, wanted.ranks.back()).traits.server_ranks;
-  wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.workers(wanted.ranks.front());
+  wanted.modes = modes_of(words.count("mode") > 0 ? text_of(words, "mode")
+                          : strong_by_default     ? "strong"
+                                                  : "weak");
   if (words.count("sweep") == 0) return wanted;
   for (const slurm::SweepTask& task : slurm::sweep_tasks(words["sweep"].as<std::vector<std::string>>())) {
     refuse_batches(task.settings);
     wanted.settings.push_back(task.settings);
   }
+  return wanted;
+}
+
+scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config) {
+  const Options batch = config.section("batch");
+  const std::int64_t global = batch.integer("global");
+  scaling::Wanted wanted = wanted_sizes(words, global > 0);
+  wanted.servers = trainer::sync_options(config, wanted.ranks.back()).traits.server_ranks;
+  wanted.batch = global > 0 ? global : batch.integer("per_rank") * wanted.workers(wanted.ranks.front());
   return wanted;
 }
 

@@ -30,6 +30,8 @@ namespace lockstep::cli {
 /// Gives all points of a study the same thread count: if the largest has more ranks than the Slurm job has
 /// tasks, no launch follows --cpus-per-task. Changes the environment; call it before a config is loaded.
 void keep_threads_equal(const cxxopts::ParseResult& words);
+/// The rank counts, modes and sweep of the command line, without a batch size.
+[[nodiscard]] scaling::Wanted wanted_sizes(const cxxopts::ParseResult& words, bool strong_by_default);
 /// The study points requested by the config and the command line.
 [[nodiscard]] scaling::Wanted wanted_of(const cxxopts::ParseResult& words, const Config& config);
 

@@ -9,6 +9,7 @@
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
+#include "cli/scale/scale_script.h"
 #include "cli/slurm_arguments.h"
 #include "cli/slurm_request.h"
 #include "slurm/allocation.h"
@@ -35,6 +36,8 @@ struct OwnOption {
 struct SplitCommand {
   std::vector<OwnOption> own;
   ArgumentList slurm;  ///< everything else, and the options that both commands read
+  ArgumentList script;
+  int end = 0;  ///< of the options, as an index into argv
   [[nodiscard]] bool has(const std::string& name) const {
     return std::ranges::count(own, name, &OwnOption::name) > 0;
   }
@@ -47,9 +50,17 @@ SplitCommand split_scale_command(const Context& context) {
     for (const auto& option : usage.group_help(group).options)
       known["--" + long_name(option.l)] = known["-" + option.s] = option;
   known.erase("-");
-  SplitCommand split;
+  SplitCommand split{.end = context.argc()};
   for (int i = 0; i < context.argc(); ++i) {
     const std::string word = context.argv()[i];
+    if (word == "--") {
+      ArgumentList rest(context.argv() + i + 1, context.argv() + context.argc());
+      if (is_script_command(rest) || (!rest.empty() && (split.has("python") || split.has("cpu-backend")))) {
+        split.script = std::move(rest);
+        split.end = i;
+        break;
+      }
+    }
     const std::string flag = word.substr(0, word.starts_with("--") ? word.find('=') : 2);
     const auto found = known.find(flag);
     if (found == known.end()) {
@@ -204,10 +215,10 @@ std::optional<ScaleRequest> read_scale_request(const Context& context) {
   for (const std::string option : {"submit", "dry-run", "only-nodes"})
     if (split.has(option) && !split.has("help"))
       throw Error(Fault::config, "--" + option + " needs node counts", "add them, e.g. --nodes 1,2,4");
-  const auto words = parse_words(scale_usage(), context);
+  const auto words = parse_words(scale_usage(), Context(split.end, context.argv()));
   if (!words) return std::nullopt;
   keep_threads_equal(*words);
-  return ScaleRequest{*words};
+  return ScaleRequest{*words, split.script};
 }
 
 void place_on_nodes(const ScaleRequest& request, scaling::Rounds& rounds) {

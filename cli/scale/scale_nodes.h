@@ -12,6 +12,7 @@ namespace lockstep::cli {
 
 struct ScaleRequest {
   cxxopts::ParseResult words;  ///< of scale_usage(); with --nodes, --ranks and --launcher are filled in
+  std::vector<std::string> script = {};  ///< the command after `--`; empty: the study has a config
   // The other fields are set only with --nodes.
   scaling::StudyJobs jobs = {};
   slurm::JobLauncher launcher = {};

@@ -108,7 +108,8 @@ Side without_halfway_results(Side side, Comparison& all) {
   for (RunRecord& run : side.runs) {
     if (run.status == "done") continue;
     others += (others.empty() ? "" : ", ") + run.name + (run.status.empty() ? "" : " (" + run.status + ")");
-    std::erase_if(run.results, [](const auto& result) { return result.first != kSpeed; });
+    std::erase_if(run.results,
+                  [](const auto& result) { return result.first != kSpeed && result.first != kStepTime; });
     run.target.clear();
   }
   if (!others.empty())

@@ -36,7 +36,7 @@ bool lower_is_better(const std::string& name, const std::vector<RunRecord>& runs
     if (!run.evaluations.empty() && run.evaluations.back().metric == name &&
         !run.evaluations.back().mode.empty())
       return run.evaluations.back().mode == "min";
-  return name.starts_with("seconds") || name.starts_with("steps") ||
+  return name == kStepTime || name.starts_with("seconds") || name.starts_with("steps") ||
          !trainer::known_direction(name).value_or(true);
 }
 
@@ -46,7 +46,7 @@ std::string common_metric(const std::vector<RunRecord>& runs) {
   for (const RunRecord& run : runs)
     if (!run.evaluations.empty() && !run.evaluations.back().metric.empty())
       ++counts[run.evaluations.back().metric];
-  if (counts.empty()) return kTrainingLoss;
+  if (counts.empty()) return std::ranges::any_of(runs, &RunRecord::of_script) ? kStepTime : kTrainingLoss;
   return std::ranges::max_element(counts, {}, [](const auto& count) { return count.second; })->first;
 }
 

@@ -1,12 +1,14 @@
 #include "tools/report/run_record.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <cmath>
 #include <filesystem>
 #include <set>
 
 #include "core/error.h"
+#include "tools/report/script_record.h"
 #include "trainer/report/run_files.h"
 
 namespace lockstep::report {
@@ -43,7 +45,7 @@ class Way {
       step_ = step;
     }
     if (std::isfinite(line.elapsed_s)) seconds_ = line.elapsed_s;
-    return {epochs_a_step_ * step, batch_ * step, seconds_};
+    return {epochs_a_step_ * step, batch_ * step, seconds_, step};
   }
 
  private:
@@ -54,7 +56,8 @@ class Way {
 void read_lines(const std::string& directory, double batch, RunRecord& run) {
   Way way(batch);
   trainer::read_events(directory, [&](const RunEvent& line) {
-    if (line.event == "step" && line.sent) run.steps.push_back({way.at(line), real(line.loss), line.step_ms});
+    if (line.event == "step" && line.sent)
+      run.steps.push_back({way.at(line), real(line.loss), line.step_ms, line.rate});
     if (line.event == "evaluation" && !line.eval.empty())
       run.evaluations.push_back(
           {way.at(line), line.eval[0].first, real(std::optional(line.eval[0].second)), line.mode});
@@ -112,6 +115,34 @@ void add_results(const RunSummary& summary, RunRecord& run) {
   if (summary.noise_scale) add_fact("gradient noise scale, samples", text(summary.noise_scale), run);
 }
 
+/// From the step log, which covers all launches of the run, also those that were killed.
+void add_script_results(const ScriptRecord& script, RunRecord& run) {
+  run.of_script = true;
+  run.settings["script"] = fmt::format("{}", fmt::join(script.command, " "));
+  std::vector<double> times;
+  for (const LoggedStep& step : run.steps)
+    if (step.ms > 0) times.push_back(step.ms);
+  const auto warm = std::span<const double>(times).subspan(warm_up(times));
+  if (!warm.empty()) run.results[kStepTime] = median(warm);
+  run.last_step = run.steps.empty() ? 0 : run.steps.back().at.step;
+  if (!run.steps.empty()) run.seconds = run.steps.back().at.seconds;
+  const auto add_known = [&](const char* name, const std::string& value) {
+    if (!value.empty()) add_fact(name, value, run);
+  };
+  add_known("script", run.settings["script"]);
+  add_known("PyTorch", script.torch);
+  add_known("ranks", script.ranks > 0 ? std::to_string(script.ranks) : "");
+  add_known("device", script.device);
+  add_known("backend", script.backend);
+  add_known("optimizer steps", text(run.last_step));
+  if (!warm.empty()) {
+    add_known("median step time, ms", text(median(warm)));
+    add_known("mean step time, ms", text(arithmetic_mean(warm).value));
+    add_known("p95 step time, ms", text(quantile(warm, 0.95)));
+  }
+  add_known("seconds to the last step", text(run.seconds));
+}
+
 }  // namespace
 
 bool is_run_directory(const std::string& directory) {
@@ -139,9 +170,11 @@ RunRecord read_run(const std::string& directory) {
   run.reason = outcome.reason;
   if (!run.reason.empty()) add_fact("reason", run.reason, run);
   run.last_step = real(run.status == "done" ? summary.steps : outcome.step);
-  if (stored) add_results(summary, run);
+  const std::optional<ScriptRecord> script = read_script_record(directory);
+  if (stored && !script) add_results(summary, run);
   run.settings = trainer::read_settings(directory);
   read_lines(directory, std::round(summary.samples_per_s * summary.step_ms.median / 1e3), run);
+  if (script) add_script_results(*script, run);
   run.last = read_evaluation(directory + "/evaluation.json");
   return run;
 }

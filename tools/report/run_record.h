@@ -17,6 +17,7 @@ struct RunPosition {
   double epoch = kUnknown;
   double samples = kUnknown;
   double seconds = kUnknown;  ///< total elapsed time; older runs record only the time spent in steps
+  double step = kUnknown;
 };
 
 /// A logged step; NaN where a number is missing or was not finite.
@@ -24,6 +25,7 @@ struct LoggedStep {
   RunPosition at;
   double loss = kUnknown;
   double ms = kUnknown;
+  double rate = kUnknown;  ///< learning rate
 };
 
 struct LoggedEvaluation {
@@ -34,6 +36,8 @@ struct LoggedEvaluation {
 };
 
 inline constexpr const char* kSpeed = "samples/s";
+/// Replaces it for scripts, whose batch size is unknown.
+inline constexpr const char* kStepTime = "step_ms";
 
 struct RunRecord {
   std::string name;                                        ///< display name
@@ -51,6 +55,7 @@ struct RunRecord {
   std::vector<LoggedEvaluation> noise;  ///< the gradient noise scale; the metric is empty
   EvaluationRecord last;                ///< details of the last evaluation
   std::vector<std::string> notes;
+  bool of_script = false;  ///< from `lockstep run`, which logs only step times and learning rates
 };
 
 /// Whether training, or a Slurm job for it, has started in `directory`.

@@ -35,8 +35,9 @@ double farthest(const std::vector<Logged>& logged, double RunPosition::*place) {
   return most;
 }
 
-/// Samples, or epochs where a run does not tell them.
+/// Samples, or epochs where a run does not tell them. Scripts record neither.
 Against samples_seen(const std::vector<RunRecord>& runs) {
+  if (std::ranges::any_of(runs, &RunRecord::of_script)) return {&RunPosition::step, "optimizer steps"};
   double most = 0;
   for (const RunRecord& run : runs) {
     const double samples = farthest(run.steps, &RunPosition::samples);
@@ -92,6 +93,14 @@ std::string time_figure(const std::vector<RunRecord>& runs, const Against& again
   return html_figure(svg(chart), "Time per logged step, excluding the first.");
 }
 
+std::string rate_figure(const std::vector<RunRecord>& runs, const Against& against) {
+  LineChart chart{.title = "Learning rate", .x_label = against.label, .y_label = "learning rate"};
+  for (const RunRecord& run : runs)
+    if (run.of_script && std::ranges::any_of(run.steps, [](const LoggedStep& step) { return step.rate > 0; }))
+      chart.lines.push_back(curve(run.name, run.steps, &LoggedStep::rate, against));
+  return html_figure(svg(chart), "Of the first parameter group of the script's optimizer.");
+}
+
 std::string metric_figure(const std::vector<RunRecord>& runs, const std::string& metric,
                           const Against& against) {
   LineChart chart{
@@ -131,7 +140,7 @@ std::string figures_of(const std::vector<RunRecord>& runs) {
   if (runs.size() > 1 || runs.front().evaluations.size() > 1)  // else the table tells it
     for (const std::string& metric : metrics)
       figures += metric_figure(runs, metric, samples) + metric_figure(runs, metric, time);
-  return figures + time_figure(runs, samples) + noise_figure(runs, samples);
+  return figures + time_figure(runs, samples) + rate_figure(runs, samples) + noise_figure(runs, samples);
 }
 
 std::string settings_text_of(const RunRecord& run) {

@@ -53,7 +53,17 @@ std::string weakest_classes(const EvaluationRecord& record) {
   return terminal_table(table) + "\n";
 }
 
+std::string step_times_and_notes(const RunRecord& run) {
+  std::vector<double> times;
+  for (const LoggedStep& step : run.steps)
+    if (step.ms > 0 && &step != run.steps.data()) times.push_back(step.ms);
+  std::string text = plotted("step time, ms", times);
+  for (const std::string& note : run.notes) text += terminal_table({note, {}, {}});
+  return text;
+}
+
 std::string curves_of(const RunRecord& run) {
+  if (run.of_script) return step_times_and_notes(run);
   std::vector<double> losses, values;
   for (const LoggedStep& step : run.steps)
     if (std::isfinite(step.loss)) losses.push_back(step.loss);

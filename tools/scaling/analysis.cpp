@@ -80,7 +80,9 @@ Row row_of(const Curve& curve, const Point& reference, const Point& point, const
   row.ratio = static_cast<double>(point.ranks) / reference.ranks;
   row.step_ms = report::geometric_mean(steps);
   row.p95_ms = mean(point, [](const Launch& launch) { return launch.p95_ms; });
-  row.samples_per_s = 1e3 * static_cast<double>(point.batch) / row.step_ms.value;
+  row.mean_ms = mean(point, [](const Launch& launch) { return launch.mean_ms; });
+  row.samples_per_s =
+      point.batch_is_known ? 1e3 * static_cast<double>(point.batch) / row.step_ms.value : kUnknown;
   row.speedup = row.reference ? Estimate{1, 1, 1} : speedup_over(reference, point);
   row.efficiency = row.speedup.times(1 / row.ratio);
   row.serial_fraction = serial_fractions(row.speedup, row.ratio);
@@ -162,6 +164,7 @@ std::vector<Row> rows_of(const Study& study) {
       if (point.launches.empty()) continue;
       if (reference == nullptr) reference = &point;
       Row& row = rows.emplace_back(row_of(curve, *reference, point, recipe));
+      row.of_script = study.script.has_value();
       row.training = training_time(study, point, point.batch, row.step_ms.value);
       row.target = to_target(
           *std::ranges::find(rows, curve.mode, [](const Row& each) { return each.curve->mode; }), row);

@@ -46,17 +46,19 @@ struct Row {
   const Curve* curve = nullptr;
   const Point* point = nullptr;
   bool reference = false;
+  bool of_script = false;  ///< only whole steps were timed
   /// Ranks do not finish each step together (any synchronisation rule except `bulk`), so traces yield no wait
   /// times or efficiency factors.
   bool apart = false;
-  double ratio = 1;          ///< ranks / ranks of the reference
-  Estimate step_ms;          ///< over launches
-  double p95_ms = 0;         ///< mean over launches
-  double samples_per_s = 0;  ///< derived from step_ms
-  Estimate speedup;          ///< throughput relative to the reference
-  Estimate efficiency;       ///< speedup / ratio
-  Estimate serial_fraction;  ///< Karp-Flatt metric
-  Estimate exposed_ms;       ///< exposed communication time per step; see Launch
+  double ratio = 1;           ///< ranks / ranks of the reference
+  Estimate step_ms;           ///< over launches
+  double p95_ms = 0;          ///< mean over launches
+  double mean_ms = kUnknown;  ///< see Launch
+  double samples_per_s = 0;   ///< derived from step_ms; NaN if the batch size is unknown
+  Estimate speedup;           ///< throughput relative to the reference
+  Estimate efficiency;        ///< speedup / ratio
+  Estimate serial_fraction;   ///< Karp-Flatt metric
+  Estimate exposed_ms;        ///< exposed communication time per step; see Launch
   double flops_per_s = kUnknown;
   TrainingTime training;
   ToTarget target;

@@ -10,6 +10,7 @@
 
 #include "tools/scaling/bottleneck.h"
 #include "tools/scaling/plan.h"
+#include "tools/scaling/script_study.h"
 #include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
@@ -129,7 +130,7 @@ bool spans_invocations(const Study& study) {
 }
 
 std::vector<std::string> disclosures_of(const Study& study) {
-  std::vector<std::string> disclosures;
+  std::vector<std::string> disclosures = script_disclosures(study);
   add_simulations(study, disclosures);
   add_sharing(study, disclosures);
   add_mixed_hardware(study, disclosures);
@@ -139,7 +140,7 @@ std::vector<std::string> disclosures_of(const Study& study) {
 }
 
 std::vector<std::string> caveats_of(const Study& study) {
-  std::vector<std::string> caveats;
+  std::vector<std::string> caveats = script_caveats(study);
   add_missing_points(study, caveats);
   add_disturbances(study, caveats);
   for (const std::string& note : study.notes)

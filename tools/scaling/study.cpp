@@ -41,6 +41,10 @@ std::string count_text(std::int64_t count, const std::string& noun) {
 
 std::string ranks_text(int ranks) { return count_text(ranks, "rank"); }
 
+std::string batch_text(const Point& point, const std::string& prefix) {
+  return point.batch_is_known ? prefix + std::to_string(point.batch) : "";
+}
+
 std::string size_text(const Point& point) {
   return ranks_text(point.ranks) + (point.nodes > 0 ? " on " + count_text(point.nodes, "node") : "");
 }

@@ -5,6 +5,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -63,6 +64,7 @@ struct Launch {
   double least_work_ms = 0;     ///< compute time of the fastest rank in each step
   Waits waits;
   Phases phases;
+  double mean_ms = kUnknown;  ///< of the timed steps; only for scripts
 };
 
 /// Where the ranks of a point ran, as they recorded it themselves. Counts are 0 if unknown.
@@ -85,6 +87,12 @@ struct TargetRun {
   double seconds = 0;  ///< with evaluations and checkpoints, without start-up
 };
 
+/// What the launches of a script have shown at a point.
+struct ScriptFindings {
+  double fewest_inputs = 0, most_inputs = 0;  ///< elements that rank 0's model got in a step; 0: unknown
+  bool alone = false;                         ///< the ranks did not communicate
+};
+
 struct Point {
   int ranks = 1;
   std::int64_t batch = 0;             ///< global
@@ -96,7 +104,9 @@ struct Point {
   double flops_per_sample = 0;       ///< forward and backward; 0: unknown
   std::int64_t steps_per_epoch = 0;  ///< 0: unknown
   std::vector<TargetRun> target_runs = {};
-  std::string failure = {};  ///< why its last launch or training failed
+  std::string failure = {};    ///< why its last launch or training failed
+  bool batch_is_known = true;  ///< false: `batch` is only proportional to that of a script
+  ScriptFindings script = {};
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
   }
@@ -107,6 +117,17 @@ struct Curve {
   Mode mode = Mode::strong;
   std::vector<std::string> settings;
   std::vector<std::size_t> points;  ///< indices into Study::points
+};
+
+/// The script of a study that has no config (script_study.h).
+struct ScriptStudy {
+  std::vector<std::string> command = {};   ///< with its placeholders
+  std::vector<std::string> settings = {};  ///< for `lockstep run --set`
+  std::string python = {}, cpu_backend = {};
+  std::string file_hash = {};  ///< of the script itself, without what it imports
+  int threads = 0;             ///< OMP_NUM_THREADS; 0: not known before a job starts
+  bool passes_batch = false;   ///< a placeholder gives the script its batch size
+  bool mode_is_given = false;  ///< by --mode or a batch size
 };
 
 struct Study {
@@ -123,6 +144,7 @@ struct Study {
   double min_efficiency = 0.8;  ///< the report names the largest size that keeps it
   bool separate_jobs = false;   ///< each node count was measured in its own Slurm job
   std::int64_t parameters = 0;  ///< of the model that was launched first; 0: unknown
+  std::optional<ScriptStudy> script = {};
   /// Appends new lines to `machine`; launches on other hosts report different details.
   void add_facts(const std::vector<std::string>& facts);
   void add_note(const std::string& note);  ///< ignores duplicates and empty strings
@@ -137,6 +159,8 @@ struct Study {
 [[nodiscard]] std::string count_text(std::int64_t count, const std::string& noun);
 /// "4 ranks on 2 nodes"; "4 ranks" if the nodes are unknown.
 [[nodiscard]] std::string size_text(const Point& point);
+/// `prefix` and the global batch size; empty if it is unknown.
+[[nodiscard]] std::string batch_text(const Point& point, const std::string& prefix = "");
 /// "1 rank", "2 ranks".
 [[nodiscard]] std::string ranks_text(int ranks);
 /// `prefix` and "allreduce.name=ring, compress.name=int8"; empty for the unmodified config.

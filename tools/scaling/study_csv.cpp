@@ -29,7 +29,7 @@ std::string csv_number(double value) { return std::isfinite(value) ? fmt::format
 std::string csv_row(const Row& row, const std::string& disclosures) {
   const Point& point = *row.point;
   std::vector<std::string> cells{mode_name(row.curve->mode),  settings_text(row.curve->settings),
-                                 std::to_string(point.ranks), std::to_string(point.batch),
+                                 std::to_string(point.ranks), batch_text(point),
                                  row.reference ? "1" : "0",   std::to_string(point.launches.size())};
   for (const Estimate& each : {row.step_ms, row.speedup, row.efficiency, row.serial_fraction, row.exposed_ms})
     for (const double value : {each.value, each.low, each.high}) cells.push_back(csv_number(value));
@@ -37,9 +37,11 @@ std::string csv_row(const Row& row, const std::string& disclosures) {
   const Phases& phases = row.phases;
   for (const double value :
        {row.p95_ms, row.samples_per_s, factors.global(), factors.parallel(), factors.load_balance,
-        factors.communication, factors.data_supply, factors.computation, phases.data, phases.forward,
-        phases.backward, phases.update, phases.exposed, phases.other, phases.encoding, phases.communication})
+        factors.communication, factors.data_supply, factors.computation})
     cells.push_back(csv_number(value));
+  for (const double value : {phases.data, phases.forward, phases.backward, phases.update, phases.exposed,
+                             phases.other, phases.encoding, phases.communication})
+    cells.push_back(row.of_script ? "" : csv_number(value));
   for (const double value :
        {row.traced_ms > 0 ? row.waits.communication : kUnknown, row.flops_per_s, row.training.steps,
         row.training.seconds, row.training.hours_on(point.nodes), row.target.steps.value,

@@ -1,6 +1,7 @@
 // scaling.json.
 #include "tools/scaling/study.h"
 
+#include <cmath>
 #include <fstream>
 #include <regex>
 
@@ -24,28 +25,29 @@ OrderedJson results_json(const Study& study) {
   };
   OrderedJson results = OrderedJson::array();
   for (const Row& row : rows_of(study))
-    results.push_back({{"mode", mode_name(row.curve->mode)},
-                       {"settings", row.curve->settings},
-                       {"ranks", row.point->ranks},
-                       {"global_batch", row.point->batch},
-                       {"reference", row.reference},
-                       {"step_ms", interval(row.step_ms)},
-                       {"samples_per_s", row.samples_per_s},
-                       {"speedup", interval(row.speedup)},
-                       {"efficiency", interval(row.efficiency)},
-                       {"serial_fraction", interval(row.serial_fraction)},
-                       {"exposed_communication_ms", interval(row.exposed_ms)},
-                       {"parallel_efficiency", row.factors.parallel()},
-                       {"load_balance", row.factors.load_balance},
-                       {"communication_efficiency", row.factors.communication},
-                       {"data_supply", row.factors.data_supply},
-                       {"computation_efficiency", row.factors.computation},
-                       {"flops_per_s", row.flops_per_s},
-                       {"training_steps", row.training.steps},
-                       {"training_s", row.training.seconds},
-                       {"node_hours", row.training.hours_on(row.point->nodes)},
-                       {"seconds_to_target", interval(row.target.seconds)},
-                       {"statistical_efficiency", row.target.statistical_efficiency}});
+    results.push_back(
+        {{"mode", mode_name(row.curve->mode)},
+         {"settings", row.curve->settings},
+         {"ranks", row.point->ranks},
+         {"global_batch", row.point->batch_is_known ? OrderedJson(row.point->batch) : OrderedJson()},
+         {"reference", row.reference},
+         {"step_ms", interval(row.step_ms)},
+         {"samples_per_s", row.samples_per_s},
+         {"speedup", interval(row.speedup)},
+         {"efficiency", interval(row.efficiency)},
+         {"serial_fraction", interval(row.serial_fraction)},
+         {"exposed_communication_ms", interval(row.exposed_ms)},
+         {"parallel_efficiency", row.factors.parallel()},
+         {"load_balance", row.factors.load_balance},
+         {"communication_efficiency", row.factors.communication},
+         {"data_supply", row.factors.data_supply},
+         {"computation_efficiency", row.factors.computation},
+         {"flops_per_s", row.flops_per_s},
+         {"training_steps", row.training.steps},
+         {"training_s", row.training.seconds},
+         {"node_hours", row.training.hours_on(row.point->nodes)},
+         {"seconds_to_target", interval(row.target.seconds)},
+         {"statistical_efficiency", row.target.statistical_efficiency}});
   return results;
 }
 
@@ -85,6 +87,7 @@ static void list_fields(JsonFields& field, Launch& self) {
   LOCKSTEP_REQUIRED_FIELDS(traced_ms, ranks, least_work_ms);
   field.required("waits_ms", self.waits);
   field.required("phases_ms", self.phases);
+  field.when(std::isfinite(self.mean_ms), "mean_ms", self.mean_ms);
   field.check(self.step_ms > 0);
 }
 
@@ -96,13 +99,25 @@ static void list_fields(JsonFields& field, Placement& self) {
   LOCKSTEP_FIELDS(hosts, machines, threads, cores, gpus, allocated_cores, hardware);
 }
 
+static void list_fields(JsonFields& field, ScriptFindings& self) {
+  LOCKSTEP_FIELDS(fewest_inputs, most_inputs, alone);
+}
+
+static void list_fields(JsonFields& field, ScriptStudy& self) {
+  LOCKSTEP_REQUIRED_FIELDS(command);
+  LOCKSTEP_FIELDS(settings, python, cpu_backend, file_hash, threads, passes_batch, mode_is_given);
+  field.check(!self.command.empty());
+}
+
 static void list_fields(JsonFields& field, Point& self) {
   LOCKSTEP_REQUIRED_FIELDS(ranks);
-  field.required("global_batch", self.batch);
+  field.when(!self.batch_is_known, "batch_is_known", self.batch_is_known);
+  field.required(self.batch_is_known ? "global_batch" : "relative_batch", self.batch);
   LOCKSTEP_REQUIRED_FIELDS(settings);
   LOCKSTEP_FIELDS(nodes);
   list_fields(field, self.placement);  // not nested
   LOCKSTEP_FIELDS(algorithm, flops_per_sample, steps_per_epoch, failure, target_runs);
+  field.when(self.script.alone || self.script.most_inputs > 0, "script", self.script);
   LOCKSTEP_REQUIRED_FIELDS(launches);
   field.check(self.ranks > 0 && self.batch > 0);
 }
@@ -143,6 +158,7 @@ static void list_fields(JsonFields& field, Study& self) {
   LOCKSTEP_REQUIRED_FIELDS(recipe);
   field.derived("results", [&] { return results_json(self); });
   LOCKSTEP_REQUIRED_FIELDS(notes, machine, curves, points, config);
+  field.when(self.script.has_value(), "script", self.script);
   field("training_config", self.training);
   LOCKSTEP_FIELDS(target, parameters, min_efficiency, separate_jobs);
   field.derived("disclosures", [&] { return disclosures_of(self); });

@@ -11,7 +11,7 @@ namespace {
 std::string launches_text(const Study& study) {
   std::string text;
   for (const Point& point : study.points) {
-    text += fmt::format("{}, batch {}{}:", ranks_text(point.ranks), point.batch,
+    text += fmt::format("{}{}{}:", ranks_text(point.ranks), batch_text(point, ", batch "),
                         settings_text(point.settings, ", "));
     for (const Launch& launch : point.launches)
       text += fmt::format(" {:.4g} ms ({} steps, {} warm-up steps excluded);", launch.step_ms, launch.steps,
@@ -44,9 +44,9 @@ std::string study_page(const Study& study, const StudyReport& report) {
   body += "<section class=\"advice\"><h2>Diagnosis and advice (not for the proposal)</h2>\n" +
           report::html_list(report.advice);
   for (const Table& table : report.advice_tables) body += report::html_table(table);
-  body += kFactorsExplained;
-  body += report::html_details("all launches", launches_text(study)) +
-          report::html_details("all settings", study.config);
+  if (!study.script) body += kFactorsExplained;
+  body += report::html_details("all launches", launches_text(study));
+  if (!study.script) body += report::html_details("all settings", study.config);
   return report::html_page(report.title, body + "</section>\n");
 }
 

@@ -43,6 +43,10 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
       "The step time of a launch is its median after warm-up. Parentheses show 95 % confidence intervals, "
       "which need three launches. Speed-up is throughput relative to the reference; efficiency is speed-up "
       "divided by the ratio of ranks."};
+  if (study.script)
+    method.emplace_back(
+        "A step is the time between two optimizer steps of the script on rank 0. The mean also includes "
+        "occasional work, such as evaluation.");
   if (any([](const Row& row) { return row.point->ranks > 1 && row.traced_ms > 0; }))
     method.emplace_back(
         "Comm is the time per step that even the last rank waits for the all-reduce, from traces of later "
@@ -74,6 +78,11 @@ std::vector<std::string> system_of(const Study& study) {
   for (std::string line : study.machine) {
     if (line.starts_with("data: ") && line.ends_with(" an epoch")) line = line.substr(0, line.rfind(','));
     if (!line.starts_with("ranks: ") && std::ranges::count(system, line) == 0) system.push_back(line);
+  }
+  if (study.script) {
+    system.push_back(fmt::format("script: {}", fmt::join(study.script->command, " ")));
+    if (!study.script->settings.empty())
+      system.push_back(settings_text(study.script->settings, "settings: "));
   }
   if (!study.launcher.empty()) system.push_back("launcher: " + study.launcher);
   return system;

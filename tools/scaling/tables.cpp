@@ -54,7 +54,7 @@ std::string title_of(Mode mode, const std::vector<Row>& rows) {
   if (mode == Mode::weak) return "Weak scaling: fixed batch size per rank";
   for (const Row& row : rows)
     if (row.curve->mode == mode)
-      return fmt::format("Strong scaling: fixed global batch size of {}", row.point->batch);
+      return "Strong scaling: fixed global batch size" + batch_text(*row.point, " of ");
   return "";
 }
 
@@ -152,8 +152,9 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
           named_row(rows, row,
                     {{"cores", known_count(point.placement.gpus > 0 ? 0 : point.placement.cores)},
                      {"GPUs", known_count(point.placement.gpus)},
-                     {"batch", std::to_string(point.batch)},
+                     {"batch", or_dash(batch_text(point))},
                      {"step ms", estimate_text(row.step_ms)},
+                     {"mean ms", estimate_text({row.mean_ms})},
                      {"samples/s", row.samples_per_s < 100 ? amount_text(row.samples_per_s)
                                                            : integer_text(row.samples_per_s)},
                      {"speed-up", row.reference ? "reference" : estimate_text(row.speedup)},

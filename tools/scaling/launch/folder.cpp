@@ -13,6 +13,7 @@
 #include "tools/scaling/launch/jobs.h"
 #include "tools/scaling/launch/rounds.h"
 #include "tools/scaling/plan.h"
+#include "tools/scaling/script_study.h"
 #include "tools/scaling/study_report.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/generated_data.h"
@@ -83,10 +84,15 @@ std::optional<Study> stored_study(const std::string& folder) {
 }
 
 void merge_stored_study(const std::string& folder, bool queued, Study& study) {
-  const std::optional<Study> before = stored_study(folder);
+  std::optional<Study> before = stored_study(folder);
   const auto measured = [](const Point& point) { return !point.launches.empty(); };
   if (!before || (!queued && std::ranges::none_of(before->points, measured))) return;
-  require_same_config(folder, before->config, study.config);
+  if (!before->script && !study.script)
+    require_same_config(folder, before->config, study.config);
+  else if (const std::string difference = script_difference(*before, study); !difference.empty())
+    throw Error(Fault::config, "'" + folder + "' contains a different study: " + difference, kOtherDirectory);
+  if (study.script && before->script)
+    study.script->threads = std::max(study.script->threads, before->script->threads);
   const bool trained =
       std::ranges::any_of(before->points, [](const auto& point) { return !point.target_runs.empty(); });
   if (!before->training.empty() && (queued || trained || fs::exists(fs::path(folder) / kTrainingsDirectory)))
@@ -97,7 +103,9 @@ void merge_stored_study(const std::string& folder, bool queued, Study& study) {
                     study.launcher + "'",
                 kOtherDirectory);
   study.launcher = before->launcher;
+  adopt_assumed_batches(study, *before);
   take_launches(*before, study);
+  infer_scaling_mode(study);
   study.machine = before->machine;
   study.parameters = before->parameters;
   study.min_efficiency = before->min_efficiency;
@@ -107,9 +115,9 @@ void merge_stored_study(const std::string& folder, bool queued, Study& study) {
 
 int run_study(const Rounds& rounds, const ForecastRequest& forecast, const trainer::SignalWatch& signals,
               Study& study) {
-  if (const std::string made = trainer::generate_missing_data(*rounds.config, *comm::make_self_world());
-      !made.empty())
-    std::printf("%s\n", made.c_str());
+  const std::string made =
+      study.script ? "" : trainer::generate_missing_data(*rounds.config, *comm::make_self_world());
+  if (!made.empty()) std::printf("%s\n", made.c_str());
   std::vector<Error> failures;
   const auto attempt = [&](const auto& work) {
     try {
@@ -128,7 +136,8 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const train
     static_cast<void>(write_report(study, study_report(study), rounds.folder));
   };
   attempt(write_interim_report);
-  if (running && largest > 0) attempt([&] { running = calibrate(rounds, signals, study, largest); });
+  if (running && largest > 0 && !study.script)
+    attempt([&] { running = calibrate(rounds, signals, study, largest); });
   const bool measured = !rows_of(study).empty();
   if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });
   if (missing_trainings(rounds, study) > 0) attempt(write_interim_report);

@@ -105,9 +105,11 @@ slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study
   const Config recipe = slurm.runs.front().config;
   slurm.runs.clear();
   for (const std::size_t at : wanted_points(study))
-    if (study.points[at].ranks == nodes * request.ranks_per_node)
+    if (const Point& point = study.points[at]; point.ranks == nodes * request.ranks_per_node)
       slurm.runs.push_back(
-          {recipe.with(timing_settings(recipe, rounds.steps)).with(training_settings(study.points[at])), ""});
+          {study.script ? recipe.with(point.settings)
+                        : recipe.with(timing_settings(recipe, rounds.steps)).with(training_settings(point)),
+           ""});
   const jobs::JobFindings found = check_job(slurm);
   for (const std::string& warning : found.warnings)
     if (std::ranges::count(findings.warnings, warning) == 0) findings.warnings.push_back(warning);

@@ -68,12 +68,12 @@ std::vector<std::string> placement_options(const RankLauncher& launcher, int ran
   return {"--map-by", "ppr:" + count + ":node:PE=" + std::to_string(launcher.cores_per_rank)};
 }
 
-/// Any other exit code is the launcher's own.
-Fault fault_of(int code) {
+/// Any other exit code is a script's if the ranks `recorded` it, and otherwise the launcher's own.
+Fault fault_of(int code, bool recorded) {
   for (const Fault fault : {Fault::config, Fault::data, Fault::device, Fault::checkpoint, Fault::diverged,
-                            Fault::internal, Fault::busy, Fault::unfit})
+                            Fault::internal, Fault::busy, Fault::unfit, Fault::communication})
     if (code == static_cast<int>(fault)) return fault;
-  return Fault::communication;
+  return recorded ? Fault::config : Fault::communication;
 }
 
 std::string last_output(const std::string& log) {
@@ -88,7 +88,7 @@ std::string last_output(const std::string& log) {
 Error launch_error(int code, const trainer::RunOutcome& outcome, int ranks, const std::string& log) {
   const bool recorded = outcome.status == "failed";
   if (recorded) code = outcome.exit_code.value_or(code);
-  return {fault_of(code),
+  return {fault_of(code, recorded),
           "the launch on " + ranks_text(ranks) + " failed with exit code " + std::to_string(code) + ": " +
               (recorded ? readable(outcome.reason) : excerpt(last_output(log))),
           recorded && !outcome.hint.empty() ? outcome.hint : "see the full output in " + log};

@@ -12,9 +12,11 @@
 #include "core/system/host_clock.h"
 #include "slurm/sweep.h"
 #include "tools/scaling/analysis.h"
+#include "tools/scaling/launch/script_launch.h"
 #include "tools/scaling/machine.h"
 #include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
+#include "tools/scaling/script_study.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/progress.h"
 
@@ -42,8 +44,6 @@ void describe_launch(const fs::path& folder, Point& point, Study& study) {
     sharing.index = static_cast<int>(std::strtol(index->second.c_str(), nullptr, 10));
   study.add_facts(
       read_placement(folder / "ranks", gpu ? 0 : static_cast<int>(std::max(1L, threads)), point, sharing));
-  if (const char* const cores = std::getenv("SLURM_CPUS_PER_TASK"))
-    point.placement.allocated_cores = point.ranks * static_cast<int>(std::strtol(cores, nullptr, 10));
   if (study.parameters == 0) study.parameters = facts.parameters;
   study.add_facts({"model: " + trainer::model_text(facts), "data: " + facts.data});
 }
@@ -64,15 +64,24 @@ void remove_launch_folder(const fs::path& folder) {
 
 Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, Point& point, Study& study) {
   const fs::path folder = fresh_launch_folder(rounds, point);
-  std::vector<std::string> arguments = with_settings(rounds.arguments, point_settings(*rounds.config, point));
-  arguments.insert(arguments.end(), {"--run-dir", folder});
+  std::vector<std::string> arguments;
+  if (study.script) {
+    fs::create_directory(folder / kScriptOutputDirectory);
+    arguments = script_arguments(*study.script, rounds, point, folder);
+  } else {
+    arguments = with_settings(rounds.arguments, point_settings(*rounds.config, point));
+    arguments.insert(arguments.end(), {"--run-dir", folder});
+  }
   RankLauncher launcher = rounds.launcher;
   std::ranges::move(placement_recorder(fs::absolute(folder / "ranks")), std::back_inserter(launcher.prefix));
   run_launch(launcher, point.ranks, arguments, folder, signals);
   Launch times;
   if (signals.name().empty()) {
-    times = read_launch_times(folder, point.ranks, rounds.steps);
-    describe_launch(folder, point, study);
+    times = study.script ? read_script_launch(folder, rounds.steps, point, study)
+                         : read_launch_times(folder, point.ranks, rounds.steps);
+    if (!study.script) describe_launch(folder, point, study);
+    if (const char* const cores = std::getenv("SLURM_CPUS_PER_TASK"))
+      point.placement.allocated_cores = point.ranks * static_cast<int>(std::strtol(cores, nullptr, 10));
   }
   remove_launch_folder(folder);
   return times;
@@ -168,8 +177,8 @@ bool report_only(const Rounds& rounds, const Study& study) {
 }
 
 void print_launch(const Point& point, const Launch& times, int repeat, double seconds, double eta_s) {
-  std::printf("round %d/%d  %9s  batch %lld%s  %.4g ms per step  (took %s, ETA at most %s)\n",
-              times.round + 1, repeat, ranks_text(point.ranks).c_str(), static_cast<long long>(point.batch),
+  std::printf("round %d/%d  %9s%s%s  %.4g ms per step  (took %s, ETA at most %s)\n", times.round + 1, repeat,
+              ranks_text(point.ranks).c_str(), batch_text(point, "  batch ").c_str(),
               settings_text(point.settings, "  ").c_str(), times.step_ms,
               trainer::duration_text(seconds).c_str(), trainer::duration_text(eta_s).c_str());
   std::fflush(stdout);
@@ -183,7 +192,7 @@ void save_study(const Study& study, const std::string& folder) {
 
 std::string point_directory(const Point& point) {
   constexpr std::size_t kLongestName = 200;
-  std::string text = "ranks=" + std::to_string(point.ranks) + ",batch=" + std::to_string(point.batch);
+  std::string text = "ranks=" + std::to_string(point.ranks) + batch_text(point, ",batch=");
   for (const std::string& setting : point.settings) text += "," + setting;
   const std::string name = slurm::folder_name(text).substr(0, kLongestName);
   return name == text ? name : name + "-" + std::to_string(std::hash<std::string>()(text) % 1'000'000);
@@ -233,14 +242,18 @@ bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& s
         times.idle_cores = others.idle;
         point.launches.push_back(times);
         point.failure.clear();
+        infer_scaling_mode(study);
         save_study(study, rounds.folder);
         budget.record(at, now_s() - started);
         print_launch(point, times, rounds.repeat, now_s() - started, budget.eta_s(study));
       } catch (const Error& error) {
         failed.insert(at);
         record_failure(error, rounds, study.points[at], study, failures);
+        // Each further launch would run the whole script for nothing.
+        if (dynamic_cast<const NoSteps*>(&error) != nullptr && rows_of(study).empty()) return true;
       }
   }
+  if (study.script) return signals.name().empty();
   for (const std::size_t at : order_of(rounds, study, 0))
     if (!study.points[at].launches.empty() && !failed.contains(at) && signals.name().empty())
       add_flops(rounds, signals, study.points[at], study);

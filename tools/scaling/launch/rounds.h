@@ -13,8 +13,8 @@ namespace lockstep::scaling {
 
 struct Rounds {
   RankLauncher launcher;
-  std::vector<std::string> arguments;  ///< arguments of `lockstep train`, without per-point settings
-  const Config* config = nullptr;      ///< resolved from those arguments; non-owning
+  std::vector<std::string> arguments;  ///< arguments of `lockstep`, without per-point settings
+  const Config* config = nullptr;      ///< resolved from those arguments; non-owning; null for a script
   std::string folder;                  ///< output directory
   bool local_only = false;             ///< all ranks are started on this machine
   int steps = 60;                      ///< timed steps per launch
@@ -40,6 +40,8 @@ struct Rounds {
 [[nodiscard]] bool calibrate(const Rounds& rounds, const trainer::SignalWatch& signals, const Study& study,
                              int max_ranks);
 
+/// In the directory of a script's launch: what {run_dir} stands for.
+inline constexpr const char* kScriptOutputDirectory = "output";
 /// In the directory of a study: one run directory per training.
 inline constexpr const char* kTrainingsDirectory = "trainings";
 /// Throws Fault::config if a point could be timed but not trained with the config `training`.

@@ -1,0 +1,134 @@
+#include "tools/scaling/launch/script_launch.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <filesystem>
+#include <map>
+
+#include "core/excerpt.h"
+#include "tools/report/script_record.h"
+#include "tools/scaling/machine.h"
+#include "tools/scaling/run_times.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+/// Half of them are discarded as warm-up, which covers those whose inputs are counted.
+constexpr std::size_t kFewestScriptSteps = 10;
+
+std::size_t find_placeholder(const std::string& word, const std::string& name, std::size_t from = 0) {
+  const std::string placeholder = "{" + name + "}";
+  std::size_t at = word.find(placeholder, from);
+  while (at != std::string::npos && at > 0 && word[at - 1] == '$') at = word.find(placeholder, at + 1);
+  return at;
+}
+
+std::map<std::string, std::string> placeholder_values(const ScriptStudy& script, const Rounds& rounds,
+                                                      const Point& point, const std::string& folder) {
+  const auto uses = [&](const char* name) { return has_placeholder(script.command, name); };
+  if (uses("batch") && point.batch % point.ranks != 0)
+    throw Error(Fault::config,
+                fmt::format("{{batch}} has no value on {}: they do not divide the global batch size of {}",
+                            ranks_text(point.ranks), point.batch),
+                "choose a batch.global that is a multiple of every rank count");
+  const int limit = rounds.local_only ? point.ranks : rounds.launcher.ranks_per_node;
+  if (limit <= 0 && (uses("nodes") || uses("ranks_per_node")))
+    throw Error(Fault::config, "{nodes} and {ranks_per_node} have no value if the launcher places the ranks",
+                "use --nodes instead of --ranks, or use {ranks}");
+  const int per_node = std::clamp(limit, 1, point.ranks);
+  return {{"batch", std::to_string(point.batch / point.ranks)},
+          {"global_batch", std::to_string(point.batch)},
+          {"ranks", std::to_string(point.ranks)},
+          {"nodes", std::to_string((point.ranks + per_node - 1) / per_node)},
+          {"ranks_per_node", std::to_string(per_node)},
+          {"run_dir", (std::filesystem::absolute(folder) / kScriptOutputDirectory).string()}};
+}
+
+void require_enough_steps(std::size_t steps, const Point& point, const std::string& folder) {
+  const std::string resumes =
+      "If it resumes from its own checkpoints, pass {run_dir} as its output directory. See " + folder +
+      "/launch.log";
+  if (steps == 0)
+    throw NoSteps(Fault::config,
+                  "on " + ranks_text(point.ranks) + ", the script ended without an optimizer step",
+                  "a step is a call of step() on a torch.optim.Optimizer. " + resumes);
+  if (steps < kFewestScriptSteps)
+    throw Error(
+        Fault::config,
+        fmt::format("on {}, the script ended after {}, but a measurement needs {}", ranks_text(point.ranks),
+                    count_text(static_cast<std::int64_t>(steps), "step"), kFewestScriptSteps),
+        "give it more epochs or data. " + resumes);
+}
+
+void describe_script_launch(const std::string& folder, Point& point, Study& study) {
+  const report::ScriptRecord record = report::read_script_record(folder).value_or(report::ScriptRecord());
+  const bool on_cpu = record.device.empty() || record.device == "cpu";
+  // NCCL refuses ranks that share a GPU.
+  const GpuSharing sharing{.allowed = record.backend.find("nccl") == std::string::npos};
+  study.add_facts(
+      read_placement(folder + "/ranks", on_cpu ? std::max(1, record.threads) : 0, point, sharing));
+  if (!record.torch.empty()) study.add_facts({"PyTorch: " + record.torch});
+  point.algorithm = record.backend;
+  point.script.alone = point.script.alone || record.alone;
+  for (const double inputs : record.input_elements) {
+    ScriptFindings& found = point.script;
+    found.fewest_inputs = found.fewest_inputs > 0 ? std::min(found.fewest_inputs, inputs) : inputs;
+    found.most_inputs = std::max(found.most_inputs, inputs);
+  }
+}
+
+}  // namespace
+
+bool has_placeholder(const std::vector<std::string>& command, const std::string& name) {
+  return std::ranges::any_of(
+      command, [&](const std::string& word) { return find_placeholder(word, name) != std::string::npos; });
+}
+
+std::vector<std::string> script_arguments(const ScriptStudy& script, const Rounds& rounds, const Point& point,
+                                          const std::string& folder) {
+  std::vector<std::string> settings = script.settings;
+  settings.insert(settings.end(), point.settings.begin(), point.settings.end());
+  // A launch is too short for a compressor's warm-up.
+  if (std::ranges::any_of(settings, [](const std::string& each) { return each.starts_with("compress."); }))
+    settings.emplace_back("compress.exact_steps=0");
+  std::vector<std::string> arguments = with_settings(rounds.arguments, settings);
+  arguments.insert(arguments.end(), {"--python", script.python, "--cpu-backend", script.cpu_backend,
+                                     "--steps", std::to_string(rounds.steps), "--run-dir", folder, "--"});
+  const auto values = placeholder_values(script, rounds, point, folder);
+  for (std::string word : script.command) {
+    for (const auto& [name, value] : values)
+      for (std::size_t at = find_placeholder(word, name); at != std::string::npos;
+           at = find_placeholder(word, name, at + value.size()))
+        word.replace(at, name.size() + 2, value);
+    arguments.push_back(std::move(word));
+  }
+  return arguments;
+}
+
+Launch read_script_launch(const std::string& folder, int wanted_steps, Point& point, Study& study) {
+  std::vector<RunEvent> steps;
+  std::vector<std::string> notes;
+  std::int64_t made = 0;
+  trainer::read_events(folder, [&](const RunEvent& line) {
+    if (line.event == "note") notes.push_back(readable(line.text));
+    if (line.event == "step") ++made;
+    if (line.event == "step" && line.step_ms > 0) steps.push_back(line);
+  });
+  require_enough_steps(steps.empty() ? 0 : static_cast<std::size_t>(made), point, folder);
+  const std::string where = "On " + ranks_text(point.ranks) + settings_text(point.settings, " with ");
+  if (made < wanted_steps)
+    study.add_note(fmt::format("{}, the script ended after {} of {} steps.", where, made, wanted_steps));
+  if (point.launches.empty())  // a warning may contain numbers that differ in each launch
+    for (const std::string& note : notes) study.add_note(where + ": " + note);
+  describe_script_launch(folder, point, study);
+  Launch launch = launch_of_steps(steps);
+  launch.wire_bytes = -1;
+  launch.mean_ms = 0;
+  for (const RunEvent& step : std::span(steps).subspan(static_cast<std::size_t>(launch.left_out)))
+    launch.mean_ms += step.step_ms / static_cast<double>(launch.steps);
+  return launch;
+}
+
+}  // namespace lockstep::scaling

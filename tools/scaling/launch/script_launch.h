@@ -1,0 +1,31 @@
+// The launches of a script in a study: `lockstep run --steps N`. Placeholders in the script's arguments are
+// replaced for each launch: {batch} (per rank), {global_batch}, {ranks}, {nodes}, {ranks_per_node}, and
+// {run_dir}, an empty directory that is deleted afterwards.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "core/error.h"
+#include "tools/scaling/launch/rounds.h"
+
+namespace lockstep::scaling {
+
+/// "${batch}" is left to the script: it is an interpolation of Hydra.
+[[nodiscard]] bool has_placeholder(const std::vector<std::string>& command, const std::string& name);
+
+/// The arguments of `lockstep` for a launch in `folder`. Throws Fault::config if a placeholder has no value.
+[[nodiscard]] std::vector<std::string> script_arguments(const ScriptStudy& script, const Rounds& rounds,
+                                                        const Point& point, const std::string& folder);
+
+/// The script ended without any optimizer step.
+struct NoSteps : Error {
+  using Error::Error;
+};
+
+/// Reads the finished launch in `folder`, and adds its description to `point` and `study`. Throws NoSteps, or
+/// Fault::config if it made too few steps.
+[[nodiscard]] Launch read_script_launch(const std::string& folder, int wanted_steps, Point& point,
+                                        Study& study);
+
+}  // namespace lockstep::scaling
