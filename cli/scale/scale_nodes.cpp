@@ -31,6 +31,7 @@ using ArgumentList = std::vector<std::string>;
 struct OwnOption {
   std::string name;
   ArgumentList arguments;  ///< as typed, with its value
+  bool shared = false;     ///< `lockstep slurm` reads it too
 };
 
 struct SplitCommand {
@@ -43,7 +44,15 @@ struct SplitCommand {
   }
 };
 
-SplitCommand split_scale_command(const Context& context) {
+/// `lockstep slurm` knows no batch size of a script, so only the study reads those settings.
+bool is_shared_option(const OwnOption& option, bool of_script) {
+  if (option.name != "set") return option.name == "launcher" || option.name == "ranks-per-node";
+  const std::string& last = option.arguments.back();
+  return !of_script ||
+         !(last.starts_with("batch.") || last.starts_with("--set=batch.") || last.starts_with("-sbatch."));
+}
+
+SplitCommand split_scale_command(const Context& context, bool of_script) {
   std::map<std::string, cxxopts::HelpOptionDetails> known;
   const cxxopts::Options usage = scale_usage();
   for (const std::string& group : usage.groups())
@@ -70,7 +79,8 @@ SplitCommand split_scale_command(const Context& context) {
     OwnOption option{long_name(found->second.l), {word}};
     if (flag == word && !found->second.is_boolean && i + 1 < context.argc())
       option.arguments.emplace_back(context.argv()[++i]);
-    if (option.name == "set" || option.name == "launcher" || option.name == "ranks-per-node")
+    option.shared = is_shared_option(option, of_script);
+    if (option.shared)
       split.slurm.insert(split.slurm.end(), option.arguments.begin(), option.arguments.end());
     split.own.push_back(option);
   }
@@ -86,6 +96,7 @@ void refuse_unsupported(const cxxopts::ParseResult& job_words) {
   for (const auto& [option, hint] : {std::pair{"array", "compare settings with --sweep"},
                                      {"run-dir", "choose the directory of the study with --output"},
                                      {"reload-recipe", "a changed config needs a new --output directory"},
+                                     {"checkpoints", "pass {run_dir} to the script as its output directory"},
                                      {"spare-nodes", "after a node failure, submit the study again"},
                                      {"doctor", "run `lockstep doctor` separately"}})
     if (job_words.count(option) > 0)
@@ -147,13 +158,24 @@ jobs::SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes)
   ArgumentList ours =
       scaling::with_settings(arguments.ours, {"slurm.array=[]", "slurm.spare_nodes=0", "slurm.run_dir=''"});
   ours.push_back("--nodes=" + std::to_string(nodes));
-  jobs::SlurmRequest request = read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch);
+  jobs::SlurmRequest request =
+      read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch, arguments.script);
   for (const std::string name : {"ntasks", "gpus", "nodelist"})
     if (name == "gpus" ? !slurm::effective_value(request.job, name).empty()
                        : slurm::sbatch_value(request.job.options, name).has_value())
       throw Error(Fault::config, "the sbatch option --" + name + " does not fit jobs of different sizes",
                   "use --ranks-per-node, --gpus-per-node, --constraint or --exclude");
   return request;
+}
+
+/// The options that each job repeats. It gets the config and the shared settings from its batch script.
+ArgumentList arguments_for_jobs(const SplitCommand& split) {
+  ArgumentList arguments;
+  for (const OwnOption& option : split.own)
+    if (!(option.name == "set" && option.shared) && option.name != "submit" && option.name != "dry-run" &&
+        option.name != "config")
+      arguments.insert(arguments.end(), option.arguments.begin(), option.arguments.end());
+  return arguments;
 }
 
 std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
@@ -165,8 +187,11 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   if (split.has("ranks"))
     throw Error(Fault::config, "--nodes and --ranks cannot be combined", "use --nodes with --ranks-per-node");
   SlurmArguments slurm = split_slurm_arguments(split.slurm);
+  slurm.ours.insert(slurm.ours.end(), slurm.script.begin(), slurm.script.end());  // a config after `--`
+  slurm.script = split.script;
   if (split.has("config")) slurm.ours.push_back((*typed)["config"].as<std::string>());
   ScaleRequest request{
+      .script = split.script,
       .jobs = {.nodes = parse_rank_counts("--nodes", (*typed)["nodes"].as<std::string>(), 65536),
                .request_for = [slurm](int nodes) { return slurm_request_for(slurm, nodes); },
                .sbatch = slurm.sbatch,
@@ -195,14 +220,10 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   for (const std::int64_t nodes : request.jobs.nodes) ranks.push_back(nodes * request.jobs.ranks_per_node);
   const bool srun = request.launcher.kind == slurm::JobLauncher::Kind::srun;
   own.insert(own.end(), {fmt::format("--ranks={}", fmt::join(ranks, ",")),
-                         srun ? "--launcher=srun" : "--launcher=mpirun",
-                         "--config=" + job_words["config"].as<std::string>()});
+                         srun ? "--launcher=srun" : "--launcher=mpirun"});
+  if (split.script.empty()) own.push_back("--config=" + job_words["config"].as<std::string>());
   request.words = *parse_arguments(scale_usage(), own);
-  for (const OwnOption& option : split.own)
-    if (option.name != "set" && option.name != "submit" && option.name != "dry-run" &&
-        option.name != "config")
-      request.jobs.arguments.insert(request.jobs.arguments.end(), option.arguments.begin(),
-                                    option.arguments.end());
+  request.jobs.arguments = arguments_for_jobs(split);
   request.jobs.arguments.emplace_back(srun ? "--launcher=srun" : "--launcher=mpirun");
   return request;
 }
@@ -210,7 +231,8 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
 }  // namespace
 
 std::optional<ScaleRequest> read_scale_request(const Context& context) {
-  const SplitCommand split = split_scale_command(context);
+  SplitCommand split = split_scale_command(context, false);
+  if (!split.script.empty()) split = split_scale_command(context, true);
   if (split.has("nodes")) return read_node_request(split);
   for (const std::string option : {"submit", "dry-run", "only-nodes"})
     if (split.has(option) && !split.has("help"))

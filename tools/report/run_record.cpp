@@ -118,6 +118,7 @@ void add_results(const RunSummary& summary, RunRecord& run) {
 /// From the step log, which covers all launches of the run, also those that were killed.
 void add_script_results(const ScriptRecord& script, RunRecord& run) {
   run.of_script = true;
+  for (const std::string& warning : script.warnings) run.notes.push_back("Warning: " + warning + ".");
   run.settings["script"] = fmt::format("{}", fmt::join(script.command, " "));
   std::vector<double> times;
   for (const LoggedStep& step : run.steps)

@@ -1,12 +1,36 @@
 #include "tools/report/script_record.h"
 
+#include <algorithm>
+#include <filesystem>
+#include <fstream>
+#include <set>
+
+#include "core/excerpt.h"
 #include "trainer/report/json_fields.h"
 
 namespace lockstep::report {
 
+namespace {
+
+std::vector<std::string> logged_warnings(const std::string& directory) {
+  constexpr std::string_view kMark = "lockstep: warning: ";  // a progress bar may precede it
+  std::set<std::string> warnings;
+  std::error_code none;
+  for (const auto& entry : std::filesystem::directory_iterator(directory, none)) {
+    if (!entry.path().filename().string().starts_with("rank-") || !entry.is_regular_file(none)) continue;
+    std::ifstream log(entry.path());
+    for (std::string line; std::getline(log, line);)
+      if (const std::size_t at = line.find(kMark); at != std::string::npos)
+        warnings.insert(readable(line.substr(at + kMark.size())));
+  }
+  return {warnings.begin(), warnings.end()};
+}
+
+}  // namespace
+
 // Static because argument-dependent lookup does not search anonymous namespaces.
 static void list_fields(trainer::JsonFields& field, ScriptRecord& self) {
-  LOCKSTEP_FIELDS(command, torch, device, backend, ranks, threads, alone, input_elements);
+  LOCKSTEP_FIELDS(command, torch, device, backend, ranks, threads, input_elements);
 }
 
 std::optional<ScriptRecord> read_script_record(const std::string& directory) {
@@ -16,6 +40,10 @@ std::optional<ScriptRecord> read_script_record(const std::string& directory) {
     fields.update(summary);
   ScriptRecord record;
   trainer::JsonFields::read(fields, record);
+  record.warnings = logged_warnings(directory);
+  record.alone = std::ranges::any_of(record.warnings, [](const std::string& warning) {
+    return warning.find("ranks trains alone") != std::string::npos;
+  });
   return record;
 }
 

@@ -1,4 +1,4 @@
-// What `lockstep run` records about a script in script.json and summary.json, besides its steps.
+// What `lockstep run` records about a script in script.json, summary.json and the logs, besides its steps.
 #pragma once
 
 #include <cstdint>
@@ -18,6 +18,7 @@ struct ScriptRecord {
   int threads = 0;                     ///< intra-op threads of rank 0
   bool alone = false;                  ///< several ranks made steps without communication
   std::vector<double> input_elements;  ///< of rank 0's model, in each of a few early steps
+  std::vector<std::string> warnings;   ///< that `lockstep run` printed on any rank, sorted
 };
 
 /// Empty unless a script has run in `directory`.

@@ -6,7 +6,6 @@
 #include <filesystem>
 #include <map>
 
-#include "core/excerpt.h"
 #include "tools/report/script_record.h"
 #include "tools/scaling/machine.h"
 #include "tools/scaling/run_times.h"
@@ -62,6 +61,10 @@ void require_enough_steps(std::size_t steps, const Point& point, const std::stri
         "give it more epochs or data. " + resumes);
 }
 
+std::string note_start(const Point& point) {
+  return "On " + ranks_text(point.ranks) + settings_text(point.settings, " with ");
+}
+
 void describe_script_launch(const std::string& folder, Point& point, Study& study) {
   const report::ScriptRecord record = report::read_script_record(folder).value_or(report::ScriptRecord());
   const bool on_cpu = record.device.empty() || record.device == "cpu";
@@ -70,6 +73,9 @@ void describe_script_launch(const std::string& folder, Point& point, Study& stud
   study.add_facts(
       read_placement(folder + "/ranks", on_cpu ? std::max(1, record.threads) : 0, point, sharing));
   if (!record.torch.empty()) study.add_facts({"PyTorch: " + record.torch});
+  if (point.launches.empty())  // a warning may contain numbers that differ in each launch
+    for (const std::string& warning : record.warnings)
+      study.add_note(note_start(point) + ": " + warning + ".");
   point.algorithm = record.backend;
   point.script.alone = point.script.alone || record.alone;
   for (const double inputs : record.input_elements) {
@@ -109,19 +115,15 @@ std::vector<std::string> script_arguments(const ScriptStudy& script, const Round
 
 Launch read_script_launch(const std::string& folder, int wanted_steps, Point& point, Study& study) {
   std::vector<RunEvent> steps;
-  std::vector<std::string> notes;
   std::int64_t made = 0;
   trainer::read_events(folder, [&](const RunEvent& line) {
-    if (line.event == "note") notes.push_back(readable(line.text));
     if (line.event == "step") ++made;
     if (line.event == "step" && line.step_ms > 0) steps.push_back(line);
   });
   require_enough_steps(steps.empty() ? 0 : static_cast<std::size_t>(made), point, folder);
-  const std::string where = "On " + ranks_text(point.ranks) + settings_text(point.settings, " with ");
   if (made < wanted_steps)
-    study.add_note(fmt::format("{}, the script ended after {} of {} steps.", where, made, wanted_steps));
-  if (point.launches.empty())  // a warning may contain numbers that differ in each launch
-    for (const std::string& note : notes) study.add_note(where + ": " + note);
+    study.add_note(
+        fmt::format("{}, the script ended after {} of {} steps.", note_start(point), made, wanted_steps));
   describe_script_launch(folder, point, study);
   Launch launch = launch_of_steps(steps);
   launch.wire_bytes = -1;
