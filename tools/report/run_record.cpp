@@ -115,11 +115,23 @@ void add_results(const RunSummary& summary, RunRecord& run) {
   if (summary.noise_scale) add_fact("gradient noise scale, samples", text(summary.noise_scale), run);
 }
 
+/// Each launch of a script counts its steps and seconds from the start.
+void join_launches(std::vector<LoggedStep>& steps) {
+  RunPosition earlier{.seconds = 0, .step = 0}, last = earlier;
+  for (LoggedStep& step : steps) {
+    if (earlier.step + step.at.step <= last.step) earlier = last;
+    step.at.step += earlier.step;
+    step.at.seconds += earlier.seconds;
+    last = step.at;
+  }
+}
+
 /// From the step log, which covers all launches of the run, also those that were killed.
 void add_script_results(const ScriptRecord& script, RunRecord& run) {
   run.of_script = true;
   for (const std::string& warning : script.warnings) run.notes.push_back("Warning: " + warning + ".");
   run.settings["script"] = fmt::format("{}", fmt::join(script.command, " "));
+  join_launches(run.steps);
   std::vector<double> times;
   for (const LoggedStep& step : run.steps)
     if (step.ms > 0) times.push_back(step.ms);

@@ -212,11 +212,12 @@ Table placement_table(const std::vector<Row>& rows) {
   for (const Row& row : rows) {
     const Point& point = *row.point;
     if (!shown.insert(&point).second) continue;
-    cells.push_back(named_row(rows, row,
-                              {{"launches", std::to_string(point.launches.size())},
-                               {"trainings", known_count(static_cast<int>(point.target_runs.size()))},
-                               {"all-reduce", point.ranks > 1 ? or_dash(point.algorithm) : "-"},
-                               {"hosts", or_dash(host_list(point.placement.hosts))}}));
+    cells.push_back(named_row(
+        rows, row,
+        {{"launches", std::to_string(point.launches.size())},
+         {"trainings", known_count(static_cast<int>(point.target_runs.size()))},
+         {row.of_script ? "backend" : "all-reduce", point.ranks > 1 ? or_dash(point.algorithm) : "-"},
+         {"hosts", or_dash(host_list(point.placement.hosts))}}));
   }
   Table table = table_of_cells("Launches and hosts", cells);
   table.ends_with_text = !table.headers.empty() && table.headers.back() == "hosts";
