@@ -22,9 +22,12 @@ lockstep_library(
           scale/scale.cpp
           scale/scale_arguments.cpp
           scale/scale_nodes.cpp
+          scale/scale_script.cpp
           slurm.cpp
           slurm_arguments.cpp
+          slurm_job.cpp
           slurm_request.cpp
+          slurm_script.cpp
           train.cpp
           trained_model.cpp
           version.cpp
