@@ -25,6 +25,9 @@ void take_locations(SettingList& overrides, SettingList& measured) {
 ForecastSource study_source(const std::filesystem::path& file, SettingList overrides,
                             std::optional<Scaling> mode) {
   const scaling::Study study = scaling::load_study(file);
+  if (study.script)
+    throw Error(Fault::config, "the study in '" + file.string() + "' is of a script, which has no forecast",
+                "a forecast needs the traces of `lockstep train`; measure with `lockstep scale --nodes`");
   const forecast::Calibration calibration =
       forecast::read_calibration(std::filesystem::absolute(file).parent_path());
   const scaling::Curve* curve = nullptr;

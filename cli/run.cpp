@@ -1,6 +1,9 @@
 // lockstep run [OPTIONS] train.py [ARGUMENT...]
 //
 // Checks the options and becomes Python. python/lockstep/_run/ launches and supervises the script.
+#include <sched.h>
+#include <unistd.h>
+
 #include <algorithm>
 #include <array>
 #include <cstdlib>
@@ -63,6 +66,22 @@ bool may_have_accelerator() {
                              [&](const char* path) { return std::filesystem::exists(path, unknown); });
 }
 
+/// Open MPI 4 binds a rank to one core or socket unless it is told otherwise, and the script's threads and
+/// DataLoader workers would share that. torchrun binds nothing.
+void undo_default_binding() {
+  constexpr std::array kChoices{"OMPI_MCA_hwloc_base_binding_policy",
+                                "OMPI_MCA_rmaps_base_mapping_policy",
+                                "OMPI_MCA_hwloc_base_cpu_list",
+                                "OMPI_MCA_hwloc_base_cpu_set",
+                                "OMPI_MCA_orte_rankfile",
+                                "OMPI_MCA_rmaps_base_cpus_per_proc"};
+  const auto is_set = [](const char* name) { return std::getenv(name) != nullptr; };
+  if (!is_set("OMPI_MCA_orte_bound_at_launch") || std::ranges::any_of(kChoices, is_set)) return;
+  cpu_set_t of_launcher;
+  if (::sched_getaffinity(::getppid(), sizeof of_launcher, &of_launcher) == 0)
+    ::sched_setaffinity(0, sizeof of_launcher, &of_launcher);
+}
+
 /// The fields of Options in python/lockstep/_run/options.py.
 nlohmann::json script_run_options(const cxxopts::ParseResult& words, const script::ScriptCommand& command) {
   const Config config = script::with_loop_settings(script::default_loop_config(), overrides_of(words));
@@ -91,6 +110,7 @@ int run_script(Context& context) {
   command.require_file();
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
+  undo_default_binding();
   exec_python({.python = path_word(*words, "python"),
                .setting = "--python",
                .arguments = arguments,
