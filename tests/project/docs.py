@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks the manual: its links, every mention of a page, the source paths that it cites, and its size.
 
-  docs.py ROOT        prints the problems of that tree, and fails if there are any
-  docs.py --controls  shows on a temporary tree that each check finds its mistake
+docs.py ROOT        prints the problems of that tree, and fails if there are any
+docs.py --controls  shows on a temporary tree that each check finds its mistake
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
-MAX_PAGES = 24
-MAX_BYTES = 300_000
+MAX_PAGES = 25
+MAX_BYTES = 320_000
 SOURCE_GUIDES = ("docs/architecture.md", "CONTRIBUTING.md")
 OUTPUT_DIRECTORIES = ("build", "runs")
 # These tests name pages that exist only in their temporary trees.

@@ -42,6 +42,7 @@ def run_script(client):
     os.environ.clear()
     os.environ.update(environment)
     os.chdir(directory)
+    sys.path[:0] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
     signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
     fcntl.fcntl(client, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)  # if the client is killed, SIGIO ends this process

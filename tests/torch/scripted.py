@@ -1,12 +1,12 @@
 """A directory in which scripts run under `lockstep run` and, for comparison, under torchrun."""
 
 import json
-import sys
 import textwrap
 from pathlib import Path
 
 import torch
 import torch._dynamo  # torch.optim imports it; this way the fork server has it too
+import torch.distributed.run
 from conftest import PROGRAM, launch
 
 SCRIPTS = Path(__file__).parent / "scripts"
@@ -49,7 +49,7 @@ class Scripts:
 
     def torchrun(self, *arguments, ranks, env=None):
         options = [f"--nproc-per-node={ranks}", "--standalone", "--local-addr=127.0.0.1", "--no-python", self.python]
-        return launch([sys.executable, "-m", "torch.distributed.run", *options, *arguments], self.path, env=env)
+        return launch([self.python, torch.distributed.run.__file__, *options, *arguments], self.path, env=env)
 
     def mpirun(self, ranks):
         return launch([self.python, "train.py"], self.path, ranks=ranks)

@@ -112,7 +112,7 @@ class Drift:
             ignored = model.parameters_to_ignore
             named = {name: each for name, each in model.module.named_parameters() if name not in ignored}
             # With join(), ranks count different steps. Then they have also begun different numbers of collectives.
-            count = counts.get(f"process group {model.process_group.group_name}")
+            count = counts.get(f"process group {dist.distributed_c10d._world.pg_names.get(model.process_group)}")
             if count is not None and self.groups.has_torch_ranks():
                 self._keep(
                     Sample(min(count.members), f"{completed}/{index}", True, count.collectives, [], [], [], 0), named

@@ -122,6 +122,10 @@ class Launcher:
         """Collective."""
         self.stop.was_passed_on()
         reason = next(filter(None, self.groups.world.allgather_object(self.stop.reason)), "")
+        if self.drift.samples:  # the first rank may have published its last ones only just now
+            with self.store.connection() as store:
+                if store is not None:
+                    self.drift.poll(store)
         compression.finish()
         self.log.close("stopped" if reason else "done")
         code = STOPPED if reason else 0

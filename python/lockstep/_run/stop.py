@@ -153,8 +153,9 @@ class Stop:
     def poll(self) -> bool:
         """Collective. lockstep.should_stop()."""
         self.polled = True
-        if _add(self.polls, [self._signal() > 0], b"lockstep.should_stop()")[0]:
-            self.reason = self.reason or self._name()
+        mine = self._signal()
+        counts = _add(self.polls, [mine == each for each in SIGNALS], b"lockstep.should_stop()")
+        self.reason = self.reason or next((each.name for each, count in zip(SIGNALS, counts) if count), "")
         return bool(self.reason)
 
     def was_passed_on(self) -> bool:
