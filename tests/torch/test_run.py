@@ -15,10 +15,10 @@ for module in FRAMEWORKS.values():  # for the fork server
         importlib.import_module(module)
 
 
-def assert_as_under_torchrun(scripts, script, *arguments, ranks, torchrun_env=None):
+def assert_as_under_torchrun(scripts, script, *arguments, ranks, env=None, torchrun_env=None):
     """Two ranks add in only one order. More ranks differ by rounding."""
-    scripts.torchrun(SCRIPTS / script, "theirs", *arguments, ranks=ranks, env=torchrun_env)
-    scripts.run(SCRIPTS / script, "ours", *arguments, ranks=ranks)
+    scripts.torchrun(SCRIPTS / script, "theirs", *arguments, ranks=ranks, env=torchrun_env or env)
+    scripts.run(SCRIPTS / script, "ours", *arguments, ranks=ranks, env=env)
     tolerance = 0 if ranks == 2 else 1e-5
     torch.testing.assert_close(
         *(scripts.saved(name, ranks) for name in ("ours", "theirs")), rtol=tolerance, atol=tolerance
@@ -39,7 +39,7 @@ def test_ddp_equals_torchrun(scripts, ranks):
 @pytest.mark.parametrize("ranks", [2, 3, 4])
 def test_collectives_and_sharded_models_equal_torchrun(scripts, ranks):
     scenarios = ["reductions", "movements", "fsdp2"] + ["hsdp"] * (ranks != 3)
-    scenarios += ["ddp_with_sparse_gradients", "ddp_with_own_hook"] * (DEVICE == "cpu")
+    scenarios += ["ddp_with_sparse_gradients", "ddp_with_own_hook"]
     assert_as_under_torchrun(scripts, "parallel.py", *scenarios, ranks=ranks)
     assert not scripts.warnings()
 
@@ -55,6 +55,17 @@ def test_framework_equals_torchrun(scripts, framework, ranks):
     first, *others = (each["weights"] for each in scripts.saved("ours", ranks))
     torch.testing.assert_close(others, [first] * len(others), rtol=0, atol=0)
     assert not scripts.warnings()
+
+
+@pytest.mark.skipif(DEVICE != "cuda", reason="needs a GPU")
+def test_ddp_fsdp2_and_compression_over_nccl(scripts):
+    nccl = {"BACKEND": "nccl"}
+    assert_as_under_torchrun(scripts, "parallel.py", "ddp", "sharded_weights", ranks=2, env=nccl)
+    assert "served by ProcessGroupNCCL" in scripts.log and not scripts.warnings()
+    lossless = ["--set", "compress.name=topk", "--set", "compress.topk.density=1"]
+    scripts.run(*lossless, SCRIPTS / "parallel.py", "compressed", "ddp", ranks=2, env=nccl)
+    torch.testing.assert_close(*(scripts.saved(name, 2)[0]["ddp"] for name in ("compressed", "theirs")))
+    assert "of the bytes" in scripts.log
 
 
 def test_gloo_serves_on_request(scripts):

@@ -12,9 +12,11 @@ import torch.distributed as dist
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel as DDP
 
-ON_GPU = os.environ.get("LOCKSTEP_DEVICE") == "cuda"
-device = torch.device("cuda:0" if ON_GPU else "cpu")
-dist.init_process_group(os.environ.get("BACKEND", "gloo"), timeout=timedelta(minutes=5))
+backend = os.environ.get("BACKEND", "gloo")
+device = torch.device("cuda:0" if backend == "nccl" else "cpu")
+if backend == "nccl":  # ranks can share a GPU if NCCL takes them for different hosts
+    os.environ.update(NCCL_HOSTID="host" + os.environ["RANK"], NCCL_SOCKET_IFNAME="lo", NCCL_IB_DISABLE="1")
+dist.init_process_group(backend, timeout=timedelta(minutes=5))
 rank, size = dist.get_rank(), dist.get_world_size()
 
 
@@ -117,6 +119,10 @@ def sharded(*shape):
     for layer in model[0], model[3], model:
         fully_shard(layer, mesh=mesh)
     return model
+
+
+def sharded_weights():
+    return train(sharded(size))
 
 
 def fsdp2():
