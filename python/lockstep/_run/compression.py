@@ -106,7 +106,7 @@ class Hook:
         self.steps = 0
         self.replacement: Any = None  # the script's own hook
 
-    def __call__(self, bucket: dist.GradBucket) -> torch.futures.Future[torch.Tensor]:
+    def __call__(self, bucket: Any) -> torch.futures.Future[torch.Tensor]:
         if self.replacement is not None:
             return self.replacement(bucket)  # type: ignore[no-any-return]
         buffer, planned = bucket.buffer(), self.average.exchange is not None
@@ -115,7 +115,8 @@ class Hook:
             pairs = zip(bucket.parameters(), bucket.gradients())
             self.gradients.update({self.names[id(each)]: gradient for each, gradient in pairs if each.numel()})
         if compressible and planned:
-            self.waiting.append((result := torch.futures.Future(), buffer))
+            result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
+            self.waiting.append((result, buffer))
         else:
             work = dist.all_reduce(buffer.div_(len(self.average.members)), group=self.process_group, async_op=True)
             result = work.get_future().then(lambda done: done.value()[0])

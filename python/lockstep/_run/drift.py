@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
+from torch._C._distributed_c10d import Store
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
@@ -136,7 +137,7 @@ class Drift:
             )
             self.samples.append(filled)
 
-    def poll(self, store: dist.Store) -> None:
+    def poll(self, store: Store) -> None:
         """On a supervising thread. Publishes this rank's samples, or compares them once the first rank's are there."""
         for _ in range(len(self.samples)):
             sample = self.samples.popleft()

@@ -7,7 +7,7 @@ import os
 import socket
 from collections.abc import Mapping, Sequence
 from ctypes import byref, c_char_p, c_void_p
-from typing import NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import torch.distributed as dist
 
@@ -59,7 +59,7 @@ class Groups:
         found = {name: Count(ranks, group.calls, True) for name, (ranks, group) in list(self.counted.items())}
         if (job := _job.current()) is not None and job.place.size == len(self.everyone):
             found["lockstep.init()"] = Count(self.everyone, job.calls, True)
-        state = dist.distributed_c10d._world
+        state: Any = dist.distributed_c10d._world
         for group, name in list(state.pg_names.items()):
             # The group may be destroyed meanwhile, and other backends need not count.
             with contextlib.suppress(KeyError, RuntimeError):

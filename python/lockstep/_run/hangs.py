@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import torch
-import torch.distributed as dist
+from torch._C._distributed_c10d import Store
 
 from .._library import COMMUNICATION, LockstepError
 from .._messages import OWN_FILES
@@ -79,7 +79,7 @@ class Hangs:
     def _frame(self) -> Any:
         return sys._current_frames()[threading.main_thread().ident or 0]
 
-    def poll(self, store: dist.Store, ended: bool) -> None:
+    def poll(self, store: Store, ended: bool) -> None:
         now, self.ended = time.monotonic(), ended
         stack = [(id(frame), frame.f_lasti) for frame, _ in traceback.walk_stack(self._frame())]
         if (state := (stack, self.steps.count, self.groups.counts())) != self.state:
@@ -96,7 +96,7 @@ class Hangs:
             self.reported, self.asked_at = self.reported or overdue, now
             self._investigate(store, overdue)
 
-    def _answer(self, store: dist.Store, inquiry: int) -> None:
+    def _answer(self, store: Store, inquiry: int) -> None:
         self.answered, stack = inquiry, traceback.extract_stack(self._frame())
         position = Position(
             "has finished the script" if self.ended else "at " + _line_of(stack),
@@ -120,7 +120,7 @@ class Hangs:
                 with open(f"{records}/nccl_trace_rank_{self.rank}", "wb") as trace:
                     trace.write(torch._C._distributed_c10d._dump_nccl_trace())
 
-    def _inquire(self, store: dist.Store) -> dict[int, Position]:
+    def _inquire(self, store: Store) -> dict[int, Position]:
         """The positions of the ranks that answer. Ranks that ask at the same time share one inquiry."""
         began, inquiry = time.monotonic(), store.add("inquiries", 0)
         if inquiry == 0 or store.check([f"closed/{inquiry}"]):
@@ -144,7 +144,7 @@ class Hangs:
             if rank in positions and positions[rank].counts.get(name, 1 << 62) < positions[self.rank].counts[name]
         }
 
-    def _investigate(self, store: dist.Store, overdue: bool) -> None:
+    def _investigate(self, store: Store, overdue: bool) -> None:
         positions = self._inquire(store)
         if any(positions[rank].ended for rank in self._absent(positions, exact_only=True)):
             problem = "a collective cannot complete, because a rank has finished the script without it"
@@ -164,7 +164,7 @@ class Hangs:
             remedy = "" if self.ends_job else "\n  hint: set run.deadline_s to end the job at this point"
             self.directory.print(f"warning: {text}{remedy}")
 
-    def positions(self, store: dist.Store) -> str:
+    def positions(self, store: Store) -> str:
         """For the report of a communication error."""
         return self._report(self._inquire(store))
 

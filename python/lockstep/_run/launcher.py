@@ -18,6 +18,7 @@ from torch.optim import Optimizer
 
 from .. import _job, _stop
 from .._library import COMMUNICATION, LockstepError
+from .._messages import as_error
 from . import backend, compression, rendezvous, script
 from .drift import Drift
 from .groups import Groups
@@ -45,7 +46,10 @@ class Launcher:
         self.directory = RunDirectory(options, self.groups)
         self.ended, self.all_ended = threading.Event(), threading.Event()
         self.stop, self.steps = Stop(self.groups, self.directory), Steps()
-        self.store = self.guarded(lambda: rendezvous.prepare(options, self.groups, self.directory))
+        try:
+            self.store = rendezvous.prepare(options, self.groups, self.directory)
+        except Exception as raised:
+            self.directory.abort(as_error(raised, COMMUNICATION))
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
         self.log = StepLog(self.directory.path, self.groups.world, options)
@@ -153,7 +157,7 @@ class Launcher:
         """The first rank to get here reports, and ends the job."""
         if error.status == COMMUNICATION and not isinstance(raised, SystemExit):
             time.sleep(LET_CAUSE_REPORT_S)
-            if not self.groups.lost_host() and hasattr(self, "hangs"):
+            if not self.groups.lost_host():
                 with self.store.connection() as store:
                     positions = self.hangs.positions(store) if store is not None else ""
                 error = LockstepError(f"{error.message}\n{positions}".rstrip(), error.hint, error.status)

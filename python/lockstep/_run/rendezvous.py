@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import Any
 
 import torch
-import torch.distributed as dist
+from torch._C._distributed_c10d import PrefixStore, Store, TCPStore
 
 from .._job import Group
 from .._library import COMMUNICATION, LockstepError
@@ -28,20 +28,20 @@ PROBE_S, STORE_TIMEOUT = 5, timedelta(seconds=30)
 AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 
 
-class Store:
+class Rendezvous:
     """The store's server on rank 0, and a client for each supervising thread."""
 
     def __init__(self, address: str, port: int, server: object) -> None:
         self.address, self.port, self.server, self.clients = address, port, server, threading.local()
 
     @contextlib.contextmanager
-    def connection(self) -> Iterator[dist.Store | None]:
+    def connection(self) -> Iterator[Store | None]:
         """Ignores the store's errors: if rank 0 is lost, MPI reports that."""
         if getattr(self.clients, "store", None) is None:
             self.clients.store = None
             with contextlib.suppress(RuntimeError, OSError):
-                client = dist.TCPStore(self.address, self.port, timeout=STORE_TIMEOUT)
-                self.clients.store = dist.PrefixStore("lockstep", client)
+                client = TCPStore(self.address, self.port, timeout=STORE_TIMEOUT)
+                self.clients.store = PrefixStore("lockstep", client)
         try:
             yield self.clients.store
         except RuntimeError:
@@ -100,7 +100,7 @@ def _choose_gloo_interface(own_address: str) -> None:
         os.environ.setdefault("GLOO_SOCKET_IFNAME", name)
 
 
-def _serve(world: Group, hosts: list[str]) -> Store:
+def _serve(world: Group, hosts: list[str]) -> Rendezvous:
     """Collective."""
     several = len(set(hosts)) > 1
     address = _choose_address(world, hosts[world.place.rank] == hosts[0]) if several else "127.0.0.1"
@@ -108,10 +108,8 @@ def _serve(world: Group, hosts: list[str]) -> Store:
     if world.place.rank == 0:
         listener = _listen(several)
         port = listener.getsockname()[1]
-        server = dist.TCPStore(
-            address, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
-        )
-    return Store(address, world.gather_integers(port, "the port of the store")[0], server)
+        server = TCPStore(address, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
+    return Rendezvous(address, world.gather_integers(port, "the port of the store")[0], server)
 
 
 def _allow_own_rendezvous(port: int, directory: RunDirectory, ranks: int) -> None:
@@ -139,7 +137,7 @@ def _allow_own_rendezvous(port: int, directory: RunDirectory, ranks: int) -> Non
     rendezvous["_create_c10d_store"], spawn["start_processes"] = create_own_store, start_own_processes
 
 
-def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Store:
+def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendezvous:
     """Collective. The variables are those of torch/distributed/elastic/agent/server/local_elastic_agent.py."""
     place, hosts = groups.world.place, groups.hosts
     store, nodes = _serve(groups.world, hosts), list(dict.fromkeys(hosts))

@@ -18,12 +18,12 @@ from typing import Any, NoReturn
 
 import torch
 
-from .._library import COMMUNICATION, DEVICE, UNFIT, LockstepError, check, library
+from .._library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
 from .groups import Groups
 from .options import Options
 
 STOPPED = 75
-FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device", 73: "busy"}
+FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device"}
 LET_REPORTER_ABORT_S = 10
 
 
@@ -44,6 +44,14 @@ class Tee(io.FileIO):
         return size
 
 
+def _write_error_file(error: LockstepError, reason: str) -> None:
+    """As cli/dispatch.cpp does, for `lockstep scale`."""
+    with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
+        json.dump(
+            dict(status="failed", exit_code=error.status, reason=reason, error=error.message, hint=error.hint), file
+        )
+
+
 class RunDirectory:
     def __init__(self, options: Options, groups: Groups) -> None:
         """Collective. Raises on all ranks if rank 0 cannot create or lock it."""
@@ -52,7 +60,9 @@ class RunDirectory:
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
             if self.rank == 0:
-                self._print_error(opened, "")
+                kind = "config" if opened.status == CONFIG else "busy"
+                print(f"lockstep: {kind} error: {opened}", file=sys.stderr)
+                _write_error_file(opened, f"{kind} error: {opened.message}")
             groups.close(opened.status)
             sys.exit(opened.status)
         assert opened is not None
@@ -103,15 +113,17 @@ class RunDirectory:
         """Ends the job. Of the ranks that fail, the first one reports."""
         if self._becomes_reporter():
             where = f" [rank {self.rank} on {socket.gethostname()}]" if self.groups.world.place.size > 1 else ""
+            reason = f"{FAULTS.get(error.status, 'script')} error{where}: "
             self.record(
                 status="failed",
                 exit_code=error.status,
-                reason=f"{FAULTS.get(error.status, 'script')} error{where}: {error.message}",
+                reason=reason + error.message,
                 error=error.message,
                 hint=error.hint,
                 failed_host=socket.gethostname() if error.status == UNFIT else self.groups.lost_host(),
             )
-            self._print_error(error, where)
+            self.print(f"{reason}{error}")
+            _write_error_file(error, reason + error.message)
         else:
             with contextlib.suppress(OSError):
                 os.write(self.log, f"{error}\n".encode(errors="replace"))
@@ -137,13 +149,3 @@ class RunDirectory:
         except OSError as error:
             return not isinstance(error, FileExistsError)
         return True
-
-    def _print_error(self, error: LockstepError, where: str) -> None:
-        text = f"{FAULTS.get(error.status, 'script')} error{where}: {error}"
-        if hasattr(self, "log"):
-            self.print(text)
-        else:
-            print(f"lockstep: {text.replace('script', 'config', 1) if error.status == 2 else text}", file=sys.stderr)
-        with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
-            fields = dict(status="failed", exit_code=error.status, reason=text, error=error.message, hint=error.hint)
-            json.dump(fields, file)  # as cli/dispatch.cpp does, for `lockstep scale`
