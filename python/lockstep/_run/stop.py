@@ -1,0 +1,165 @@
+"""Turns a stop signal to any rank into something that the script understands, at the same step on all ranks.
+
+A script that calls lockstep.should_stop() gets True. Otherwise, after an agreed step, a script with a SIGTERM handler
+gets that signal, and any other is ended. Between two steps it is not in the middle of saving a checkpoint.
+
+The script's SIGTERM handler also waits for that step if the signal comes from outside. Lightning's handler calls a
+collective, and the ranks of transformers.Trainer would otherwise save different steps.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import threading
+import time
+from array import array
+from collections.abc import Callable
+from ctypes import byref
+from typing import Any
+
+from .._job import HOST, I32, Buffer, Group
+from .._stop import SIGNALS
+from .groups import NO_DEADLINE, Groups
+from .run_directory import RunDirectory
+from .script import Ended
+
+TERMINATE_WITHIN_S = 20  # without a handler and without another step; Slurm kills after 30 s by default
+LONGEST_TIMER_S = 10
+
+
+def _add(group: Group, values: list[int], tag: bytes) -> list[int]:
+    counts = array("i", values)
+    group.call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag)
+    return counts.tolist()
+
+
+class Stop:
+    def __init__(self, groups: Groups, directory: RunDirectory) -> None:
+        """Collective."""
+        self.groups, self.directory = groups, directory
+        self.polls = groups.connect(groups.everyone, NO_DEADLINE, "lockstep.should_stop()")
+        self.received: set[int] = set()  # by this rank
+        self.handler: Any = signal.SIG_DFL  # the script's, of SIGTERM
+        self.releases = False  # it runs as soon as the signal arrives
+        self.requested = 0  # the signal, once the ranks have agreed
+        self.requested_at, self.last_step = 0.0, 0
+        self.step, self.lock = 0, threading.Lock()
+        self.polled = False
+        self.reason = ""  # set once the script has been told
+
+    def install(self) -> None:
+        self.pipe, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
+        for number in SIGNALS:
+            signal.signal(number, self._on_signal)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        self._intercept_sigterm_handler()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [*SIGNALS, signal.SIGINT, signal.SIGHUP])  # see cli/run.cpp
+
+    def _intercept_sigterm_handler(self) -> None:
+        set_handler, get_handler, process = signal.signal, signal.getsignal, os.getpid()
+
+        def is_ours(number: int) -> bool:
+            return number == signal.SIGTERM and os.getpid() == process
+
+        def set_or_keep(signalnum: int, handler: Any) -> Any:
+            if not is_ours(signalnum):
+                return set_handler(signalnum, handler)
+            set_handler(signalnum, self._on_signal)  # raises outside the main thread, as libraries expect
+            previous, self.handler = self.handler, handler
+            return previous
+
+        def restore_in_child() -> None:
+            """A pool ends its workers with SIGTERM."""
+            signal.set_wakeup_fd(-1)
+            if get_handler(signal.SIGTERM) == self._on_signal:
+                set_handler(signal.SIGTERM, self.handler)
+
+        signal.signal = set_or_keep
+        signal.getsignal = lambda signalnum: self.handler if is_ours(signalnum) else get_handler(signalnum)
+        os.register_at_fork(after_in_child=restore_in_child)
+
+    def _on_signal(self, number: int, frame: object) -> None:
+        self.received.add(number)
+        if number == signal.SIGTERM and (self.releases or self.polled) and callable(self.handler):
+            self.releases = False
+            self.handler(number, frame)
+
+    def _has_handler(self, number: int) -> bool:
+        handler = signal.getsignal(number)
+        return callable(handler) and handler != self._on_signal
+
+    def _signal(self) -> int:
+        """The descriptor has the signals whose handlers the script has replaced, and it needs no main thread."""
+        with contextlib.suppress(BlockingIOError):
+            self.received.update(set(os.read(self.pipe, 4096)) & set(SIGNALS))
+        return max(self.received, default=0)
+
+    def _name(self) -> str:
+        return signal.Signals(self.requested or self._signal() or signal.SIGTERM).name
+
+    def exchange(self, ended: bool) -> int:
+        """Collective, on a supervising thread. Returns the number of ranks whose script has ended."""
+        control = self.groups.control
+        count, signals = _add(control, [ended, self._signal() > 0], b"a round of supervision")
+        if signals and not self.requested:
+            with self.lock:  # no rank passes a step while they agree on the last one
+                steps, numbers = zip(*control.allgather_object((self.step, self._signal())))
+                self.requested, self.requested_at, self.last_step = max(numbers), time.monotonic(), max(steps) + 1
+            self.directory.note(f"received {self._name()}; stopping")
+        if self.requested and not (ended or self.polled or self.reason):
+            self._stop_without_step()
+        return count
+
+    def _stop_without_step(self) -> None:
+        """Before the first step there is nothing to save, and a script need not use torch.optim at all."""
+        overdue = self.requested == signal.SIGTERM and time.monotonic() - self.requested_at > TERMINATE_WITHIN_S
+        if self.last_step > 1 and not overdue:
+            return
+        if not self._is_handled():
+            self.directory.abort_stopped(self._name())
+        self._pass_on(lambda number: os.kill(os.getpid(), number))
+
+    def _is_handled(self) -> bool:
+        return self._has_handler(signal.SIGTERM) or self._has_handler(self.requested)
+
+    def _has_seen_signal(self) -> bool:
+        """The script's handlers of the other signals run at once."""
+        return any(map(self._has_handler, self.received - {signal.SIGTERM}))
+
+    def _pass_on(self, send: Callable[[int], None]) -> None:
+        self.reason = self._name()
+        if not self._has_seen_signal():
+            self.releases = True
+            send(self.requested if self._has_handler(self.requested) else signal.SIGTERM)
+
+    def after_step(self, step: int) -> None:
+        with self.lock:
+            self.step = step
+        if not 0 < self.last_step <= step or self.polled:
+            return
+        if not self._is_handled():
+            self.reason = self._name()
+            raise Ended
+        if not self.reason:
+            self._pass_on(signal.raise_signal)
+            # The handler of transformers.Trainer acts after a delay, at which the ranks would be in different steps.
+            for thread in threading.enumerate():
+                if isinstance(thread, threading.Timer) and thread.interval <= LONGEST_TIMER_S:
+                    thread.join(LONGEST_TIMER_S)
+
+    def poll(self) -> bool:
+        """Collective. lockstep.should_stop()."""
+        self.polled = True
+        mine = self._signal()
+        counts = _add(self.polls, [mine == each for each in SIGNALS], b"lockstep.should_stop()")
+        self.reason = self.reason or next((each.name for each, count in zip(SIGNALS, counts) if count), "")
+        return bool(self.reason)
+
+    def was_passed_on(self) -> bool:
+        """Whether the script may be ending because of a signal. It may have handled one before the agreed step."""
+        if not self.reason and self._signal() and self._has_seen_signal():
+            self.reason = self._name()
+        return bool(self.reason)
