@@ -22,6 +22,7 @@ from torch.optim import Optimizer
 
 from .._messages import listing
 from .groups import Groups
+from .rendezvous import peek
 from .run_directory import RunDirectory
 
 LONGEST_INTERVAL = 512  # steps
@@ -147,9 +148,9 @@ class Drift:
                 self.published.append(key)
                 if len(self.published) > 64:
                     store.delete_key(self.published.popleft())
-            elif not store.check([key]):
+            elif (theirs := peek(store, key)) is None:
                 self.samples.append(sample)
-            elif self.enabled and (problem := self._compare(sample, *json.loads(store.get(key)))):
+            elif self.enabled and (problem := self._compare(sample, *theirs)):
                 if store.add("drift reported", 1) == 1:
                     self.directory.print(f"warning: {problem}")
 

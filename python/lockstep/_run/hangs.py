@@ -27,6 +27,7 @@ from .._library import COMMUNICATION, LockstepError
 from .._messages import OWN_FILES
 from .groups import Groups
 from .options import Options
+from .rendezvous import peek
 from .run_directory import RunDirectory
 from .steps import Steps
 
@@ -122,17 +123,20 @@ class Hangs:
 
     def _inquire(self, store: Store) -> dict[int, Position]:
         """The positions of the ranks that answer. Ranks that ask at the same time share one inquiry."""
-        began, inquiry = time.monotonic(), store.add("inquiries", 0)
-        if inquiry == 0 or store.check([f"closed/{inquiry}"]):
+        inquiry = store.add("inquiries", 0)
+        if inquiry == 0 or peek(store, f"closed/{inquiry}"):
             inquiry += 1
             if store.add(f"opened/{inquiry}", 1) == 1:
                 store.add("inquiries", 1)
         self._answer(store, inquiry)
-        keys = {rank: f"position/{inquiry}/{rank}" for rank in self.groups.everyone}
-        while not store.check(list(keys.values())) and time.monotonic() - began < ANSWER_WITHIN_S:
+        positions: dict[int, Position] = {}
+        began = time.monotonic()
+        while (missing := set(self.groups.everyone) - positions.keys()) and time.monotonic() - began < ANSWER_WITHIN_S:
             time.sleep(0.1)
-        store.set(f"closed/{inquiry}", "")
-        return {rank: Position(*json.loads(store.get(key))) for rank, key in keys.items() if store.check([key])}
+            answers = {rank: peek(store, f"position/{inquiry}/{rank}") for rank in missing}
+            positions.update({rank: Position(*each) for rank, each in answers.items() if each})
+        store.set(f"closed/{inquiry}", "true")
+        return positions
 
     def _absent(self, positions: dict[int, Position], exact_only: bool = False) -> set[int]:
         """The ranks that this one has to wait for, by their counts."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import functools
+import json
 import os
 import socket
 import struct
@@ -46,6 +47,11 @@ class Rendezvous:
             yield self.clients.store
         except RuntimeError:
             self.clients.store = None
+
+
+def peek(store: Store, key: str) -> Any:
+    """The JSON value of a key, or None if it is not set yet. Older releases of PyTorch have no Store.check()."""
+    return json.loads(store.compare_set(key, "null", "null"))
 
 
 def _interfaces() -> dict[str, str]:
