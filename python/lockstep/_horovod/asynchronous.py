@@ -53,7 +53,8 @@ def _start(
             return work(*copies)
 
     handle = _Handle(requests, requests.add(kind, name, run), stream)
-    _handles[number := next(_numbers)] = handle
+    number = next(_numbers)
+    _handles[number] = handle
     return number
 
 
