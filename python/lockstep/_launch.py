@@ -47,10 +47,20 @@ def require_torch(program: str, setting: str) -> None:
         reject("PyTorch 2.1 or newer is needed, but '%s' has %s" % (sys.executable, torch.__version__), hint)
 
 
+def limit_threads() -> None:
+    """As torchrun does. PyTorch and NumPy read the variable when they are imported."""
+    local_ranks = os.environ.get("OMPI_COMM_WORLD_LOCAL_SIZE") or os.environ.get("MPI_LOCALNRANKS") or "1"
+    threads = os.environ.get("SLURM_CPUS_PER_TASK") or ("1" if local_ranks != "1" else "")
+    if threads:
+        os.environ.setdefault("OMP_NUM_THREADS", threads)
+
+
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
     runs_script = sys.argv[2] == "run"
-    if not runs_script and not (is_rank_zero() and os.isatty(2)):
+    if runs_script:
+        limit_threads()
+    elif not (is_rank_zero() and os.isatty(2)):
         os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     package = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]

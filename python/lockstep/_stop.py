@@ -48,6 +48,7 @@ def should_stop() -> bool:
         return any(job.gather_integers(bool(_received), "should_stop()"))
     if (torch := sys.modules.get("torch")) is None or not torch.distributed.is_initialized():
         return bool(_received)
-    flag = torch.tensor(len(_received), device="cuda" if torch.distributed.get_backend() == "nccl" else "cpu")
+    devices = [each.type for each in torch.distributed.group.WORLD._device_types]
+    flag = torch.tensor(len(_received), device="cpu" if "cpu" in devices else devices[0])
     torch.distributed.all_reduce(flag)
     return bool(flag)

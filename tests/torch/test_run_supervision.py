@@ -1,6 +1,7 @@
 """What `lockstep run` does about errors, hangs, stop signals and replicas that differ."""
 
 import re
+import signal
 import socket
 
 import pytest
@@ -74,7 +75,7 @@ def test_rank_that_holds_the_gil_is_reported_with_its_stack(scripts):
 
 
 def test_rank_that_finishes_early_is_reported_before_the_deadline(scripts):
-    scripts.write(DDP_SCRIPT, "for _ in range(3 + rank): step()")
+    scripts.write(DDP_SCRIPT, "for _ in range(3 + rank): step()", "dist.destroy_process_group()")
     assert f"rank 0 on {HOST} did not arrive, after step 3, has finished the script" in scripts.run(ranks=2, status=4)
 
 
@@ -116,7 +117,7 @@ def test_should_stop_is_true_at_the_same_step_on_all_ranks(scripts):
         DDP_SCRIPT, SIGNALLED.format("SIGUSR1"), "import lockstep", "print('saved step', train(lockstep.should_stop))"
     )
     scripts.run(ranks=3, status=75)
-    assert saved_steps(scripts) == [3] * 3
+    assert saved_steps(scripts) == [scripts.read("outcome.json")["step"]] * 3
     assert ended(scripts) == ("stopped", 75) and scripts.read("outcome.json")["reason"] == "SIGUSR1"
 
 
@@ -150,6 +151,38 @@ def test_script_without_a_handler_is_ended_between_steps(scripts, name):
     scripts.write(DDP_SCRIPT, SIGNALLED.format(name), "try: train(lambda: False)", "finally: print('cleaned up')")
     assert scripts.run(ranks=3, status=75).count("cleaned up") == 3
     assert ended(scripts) == ("stopped", 75) and "Traceback" not in scripts.log
+
+
+def test_stop_is_agreed_although_one_rank_has_made_more_steps(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        "for _ in range(50 * (rank == 0)): optimizer.step()",
+        SIGNALLED.format("SIGUSR1"),
+        "asked = []; signal.signal(signal.SIGTERM, lambda *_: asked.append(1))",
+        "print('saved step', train(lambda: asked))",
+    )
+    scripts.run(ranks=3, status=75)
+    assert saved_steps(scripts) == saved_steps(scripts)[:1] * 3
+
+
+def test_processes_of_the_script_survive_the_warning_signal(scripts):
+    scripts.write("import subprocess; subprocess.run(['grep', 'SigBlk', '/proc/self/status'])")
+    blocked = int(re.search(r"SigBlk:\s+(\w+)", scripts.run())[1], 16)
+    assert {each for each in signal.Signals if blocked >> (each - 1) & 1} == {signal.SIGUSR1, signal.SIGUSR2}
+
+
+def test_files_and_exit_handlers_are_completed_after_an_exception(scripts):
+    scripts.write(
+        """
+        import atexit, io, sys
+        sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding="utf-8", line_buffering=True)
+        atexit.register(print, "tracker closed")
+        log = open("loss.csv", "w")
+        log.write("1,0.5")
+        1 / 0
+        """
+    )
+    assert "tracker closed" in scripts.run(status=2) and (scripts.path / "loss.csv").read_text() == "1,0.5"
 
 
 def test_signal_before_the_first_step_stops_at_once(scripts):

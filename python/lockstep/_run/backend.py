@@ -285,8 +285,10 @@ def install(options: Options, groups: Groups) -> str:
         if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
             return gloo
         timeout = {"run.deadline_s": request.timeout.total_seconds()}
-        groups.served.add(request.group_id)
-        return LockstepBackend(gloo, groups.connect(_job_ranks(gloo, place.rank), {**settings, **timeout}), groups)
+        members = _job_ranks(gloo, place.rank)
+        backend = LockstepBackend(gloo, groups.connect(members, {**settings, **timeout}), groups)
+        groups.served[request.group_id] = members, backend
+        return backend
 
     # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
     registry.register_backend("gloo", create, extended_api=True, devices=registry.backend_capability["gloo"])

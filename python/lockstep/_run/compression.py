@@ -7,6 +7,7 @@ the script's checkpoints, so a restart drops them.
 from __future__ import annotations
 
 import functools
+import itertools
 import weakref
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -145,8 +146,14 @@ _call_hook.__annotations__ = {}  # DDP compares them with its own types, but her
 def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
     if model.process_group.size() == 1:
         return None
-    if getattr(model, "_comm_hooks", None) or not context.groups.has_torch_ranks():
-        problem = "DDP already has a communication hook, or the script numbers its ranks itself"
+    if (
+        getattr(model, "_comm_hooks", None)
+        or getattr(model, "_use_python_reducer", False)
+        or not context.groups.has_torch_ranks()
+    ):
+        problem = (
+            "DDP already has a communication hook or uses its Python reducer, or the script numbers its ranks itself"
+        )
         context.directory.note(f"warning: {context.options.compressor} is not applied: {problem}")
         return None
     hook = Hook(context, model)
@@ -202,20 +209,28 @@ class Replicas:
     """
 
     def __init__(self, average: Average) -> None:
-        self.average, self.queued = average, False
+        self.average, self.pending = average, False
         self.parameters: dict[str, Any] = {}  # FSDP's records, because to_empty() and loading replace the tensors
 
     def __call__(self, tensor: torch.Tensor, group: Any, op: Any, async_op: bool = False) -> None:
         if op != dist.ReduceOp.AVG:
             tensor.mul_(group.size())  # so that the later average is the sum
-        if not self.queued:
-            self.queued = True
-            engine: Any = torch.autograd.Variable._execution_engine
-            engine.queue_callback(self._average)  # after FSDP's own callback, which completes the gradients
+        self.pending = True
+
+    def follow(self, state: Any) -> None:
+        """FSDP's last callback of a backward pass waits for its streams. Any layer's state may be the one to call it."""
+        complete_gradients = state._root_post_backward_final_callback
+
+        def complete_and_average() -> None:
+            complete_gradients()
+            if self.pending:
+                self._average()
+
+        state._root_post_backward_final_callback = complete_and_average
 
     @torch.no_grad()
     def _average(self) -> None:
-        self.queued = False
+        self.pending = False
         gradients = {name: each.sharded_param.grad for name, each in self.parameters.items()}
         shards = {name: each.to_local() for name, each in gradients.items() if each is not None}
         shards = {name: each for name, each in shards.items() if each.numel()}
@@ -257,6 +272,8 @@ def compress_replicas(model: torch.nn.Module) -> None:
                 }
             )
             layer.set_custom_all_reduce(by_group[group])
+    for replicas, layer in itertools.product(by_group.values(), layers):
+        replicas.follow(layer._get_fsdp_state())
     if not by_group:
         hint = "call it after fully_shard(), with a 2-D mesh whose first dimension has several replicas"
         _context.directory.note(f"warning: compress_replicas() found no replicas; {hint}")

@@ -10,7 +10,6 @@ import collections
 import contextlib
 import functools
 import json
-import sys
 import weakref
 from typing import Any, NamedTuple
 
@@ -84,18 +83,10 @@ class Drift:
             with contextlib.suppress(RuntimeError):  # a wrapper may have released the storage of a parameter
                 self._sample(completed, optimizer)
 
-    def _collectives(self) -> int:
-        counts = self.groups.counts().items()
-        return sum(each.collectives for name, each in counts if len(each.members) > 1 and "should_stop" not in name)
-
     def _check_alone(self, completed: int) -> None:
         if completed == 1:
-            self.first_count = self._collectives()
-        # Other backends need not count their collectives, and mpi4py's are not seen at all.
-        countable = not dist.is_initialized() or any("process group" in name for name in self.groups.counts())
-        if completed == ALONE_AFTER and self._collectives() == self.first_count and countable:
-            if "mpi4py.MPI" in sys.modules:
-                return
+            self.first_count = self.groups.collectives()
+        if completed == ALONE_AFTER and self.groups.collectives() == self.first_count and self.groups.counts_all():
             self.enabled = False
             cause = (
                 "call the DistributedDataParallel wrapper instead of its .module, and not always under no_sync()"
@@ -122,7 +113,7 @@ class Drift:
         parameters = [each for group in optimizer.param_groups for each in group["params"]]
         if not models and any(each.ndim > 1 for each in parameters):  # the shards of FSDP1 and DeepSpeed are flat
             named = {str(index): each for index, each in enumerate(parameters) if each.requires_grad}
-            self._keep(Sample(0, str(completed), False, self._collectives(), [], [], [], 0), named)
+            self._keep(Sample(0, str(completed), False, self.groups.collectives(), [], [], [], 0), named)
 
     def _keep(self, sample: Sample, parameters: dict[str, Any]) -> None:
         plain = {name: each for name, each in parameters.items() if _is_plain(each)}

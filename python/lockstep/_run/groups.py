@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import sys
 from collections.abc import Mapping, Sequence
 from ctypes import byref, c_char_p, c_void_p
 from typing import Any, NamedTuple, NoReturn
@@ -37,7 +38,8 @@ class Groups:
         self.connected: list[Group] = []
         self.control = self.connect(self.everyone, NO_DEADLINE)  # for the thread that exchanges stop requests
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
-        self.served: set[str] = set()  # the names of the process groups that backend.py serves
+        # The backends of backend.py by group name. They outlive their groups, for the ranks that wait in them.
+        self.served: dict[str, tuple[Sequence[int], Any]] = {}
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 
@@ -63,9 +65,22 @@ class Groups:
         for group, name in list(state.pg_names.items()):
             # The group may be destroyed meanwhile, and other backends need not count.
             with contextlib.suppress(KeyError, RuntimeError):
-                members, count = list(state.pg_group_ranks[group]), group._get_sequence_number_for_group()
-                found[f"process group {name}"] = Count(members, count, name in self.served)
+                count = group._get_sequence_number_for_group()
+                found[f"process group {name}"] = Count(list(state.pg_group_ranks[group]), count, False)
+        for name, (members, backend) in list(self.served.items()):
+            # A group for CPUs and GPUs has two backends, and reports the count of only one.
+            found[f"CPU backend {name}"] = Count(members, backend.collectives, True)
         return found
+
+    def collectives(self) -> int:
+        """How many the script has begun together with other ranks."""
+        counts = self.counts().items()
+        return sum(each.collectives for name, each in counts if len(each.members) > 1 and "should_stop" not in name)
+
+    def counts_all(self) -> bool:
+        """Whether collectives() sees every process group. It never sees mpi4py."""
+        names, counts = dist.distributed_c10d._world.pg_names.values(), self.counts()
+        return all(f"process group {name}" in counts for name in names) and "mpi4py.MPI" not in sys.modules
 
     def lost_host(self) -> str:
         library().lockstep_private_lost_host.restype = c_char_p

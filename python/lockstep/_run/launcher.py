@@ -6,7 +6,6 @@ a lost rank; the other talks to the store, which still answers when a rank does 
 
 from __future__ import annotations
 
-import atexit
 import faulthandler
 import os
 import threading
@@ -100,7 +99,7 @@ class Launcher:
                 raise
         # What Python does at exit, because the script's threads and handlers may still communicate.
         vars(threading)["_shutdown"]()
-        atexit._run_exitfuncs()
+        script.run_exit_handlers()
 
     def exchange_rounds(self) -> None:
         while (ended := self.stop.exchange(self.ended.is_set())) < self.groups.world.place.size:
@@ -155,10 +154,13 @@ class Launcher:
 
     def fail(self, error: LockstepError, raised: BaseException) -> NoReturn:
         """The first rank to get here reports, and ends the job."""
+        if reason := self.stop.explains(raised):
+            self.directory.abort_stopped(reason)
         if error.status == COMMUNICATION and not isinstance(raised, SystemExit):
             time.sleep(LET_CAUSE_REPORT_S)
             if not self.groups.lost_host():
                 with self.store.connection() as store:
                     positions = self.hangs.positions(store) if store is not None else ""
                 error = LockstepError(f"{error.message}\n{positions}".rstrip(), error.hint, error.status)
-        self.directory.abort(error)
+        on_main = threading.current_thread() is threading.main_thread()
+        self.directory.abort(error, script.clean_up if on_main else lambda: None)

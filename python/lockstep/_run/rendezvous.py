@@ -167,12 +167,12 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         "LOCKSTEP_RUN_DIR": directory.path,
     }
     os.environ.update({name: str(value) for name, value in variables.items()})
-    os.environ.setdefault("TORCH_NCCL_ASYNC_ERROR_HANDLING", "1")
+    prefix = "" if torch.__version__.startswith("2.1.") else "TORCH_"
+    os.environ.setdefault(prefix + "NCCL_ASYNC_ERROR_HANDLING", "1")
     if not options.accelerator:
         os.environ.setdefault("ACCELERATE_USE_CPU", "true")  # otherwise each rank of Accelerate silently trains alone
-    threads = os.environ.get("SLURM_CPUS_PER_TASK") or ("1" if place.local_size > 1 else "")
-    if threads and "OMP_NUM_THREADS" not in os.environ:
-        os.environ["OMP_NUM_THREADS"] = threads
-        torch.set_num_threads(int(threads))  # it has already read the variable
+    if place.local_size > 1 and "OMP_NUM_THREADS" not in os.environ:  # _launch.py did not recognise the launcher
+        os.environ["OMP_NUM_THREADS"] = "1"
+        torch.set_num_threads(1)
     _allow_own_rendezvous(store.port, directory, place.size)
     return store

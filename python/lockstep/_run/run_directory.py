@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 import uuid
+from collections.abc import Callable
 from ctypes import byref, c_char_p
 from pathlib import Path
 from typing import Any, NoReturn
@@ -24,7 +25,7 @@ from .options import Options
 
 STOPPED = 75
 FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device"}
-LET_REPORTER_ABORT_S = 10
+CLEAN_UP_S, LET_REPORTER_ABORT_S = 5, 10
 
 
 class Tee(io.FileIO):
@@ -69,7 +70,8 @@ class RunDirectory:
         self.path, self.launch = opened
         os.makedirs(self.path, exist_ok=True)  # if the nodes share no file system
         self.log = os.open(f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
-        sys.stdout, sys.stderr = (
+        # If the script wraps them again, collecting these would close the streams.
+        self.streams = sys.stdout, sys.stderr = tuple(
             io.TextIOWrapper(Tee(number, self.log), stream.encoding, stream.errors, line_buffering=True)
             for number, stream in ((1, sys.stdout), (2, sys.stderr))
         )
@@ -109,7 +111,7 @@ class RunDirectory:
         text = json.dumps({**fields, "launch": self.launch, "step": self.step}, ensure_ascii=False)
         library().lockstep_private_end_run(os.fsencode(self.path), text.encode(errors="replace"))
 
-    def abort(self, error: LockstepError) -> NoReturn:
+    def abort(self, error: LockstepError, clean_up: Callable[[], None] = lambda: None) -> NoReturn:
         """Ends the job. Of the ranks that fail, the first one reports."""
         if self._becomes_reporter():
             where = f" [rank {self.rank} on {socket.gethostname()}]" if self.groups.world.place.size > 1 else ""
@@ -124,6 +126,8 @@ class RunDirectory:
             )
             self.print(f"{reason}{error}")
             _write_error_file(error, reason + error.message)
+            threading.Timer(CLEAN_UP_S, self.groups.abort, [error.status]).start()  # it may wait for other ranks
+            clean_up()
         else:
             with contextlib.suppress(OSError):
                 os.write(self.log, f"{error}\n".encode(errors="replace"))

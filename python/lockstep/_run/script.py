@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
 import builtins
+import contextlib
+import gc
 import importlib.machinery
+import io
 import os
 import re
 import runpy
@@ -44,6 +48,20 @@ def execute(command: list[str]) -> None:
     main.__file__ = path
     main.__loader__ = loader = importlib.machinery.SourceFileLoader("__main__", path)
     exec(loader.source_to_code(loader.get_data(path), path), vars(main))
+
+
+def run_exit_handlers() -> None:
+    with contextlib.suppress(Exception, SystemExit):  # Python 3.9 raises a handler's error again after printing it
+        atexit._run_exitfuncs()
+
+
+def clean_up() -> None:
+    """Saves what the script's logs and trackers would save when Python exits after an error."""
+    for each in gc.get_objects():
+        if type(each) in (io.TextIOWrapper, io.BufferedWriter):
+            with contextlib.suppress(OSError, ValueError):
+                each.flush()
+    run_exit_handlers()
 
 
 def _is_communication(error: BaseException | None, depth: int = 0) -> bool:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import sys
 import threading
 import time
 from array import array
@@ -44,8 +45,9 @@ class Stop:
         self.handler: Any = signal.SIG_DFL  # the script's, of SIGTERM
         self.releases = False  # it runs as soon as the signal arrives
         self.requested = 0  # the signal, once the ranks have agreed
-        self.requested_at, self.last_step = 0.0, 0
-        self.step, self.lock = 0, threading.Lock()
+        self.requested_at, self.has_trained = 0.0, False
+        self.progress, self.lock = (0, 0), threading.Lock()  # the last step, and the collectives before it
+        self.passed: tuple[int, int] | None = None  # the script stops once its progress exceeds both
         self.polled = False
         self.reason = ""  # set once the script has been told
 
@@ -56,7 +58,9 @@ class Stop:
             signal.signal(number, self._on_signal)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         self._intercept_sigterm_handler()
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [*SIGNALS, signal.SIGINT, signal.SIGHUP])  # see cli/run.cpp
+        # cli/run.cpp has blocked all stop signals. SIGUSR1 and SIGUSR2 stay blocked for DataLoader workers to inherit,
+        # because launchers send them to the whole process group. The thread of exchange() receives them.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 
     def _intercept_sigterm_handler(self) -> None:
         set_handler, get_handler, process = signal.signal, signal.getsignal, os.getpid()
@@ -103,11 +107,15 @@ class Stop:
     def exchange(self, ended: bool) -> int:
         """Collective, on a supervising thread. Returns the number of ranks whose script has ended."""
         control = self.groups.control
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
         count, signals = _add(control, [ended, self._signal() > 0], b"a round of supervision")
         if signals and not self.requested:
             with self.lock:  # no rank passes a step while they agree on the last one
-                steps, numbers = zip(*control.allgather_object((self.step, self._signal())))
-                self.requested, self.requested_at, self.last_step = max(numbers), time.monotonic(), max(steps) + 1
+                steps, collectives, numbers = zip(*control.allgather_object((*self.progress, self._signal())))
+                self.requested, self.requested_at = max(numbers), time.monotonic()
+                # The step counts diverge under DistributedDataParallel.join(), or if one rank has its own optimizer.
+                self.passed = (0, max(collectives)) if max(steps) - min(steps) > 1 else (max(steps), -1)
+                self.has_trained = max(steps) > 0
             self.directory.note(f"received {self._name()}; stopping")
         if self.requested and not (ended or self.polled or self.reason):
             self._stop_without_step()
@@ -116,7 +124,7 @@ class Stop:
     def _stop_without_step(self) -> None:
         """Before the first step there is nothing to save, and a script need not use torch.optim at all."""
         overdue = self.requested == signal.SIGTERM and time.monotonic() - self.requested_at > TERMINATE_WITHIN_S
-        if self.last_step > 1 and not overdue:
+        if self.has_trained and not overdue:
             return
         if not self._is_handled():
             self.directory.abort_stopped(self._name())
@@ -135,16 +143,25 @@ class Stop:
             self.releases = True
             send(self.requested if self._has_handler(self.requested) else signal.SIGTERM)
 
+    def _call_handler(self, number: int) -> None:
+        handler: Any = self._on_signal if number == signal.SIGTERM else signal.getsignal(number)
+        handler(number, sys._getframe())
+
+    def explains(self, raised: BaseException) -> str:
+        """The signal that caused the error, if any. Slurm sends SIGTERM to the DataLoader workers too."""
+        return self._name() if self._signal() and "DataLoader worker" in str(raised) else ""
+
     def after_step(self, step: int) -> None:
+        collectives = self.groups.collectives()
         with self.lock:
-            self.step = step
-        if not 0 < self.last_step <= step or self.polled:
+            self.progress, passed = (step, collectives), self.passed
+        if passed is None or step <= passed[0] or collectives <= passed[1] or self.polled:
             return
         if not self._is_handled():
             self.reason = self._name()
             raise Ended
         if not self.reason:
-            self._pass_on(signal.raise_signal)
+            self._pass_on(self._call_handler)
             # The handler of transformers.Trainer acts after a delay, at which the ranks would be in different steps.
             for thread in threading.enumerate():
                 if isinstance(thread, threading.Timer) and thread.interval <= LONGEST_TIMER_S:
