@@ -149,7 +149,8 @@ void add_outliers(const Study& study, std::vector<std::string>& advice) {
 void add_failures(const Study& study, std::vector<std::string>& advice) {
   for (const std::size_t at : wanted_points(study))
     if (const Point& point = study.points[at]; !point.failure.empty())
-      advice.push_back(fmt::format("Failed{}: {}", settings_text(point.settings, " with "), point.failure));
+      advice.push_back(fmt::format("Failed{}: {}", settings_text(point.settings, " with "),
+                                   point.failure.substr(0, point.failure.find("\nTraceback"))));
 }
 
 const Row& reference_of(const std::vector<Row>& rows, const Row& row) {
