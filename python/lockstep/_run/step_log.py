@@ -1,47 +1,114 @@
-"""Writes metrics.jsonl and summary.json of a script's run."""
+"""Writes metrics.jsonl and summary.json of a script's run, on rank 0.
+
+The host runs ahead of a GPU, so steps on one are timed with CUDA events, and logged once the GPU has passed them.
+"""
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import json
+import math
 import statistics
 import time
+from array import array
 from pathlib import Path
+from typing import Any
 
+import torch
+import torch.distributed as dist
 from torch.optim import Optimizer
 
 from .._job import Group
+from .input_sizes import InputSizes
 from .options import Options
+
+
+def _device(optimizer: Optimizer) -> torch.device:
+    first = next((each for group in optimizer.param_groups for each in group["params"]), None)
+    return first.device if first is not None else torch.device("cpu")
+
+
+def _rate(optimizer: Optimizer) -> float | None:
+    rate = optimizer.param_groups[0].get("lr", math.nan) if optimizer.param_groups else math.nan
+    if isinstance(rate, torch.Tensor) and rate.device.type != "cpu":  # reading it would wait for the GPU
+        return None
+    with contextlib.suppress(TypeError, ValueError, RuntimeError):
+        if math.isfinite(number := float(rate)):
+            return number
+    return None
+
+
+def _backend(device: torch.device) -> str:
+    """What serves the default process group on this device; empty if there is none."""
+    if not dist.is_initialized():
+        return ""
+    group: Any = dist.group.WORLD
+    try:
+        backend = group._get_backend(device)
+    except RuntimeError:
+        return str(dist.get_backend())
+    name = type(backend).__name__
+    return "lockstep" if name == "LockstepBackend" else str(backend.name())
 
 
 class StepLog:
     def __init__(self, directory: str, world: Group, options: Options) -> None:
         """Collective, before the script starts."""
         self.directory, self.world, self.options = Path(directory), world, options
-        self.began = self.last = time.perf_counter()
-        self.steps = 0
-        self.times_ms: list[float] = []
-        self.file = open(self.directory / "metrics.jsonl", "a", buffering=1) if world.place.rank == 0 else None
+        self.began = time.perf_counter()
+        self.steps, self.times_ms = 0, array("d")
+        self.facts: dict[str, object] = {}
+        self.inputs = InputSizes()
+        # The end of a step is a host time in seconds, or a CUDA event.
+        self.pending: collections.deque[tuple[dict[str, object], Any]] = collections.deque()
+        self.last_end: tuple[object, Any] = (None, None)
+        self.file = open(self.directory / "metrics.jsonl", "ab", buffering=0) if world.place.rank == 0 else None
 
     def record(self, step: int, optimizer: Optimizer) -> None:
         """On every rank, after each step. `step` counts from 1 in each launch."""
         if self.file is None:
             return
-        now, self.steps = time.perf_counter(), step
-        line: dict[str, object] = {"event": "step", "step": step, "rate": optimizer.param_groups[0].get("lr")}
-        if step > 1:  # the first one includes the start-up
-            self.times_ms.append(1e3 * (now - self.last))
-            line["step_ms"] = self.times_ms[-1]
-        self.last = now
-        self.file.write(json.dumps({**line, "elapsed_s": now - self.began}, default=str) + "\n")
+        end: Any = time.perf_counter()
+        line: dict[str, object] = dict(event="step", step=step, rate=_rate(optimizer), elapsed_s=end - self.began)
+        self.steps, device = step, _device(optimizer)
+        if device.type == "cuda":
+            end = vars(torch.cuda)["Event"](enable_timing=True)
+            end.record(torch.cuda.current_stream(device))
+        self.pending.append((line, (device, end)))
+        self._write_finished()
+        if step == 1:
+            self.facts = dict(device=device.type, backend=_backend(device), threads=torch.get_num_threads())
+        if self.options.steps:  # as in a scaling study
+            self.inputs.after_step(step)
+
+    def _write_finished(self, wait: bool = False) -> None:
+        while self.pending and self.file is not None:
+            line, (device, end) = self.pending[0]
+            if device.type == "cuda" and wait:
+                end.synchronize()
+            elif device.type == "cuda" and not end.query():
+                return
+            last_device, start = self.last_end
+            if device == last_device:  # the first step includes the start-up, so it has no time
+                self.times_ms.append(start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start))
+                line["step_ms"] = self.times_ms[-1]
+            self.last_end = self.pending.popleft()[1]
+            with contextlib.suppress(OSError):  # a full disk must not end the training
+                self.file.write(json.dumps(line).encode() + b"\n")
 
     def close(self, status: str) -> None:
         """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""
         if self.file is None:
             return
-        self.file.close()
+        self._write_finished(wait=True)
         summary: dict[str, object] = {"status": status, "steps": self.steps, "ranks": self.world.place.size}
-        summary.update(model=self.options.name, seconds=time.perf_counter() - self.began)
+        summary.update(self.facts, model=self.options.name, seconds=time.perf_counter() - self.began)
         if self.times_ms:
-            p95 = sorted(self.times_ms)[int(0.95 * (len(self.times_ms) - 1))]
+            p95 = sorted(self.times_ms)[math.ceil(0.95 * len(self.times_ms)) - 1]
             summary["step_ms"] = {"median": statistics.median(self.times_ms), "p95": p95}
-        (self.directory / "summary.json").write_text(json.dumps(summary, indent=2) + "\n")
+        if self.inputs.per_step:
+            summary["input_elements"] = self.inputs.per_step
+        with contextlib.suppress(OSError):
+            self.file.close()
+            (self.directory / "summary.json").write_text(json.dumps(summary, indent=2) + "\n")
