@@ -36,3 +36,9 @@ endif()
 # A slow link that `lockstep scale` names as the cause.
 add_test(NAME cluster.scale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/scale_test.sh ${slow_link} $<TARGET_FILE:lockstep>)
 set_tests_properties(cluster.scale PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 240 PROCESSORS 2)
+# The scaling study of a PyTorch script as Slurm jobs.
+if(Python3_FOUND)
+  add_test(NAME cluster.slurm_script_study COMMAND ${slurm} --nodes 2 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/slurm_script_study.py
+                                                   $<TARGET_FILE:lockstep>)
+  set_tests_properties(cluster.slurm_script_study PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 RUN_SERIAL TRUE)
+endif()

@@ -1,0 +1,153 @@
+"""`lockstep scale -- SCRIPT`, and `lockstep report` on the run of a script."""
+
+import csv
+import importlib
+import json
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import torch
+import torch._dynamo  # torch.optim imports it; this way the fork server has it too
+from conftest import PROGRAM
+
+
+@pytest.fixture(autouse=True)
+def script(tmp_path):
+    shutil.copy(Path(__file__).with_name("scaled_script.py"), tmp_path / "train.py")
+
+
+@pytest.fixture
+def scale(lockstep, warm_python):
+    options = ["--python", warm_python, "--repeat", "1", "--steps", "30", "--output", "study"]
+    return lambda arguments, **more: lockstep("scale", *options, *arguments.split(), **more)
+
+
+def rows(tmp_path):
+    return list(csv.DictReader((tmp_path / "study/scaling.csv").read_text().splitlines()))
+
+
+def test_unchanged_script(scale, lockstep, tmp_path):
+    said = scale("--ranks 1,3 -- train.py --record launches", env={"OMP_NUM_THREADS": ""})
+    assert (tmp_path / "launches").read_text() == "1 6 1\n3 6 1\n"
+    one, three = rows(tmp_path)
+    assert float(three["speedup"]) == pytest.approx(3 * float(one["step_ms"]) / float(three["step_ms"]), rel=1e-4)
+    assert [three[key] for key in ("mode", "nodes", "global_batch", "samples_per_s", "forward_ms")] == [
+        "weak",
+        "1",
+        "",
+        "",
+        "",
+    ]
+    assert "input sizes agree" in said and "invalid" not in said and "alone" not in said
+    assert "samples/s" not in lockstep("report", "study")
+    assert "is of a script" in lockstep("forecast", "study", "--ranks", "8", status=2)
+
+    said = scale("--ranks 1,3 --mode strong -- train.py --record launches")
+    assert "The speed-ups are invalid" in said and "round 1/1" not in said
+    assert "its command was" in scale("--ranks 1,3 -- train.py", status=2)
+    with (tmp_path / "train.py").open("a") as file:
+        file.write("\n")
+    assert "has been edited" in scale("--ranks 1,3 -- train.py --record launches", status=2)
+
+
+def test_divided_batch_is_strong_scaling(scale, tmp_path):
+    said = scale("--ranks 1,2 -- -m train --accumulate 4 --compile")
+    one, two = rows(tmp_path)
+    assert two["mode"] == "strong" and "invalid" not in said
+    assert float(two["speedup"]) == pytest.approx(float(one["step_ms"]) / float(two["step_ms"]), rel=1e-4)
+
+
+def test_placeholders_and_sweep(scale, tmp_path):
+    said = scale(
+        "--ranks 1,2 --set batch.global=10 --sweep compress.name=none,int8 "
+        "-- train.py --batch-size {batch} --out {run_dir} --steps 20 --record launches"
+    )
+    assert (tmp_path / "launches").read_text() == "1 10 1\n2 5 1\n2 5 1\n"
+    assert "ended after 20 of 30 steps" in said and "invalid" not in said
+    last = rows(tmp_path)[-1]
+    assert (last["mode"], last["settings"]) == ("strong", "compress.name=int8")
+    assert float(last["samples_per_s"]) == pytest.approx(1e4 / float(last["step_ms"]), rel=1e-4)
+
+
+def test_script_without_steps_ends_the_study(scale, tmp_path):
+    (tmp_path / "step").write_text("1000")
+    said = scale("--ranks 1,2 -- train.py --out . --record launches", status=2)
+    assert "without an optimizer step" in said and "{run_dir}" in said
+    assert (tmp_path / "launches").read_text() == "1 6 1\n"
+
+
+def test_ranks_that_train_alone(scale, tmp_path):
+    scale("--ranks 2 --cpu-backend gloo -- train.py --alone")
+    assert "each rank trained alone" in (tmp_path / "study/speedup.svg").read_text()
+    assert json.loads((tmp_path / "study/scaling.json").read_text())["points"][0]["algorithm"] == "gloo"
+
+
+@pytest.mark.parametrize(
+    "arguments, message",
+    [
+        ("--forecast 8 -- train.py", "--forecast does not apply"),
+        ("--mode both -- train.py", "--mode both must"),
+        ("--set rate.peak=1 -- train.py", "'rate.peak=1' does not apply"),
+        ("--sweep sync.name=bulk,local_sgd -- train.py", "'sync.name=bulk' does not apply"),
+        ("-- train.py {batch}", "need a batch size"),
+        ("--set batch.global=7 -- train.py {batch}", "do not divide"),
+        ("-- absent.py", "does not exist"),
+        ("quickstart -- train.py", "cannot have both"),
+        ("--cpu-backend gloo quickstart", "applies only to a script"),
+        # `--` may also precede a config.
+        ("--repeat 0 --seeds 2 -- quickstart", "--repeat must"),
+        ("--repeat 0 --seeds 2 -- net.py", "--repeat must"),
+    ],
+)
+def test_rejected(lockstep, tmp_path, arguments, message):
+    (tmp_path / "net.py").write_text("def model(task): ...\n")
+    assert message in lockstep("scale", *arguments.split(), status=2)
+
+
+def test_report_of_a_continued_run(lockstep, warm_python, tmp_path):
+    for steps in 12, 9:
+        lockstep("run", "--python", warm_python, "--run-dir", "run", "--steps", steps, "train.py")
+    said = " ".join(lockstep("report", "run").split())
+    assert "optimizer steps 21" in said and "script train.py" in said and "median step time" in said
+    page = (tmp_path / "run/report.html").read_text()
+    assert "Step time" in page and "Learning rate" in page
+    assert not any(claim in said + page for claim in ("samples/s", "samples<", "raining loss"))
+    shutil.copytree(tmp_path / "run", tmp_path / "other")
+    assert "step_ms of other equals" in lockstep("report", "run", "other", "--compare")
+
+
+def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
+    """A mock GPU that is two steps behind the host, and takes 7 ms per step."""
+    monkeypatch.syspath_prepend(PROGRAM.parent / "share/lockstep/python")
+    step_log, events, waits = importlib.import_module("lockstep._run.step_log"), [], []
+
+    class Event:
+        def __init__(self, enable_timing):
+            self.index = len(events)
+
+        def record(self, stream):
+            events.append(self)
+
+        def query(self):
+            return self.index < len(events) - 2 or self in waits
+
+        def synchronize(self):
+            waits.append(self)
+
+        def elapsed_time(self, end):
+            assert self.query() and end.query()
+            return 7.0 * (end.index - self.index)
+
+    monkeypatch.setattr(torch.cuda, "Event", Event)
+    monkeypatch.setattr(torch.cuda, "current_stream", lambda device: None)
+    groups = [{"params": [SimpleNamespace(device=torch.device("cuda", 0))], "lr": torch.ones((), device="meta")}]
+    world = SimpleNamespace(place=SimpleNamespace(rank=0, size=1))
+    log = step_log.StepLog(tmp_path, world, SimpleNamespace(name="train", steps=0))
+    for step in range(1, 6):
+        log.record(step, SimpleNamespace(param_groups=groups))
+    assert not waits and len((tmp_path / "metrics.jsonl").read_text().splitlines()) == 3
+    log.close("done")
+    lines = map(json.loads, (tmp_path / "metrics.jsonl").read_text().splitlines())
+    assert [line.get("step_ms") for line in lines] == [None, 7, 7, 7, 7]
