@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""slurm_scripts.py LOCKSTEP: the Trainer and FSDP2 examples lose a node and reach two time limits, in one job each.
+"""slurm_scripts.py LOCKSTEP: the Trainer and FSDP2 examples reach two time limits and lose a node, in one job each.
 
 Their final weights must equal those of an undisturbed torchrun. The jobs are root's, whose Python may be private.
 
@@ -64,23 +64,18 @@ def survives(lockstep: Path, launcher: str) -> str:
     job = Job(as_root(f"{lockstep} slurm {options} --run-dir runs/{name} --submit --parsable -- {script}").strip())
     MINE.jobs.append(job)
     (HOME / f"runs/q-{job.number}").symlink_to(name)  # Job.run
-    await_training(job, "restart 0:")
-    reach_time_limit(job, 1)
-
-    await_training(job, "restart 1:")
+    for restart in range(2):
+        await_training(job, f"restart {restart}:")
+        reach_time_limit(job, restart + 1)
+    await_training(job, "restart 2:")  # the node comes last: Slurm refuses to update a job that has lost one
     if TOGETHER.wait() == 0:
         as_root("power_off n2")
-    await_training(job, "relaunch 1 on n[1,3]:")
-    if TOGETHER.wait() == 0:
-        as_root("power_on n2")  # the requeued job needs its spare again
-    reach_time_limit(job, 2)
-
-    if TOGETHER.wait() == 0:
         (HOME / "slow").unlink()
-    torchrun = f"OMP_NUM_THREADS=1 PYTHONPATH={ROOT}/python python3 -m torch.distributed.run --nproc-per-node 2"
+    package = lockstep.parent / "share/lockstep/python"
+    torchrun = f"OMP_NUM_THREADS=1 PYTHONPATH={package} python3 -m torch.distributed.run --nproc-per-node 2"
     as_root(f"{torchrun} --master-port {29500 + int(job.number)} {command_of(name, name + '-undisturbed')}")
     until("the end", lambda: job.show("JobState") in ("COMPLETED", "FAILED"), 2 * PATIENCE_S)
-    assert job.show("ExitCode") == "0:0" and job.show("Restarts") == "2"
+    assert job.show("ExitCode") == "0:0" and job.show("Restarts") == "2" and "relaunch 1 on n[1,3]:" in job.log()
     resumed = [int(step) for step in re.findall(r"restart \d: \S+ from \w+-(\d+)/", job.log())]
     assert len(resumed) == 2 and 0 < resumed[0] < resumed[1] < STEPS, f"it resumed from {resumed}"
     assert any(step % SAVE_EVERY for step in resumed), "the script did not save when it was warned"
