@@ -10,9 +10,10 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-import torch.distributed.checkpoint as dcp
 from torch import nn
 from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
+from torch.distributed.checkpoint.state_dict_loader import load
+from torch.distributed.checkpoint.state_dict_saver import save
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 
@@ -24,11 +25,11 @@ def state_of(model: nn.Module, optimizer: torch.optim.Optimizer) -> dict[str, An
 
 
 def resume(out: Path, model: nn.Module, optimizer: torch.optim.Optimizer) -> int:
-    """Returns the step of the newest complete checkpoint: dcp.save() writes .metadata last."""
+    """Returns the step of the newest complete checkpoint: save() writes .metadata last."""
     step = max((int(file.parent.name.removeprefix("step-")) for file in out.glob("step-*/.metadata")), default=0)
     if step > 0:
         state = state_of(model, optimizer)
-        dcp.load(state, checkpoint_id=out / f"step-{step}")
+        load(state, checkpoint_id=out / f"step-{step}")
         set_state_dict(model, optimizer, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
     return step
 
@@ -66,7 +67,7 @@ def main() -> None:
 
         stop = lockstep.should_stop()  # the same on all ranks
         if stop or step % args.save_every == 0 or step == args.steps:
-            dcp.save(state_of(model, optimizer), checkpoint_id=args.out / f"step-{step}")
+            save(state_of(model, optimizer), checkpoint_id=args.out / f"step-{step}")
             if rank == 0:
                 print(f"step {step}: loss {loss.item():.5f}")
         if stop:
