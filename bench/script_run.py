@@ -25,7 +25,7 @@ SLOW_LINK = str(Path(SCRIPT).parents[1] / "tests/cluster/slow_link.sh")
 TORCHRUN = [sys.executable, "-m", "torch.distributed.run"]
 MPIRUN = ["mpirun", "-n", "2", "--bind-to", "none"]
 BATCH, TARGET_LOSS, MOST_STEPS = 8, 0.3, 400
-COMPRESSORS = ("powersgd", "int8")
+COMPRESSORS = ("int8", "powersgd")
 
 
 def train(kind: str) -> None:

@@ -16,6 +16,7 @@ import torch
 import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
+from .._buckets import Bucket
 from .._exchange import Exchange
 from .._library import LockstepError
 from .groups import Groups
@@ -23,6 +24,7 @@ from .options import Options
 from .run_directory import RunDirectory
 
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
+CPU_BUCKETS = {"exchange.bucket_mib": 4}  # as for `lockstep train`: encoding then overlaps with sending
 MEASURED_STEPS = 3
 NO_SAVING = 0.9  # of the bytes of an uncompressed all-reduce
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
@@ -36,6 +38,19 @@ class Context(NamedTuple):
 
 
 _context: Context | None = None  # set if the job compresses
+
+
+def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
+    """On the CPU, a copy of the bucket costs more than a call per gradient, so this writes into the bucket itself."""
+    parts = [gradients.get(name) for name in bucket.names]
+    if not all(each is not None and each.is_cpu for each in parts):
+        return bucket.pack(parts)
+    end = 0
+    for name, place in bucket.ranges.items():
+        bucket.flat[end : place.start].zero_()  # the padding is undefined after a step
+        bucket.views[name].copy_(gradients[name])
+        end = place.stop
+    return bucket.flat
 
 
 class Average:
@@ -56,7 +71,10 @@ class Average:
 
     def plan(self, gradients: Mapping[str, torch.Tensor]) -> None:
         """Collective. They are listed in the order in which backward completes them."""
-        self.exchange = Exchange(self, gradients, {}, self.group)
+        on_cpu = (
+            not next(iter(gradients.values())).is_cuda and "exchange.bucket_mib" not in self.context.options.settings
+        )
+        self.exchange = Exchange(self, gradients, CPU_BUCKETS if on_cpu else {}, self.group)
         ranks, self.steps = len(self.members), 0
         self.exact_bytes = 2 * (ranks - 1) * sum(each.nbytes for each in gradients.values()) // ranks
 
@@ -66,7 +84,7 @@ class Average:
         for bucket in self.exchange.buckets[self.sent :]:
             if not complete and not (self.exchange.overlap and all(name in gradients for name in bucket.names)):
                 return
-            self.exchange.send(self.sent, bucket.pack([gradients.get(name) for name in bucket.names]), RATE)
+            self.exchange.send(self.sent, _filled(bucket, gradients), RATE)
             self.sent += 1
         if complete:
             self.exchange.finish(gradients, len(self.members), RATE)

@@ -74,6 +74,7 @@ class Hangs:
         self.rank = groups.world.place.rank
         self.some_ended = self.ended = False
         self.state: object = None
+        self.failed_at: traceback.StackSummary | None = None  # the main thread has left the script with an error
         self.changed_at = self.armed_at = self.asked_at = 0.0
         self.reported, self.answered = False, 0
 
@@ -98,7 +99,7 @@ class Hangs:
             self._investigate(store, overdue)
 
     def _answer(self, store: Store, inquiry: int) -> None:
-        self.answered, stack = inquiry, traceback.extract_stack(self._frame())
+        self.answered, stack = inquiry, self.failed_at or traceback.extract_stack(self._frame())
         position = Position(
             "has finished the script" if self.ended else "at " + _line_of(stack),
             self.steps.count,

@@ -10,6 +10,7 @@ import faulthandler
 import os
 import threading
 import time
+import traceback
 from collections.abc import Callable
 from typing import NoReturn, TypeVar
 
@@ -124,6 +125,7 @@ class Launcher:
     def finish(self) -> int:
         """Collective."""
         self.stop.was_passed_on()
+        self.stop.ignore_signals()
         reason = next(filter(None, self.groups.world.allgather_object(self.stop.reason)), "")
         if self.drift.samples:  # the first rank may have published its last ones only just now
             with self.store.connection() as store:
@@ -150,6 +152,8 @@ class Launcher:
         except BaseException as raised:
             if os.getpid() != self.groups.world.process:  # a fork of the script has returned
                 raise
+            if threading.current_thread() is threading.main_thread():
+                self.hangs.failed_at = traceback.extract_tb(raised.__traceback__)
             self.fail(script.describe(raised, self.groups.failure), raised)
 
     def fail(self, error: LockstepError, raised: BaseException) -> NoReturn:

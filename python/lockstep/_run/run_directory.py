@@ -22,6 +22,7 @@ import torch
 from .._library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
 from .groups import Groups
 from .options import Options
+from .script import OWN_EXIT
 
 STOPPED = 75
 FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device"}
@@ -115,7 +116,8 @@ class RunDirectory:
         """Ends the job. Of the ranks that fail, the first one reports."""
         if self._becomes_reporter():
             where = f" [rank {self.rank} on {socket.gethostname()}]" if self.groups.world.place.size > 1 else ""
-            reason = f"{FAULTS.get(error.status, 'script')} error{where}: "
+            kind = "script" if error.message.startswith(OWN_EXIT) else FAULTS.get(error.status, "script")
+            reason = f"{kind} error{where}: "
             self.record(
                 status="failed",
                 exit_code=error.status,

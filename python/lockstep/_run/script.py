@@ -22,6 +22,7 @@ COMMUNICATION_TYPES = {"DistBackendError", "DistNetworkError", "DistStoreError"}
 COMMUNICATION_TEXT = re.compile(
     r"gloo/transport/|Connection closed by peer|NCCL (error|communicator)|monitoredBarrier|Socket Timeout"
 )
+OWN_EXIT = "the script exited"  # slurm/script/run.sh does not retry after this error
 USAGE_TEXT = re.compile(r"ncclInvalid(Usage|Argument)|Duplicate GPU")  # a retry would fail again
 
 
@@ -83,8 +84,8 @@ def describe(raised: BaseException, backend_failure: LockstepError | None) -> Lo
     """Only COMMUNICATION, UNFIT and a lost CUDA context make a Slurm job try again."""
     if isinstance(raised, SystemExit):
         if isinstance(raised.code, int):
-            return LockstepError(f"the script exited with status {raised.code}", "", raised.code % 256 or 1)
-        return LockstepError(f"the script exited: {raised.code}", "", 1)
+            return LockstepError(f"{OWN_EXIT} with status {raised.code}", "", raised.code % 256 or 1)
+        return LockstepError(f"{OWN_EXIT}: {raised.code}", "", 1)
     if isinstance(raised, LockstepError) and not _passed_through_script(raised):
         return raised
     # PyTorch's futures turn the backend's error into a RuntimeError.

@@ -175,6 +175,12 @@ class Stop:
         self.reason = self.reason or next((each.name for each, count in zip(SIGNALS, counts) if count), "")
         return bool(self.reason)
 
+    @staticmethod
+    def ignore_signals() -> None:
+        """The batch script repeats its signal, and Python restores the default actions while it exits."""
+        for number in signal.SIGUSR1, signal.SIGUSR2:
+            signal.signal(number, signal.SIG_IGN)
+
     def was_passed_on(self) -> bool:
         """Whether the script may be ending because of a signal. It may have handled one before the agreed step."""
         if not self.reason and self._signal() and self._has_seen_signal():
