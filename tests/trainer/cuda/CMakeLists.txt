@@ -3,7 +3,7 @@ lockstep_test(
   LABELS gpu
   UNSANITIZED changing_share_test.cpp failed_step_test.cpp graph_heads_test.cpp optimizer_test.cpp relaxed_rules_test.cpp
               stored_images_test.cpp training_test.cpp
-  LINKS lockstep::trainer lockstep_test_support)
+  LINKS lockstep::trainer lockstep_test_ops lockstep_test_support)
 if(LOCKSTEP_EMULATED_GPU)
   target_sources(test_trainer_cuda PRIVATE emulated_hardware_test.cpp)
 endif()
