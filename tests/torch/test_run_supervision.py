@@ -61,11 +61,11 @@ def test_lost_rank_is_a_communication_error(scripts):
 @pytest.mark.basic
 @BACKENDS
 def test_hang_report_names_the_absent_rank_and_each_line(scripts, backend):
-    scripts.write(DDP_SCRIPT, "step()", "while rank == 1: time.sleep(0.01)", "step()")
+    scripts.write(DDP_SCRIPT, "step()", "while rank == 1: time.sleep(0.01)", "dist.all_reduce(torch.ones(9))")
     scripts.run("--cpu-backend", backend, "--set", "run.deadline_s=4", ranks=3, status=4)
     assert re.search(rf"rank 1 on {HOST} did not arrive, after step 1, at .*train.py:\d+: while rank == 1", scripts.log)
     assert re.search(rf"ranks 0, 2 on {HOST}, after step 1, at .*train.py:\d+: ", scripts.log)
-    assert scripts.log.count("did not arrive") == 1 and ended(scripts) == ("failed", 4)
+    assert scripts.log.count("communication error") == 1 and ended(scripts) == ("failed", 4)
 
 
 def test_rank_that_holds_the_gil_is_reported_with_its_stack(scripts):
