@@ -9,6 +9,7 @@ lockstep_library(
           config/config_keys.cpp
           config/config_text.cpp
           config/options.cpp
+          config/presets.cpp
           config/setting_check.cpp
           config/setting_value.cpp
           config/yaml_text.cpp

@@ -107,12 +107,14 @@ lockstep_library(
           setup/batch_plan.cpp
           setup/compression.cpp
           setup/config_change.cpp
+          setup/convergence.cpp
           setup/duration.cpp
           setup/evaluation_settings.cpp
           setup/foreign_settings.cpp
           setup/input_paths.cpp
           setup/parts.cpp
           setup/placement.cpp
+          setup/presets.cpp
           setup/resume_policy.cpp
           setup/run_plan.cpp
           setup/schema.cpp

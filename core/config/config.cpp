@@ -5,6 +5,7 @@
 
 #include "core/config/config_text.h"
 #include "core/config/options.h"
+#include "core/config/presets.h"
 #include "core/config/setting_value.h"
 #include "core/config/yaml_text.h"
 #include "core/hash.h"
@@ -13,8 +14,6 @@
 
 namespace lockstep {
 namespace {
-
-using GivenMap = std::map<std::string, Given, std::less<>>;
 
 /// A recipe that lists 10,000 data files of 100 letters is as large.
 constexpr InputKind kConfigFile{.fault = Fault::config,
@@ -34,7 +33,7 @@ std::string with_line_feeds(std::string text) {
 
 /// Origins that a comment can state.
 bool is_kept_origin(const std::string& comment) {
-  return comment == kDefaultOrigin || comment == kAutomaticOrigin;
+  return comment == kDefaultOrigin || comment == kAutomaticOrigin || comment == kPresetOrigin;
 }
 
 /// The given values of one section, by their keys within it.
@@ -83,6 +82,7 @@ void apply_file(const std::vector<YamlLeaf>& leaves, const KnownKeys& known, Giv
 }
 
 void apply_overrides(const std::vector<std::string>& overrides, const KnownKeys& known, GivenMap& given) {
+  apply_preset_among(overrides, known, given);
   for (const std::string& assignment : overrides) {
     const std::size_t mark = assignment.rfind(" # ");
     const std::string comment = mark == std::string::npos ? "" : assignment.substr(mark + 3);
@@ -146,11 +146,12 @@ Config Config::parse(const std::string& yaml, const std::string& origin,
   config.schema_ = std::move(schema);
   const KnownKeys known(config.schema_);
   apply_file(yaml_leaves(yaml, origin), known, config.given_);
+  complete_from_preset(known, config.given_);
   apply_overrides(overrides, known, config.given_);
   config.require_all(origin);
   for (const auto& [key, given] : config.given_) {
     const KnownKey& meaning = known.at(key);
-    if (meaning.row == nullptr || given.origin == kDefaultOrigin) continue;
+    if (meaning.row == nullptr || given.origin == kDefaultOrigin || given.origin == kPresetOrigin) continue;
     const std::string selected = config.part_name(meaning.kind->kind);
     if (selected == meaning.row->name) continue;
     config.notes_.push_back(given.origin + ": '" + key + "' has no effect: the " + meaning.kind->kind +

@@ -7,6 +7,7 @@
 
 #include "core/config/config_keys.h"
 #include "core/config/options.h"
+#include "core/config/presets.h"
 #include "core/config/setting_value.h"
 #include "core/config/yaml_text.h"
 
@@ -68,12 +69,17 @@ std::string Config::resolved() const {
 std::vector<std::string> overrides_between(const std::string& from, const std::string& to) {
   std::map<std::string, std::string> before;
   for (const YamlLeaf& leaf : yaml_leaves(from, "the config")) before[leaf.path] = to_text(leaf.value);
+  const std::vector<YamlLeaf> leaves = yaml_leaves(to, "the config");
+  // Another preset would replace values that the two configs have in common.
+  const auto preset = std::ranges::find(leaves, kPresetKey, &YamlLeaf::path);
+  const bool other_preset =
+      preset != leaves.end() && preset->comment != kDefaultOrigin && before[preset->path] != to_text(preset->value);
   std::vector<std::string> overrides;
-  for (const YamlLeaf& leaf : yaml_leaves(to, "the config")) {
+  for (const YamlLeaf& leaf : leaves) {
     const std::string value = to_text(leaf.value);
     const bool is_default = leaf.comment == kDefaultOrigin;
     const auto found = before.find(leaf.path);
-    if (found == before.end() ? is_default : found->second == value) continue;
+    if (found == before.end() || (other_preset && !is_default) ? is_default : found->second == value) continue;
     overrides.push_back(leaf.path + "=" + value + (is_default ? " # " + leaf.comment : ""));
   }
   return overrides;

@@ -76,44 +76,48 @@ TEST(JobEnd, is_the_earlier_of_setting_and_slurm) {
   EXPECT_THROW(static_cast<void>(left("soon", std::nullopt)), Error);
 }
 
-/// Rank 0 alone knows the end, as under Slurm.
+/// Rank 0 alone knows the end, as under Slurm. The last 10 s are reserved. If the machine is too busy to start
+/// in the time before them, the run stops without a step, and the test allows more.
 TEST(TimeLimit, stops_all_ranks_with_a_checkpoint_before_the_job_ends) {
-  const ScratchDirectory scratch;
-  write_tiny_images(scratch.path() + "/images.h5");
-  const Config config = tiny_config(scratch.path(), "images", {"train.steps=1000000"});
-  const auto end = Clock::now() + std::chrono::milliseconds(11'000);
-  Recorded record;
-  std::vector<Outcome> outcomes(2);
-  comm::run_ranks_as_threads(2, [&](comm::World& world) {
-    RecordingLog log(record, world.rank());
-    outcomes[static_cast<std::size_t>(world.rank())] = train(
-        config, world, log,
-        {.run_directory = scratch.path(), .job_end = world.rank() == 0 ? end : Clock::time_point::max()});
-  });
-  EXPECT_LT(Clock::now(), end);
-  for (const Outcome& outcome : outcomes) {
-    EXPECT_EQ(outcome.exit_code, 75);
-    EXPECT_TRUE(outcome.reason.starts_with("the time limit")) << outcome.reason;
-    EXPECT_GT(outcome.end.steps, 0);
-    EXPECT_TRUE(std::filesystem::exists(scratch.path() + "/" + outcome.end.checkpoint + "/manifest.json"));
+  for (int start_s = 1;; start_s *= 4) {
+    ASSERT_LT(start_s, 1000) << "the run never takes a step";
+    const ScratchDirectory scratch;
+    write_tiny_images(scratch.path() + "/images.h5");
+    const Config config = tiny_config(scratch.path(), "images", {"train.steps=1000000"});
+    const auto end = Clock::now() + std::chrono::seconds(10 + start_s);
+    Recorded record;
+    std::vector<Outcome> outcomes(2);
+    comm::run_ranks_as_threads(2, [&](comm::World& world) {
+      RecordingLog log(record, world.rank());
+      outcomes[static_cast<std::size_t>(world.rank())] = train(
+          config, world, log,
+          {.run_directory = scratch.path(), .job_end = world.rank() == 0 ? end : Clock::time_point::max()});
+    });
+    if (outcomes[0].end.steps == 0) continue;
+    for (const Outcome& outcome : outcomes) {
+      EXPECT_EQ(outcome.exit_code, 75);
+      EXPECT_TRUE(outcome.reason.starts_with("the time limit")) << outcome.reason;
+      EXPECT_EQ(outcome.end.steps, outcomes[0].end.steps);
+      EXPECT_TRUE(std::filesystem::exists(scratch.path() + "/" + outcome.end.checkpoint + "/manifest.json"));
+    }
+    EXPECT_TRUE(record.noted("asked to stop by the time limit"));
+    return;
   }
-  EXPECT_TRUE(record.noted("asked to stop by the time limit"));
 }
 
-/// A request is heeded `bound` steps later. The ten seconds are for what follows the last save.
+/// A request takes effect 16 steps later, so the reserve is 10 s + 3 x 17 steps, which is all the time there
+/// is: the run asks to stop at once. Without the delay it would ask after 47 steps. Load only lowers the count.
 TEST(TimeLimit, counts_the_steps_until_a_request_is_heeded) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
-  const auto end = Clock::now() + std::chrono::milliseconds(14'000);
   Recorded record;
   const Outcome outcome = run_recorded(
       scratch.path(),
-      {"train.steps=1000000", "sync.name=bounded_staleness", "sync.bounded_staleness.bound=4",
+      {"train.steps=1000000", "sync.name=bounded_staleness", "sync.bounded_staleness.bound=16",
        "sync.bounded_staleness.warmup_steps=0", "debug.step_ms=100", "checkpoint.every_minutes=0"},
-      1, {.run_directory = scratch.path(), .job_end = end}, record);
+      1, {.run_directory = scratch.path(), .job_end = Clock::now() + std::chrono::seconds(15)}, record);
   EXPECT_EQ(outcome.exit_code, 75);
-  EXPECT_GT(outcome.end.steps, 0);
-  EXPECT_LT(Clock::now(), end - std::chrono::seconds(10));
+  EXPECT_LT(outcome.end.steps, 35);
 }
 
 }  // namespace

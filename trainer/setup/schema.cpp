@@ -15,6 +15,7 @@
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/report/sinks.h"
 #include "trainer/setup/foreign_settings.h"
+#include "trainer/setup/presets.h"
 #include "trainer/sync/registry.h"
 
 namespace lockstep::trainer {
@@ -314,7 +315,7 @@ Schema trainer_schema() {
   schema.kinds = {optimizers().schema("sgd"),        rate_shapes().schema("constant"),
                   metrics().schema("auto"),          allreduce_kind(),
                   comm::transports().schema("auto"), comm::compressors().schema("none"),
-                  synchronisers().schema("bulk"),    device_kind()};
+                  synchronisers().schema("bulk"),    preset_kind(), device_kind()};
   schema.known_elsewhere = foreign_settings();
   return schema;
 }
