@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <numbers>
 #include <numeric>
 
@@ -78,11 +79,15 @@ double student_tail(double t, double freedom) {
 }
 
 double student_limit(double freedom) {
+  thread_local std::map<double, double> known;  // a report asks for the same few values for every figure
+  if (const auto found = known.find(freedom); found != known.end() && found->first == freedom)
+    return found->second;
   double low = 1.9, high = 13;  // for endless freedom and for 1
   while (high - low > 1e-4) {
     const double middle = (low + high) / 2;
     (student_tail(middle, freedom) > 0.05 ? low : high) = middle;
   }
+  if (freedom == std::floor(freedom)) known.emplace(freedom, high);
   return high;
 }
 
