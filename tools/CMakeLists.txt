@@ -67,6 +67,7 @@ lockstep_library(
           scaling/launch/target.cpp
           scaling/machine.cpp
           scaling/plan.cpp
+          scaling/recommendation.cpp
           scaling/run_times.cpp
           scaling/script_study.cpp
           scaling/study.cpp

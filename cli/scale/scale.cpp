@@ -73,15 +73,23 @@ void describe_launcher(const ScaleRequest& request, Study& study) {
   study.separate_jobs = request.words.count("only-nodes") > 0;
 }
 
-/// Refuses points that training would refuse, before the first launch.
-void check_points(const Study& study, const cxxopts::ParseResult& words,
-                  const std::vector<std::string>& timing, const Config& config) {
-  for (const Point& point : study.points) {
+/// Records how each point synchronises, and refuses points that training would refuse.
+void resolve_points(Study& study, const cxxopts::ParseResult& words, const std::vector<std::string>& timing,
+                    const Config& config) {
+  const int most_steps = words.count("steps") > 0 ? steps_of(words) : scaling::kMostAutomaticSteps;
+  const auto config_with = [&](const std::vector<std::string>& overrides) {
     std::vector<std::string> settings = timing;
-    std::ranges::move(scaling::point_settings(config, point), std::back_inserter(settings));
-    const Config wanted = load_config(words, settings);
-    const trainer::RunPlan plan = trainer::require_plan(wanted, {.ranks = point.ranks});
-    if (point.ranks > 1) scaling::check_period(wanted, plan.sync.interval(), steps_of(words));
+    settings.insert(settings.end(), overrides.begin(), overrides.end());
+    return load_config(words, settings);
+  };
+  for (Point& point : study.points) {
+    const Config own = config_with(scaling::training_settings(point));
+    const trainer::RunPlan plan = trainer::require_plan(own, {.ranks = point.ranks});
+    if (point.ranks > 1) scaling::check_period(own, plan.sync.interval(), most_steps);
+    point.sync = {plan.sync.name, own.part_name("compress"), plan.sync.interval()};
+    if (point.sync.compressor == "none" && !own.section("compress").texts("rules").empty())
+      point.sync.compressor = "by compress.rules";
+    trainer::require_plan(config_with(scaling::point_settings(config, point)), {.ranks = point.ranks});
   }
 }
 
@@ -159,7 +167,7 @@ int run_scale(Context& context) {
   const std::vector<std::string> timing = timing_of(words);
   const Config config = load_config(words, timing), training = load_config(words);
   Study study = described(*request, config, training);
-  if (words["minutes"].as<double>() > 0) check_points(study, words, timing, config);
+  if (words["minutes"].as<double>() > 0) resolve_points(study, words, timing, config);
   const scaling::ForecastRequest forecast = parse_forecast_request(words);
   if (!forecast.ranks.empty())
     load_python_model(context, config);

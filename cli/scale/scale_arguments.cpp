@@ -83,15 +83,18 @@ void add_forecast_options(cxxopts::Options& options) {
 }
 
 void add_launch_options(cxxopts::Options& options) {
-  options.add_options()                                                                             //
-      ("repeat", "launches per configuration", cxxopts::value<int>()->default_value("5"))           //
-      ("steps", "timed steps per launch, at least 30", cxxopts::value<int>()->default_value("60"))  //
+  options.add_options()                                                                    //
+      ("repeat", "launches per configuration", cxxopts::value<int>()->default_value("5"))  //
+      ("steps", "timed steps per launch, at least 30; without it, a launch also covers two of sync.period",
+       cxxopts::value<int>()->default_value("60"))  //
       ("minutes",
        "time budget in minutes. Every configuration runs at least once, even over budget. With 0, only "
        "existing results are reported. With --submit it applies to each job, and the default is the time "
        "limit",
        cxxopts::value<double>()->default_value("4"))  //
-      ("seeds", "with train.until: trainings to the target per configuration, each with another seed",
+      ("seeds",
+       "with train.until: trainings to the target per configuration, each with another seed; a "
+       "recommendation needs 3",
        cxxopts::value<int>()->default_value("1"))                                               //
       ("timing-only", "with train.until: measure only throughput; do not train to the target")  //
       ("min-efficiency", "the report names the largest size that keeps this efficiency (default: 0.8)",

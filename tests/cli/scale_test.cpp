@@ -214,6 +214,16 @@ TEST_F(ScaleCommand, times_what_comes_behind_the_warm_up) {
   EXPECT_LT(bytes(1), 0.1 * bytes(0));
 }
 
+TEST_F(ScaleCommand, lengthens_a_launch_to_cover_two_synchronisations) {
+  run("$L scale " + file("q.yaml") +
+      " --ranks 2 --repeat 1 --sweep sync=local_sgd --set sync.period=41 --output " + file("study"));
+  const Json point = json_of(file("study/scaling.json")).at("points").at(0),
+             launch = point.at("launches").at(0);
+  EXPECT_EQ(point.at("sync").at("rule"), "local_sgd");
+  EXPECT_EQ(launch.at("steps").get<int>() + launch.at("left_out").get<int>(), 82);
+  EXPECT_PRED2(holds, text_of(file("study/scaling.md")), "rests on throughput only");
+}
+
 TEST_F(ScaleCommand, measures_recipes_that_end_by_their_evaluations) {
   run(scale(
       "--ranks 1 --repeat 1 --set eval.every_steps=5 --set train.patience=2 --set train.until.accuracy=0.5 "

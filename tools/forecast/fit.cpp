@@ -65,6 +65,26 @@ Residual residual_at(const ForecastRow& row, const PointCheck& anchor, bool same
 }  // namespace
 
 Forecaster::Forecaster(const StepLoad& load, Measurements measured, MachineOverrides overrides)
+    : Forecaster(FitOnly{}, load, std::move(measured), std::move(overrides)) {
+  if (measured_.points.size() > 1) held_out_ = PointCheck{measured_.points.back(), hold_out(load)};
+}
+
+ForecastRow Forecaster::hold_out(const StepLoad& load) const {
+  Measurements smaller = measured_;
+  smaller.points.pop_back();
+  const MeasuredPoint& largest = measured_.points.back();
+  // The measured machine, not the one that the user asks about.
+  MachineOverrides same{.ranks_per_node = ranks_on_node(largest, fitted_.ranks_per_node)};
+  if (!link_measured()) same.across = overrides_.across;
+  if (!measured_.network || measured_.network->inside.swaps.empty()) same.inside = overrides_.inside;
+  StepLoad then = load;
+  then.batch = largest.batch;
+  return Forecaster(FitOnly{}, load, std::move(smaller), std::move(same))
+      .forecast(then, Scaling::strong, largest.ranks, {.configured = true}, true)
+      .front();
+}
+
+Forecaster::Forecaster(FitOnly, const StepLoad& load, Measurements measured, MachineOverrides overrides)
     : measured_(std::move(measured)), overrides_(std::move(overrides)) {
   if (measured_.parameters > 0 && measured_.parameters != load.parameters)
     throw Error(
@@ -195,7 +215,7 @@ double Forecaster::least_step_s(const ForecastRow& row, const PointCheck& anchor
 }
 
 double Forecaster::relative_error(const MeasuredPoint& known) const {
-  double error = std::max(kLeastError, known.uncertainty);
+  double error = std::max({kLeastError, known.uncertainty, measured_.points.front().uncertainty});
   for (const PointCheck& check : checks_) error = std::max(error, std::min(1.0, std::abs(check.error())));
   return error;
 }

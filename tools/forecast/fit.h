@@ -59,6 +59,12 @@ class Forecaster {
   [[nodiscard]] std::vector<std::string> notes(const std::vector<ForecastRow>& rows) const;
 
  private:
+  /// Fits the model without hold_out().
+  struct FitOnly {};
+  Forecaster(FitOnly, const StepLoad& load, Measurements measured, MachineOverrides overrides);
+  /// The forecast of the largest measured point by a model that was fitted to the smaller ones.
+  [[nodiscard]] ForecastRow hold_out(const StepLoad& load) const;
+  [[nodiscard]] std::string check_text() const;
   void fit_network();
   void fit_compute(const StepLoad& load);
   [[nodiscard]] bool other_compute() const { return overrides_.compute_s || overrides_.node_flops; }
@@ -80,6 +86,7 @@ class Forecaster {
   MachineOverrides overrides_;
   Machine fitted_;  ///< as measured; its curve is in seconds
   std::vector<PointCheck> checks_;
+  std::optional<PointCheck> held_out_;  ///< needs two measured points
 };
 
 }  // namespace lockstep::forecast

@@ -11,22 +11,30 @@
 
 namespace lockstep::forecast {
 
-namespace {
-
-std::string check_text(const std::vector<PointCheck>& checks) {
+/// Compute time, jitter and contention come from the checked points, so only the held-out point is a test.
+std::string Forecaster::check_text() const {
+  if (checks_.empty()) return "The forecast model was not checked, because only one rank was measured.";
   const PointCheck& worst =
-      *std::ranges::max_element(checks, {}, [](const PointCheck& each) { return std::abs(each.error()); });
-  if (std::abs(worst.error()) <= scaling::kLargestModelError)
-    return fmt::format("The forecast model reproduces the measured step times to within {:.1f} %.",
-                       100 * std::abs(worst.error()));
+      *std::ranges::max_element(checks_, {}, [](const PointCheck& each) { return std::abs(each.error()); });
+  const std::string fit =
+      std::abs(worst.error()) <= scaling::kLargestModelError
+          ? fmt::format(
+                "The forecast model differs by up to {:.1f} % from the {} that it was fitted to, which does "
+                "not test its predictions.",
+                100 * std::abs(worst.error()), scaling::count_text(std::ssize(checks_), "multi-rank point"))
+          : fmt::format(
+                "The forecast model cannot explain the measurement on {} ranks: it gives {:.3g} ms per step, "
+                "but "
+                "{:.3g} ms were measured. The forecast includes the measured difference, but how it grows is "
+                "unknown, and the range may not cover it.",
+                worst.measured.ranks, 1e3 * worst.simulated.step_s, 1e3 * worst.measured.step_s);
+  if (!held_out_) return fit;
   return fmt::format(
-      "The forecast model cannot explain the measurement on {} ranks: it gives {:.3g} ms per step, but "
-      "{:.3g} ms were measured. The forecast includes the measured difference, but how it grows is unknown: "
-      "rely on the range.",
-      worst.measured.ranks, 1e3 * worst.simulated.step_s, 1e3 * worst.measured.step_s);
+      "{} In a single test without the largest size, it predicts the step time on {} ranks from at most {} "
+      "with an error of {:+.1f} %.",
+      fit, held_out_->measured.ranks,
+      scaling::ranks_text(measured_.points[measured_.points.size() - 2].ranks), 100 * held_out_->error());
 }
-
-}  // namespace
 
 std::string Forecaster::measured_text() const {
   std::vector<std::string> parts;
@@ -88,6 +96,9 @@ std::vector<std::string> Forecaster::assumptions(const std::vector<ForecastRow>&
     assumed.push_back(fmt::format("compute time grows linearly above batch size {}", most));
   if (std::ranges::max(rows, {}, &ForecastRow::ranks).ranks > largest.ranks)
     assumed.emplace_back("the file system supplies data to each rank as fast as in the measurement");
+  if (std::ranges::any_of(measured_.points,
+                          [](const MeasuredPoint& point) { return point.uncertainty == 0; }))
+    assumed.emplace_back("step times without a confidence interval are representative");
   return assumed;
 }
 
@@ -99,10 +110,7 @@ std::vector<std::string> Forecaster::notes(const std::vector<ForecastRow>& rows)
   if (std::ranges::any_of(rows, [&](const ForecastRow& row) { return uses_default_link(row); }))
     notes.push_back(fmt::format("The range covers links down to {}. Measure on two nodes, or use --link.",
                                 describe_link(comm::parse_link(kSlowLink))));
-  if (checks_.empty())
-    notes.emplace_back("The forecast model was not checked, because only one rank was measured.");
-  else
-    notes.push_back(check_text(checks_));
+  notes.push_back(check_text());
   return notes;
 }
 

@@ -33,7 +33,7 @@ std::string with_si_prefix(double value) {
 
 std::string checks_table(const std::vector<PointCheck>& checks) {
   if (checks.empty()) return "";
-  std::string text = "\n# error of the model on the measured points, before it is corrected by them\n";
+  std::string text = "\n# error of the model on the points that it was fitted to, before its correction\n";
   text += fmt::format("#{:>6} {:>14} {:>11} {:>10}\n", "ranks", "measured (ms)", "model (ms)", "error (%)");
   for (const PointCheck& each : checks)
     text += fmt::format("{:>7} {:>14.2f} {:>11.2f} {:>+10.1f}\n", each.measured.ranks,

@@ -2,9 +2,9 @@
 
 #include <algorithm>
 #include <cmath>
+#include <functional>
 #include <initializer_list>
-
-#include "trainer/report/run_files.h"
+#include <span>
 
 namespace lockstep::scaling {
 
@@ -12,50 +12,76 @@ namespace {
 
 /// Mean of what `value` finds in each launch.
 template <class Value>
-double mean(const Point& point, Value value) {
+double mean(std::span<const Launch> launches, Value value) {
   double sum = 0;
-  for (const Launch& launch : point.launches) sum += value(launch);
-  return sum / static_cast<double>(std::max<std::size_t>(1, point.launches.size()));
+  for (const Launch& launch : launches) sum += std::invoke(value, launch);
+  return sum / static_cast<double>(std::max<std::size_t>(1, launches.size()));
 }
 
 /// The same of a struct of numbers.
 template <class Parts>
-Parts mean(const Point& point, Parts Launch::*in, std::initializer_list<double Parts::*> parts) {
+Parts mean(std::span<const Launch> launches, Parts Launch::*in,
+           std::initializer_list<double Parts::*> parts) {
   Parts all;
   for (double Parts::*part : parts)
-    all.*part = mean(point, [&](const Launch& launch) { return launch.*in.*part; });
+    all.*part = mean(launches, [&](const Launch& launch) { return launch.*in.*part; });
   return all;
 }
 
-double mean_work(const Point& point) {
-  double sum = 0;
-  for (const RankWork& rank : ranks_of(point)) sum += rank.busy_ms;
-  return sum / point.ranks;
+double work_of(const Launch& launch) { return launch.traced_ms - launch.waits.all(); }
+
+/// The compute time that the samples of a rank of `point` took at the reference: in the same round, or else
+/// on average. 0 without traces.
+double expected_work(const Point& reference, const Point& point, int round) {
+  double work = 0;
+  for (const RankWork& rank : ranks_of(reference)) work += rank.busy_ms / reference.ranks;
+  const auto same = std::ranges::find(reference.launches, round, &Launch::round);
+  if (same != reference.launches.end() && same->traced_ms > 0) work = work_of(*same);
+  return work * static_cast<double>(point.batch) / point.ranks * reference.ranks /
+         static_cast<double>(reference.batch);
 }
 
-/// Adds what traces tell.
-void explain(const Point& reference, Row& row) {
-  const Point& point = *row.point;
-  if (row.apart) return;
-  row.traced_ms = mean(point, [](const Launch& launch) { return launch.traced_ms; });
-  row.least_work_ms = mean(point, [](const Launch& launch) { return launch.least_work_ms; });
-  row.waits = mean(point, &Launch::waits,
+/// Sets the means of what the traces of `launches` show.
+void add_trace_means(const Point& reference, std::span<const Launch> launches, Row& row) {
+  row.traced_ms = mean(launches, &Launch::traced_ms);
+  row.least_work_ms = mean(launches, &Launch::least_work_ms);
+  row.waits = mean(launches, &Launch::waits,
                    {&Waits::communication, &Waits::samples, &Waits::uneven_samples, &Waits::uneven_work});
-  row.phases = mean(point, &Launch::phases,
+  row.phases = mean(launches, &Launch::phases,
                     {&Phases::data, &Phases::forward, &Phases::backward, &Phases::update, &Phases::exposed,
                      &Phases::other, &Phases::encoding, &Phases::communication});
-  if (!(row.traced_ms > 0)) return;
-  const double last = row.traced_ms - row.waits.communication;
-  const double average = last - row.waits.uneven_samples - row.waits.uneven_work;
-  const double work = average - row.waits.samples;
-  row.factors = {
-      .communication = last / row.traced_ms, .load_balance = average / last, .data_supply = work / average};
-  const double before = mean_work(reference);
-  if (!(before > 0)) return;
-  const double samples = static_cast<double>(point.batch) / point.ranks;
-  const double expected = before * samples * reference.ranks / static_cast<double>(reference.batch);
-  row.factors.computation = expected / work;
-  row.extra_work_ms = work - expected;
+  row.extra_work_ms = mean(launches, [&](const Launch& launch) {
+    const double expected = expected_work(reference, *row.point, launch.round);
+    return expected > 0 && launch.traced_ms > 0 ? work_of(launch) - expected : 0;
+  });
+}
+
+Estimate mean_fraction(const std::vector<double>& fractions) {
+  Estimate fraction = report::geometric_mean(fractions);
+  if (fraction.high > 1) fraction.high = std::max(1.0, fraction.value);
+  return fraction;
+}
+
+void add_factors(const Point& reference, Row& row) {
+  const Point& point = *row.point;
+  std::vector<double> waits, communication, load_balance, data_supply, computation;
+  for (const Launch& launch : point.launches) {
+    if (!(launch.traced_ms > 0)) continue;
+    const double last = launch.traced_ms - launch.waits.communication, work = work_of(launch);
+    const double average = work + launch.waits.samples;
+    waits.push_back(point.ranks == 1 ? 0 : launch.waits.communication);
+    communication.push_back(1 - waits.back() / launch.traced_ms);
+    load_balance.push_back(average / last);
+    data_supply.push_back(work / average);
+    if (const double expected = expected_work(reference, point, launch.round); expected > 0)
+      computation.push_back(expected / work);
+  }
+  row.communication_ms = report::arithmetic_mean(waits);
+  if (row.communication_ms.low < 0) row.communication_ms.low = std::min(0.0, row.communication_ms.value);
+  row.factors = {.communication = mean_fraction(communication),
+                 .load_balance = mean_fraction(load_balance),
+                 .data_supply = mean_fraction(data_supply),
+                 .computation = report::geometric_mean(computation)};
 }
 
 /// What sending gradients costs; launches differ by noise that does not grow with it.
@@ -72,15 +98,18 @@ Estimate serial_fractions(const Estimate& speedup, double ratio) {
           report::serial_fraction(speedup.low, ratio)};
 }
 
-Row row_of(const Curve& curve, const Point& reference, const Point& point, const std::string& rule) {
+Row row_of(const Study& study, const Curve& curve, const Point& reference, const Point& point) {
   std::vector<double> steps;
   for (const Launch& launch : point.launches) steps.push_back(launch.step_ms);
   Row row{.curve = &curve, .point = &point, .reference = &point == &reference};
-  row.apart = point.ranks > 1 && sync_rule(point, rule) != "bulk";
+  row.of_script = study.script.has_value();
+  row.sync = synchronisation_of(study, point);
+  row.apart = point.ranks > 1 && row.sync.rule != "bulk";
+  row.lossy = row.apart || (point.ranks > 1 && row.sync.compressor != "none");
   row.ratio = static_cast<double>(point.ranks) / reference.ranks;
   row.step_ms = report::geometric_mean(steps);
-  row.p95_ms = mean(point, [](const Launch& launch) { return launch.p95_ms; });
-  row.mean_ms = mean(point, [](const Launch& launch) { return launch.mean_ms; });
+  row.p95_ms = mean(point.launches, &Launch::p95_ms);
+  row.mean_ms = mean(point.launches, &Launch::mean_ms);
   row.samples_per_s =
       point.batch_is_known ? 1e3 * static_cast<double>(point.batch) / row.step_ms.value : kUnknown;
   row.speedup = row.reference ? Estimate{1, 1, 1} : speedup_over(reference, point);
@@ -88,32 +117,68 @@ Row row_of(const Curve& curve, const Point& reference, const Point& point, const
   row.serial_fraction = serial_fractions(row.speedup, row.ratio);
   row.exposed_ms = exposed(point);
   if (point.flops_per_sample > 0) row.flops_per_s = point.flops_per_sample * row.samples_per_s;
-  row.other_cores = mean(point, [](const Launch& launch) { return launch.other_cores; });
-  row.idle_cores = mean(point, [](const Launch& launch) { return launch.idle_cores; });
-  explain(reference, row);
+  row.other_cores = mean(point.launches, &Launch::other_cores);
+  row.idle_cores = mean(point.launches, &Launch::idle_cores);
+  row.training = training_time(study, point, point.batch, row.step_ms.value);
+  if (row.apart) return row;
+  add_trace_means(reference, point.launches, row);
+  add_factors(reference, row);
   return row;
 }
 
-/// A mean over only the trainings that reached the target would flatter the point.
-Estimate needed_for_target(const Point& point, double TargetRun::*amount) {
-  if (point.target_runs.empty() || !std::ranges::all_of(point.target_runs, &TargetRun::reached)) return {};
+/// Empty unless all trainings reached the target: a mean over only those that did would flatter the point.
+std::vector<double> needed_for_target(const Point& point, double TargetRun::*amount) {
   std::vector<double> values;
+  if (!std::ranges::all_of(point.target_runs, &TargetRun::reached)) return values;
   for (const TargetRun& run : point.target_runs) values.push_back(run.*amount);
-  return report::geometric_mean(values);
+  return values;
 }
 
-ToTarget to_target(const Row& baseline, const Row& row) {
-  ToTarget target{.steps = needed_for_target(*row.point, &TargetRun::steps),
-                  .samples = needed_for_target(*row.point, &TargetRun::samples),
-                  .seconds = needed_for_target(*row.point, &TargetRun::seconds),
-                  .throughput = row.samples_per_s / baseline.samples_per_s};
-  target.statistical_efficiency =
-      needed_for_target(*baseline.point, &TargetRun::samples).value / target.samples.value;
-  target.speedup = needed_for_target(*baseline.point, &TargetRun::seconds).value / target.seconds.value;
-  return target;
+ToTarget to_target(const Point& baseline, const Point& point) {
+  const auto needed = [&](double TargetRun::*amount) {
+    return report::geometric_mean(needed_for_target(point, amount));
+  };
+  return {.steps = needed(&TargetRun::steps),
+          .samples = needed(&TargetRun::samples),
+          .seconds = needed(&TargetRun::seconds),
+          .throughput = speedup_over(baseline, point),
+          .statistical_efficiency = target_ratio(point, baseline, &TargetRun::samples),
+          .speedup = target_ratio(point, baseline, &TargetRun::seconds),
+          .baseline = &baseline == &point};
 }
 
 }  // namespace
+
+bool Row::missed_target() const { return !std::ranges::all_of(point->target_runs, &TargetRun::reached); }
+
+Estimate proportional(double value, const Estimate& basis) {
+  return {value, value * basis.low / basis.value, value * basis.high / basis.value};
+}
+
+Estimate inversely_proportional(double value, const Estimate& basis) {
+  return {value, value * basis.value / basis.high, value * basis.value / basis.low};
+}
+
+Estimate speedup_range(const Predicted& size) {
+  if (!(size.speedup_low > 0)) return {size.speedup};
+  return {size.speedup, size.speedup_low, size.speedup_high};
+}
+
+Estimate target_ratio(const Point& base, const Point& point, double TargetRun::*amount) {
+  const std::vector<double> before = needed_for_target(base, amount),
+                            after = needed_for_target(point, amount);
+  const Estimate ratio = report::ratio_of_means(before, after);
+  if (std::min(before.size(), after.size()) < kFewestRepeats) return {ratio.value};
+  // Seeds may well need the same number of evaluations, and then there is no variance.
+  return std::isfinite(ratio.low) && &base != &point ? ratio
+                                                     : Estimate{ratio.value, ratio.value, ratio.value};
+}
+
+Row row_of_launch(const Row& first, const Row& row, const Launch& launch) {
+  Row single = row;
+  add_trace_means(*first.point, {&launch, 1}, single);
+  return single;
+}
 
 Estimate speedup_over(const Point& reference, const Point& point) {
   std::vector<double> all;
@@ -154,20 +219,16 @@ std::vector<RankWork> ranks_of(const Point& point) {
 
 std::vector<Row> rows_of(const Study& study) {
   std::vector<Row> rows;
-  const auto settings = trainer::settings_in(study.config);
-  const auto rule = settings.find("sync.name");
-  const std::string recipe = rule == settings.end() ? "bulk" : rule->second;
   for (const Curve& curve : study.curves) {
     const Point* reference = nullptr;
     for (const std::size_t at : curve.points) {
       const Point& point = study.points[at];
       if (point.launches.empty()) continue;
       if (reference == nullptr) reference = &point;
-      Row& row = rows.emplace_back(row_of(curve, *reference, point, recipe));
-      row.of_script = study.script.has_value();
-      row.training = training_time(study, point, point.batch, row.step_ms.value);
-      row.target = to_target(
-          *std::ranges::find(rows, curve.mode, [](const Row& each) { return each.curve->mode; }), row);
+      Row& row = rows.emplace_back(row_of(study, curve, *reference, point));
+      const auto baseline =
+          std::ranges::find(rows, curve.mode, [](const Row& each) { return each.curve->mode; });
+      row.target = to_target(*baseline->point, point);
     }
   }
   return rows;

@@ -13,17 +13,23 @@
 
 namespace lockstep::scaling {
 
-/// Factors below this threshold are flagged.
+/// The launches or trainings that a confidence interval needs.
+inline constexpr std::size_t kFewestRepeats = 3;
+/// Factors whose whole interval is below this threshold are flagged.
 inline constexpr double kGoodEfficiency = 0.8;
 
-/// Each is between 0 and 1, except that cache effects can raise computation above 1. NaN without traces.
+/// From the traced steps of each launch. Each is between 0 and 1, except that cache effects can raise
+/// computation above 1. Unknown without traces.
 struct Factors {
-  double communication = kUnknown;  ///< time until the last rank reaches the all-reduce / step time
-  double load_balance = kUnknown;   ///< mean arrival time at the all-reduce / latest arrival time
-  double data_supply = kUnknown;    ///< mean compute time / mean arrival time
-  double computation = kUnknown;    ///< compute time per sample at the reference / at this point
-  [[nodiscard]] double parallel() const { return load_balance * communication * data_supply; }
-  [[nodiscard]] double global() const { return parallel() * computation; }
+  Estimate communication;  ///< time until the last rank reaches the all-reduce / step time; 1 on one rank
+  Estimate load_balance;   ///< mean arrival time at the all-reduce / latest arrival time
+  Estimate data_supply;    ///< mean compute time / mean arrival time
+  Estimate computation;    ///< compute time per sample at the reference / at this point
+  [[nodiscard]] double parallel() const {
+    return load_balance.value * communication.value * data_supply.value;
+  }
+  /// Not the efficiency of a row: it comes from other steps, and includes the losses of the reference.
+  [[nodiscard]] double global() const { return parallel() * computation.value; }
 };
 
 /// The config's whole training at a given step time, without start-up, evaluation and checkpoints.
@@ -37,9 +43,10 @@ struct TrainingTime {
 struct ToTarget {
   Estimate steps, samples, seconds;
   /// The next three compare with the *baseline*, the first row of the same mode.
-  double throughput = kUnknown;
-  double statistical_efficiency = kUnknown;  ///< samples of the baseline / samples
-  double speedup = kUnknown;                 ///< seconds of the baseline / seconds
+  Estimate throughput;
+  Estimate statistical_efficiency;  ///< samples of the baseline / samples
+  Estimate speedup;                 ///< seconds of the baseline / seconds
+  bool baseline = false;
 };
 
 struct Row {
@@ -50,6 +57,8 @@ struct Row {
   /// Ranks do not finish each step together (any synchronisation rule except `bulk`), so traces yield no wait
   /// times or efficiency factors.
   bool apart = false;
+  bool lossy = false;  ///< a compressor or relaxed rule may slow convergence
+  Synchronisation sync;
   double ratio = 1;           ///< ranks / ranks of the reference
   Estimate step_ms;           ///< over launches
   double p95_ms = 0;          ///< mean over launches
@@ -63,14 +72,24 @@ struct Row {
   TrainingTime training;
   ToTarget target;
   Factors factors;
-  Waits waits;  ///< this and the following fields are means over launches
+  Estimate communication_ms;  ///< Waits::communication; 0 on one rank, which waits only for its own threads
+  Waits waits;                ///< this and the following fields are means over launches
   Phases phases;
   double traced_ms = 0;
   double least_work_ms = 0;
   double other_cores = 0, idle_cores = 0;  ///< see Launch
   double extra_work_ms =
       0;  ///< extra compute time of the average rank over the same samples at the reference
+
+  /// Whether any training ended without reaching the target.
+  [[nodiscard]] bool missed_target() const;
 };
+
+/// `value` with the interval that follows if it is proportional, or inversely proportional, to `basis`.
+[[nodiscard]] Estimate proportional(double value, const Estimate& basis);
+[[nodiscard]] Estimate inversely_proportional(double value, const Estimate& basis);
+/// The speed-up of a forecast with its range, if it has one.
+[[nodiscard]] Estimate speedup_range(const Predicted& size);
 
 /// One row per point with launches, curve by curve. The rows point into `study`. The first measured point of
 /// a curve is its reference.
@@ -82,6 +101,11 @@ struct Row {
 
 /// The throughput of `point` relative to `reference`, in the rounds that have both.
 [[nodiscard]] Estimate speedup_over(const Point& reference, const Point& point);
+/// The `amount` that `point` needed to reach the target, relative to `base`. Unknown if either missed it, and
+/// without an interval unless both have three trainings.
+[[nodiscard]] Estimate target_ratio(const Point& base, const Point& point, double TargetRun::*amount);
+/// The row of a study that had measured only this launch of the point; `first` is the reference of `row`.
+[[nodiscard]] Row row_of_launch(const Row& first, const Row& row, const Launch& launch);
 /// Means over the launches; empty: nothing was traced.
 [[nodiscard]] std::vector<RankWork> ranks_of(const Point& point);
 

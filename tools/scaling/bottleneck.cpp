@@ -4,7 +4,7 @@
 
 #include <algorithm>
 #include <array>
-#include <cmath>
+#include <utility>
 
 #include "tools/scaling/tables.h"
 
@@ -96,7 +96,7 @@ std::string small_batch(const Row& row, double cost) {
 
 std::string slow_sums(const Row& row) {
   std::string text = "slow communication. The all-reduce wait is " + part_text(row, row.waits.communication);
-  if (std::isfinite(row.exposed_ms.value))
+  if (row.exposed_ms.low > 0)
     text += ". Steps that send no gradients are " + estimate_text(row.exposed_ms) +
             " ms shorter; that differs from the wait because they still synchronise, and because overlapped "
             "communication slows computation";
@@ -105,7 +105,8 @@ std::string slow_sums(const Row& row) {
   return text +
          ". Measure the network with `lockstep doctor`. Try larger batches, other all-reduce algorithms "
          "(--sweep allreduce.name=ring,halving_doubling), gradient compression (compress.name=int8) or less "
-         "frequent synchronisation (sync.name=local_sgd).";
+         "frequent synchronisation (sync.name=local_sgd). The last two can slow convergence, so compare "
+         "them with a target (train.until).";
 }
 
 /// One rank sends nothing: what it waits for are its own threads.
@@ -117,9 +118,9 @@ std::string few_cores(const Row& row) {
 }
 
 std::string slow_work(const Row& first, const Row& row) {
-  const std::string cost =
-      fmt::format("Each rank takes {:.3g} ms longer to compute its samples than on {} (+{:.0f} %)",
-                  row.extra_work_ms, ranks_text(first.point->ranks), 100 * (1 / row.factors.computation - 1));
+  const std::string cost = fmt::format(
+      "Each rank takes {:.3g} ms longer to compute its samples than on {} (+{:.0f} %)", row.extra_work_ms,
+      ranks_text(first.point->ranks), 100 * row.extra_work_ms / (work_ms(row) - row.extra_work_ms));
   if (crowded(row)) return other_programs(row, cost);
   if (samples_a_rank(row) < samples_a_rank(first))
     return fmt::format(
@@ -130,29 +131,51 @@ std::string slow_work(const Row& first, const Row& row) {
          ". Try fewer ranks per node, or bind each rank to its own cores.";
 }
 
-}  // namespace
+enum class Overhead { loader, uneven_loading, slow_rank, all_reduce, computation, none };
 
-std::string describe_bottleneck(const Row& first, const Row& row) {
-  const std::string where =
-      fmt::format("{} ({} scaling): ", ranks_text(row.point->ranks), mode_name(row.curve->mode));
-  if (!(row.traced_ms > 0))
-    return "Cannot identify the bottleneck on " + where +
-           "the launches wrote no traces of synchronous steps.";
+/// The largest overhead and its time per step.
+std::pair<Overhead, double> largest_overhead(const Row& first, const Row& row) {
   // The work that the quickest rank has, all have.
   const double common = row.extra_work_ms - (work_ms(row) - row.least_work_ms);
   const std::array costs = {row.waits.samples, row.waits.uneven_samples, lateness_ms(row),
                             row.waits.communication, common};
   const auto most = std::ranges::max_element(costs);
-  if (*most < kWorthwhile * row.traced_ms)
-    return "No bottleneck on " + where + "the largest overhead is " + part_text(row, *most) + ".";
-  const std::string start = "Likely bottleneck on " + where;
-  const auto cause = most - costs.begin();
-  if (cause == 0 || starved(first, row)) return start + slow_loader(row);
-  if (cause == 1) return start + uneven_samples(row);
-  if (*most < kFixedCostMs && work_ms(row) < kShortWorkMs) return start + small_batch(row, *most);
-  if (cause == 2) return start + slow_rank(row);
-  if (cause == 3) return start + (row.point->ranks == 1 ? few_cores(row) : slow_sums(row));
-  return start + slow_work(first, row);
+  if (*most < kWorthwhile * row.traced_ms) return {Overhead::none, *most};
+  return {starved(first, row) ? Overhead::loader : static_cast<Overhead>(most - costs.begin()), *most};
+}
+
+std::string overhead_text(const Row& first, const Row& row, Overhead cause, double ms) {
+  if (cause == Overhead::none) return "the largest overhead is " + part_text(row, ms) + ".";
+  if (cause == Overhead::loader) return slow_loader(row);
+  if (cause == Overhead::uneven_loading) return uneven_samples(row);
+  if (ms < kFixedCostMs && work_ms(row) < kShortWorkMs) return small_batch(row, ms);
+  if (cause == Overhead::slow_rank) return slow_rank(row);
+  if (cause == Overhead::all_reduce) return row.point->ranks == 1 ? few_cores(row) : slow_sums(row);
+  return slow_work(first, row);
+}
+
+/// A diagnosis comes from means over the launches, which one disturbed launch can decide.
+std::string agreement_text(const Row& first, const Row& row, Overhead cause) {
+  const std::vector<Launch>& launches = row.point->launches;
+  if (launches.size() == 1) return " This rests on the traces of a single launch.";
+  const auto agreeing = std::ranges::count_if(launches, [&](const Launch& launch) {
+    return largest_overhead(first, row_of_launch(first, row, launch)).first == cause;
+  });
+  return fmt::format(" {} of {} launches show this{}.", agreeing, launches.size(),
+                     agreeing < std::ssize(launches) ? ", so it is uncertain" : "");
+}
+
+}  // namespace
+
+std::string describe_bottleneck(const Row& first, const Row& row) {
+  const std::string where = fmt::format("{} ({} scaling{}): ", ranks_text(row.point->ranks),
+                                        mode_name(row.curve->mode), settings_text(row.point->settings, ", "));
+  if (!(row.traced_ms > 0))
+    return "Cannot identify the bottleneck on " + where +
+           "the launches wrote no traces of synchronous steps.";
+  const auto [cause, ms] = largest_overhead(first, row);
+  return (cause == Overhead::none ? "No bottleneck on " : "Likely bottleneck on ") + where +
+         overhead_text(first, row, cause, ms) + agreement_text(first, row, cause);
 }
 
 }  // namespace lockstep::scaling

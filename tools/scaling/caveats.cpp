@@ -89,6 +89,20 @@ void add_missing_points(const Study& study, std::vector<std::string>& caveats) {
   if (!missing.empty()) caveats.push_back(fmt::format("Not measured: {}.", fmt::join(missing, "; ")));
 }
 
+/// Traces have few steps and an overhead of their own, so a wait in them can exceed the whole timed step.
+void add_unlike_traces(const Study& study, std::vector<std::string>& caveats) {
+  constexpr double kUnlike = 1.25;
+  std::set<int> sizes;
+  for (const Row& row : rows_of(study))
+    if (row.traced_ms > 0 && std::abs(std::log(row.traced_ms / row.step_ms.value)) > std::log(kUnlike))
+      sizes.insert(row.point->ranks);
+  if (sizes.empty()) return;
+  caveats.push_back(
+      fmt::format("Traced and timed steps differ by more than 25 % (ranks: {}). There, comm ms, the "
+                  "breakdown and the factors describe only the traced steps.",
+                  fmt::join(sizes, ", ")));
+}
+
 void add_disturbances(const Study& study, std::vector<std::string>& caveats) {
   std::vector<std::vector<double>> series;
   std::vector<double> others;
@@ -101,16 +115,16 @@ void add_disturbances(const Study& study, std::vector<std::string>& caveats) {
   }
   if (const double cores = report::arithmetic_mean(others).value; cores > kFewCores)
     caveats.push_back(
-        fmt::format("Other programs kept {:.1f} cores of the machine busy between launches, which slowed the "
-                    "measured runs.",
+        fmt::format("Other programs kept {:.1f} cores of the machine busy between launches, which may have "
+                    "slowed the measured runs.",
                     cores));
   const bool apart = spans_invocations(study);
   if (const report::Drift change = report::drift(series);
       change.chance < 0.05 && std::abs(change.change) > 0.05)
-    caveats.push_back(
-        fmt::format("The machine became {:.0f} % {} during the study.{}", 100 * std::abs(change.change),
-                    change.change > 0 ? "slower" : "faster",
-                    apart ? "" : " Speed-ups compare neighbouring launches, so they remain valid."));
+    caveats.push_back(fmt::format(
+        "The machine became {:.0f} % {} during the study.{}", 100 * std::abs(change.change),
+        change.change > 0 ? "slower" : "faster",
+        apart ? "" : " Speed-ups compare neighbouring launches, which limits the effect on them."));
   if (!apart) return;
   caveats.emplace_back(study.separate_jobs
                            ? "Each node count was measured in its own Slurm job. The confidence intervals do "
@@ -120,6 +134,23 @@ void add_disturbances(const Study& study, std::vector<std::string>& caveats) {
 }
 
 }  // namespace
+
+std::string unrepeated_text(const Study& study) {
+  std::vector<std::string> names;
+  bool all = true;
+  for (const std::size_t at : wanted_points(study)) {
+    const Point& point = study.points[at];
+    all = all && point.launches.size() < kFewestRepeats;
+    if (!point.launches.empty() && point.launches.size() < kFewestRepeats)
+      names.push_back(ranks_text(point.ranks) + batch_text(point, ", batch ") +
+                      settings_text(point.settings, ", "));
+  }
+  if (names.empty()) return "";
+  if (all)
+    return "No point has three launches, so the uncertainty of the step times and their ratios is unknown.";
+  return fmt::format("Fewer than three launches, so the uncertainty of their figures is unknown: {}.",
+                     fmt::join(names, "; "));
+}
 
 bool spans_invocations(const Study& study) {
   std::map<int, int> calls;  // by round
@@ -142,6 +173,8 @@ std::vector<std::string> disclosures_of(const Study& study) {
 std::vector<std::string> caveats_of(const Study& study) {
   std::vector<std::string> caveats = script_caveats(study);
   add_missing_points(study, caveats);
+  if (const std::string text = unrepeated_text(study); !text.empty()) caveats.push_back(text);
+  add_unlike_traces(study, caveats);
   add_disturbances(study, caveats);
   for (const std::string& note : study.notes)
     if (!notes_shared_cores(note)) caveats.push_back(note);

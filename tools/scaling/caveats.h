@@ -15,6 +15,9 @@ namespace lockstep::scaling {
 /// Weaker limits: missing points, drift, background load, and the notes of the study.
 [[nodiscard]] std::vector<std::string> caveats_of(const Study& study);
 
+/// Names the points whose figures have no confidence interval; empty if there are none.
+[[nodiscard]] std::string unrepeated_text(const Study& study);
+
 /// Whether launches that are compared with each other come from different invocations of `lockstep scale`.
 [[nodiscard]] bool spans_invocations(const Study& study);
 

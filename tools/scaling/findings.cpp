@@ -1,16 +1,18 @@
 #include "tools/scaling/findings.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
 #include <cmath>
 #include <iterator>
-#include <set>
+#include <utility>
 
 #include "tools/scaling/bottleneck.h"
 #include "tools/scaling/caveats.h"
 #include "tools/scaling/forecast_text.h"
 #include "tools/scaling/plan.h"
+#include "tools/scaling/recommendation.h"
 #include "tools/scaling/tables.h"
 
 namespace lockstep::scaling {
@@ -23,29 +25,13 @@ std::string curve_name(const Curve& curve) {
 }
 
 std::string verdict(const Row& first, const Row& last) {
-  return fmt::format("{}: {} ranks reach {} times the throughput of {}; efficiency {}.",
+  if (std::isnan(last.speedup.value))
+    return fmt::format("{}: {} and {} were not measured in the same round.", curve_name(*last.curve),
+                       ranks_text(first.point->ranks), ranks_text(last.point->ranks));
+  return fmt::format("{}: {} ranks reach {} times the throughput of {}; efficiency {}{}.",
                      curve_name(*last.curve), last.point->ranks, estimate_text(last.speedup),
-                     ranks_text(first.point->ranks), estimate_text(last.efficiency));
-}
-
-/// Of the settings that were swept: the best one at the largest number of ranks.
-std::string best_setting(const std::vector<const Row*>& last) {
-  const Row& base = *last.front();
-  const Row& best = **std::ranges::min_element(last, {}, [](const Row* row) { return row->step_ms.value; });
-  const std::string where =
-      fmt::format("at {} ranks ({} scaling)", base.point->ranks, mode_name(base.curve->mode));
-  if (&best == &base)
-    return fmt::format("None of the {} settings is faster than {} {}.", last.size(),
-                       settings_text(base.curve->settings), where);
-  const Estimate faster = speedup_over(*base.point, *best.point);
-  const std::string both =
-      settings_text(best.curve->settings) + " and " + settings_text(base.curve->settings);
-  if (!(faster.low > 1))
-    return fmt::format("{} do not differ significantly {}; more launches may show a difference.", both,
-                       where);
-  return fmt::format("Best of {} settings {}: {}, {} times as fast as {}.", last.size(), where,
-                     settings_text(best.curve->settings), estimate_text(faster),
-                     settings_text(base.curve->settings));
+                     ranks_text(first.point->ranks), estimate_text(last.efficiency),
+                     std::isnan(last.speedup.low) ? ", without a confidence interval" : "");
 }
 
 /// The rows of a mode at its largest number of ranks, a curve each.
@@ -59,80 +45,80 @@ std::vector<const Row*> largest(const std::vector<Row>& rows, Mode mode) {
   return last;
 }
 
-/// The last row of the curve of `first` up to which the efficiency stays at or above `least`.
+/// Which sizes of the curve of `first` keep the efficiency `least`, which miss it, and which are undecided.
 std::string efficient_size(const std::vector<Row>& rows, const Row& first, double least) {
-  const Row* kept = &first;
-  const Row* const end = rows.data() + rows.size();
-  while (kept + 1 != end && kept[1].curve == first.curve && kept[1].efficiency.value >= least) ++kept;
-  const bool all = kept + 1 == end || kept[1].curve != first.curve;
-  if (kept == &first)
-    return fmt::format(" The efficiency is below {:g} already with {}.", least, size_text(*kept[1].point));
-  return fmt::format(" The efficiency is at least {:g} up to {}{}.", least, size_text(*kept->point),
-                     all ? ", the largest size measured" : "");
+  const Row *kept = nullptr, *next = nullptr;  // the end of the sizes that all keep it, and the one after
+  std::vector<int> above, below, undecided;    // from `next` on
+  for (const Row& row : rows) {
+    if (row.curve != first.curve || row.reference) continue;
+    const bool keeps = row.efficiency.low >= least;
+    if (keeps && next == nullptr) {
+      kept = &row;
+      continue;
+    }
+    if (next == nullptr) next = &row;
+    (keeps ? above : row.efficiency.high < least ? below : undecided).push_back(row.point->ranks);
+  }
+  std::string text;
+  if (kept != nullptr)
+    text = fmt::format(" The efficiency is at least {:g} up to {}{}.", least, size_text(*kept->point),
+                       next == nullptr ? ", the largest size measured" : "");
+  else if (next != nullptr && above.empty() && undecided.empty())
+    return fmt::format(" The efficiency is below {:g} already with {}.", least, size_text(*next->point));
+  if (!undecided.empty())
+    text += fmt::format(" The measurements do not show whether the efficiency reaches {:g} with {} ranks.",
+                        least, fmt::join(undecided, " or "));
+  if (!above.empty())
+    text += fmt::format(" It is at least {:g} with {} ranks.", least, fmt::join(above, " and "));
+  if (!below.empty())
+    text += fmt::format(" It is below {:g} with {} ranks.", least, fmt::join(below, " and "));
+  return text;
 }
 
-/// The same for the forecast sizes, relative to the measured reference `first`. Empty if a measured size
-/// misses the limit or the forecast model does not explain the measurements.
+/// The same for the forecast sizes, relative to the measured reference `first`. Empty unless all measured
+/// sizes keep the limit, and the forecast model explains at least two of them.
 std::string efficient_forecast(const Study& study, const std::vector<Row>& rows, const Row& first) {
-  int measured = 0;
+  int measured = 0, explained = 0;
   for (const Row& row : rows) {
     if (row.curve != first.curve) continue;
-    if (!row.reference && row.efficiency.value < study.min_efficiency) return "";
+    if (!row.reference && !(row.efficiency.low >= study.min_efficiency)) return "";
     measured = row.point->ranks;
   }
-  for (const CheckedPoint& check : study.outlook.checks)
-    if (check.mode == first.curve->mode &&
-        std::abs(check.model_ms / check.measured_ms - 1) > kLargestModelError)
-      return "";
+  for (const CheckedPoint& check : study.outlook.checks) {
+    if (check.mode != first.curve->mode) continue;
+    if (std::abs(check.model_ms / check.measured_ms - 1) > kLargestModelError) return "";
+    ++explained;
+  }
   const Predicted* kept = nullptr;
   for (const Predicted& size : study.outlook.points) {
-    if (size.mode != first.curve->mode) continue;
+    if (size.mode != first.curve->mode || size.ranks <= measured) continue;
     const double per_rank = 1e3 * static_cast<double>(size.batch) / size.step_ms / size.ranks;
-    if (per_rank * first.point->ranks / first.samples_per_s < study.min_efficiency) break;
+    const Estimate efficiency =
+        proportional(per_rank * first.point->ranks / first.samples_per_s, speedup_range(size));
+    if (!(efficiency.low >= study.min_efficiency) || size.ranks > kFarExtrapolation * measured) break;
     kept = &size;
   }
-  if (kept == nullptr || kept->ranks <= measured) return "";
-  return fmt::format(" The largest forecast size that keeps {:g} is {}.", study.min_efficiency,
+  if (kept == nullptr || explained < 2) return "";
+  return fmt::format(" The whole range of the forecast keeps {:g} up to {}.", study.min_efficiency,
                      ranks_text(kept->ranks));
 }
 
 std::string cost_finding(const Row& row) {
   std::string text;
-  if (std::isfinite(row.flops_per_s)) text = "sustains " + flops_text(row.flops_per_s);
+  if (std::isfinite(row.flops_per_s))
+    text = "sustains " + flops_range_text(inversely_proportional(row.flops_per_s, row.step_ms));
   if (std::isfinite(row.training.seconds)) {
     text += fmt::format("{}would take {} for its {:.0f} steps", text.empty() ? "" : " and ",
-                        time_text(row.training.seconds), row.training.steps);
+                        time_range_text(proportional(row.training.seconds, row.step_ms)), row.training.steps);
     if (row.point->nodes > 0)
-      text += ", or " + amount_text(row.training.hours_on(row.point->nodes)) + " node-hours";
+      text += ", or " +
+              amount_range_text(proportional(row.training.hours_on(row.point->nodes), row.step_ms)) +
+              " node-hours";
   }
   if (text.empty()) return text;
-  return fmt::format("With {} ({} scaling{}), the training {}.", size_text(*row.point),
-                     mode_name(row.curve->mode), settings_text(row.curve->settings, ", "), text);
-}
-
-void add_target_findings(const Study& study, const std::vector<Row>& rows,
-                         std::vector<std::string>& findings) {
-  const Row* fastest = nullptr;
-  std::set<const Point*> trained, missed;
-  for (const Row& row : rows) {
-    if (row.point->target_runs.empty()) continue;
-    trained.insert(row.point);
-    if (!std::isfinite(row.target.seconds.value))
-      missed.insert(row.point);
-    else if (fastest == nullptr || row.target.seconds.value < fastest->target.seconds.value)
-      fastest = &row;
-  }
-  if (fastest != nullptr) {
-    const std::string settings = settings_text(fastest->point->settings);
-    findings.push_back(fmt::format(
-        "The target ({}) was reached soonest with {} and batch size {}{}: in {} and {:.0f} steps.",
-        study.target, size_text(*fastest->point), fastest->point->batch,
-        settings.empty() ? "" : " (" + settings + ")", time_text(fastest->target.seconds.value),
-        fastest->target.steps.value));
-  }
-  if (!missed.empty())
-    findings.push_back(fmt::format("{} of {} configurations did not reach the target ({}) in every training.",
-                                   missed.size(), trained.size(), study.target));
+  return fmt::format("With {} ({} scaling{}), the training {}.{}", size_text(*row.point),
+                     mode_name(row.curve->mode), settings_text(row.point->settings, ", "), text,
+                     row.missed_target() ? " This configuration missed the target." : "");
 }
 
 void add_outliers(const Study& study, std::vector<std::string>& advice) {
@@ -157,14 +143,16 @@ const Row& reference_of(const std::vector<Row>& rows, const Row& row) {
   return *std::ranges::find(rows, row.curve, &Row::curve);
 }
 
+/// One that missed the target only if all did.
 const Row& fastest_of(const std::vector<const Row*>& rows) {
-  return **std::ranges::min_element(rows, {}, [](const Row* row) { return row->step_ms.value; });
+  return **std::ranges::min_element(
+      rows, {}, [](const Row* row) { return std::pair(row->missed_target(), row->step_ms.value); });
 }
 
 }  // namespace
 
 std::vector<std::string> findings_of(const Study& study, const std::vector<Row>& rows) {
-  std::vector<std::string> findings;
+  std::vector<std::string> findings = target_findings(study, rows);
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const std::vector<const Row*> last = largest(rows, mode);
     if (last.empty()) continue;
@@ -173,10 +161,12 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
         findings.push_back(
             verdict(first, *row) + efficient_size(rows, first, study.min_efficiency) +
             (&first == forecast_reference(rows, mode) ? efficient_forecast(study, rows, first) : ""));
-    if (last.size() > 1) findings.push_back(best_setting(last));
-    if (const std::string cost = cost_finding(fastest_of(last)); !cost.empty()) findings.push_back(cost);
+    findings.push_back(throughput_finding(study, last));
+    findings.push_back(cost_finding(fastest_of(last)));
   }
-  add_target_findings(study, rows, findings);
+  std::erase(findings, "");
+  std::ranges::move(forecast_findings(study.outlook, rows), std::back_inserter(findings));
+  std::ranges::move(caveats_of(study), std::back_inserter(findings));
   return findings;
 }
 

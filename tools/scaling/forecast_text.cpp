@@ -23,11 +23,15 @@ std::string limit_of(const Predicted& point) {
       {point.unexplained_ms, "Measured overhead that the model does not explain"}};
   const auto& [most, cause] =
       *std::ranges::max_element(losses, {}, [](const auto& loss) { return loss.first; });
-  if (most < kFelt * point.step_ms && point.efficiency() > 1 - 2 * kFelt)
-    return point.default_link ? "The bottleneck is unknown, because the network was not measured"
-                              : "No bottleneck is expected";
-  return fmt::format("{} would be the bottleneck: {} ms of a {} ms step ({:.0f} %)", cause,
-                     estimate_text({most}), estimate_text({point.step_ms}), 100 * most / point.step_ms);
+  if (most < kFelt * point.step_ms && point.efficiency() > 1 - 2 * kFelt) {
+    if (point.default_link) return "The bottleneck is unknown, because the network was not measured";
+    return speedup_range(point).low < kGoodEfficiency * point.ranks
+               ? "The model shows no bottleneck, but its range does not rule one out"
+               : "No bottleneck is expected";
+  }
+  return fmt::format("{} would be the bottleneck in the model{}: {} ms of a {} ms step ({:.0f} %)", cause,
+                     point.default_link ? ", whose network was not measured" : "", estimate_text({most}),
+                     estimate_text({point.step_ms}), 100 * most / point.step_ms);
 }
 
 /// The speed-up over `divisor` with `digits` decimals, and its range if known.
@@ -53,17 +57,19 @@ std::vector<Table> forecast_tables(const StudyForecast& outlook) {
   for (const Predicted& point : outlook.points)
     table.rows.push_back({mode_name(point.mode), point.nodes > 0 ? std::to_string(point.nodes) : "-",
                           fmt::format("{}", point.ranks), fmt::format("{}", point.batch),
-                          estimate_text({point.step_ms}),
-                          fmt::format("{:.0f}", 1e3 * static_cast<double>(point.batch) / point.step_ms),
+                          estimate_text(inversely_proportional(point.step_ms, speedup_range(point))),
+                          samples_per_s_text(proportional(
+                              1e3 * static_cast<double>(point.batch) / point.step_ms, speedup_range(point))),
                           speedup_range_text(point, 1, 1), speedup_range_text(point, point.ranks, 2),
                           estimate_text({point.step_ms - point.compute_ms}), point.schedule});
-  Table checks{.title = "Error of the forecast model on the measured points, before it is corrected by them",
-               .headers = {"scaling", "ranks", "measured step ms", "model step ms", "error %"}};
+  Table checks{
+      .title = "Error of the forecast model on the points that it was fitted to, before its correction",
+      .headers = {"scaling", "ranks", "measured step ms", "model step ms", "error %"}};
   for (const CheckedPoint& each : outlook.checks)
     checks.rows.push_back({mode_name(each.mode), std::to_string(each.ranks),
                            estimate_text({each.measured_ms}), estimate_text({each.model_ms}),
                            fmt::format("{:+.1f}", 100 * (each.model_ms / each.measured_ms - 1))});
-  Table others{.title = "Expected effect of other settings at the largest number of ranks",
+  Table others{.title = "Simulated effect of other settings at the largest number of ranks, without a range",
                .headers = {"setting", "scaling", "relative throughput"}};
   for (const Alternative& each : outlook.alternatives)
     others.rows.push_back({each.settings, mode_name(each.mode), fmt::format("{:.2f}", each.gain)});
@@ -71,13 +77,29 @@ std::vector<Table> forecast_tables(const StudyForecast& outlook) {
   return {table, checks, others};
 }
 
-std::vector<std::string> forecast_findings(const StudyForecast& outlook) {
+std::string forecast_reach(const StudyForecast& outlook, const std::vector<Row>& rows, Mode mode) {
+  const Predicted* const last = last_predicted(outlook, mode);
+  const Row* const first = forecast_reference(rows, mode);
+  if (last == nullptr || first == nullptr) return "";
+  int sizes = 0, ranks = 0;
+  for (const Row& row : rows) {
+    if (row.curve != first->curve) continue;
+    ++sizes;
+    ranks = row.point->ranks;
+  }
+  return extrapolation_text(sizes, ranks, last->ranks);
+}
+
+std::vector<std::string> forecast_findings(const StudyForecast& outlook, const std::vector<Row>& rows) {
   std::vector<std::string> words = outlook.notes;
-  for (const Mode mode : {Mode::strong, Mode::weak})
-    if (const Predicted* last = last_predicted(outlook, mode))
-      words.push_back(fmt::format("Forecast for {} ranks ({} scaling): efficiency {} relative to 1 rank. {}.",
-                                  last->ranks, mode_name(mode), speedup_range_text(*last, last->ranks, 2),
-                                  limit_of(*last)));
+  for (const Mode mode : {Mode::strong, Mode::weak}) {
+    const Predicted* const last = last_predicted(outlook, mode);
+    if (last == nullptr) continue;
+    const std::string reach = forecast_reach(outlook, rows, mode);
+    words.push_back(fmt::format("Forecast for {} ranks ({} scaling): efficiency {} relative to 1 rank. {}.{}",
+                                last->ranks, mode_name(mode), speedup_range_text(*last, last->ranks, 2),
+                                limit_of(*last), reach.empty() ? "" : " " + reach));
+  }
   return words;
 }
 
@@ -92,9 +114,11 @@ std::vector<std::string> forecast_advice(const StudyForecast& outlook) {
         best->gain < kWorthTrying
             ? fmt::format("No setting is expected to gain 5 % or more {}; the best of {} is {}.", where,
                           std::ranges::count(outlook.alternatives, mode, &Alternative::mode), best->settings)
-            : fmt::format("The setting expected to help most {} is {}: {:.2f} times the throughput. Check "
-                          "its effect on convergence.",
-                          where, best->settings, best->gain));
+            : fmt::format(
+                  "The setting expected to help most {} is {}: {:.2f} times the throughput. This rests "
+                  "on simulated throughput only. Measure it, with a target such as --set "
+                  "train.until.loss=VALUE to include its effect on convergence.",
+                  where, best->settings, best->gain));
   }
   return advice;
 }

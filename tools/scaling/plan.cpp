@@ -27,7 +27,7 @@ std::vector<std::string> compute_settings(std::vector<std::string> settings) {
   std::erase_if(settings, [](const std::string& setting) {
     const std::string section = setting.substr(0, setting.find_first_of(".="));
     return section == "allreduce" || section == "compress" || section == "exchange" || section == "sync" ||
-           section == "transport";
+           section == "transport" || section == "preset";
   });
   return settings;
 }
@@ -61,10 +61,13 @@ void take_launches(const Study& before, Study& study) {
   for (const Point& old : before.points) {
     const auto same =
         std::ranges::find_if(study.points, [&](const Point& each) { return each.same_as(old); });
-    if (same == study.points.end())
+    if (same == study.points.end()) {
       study.points.push_back(old);
-    else
-      *same = old;
+      continue;
+    }
+    const Synchronisation planned = same->sync;
+    *same = old;
+    if (!planned.rule.empty()) same->sync = planned;
   }
 }
 
@@ -116,10 +119,19 @@ std::vector<std::string> training_settings(const Point& point) {
   return settings;
 }
 
+int timed_steps(const Point& point, int steps) {
+  return point.ranks == 1 ? steps : std::max(steps, static_cast<int>(2 * point.sync.interval));
+}
+
 std::vector<std::string> point_settings(const Config& config, const Point& point) {
   std::vector<std::string> settings = training_settings(point);
-  if (point.ranks == 1 || sync_rule(point, config.part_name("sync")) != "bulk") return settings;
-  const std::int64_t steps = config.section("train").integer("steps");
+  if (point.ranks == 1) return settings;
+  const int steps = static_cast<int>(config.section("train").integer("steps"));
+  if (const int timed = timed_steps(point, steps - kTracedSteps); timed > steps - kTracedSteps) {
+    settings.push_back(fmt::format("train.steps={}", timed + kTracedSteps));
+    settings.push_back(fmt::format("run.trace_from={}", timed));
+  }
+  if (point.sync.rule != "bulk") return settings;
   settings.push_back(fmt::format("train.steps={}", steps + kComparedSteps));
   settings.push_back(fmt::format("debug.unsent_from={}", steps));
   return settings;

@@ -14,6 +14,8 @@ namespace lockstep::scaling {
 inline constexpr int kTracedSteps = 12;
 inline constexpr int kComparedSteps = 42;  ///< seven blocks: see trainer/run/no_sync_steps.h
 inline constexpr int kFewestSteps = 30;
+/// Launches are lengthened up to this without --steps; a longer one may cost as much as the training.
+inline constexpr int kMostAutomaticSteps = 2000;
 
 struct Wanted {
   std::vector<int> ranks;  ///< ascending; the first is the reference
@@ -43,9 +45,11 @@ void take_launches(const Study& before, Study& study);
 [[nodiscard]] std::vector<std::string> timing_settings(const Config& recipe, int steps);
 /// The sweep settings and batch size of a point, as overrides.
 [[nodiscard]] std::vector<std::string> training_settings(const Point& point);
-/// The same for a timed launch. Adds comparison steps without
-/// communication if `config`, which includes the overrides above, all-reduces gradients in every step.
+/// The same for a timed launch; `config` includes the overrides above. Adds steps to cover two
+/// synchronisations, or comparison steps without communication if the point all-reduces in every step.
 [[nodiscard]] std::vector<std::string> point_settings(const Config& config, const Point& point);
+/// `steps`, or more if the point needs them for two synchronisations.
+[[nodiscard]] int timed_steps(const Point& point, int steps);
 
 /// Throws Fault::config if `steps` timed steps do not cover two synchronisation periods of `period` steps.
 void check_period(const Config& config, std::int64_t period, int steps);

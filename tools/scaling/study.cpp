@@ -1,11 +1,41 @@
 #include "tools/scaling/study.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
 #include <cstdlib>
 
 #include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
+
+namespace {
+
+/// The value of `key` in the resolved config `config` with the overrides `settings`; empty if it has none.
+std::string text_setting(const std::string& config, const std::vector<std::string>& settings,
+                         const std::string& key) {
+  thread_local std::map<std::string, std::map<std::string, std::string>> parsed;  // reports ask for every row
+  if (!parsed.contains(config)) parsed[config] = trainer::settings_in(config);
+  std::string value = parsed[config][key];
+  for (const std::string& each : settings)
+    if (const std::string name = each.substr(0, each.find('=')); name == key || name + ".name" == key)
+      value = each.substr(each.find('=') + 1);
+  return value;
+}
+
+}  // namespace
+
+std::string extrapolation_text(int measured_sizes, int measured_ranks, int forecast_ranks) {
+  if (forecast_ranks <= measured_ranks) return "";
+  const double factor = static_cast<double>(forecast_ranks) / measured_ranks;
+  return fmt::format(
+      "The forecast for {} extrapolates {:.{}f}-fold from {} of at most {}.{}", ranks_text(forecast_ranks),
+      factor, factor < 10 ? 1 : 0, count_text(measured_sizes, "measured size"), ranks_text(measured_ranks),
+      factor > kFarExtrapolation
+          ? fmt::format(" Beyond {}, it is a scenario under its assumptions, not evidence of scaling.",
+                        count_text(std::int64_t{kFarExtrapolation} * measured_ranks, "rank"))
+          : "");
+}
 
 const char* mode_name(Mode mode) { return mode == Mode::weak ? "weak" : "strong"; }
 
@@ -18,20 +48,18 @@ void Study::add_note(const std::string& note) {
   if (!note.empty() && std::ranges::find(notes, note) == notes.end()) notes.push_back(note);
 }
 
-std::string sync_rule(const Point& point, const std::string& recipe) {
-  std::string rule = recipe;
-  for (const std::string& each : point.settings)
-    if (each.starts_with("sync=") || each.starts_with("sync.name=")) rule = each.substr(each.find('=') + 1);
-  return rule;
+Synchronisation synchronisation_of(const Study& study, const Point& point) {
+  if (!point.sync.rule.empty()) return point.sync;
+  std::vector<std::string> settings = study.script ? study.script->settings : std::vector<std::string>();
+  settings.insert(settings.end(), point.settings.begin(), point.settings.end());
+  const std::string rule = text_setting(study.config, settings, "sync.name"),
+                    compressor = text_setting(study.config, settings, "compress.name");
+  return {.rule = rule.empty() ? "bulk" : rule, .compressor = compressor.empty() ? "none" : compressor};
 }
 
 double number_setting(const std::string& config, const std::vector<std::string>& settings,
                       const std::string& key) {
-  thread_local std::map<std::string, std::map<std::string, std::string>> parsed;  // reports ask for every row
-  if (!parsed.contains(config)) parsed[config] = trainer::settings_in(config);
-  std::string value = parsed[config][key];
-  for (const std::string& each : settings)
-    if (each.starts_with(key + "=")) value = each.substr(key.size() + 1);
+  const std::string value = text_setting(config, settings, key);
   return value == "true" ? 1 : std::strtod(value.c_str(), nullptr);
 }
 

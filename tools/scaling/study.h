@@ -93,6 +93,13 @@ struct ScriptFindings {
   bool alone = false;                         ///< the ranks did not communicate
 };
 
+/// How the ranks of a point synchronise, after a preset and defaults have been applied.
+struct Synchronisation {
+  std::string rule = {};  ///< empty: not recorded
+  std::string compressor = {};
+  std::int64_t interval = 1;  ///< steps between exchanges
+};
+
 struct Point {
   int ranks = 1;
   std::int64_t batch = 0;             ///< global
@@ -107,6 +114,7 @@ struct Point {
   std::string failure = {};    ///< why its last launch or training failed
   bool batch_is_known = true;  ///< false: `batch` is only proportional to that of a script
   ScriptFindings script = {};
+  Synchronisation sync = {};
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
   }
@@ -150,8 +158,8 @@ struct Study {
   void add_note(const std::string& note);  ///< ignores duplicates and empty strings
 };
 
-/// The synchronisation rule of a point. `recipe` is the rule in the config, which a sweep may override.
-[[nodiscard]] std::string sync_rule(const Point& point, const std::string& recipe);
+/// As recorded. For scripts and older studies, as the settings of the point and of the study imply.
+[[nodiscard]] Synchronisation synchronisation_of(const Study& study, const Point& point);
 /// The numeric value of `key` in the resolved config `config` with the sweep `settings`; 0 if it has none.
 [[nodiscard]] double number_setting(const std::string& config, const std::vector<std::string>& settings,
                                     const std::string& key);

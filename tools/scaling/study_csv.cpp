@@ -22,7 +22,9 @@ constexpr const char* kCsvNames =
     "wait_for_sums_ms,other_ms,encoding_ms,communication_ms,"
     "comm_wait_ms,flops_per_s,training_steps,training_s,node_hours,"
     "steps_to_target,samples_to_target,seconds_to_target,statistical_efficiency,"
-    "nodes,cores,gpus,trainings,trainings_reached,hosts,disclosures\n";
+    "nodes,cores,gpus,trainings,trainings_reached,hosts,disclosures,"
+    "training_s_low,training_s_high,node_hours_low,node_hours_high,seconds_to_target_low,seconds_to_target_"
+    "high\n";
 
 std::string csv_number(double value) { return std::isfinite(value) ? fmt::format("{:.6g}", value) : ""; }
 
@@ -36,22 +38,26 @@ std::string csv_row(const Row& row, const std::string& disclosures) {
   const Factors& factors = row.factors;
   const Phases& phases = row.phases;
   for (const double value :
-       {row.p95_ms, row.samples_per_s, factors.global(), factors.parallel(), factors.load_balance,
-        factors.communication, factors.data_supply, factors.computation})
+       {row.p95_ms, row.samples_per_s, factors.global(), factors.parallel(), factors.load_balance.value,
+        factors.communication.value, factors.data_supply.value, factors.computation.value})
     cells.push_back(csv_number(value));
   for (const double value : {phases.data, phases.forward, phases.backward, phases.update, phases.exposed,
                              phases.other, phases.encoding, phases.communication})
     cells.push_back(row.of_script ? "" : csv_number(value));
   for (const double value :
-       {row.traced_ms > 0 ? row.waits.communication : kUnknown, row.flops_per_s, row.training.steps,
-        row.training.seconds, row.training.hours_on(point.nodes), row.target.steps.value,
-        row.target.samples.value, row.target.seconds.value, row.target.statistical_efficiency})
+       {row.communication_ms.value, row.flops_per_s, row.training.steps, row.training.seconds,
+        row.training.hours_on(point.nodes), row.target.steps.value, row.target.samples.value,
+        row.target.seconds.value, row.target.statistical_efficiency.value})
     cells.push_back(csv_number(value));
   for (const int count : {point.nodes, point.placement.cores, point.placement.gpus})
     cells.push_back(point.nodes > 0 ? std::to_string(count) : "");
   cells.insert(cells.end(), {std::to_string(point.target_runs.size()),
                              std::to_string(std::ranges::count(point.target_runs, true, &TargetRun::reached)),
                              host_list(point.placement.hosts), disclosures});
+  for (const Estimate& each :
+       {proportional(row.training.seconds, row.step_ms),
+        proportional(row.training.hours_on(point.nodes), row.step_ms), row.target.seconds})
+    cells.insert(cells.end(), {csv_number(each.low), csv_number(each.high)});
   return csv_line(cells);
 }
 

@@ -1,4 +1,4 @@
-// A study for spreadsheets. The last column of each row repeats the disclosures of caveats.h.
+// A study for spreadsheets. The column `disclosures` repeats the disclosures of caveats.h.
 #pragma once
 
 #include <string>

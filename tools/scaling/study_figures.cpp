@@ -103,7 +103,7 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
                          .note = note};
   std::set<const Point*> shown;
   for (const Row& row : rows) {
-    if (std::isnan(row.factors.load_balance) || !shown.insert(row.point).second) continue;
+    if (std::isnan(row.factors.load_balance.value) || !shown.insert(row.point).second) continue;
     const Phases& phases = row.phases;
     // One rank does not communicate: it waits for its own threads.
     const double sums = row.waits.communication, own = row.point->ranks == 1 ? sums : 0;
@@ -149,13 +149,14 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
       mark.y = mark.y.times(speedups.references[i]->point->ranks / mark.x);
   return {{"speedup.svg", size_chart(speedup, ranks_per_node, 1, 1),
            "Throughput relative to the reference, on logarithmic axes. Error bars are 95 % confidence "
-           "intervals."},
+           "intervals; points without one have fewer than three launches."},
           {"efficiency.svg", size_chart(efficiency, ranks_per_node, 1, 0),
            "Speed-up divided by the ideal speed-up."},
           {"breakdown.svg", breakdown_chart(rows, note),
            "Bars are labelled ranks x samples per rank. The times come from traces of the last steps."},
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
-           "Training time without start-up. Points that did not reach the target are not drawn."}};
+           "Training time without start-up. Error bars need three trainings. Points that missed the target "
+           "are not drawn."}};
 }
 
 }  // namespace lockstep::scaling

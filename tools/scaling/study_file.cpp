@@ -9,6 +9,8 @@
 #include "core/system/output.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/caveats.h"
+#include "tools/scaling/findings.h"
+#include "tools/scaling/recommendation.h"
 #include "trainer/report/json_fields.h"
 
 namespace lockstep::scaling {
@@ -18,37 +20,78 @@ namespace {
 using trainer::JsonFields;
 using OrderedJson = nlohmann::ordered_json;
 
-/// As people read it by script; rows_of() makes it anew from the points.
-OrderedJson results_json(const Study& study) {
-  const auto interval = [](const Estimate& estimate) {
-    return OrderedJson{{"value", estimate.value}, {"low", estimate.low}, {"high", estimate.high}};
+/// What identifies the point of a row.
+OrderedJson point_json(const Row& row) {
+  return {{"mode", mode_name(row.curve->mode)},
+          {"settings", row.curve->settings},
+          {"ranks", row.point->ranks},
+          {"global_batch", row.point->batch_is_known ? OrderedJson(row.point->batch) : OrderedJson()}};
+}
+
+/// For scripts; rows_of() derives it again from the points.
+OrderedJson result_json(const Row& row) {
+  OrderedJson result = point_json(row);
+  const auto nested = [&](const char* name, const Estimate& estimate) {
+    result[name] = {{"value", estimate.value}, {"low", estimate.low}, {"high", estimate.high}};
   };
+  // These were released as plain numbers.
+  const auto flat = [&](const std::string& name, const Estimate& estimate) {
+    result[name] = estimate.value;
+    result[name + "_low"] = estimate.low;
+    result[name + "_high"] = estimate.high;
+  };
+  result["reference"] = row.reference;
+  nested("step_ms", row.step_ms);
+  flat("samples_per_s", inversely_proportional(row.samples_per_s, row.step_ms));
+  nested("speedup", row.speedup);
+  nested("efficiency", row.efficiency);
+  nested("serial_fraction", row.serial_fraction);
+  nested("exposed_communication_ms", row.exposed_ms);
+  result["parallel_efficiency"] = row.factors.parallel();
+  flat("load_balance", row.factors.load_balance);
+  flat("communication_efficiency", row.factors.communication);
+  flat("data_supply", row.factors.data_supply);
+  flat("computation_efficiency", row.factors.computation);
+  flat("flops_per_s", inversely_proportional(row.flops_per_s, row.step_ms));
+  result["training_steps"] = row.training.steps;
+  flat("training_s", proportional(row.training.seconds, row.step_ms));
+  flat("node_hours", proportional(row.training.hours_on(row.point->nodes), row.step_ms));
+  nested("seconds_to_target", row.target.seconds);
+  flat("statistical_efficiency", row.target.statistical_efficiency);
+  return result;
+}
+
+OrderedJson results_json(const std::vector<Row>& rows) {
   OrderedJson results = OrderedJson::array();
-  for (const Row& row : rows_of(study))
-    results.push_back(
-        {{"mode", mode_name(row.curve->mode)},
-         {"settings", row.curve->settings},
-         {"ranks", row.point->ranks},
-         {"global_batch", row.point->batch_is_known ? OrderedJson(row.point->batch) : OrderedJson()},
-         {"reference", row.reference},
-         {"step_ms", interval(row.step_ms)},
-         {"samples_per_s", row.samples_per_s},
-         {"speedup", interval(row.speedup)},
-         {"efficiency", interval(row.efficiency)},
-         {"serial_fraction", interval(row.serial_fraction)},
-         {"exposed_communication_ms", interval(row.exposed_ms)},
-         {"parallel_efficiency", row.factors.parallel()},
-         {"load_balance", row.factors.load_balance},
-         {"communication_efficiency", row.factors.communication},
-         {"data_supply", row.factors.data_supply},
-         {"computation_efficiency", row.factors.computation},
-         {"flops_per_s", row.flops_per_s},
-         {"training_steps", row.training.steps},
-         {"training_s", row.training.seconds},
-         {"node_hours", row.training.hours_on(row.point->nodes)},
-         {"seconds_to_target", interval(row.target.seconds)},
-         {"statistical_efficiency", row.target.statistical_efficiency}});
+  for (const Row& row : rows) results.push_back(result_json(row));
   return results;
+}
+
+/// Null if no point was trained to a target.
+OrderedJson ranking_json(const std::vector<Row>& rows) {
+  const TargetRanking ranking = rank_by_target(rows);
+  if (!ranking.trained()) return {};
+  const auto named = [](const Row* row) {
+    OrderedJson point = point_json(*row);
+    point["settings"] = row->point->settings;
+    return point;
+  };
+  OrderedJson json{
+      {"recommended", ranking.recommended() != nullptr ? named(ranking.recommended()) : OrderedJson()},
+      {"best", OrderedJson::array()},
+      {"missed", OrderedJson::array()}};
+  for (const Row* row : ranking.best) json["best"].push_back(named(row));
+  for (const Row* row : ranking.missed) json["missed"].push_back(named(row));
+  return json;
+}
+
+/// Earlier versions stored this note, which presents the residual of a fit as a test of the model.
+void reword_old_notes(StudyForecast& outlook) {
+  static const std::regex kClaim(R"(reproduces the measured step times to within ([0-9.]{1,8}) %\.)");
+  for (std::string& note : outlook.notes)
+    note = std::regex_replace(note, kClaim,
+                              "differs by up to $1 % from the step times that it was fitted to, which does "
+                              "not test its predictions.");
 }
 
 void list_mode(JsonFields& field, Mode& mode) {
@@ -109,6 +152,10 @@ static void list_fields(JsonFields& field, ScriptStudy& self) {
   field.check(!self.command.empty());
 }
 
+static void list_fields(JsonFields& field, Synchronisation& self) {
+  LOCKSTEP_FIELDS(rule, compressor, interval);
+}
+
 static void list_fields(JsonFields& field, Point& self) {
   LOCKSTEP_REQUIRED_FIELDS(ranks);
   field.when(!self.batch_is_known, "batch_is_known", self.batch_is_known);
@@ -118,6 +165,7 @@ static void list_fields(JsonFields& field, Point& self) {
   list_fields(field, self.placement);  // not nested
   LOCKSTEP_FIELDS(algorithm, flops_per_sample, steps_per_epoch, failure, target_runs);
   field.when(self.script.alone || self.script.most_inputs > 0, "script", self.script);
+  field.when(!self.sync.rule.empty(), "sync", self.sync);
   LOCKSTEP_REQUIRED_FIELDS(launches);
   field.check(self.ranks > 0 && self.batch > 0);
 }
@@ -156,7 +204,9 @@ static void list_fields(JsonFields& field, StudyForecast& self) {
 static void list_fields(JsonFields& field, Study& self) {
   field.format("lockstep-scaling", 1);
   LOCKSTEP_REQUIRED_FIELDS(recipe);
-  field.derived("results", [&] { return results_json(self); });
+  field.derived("findings", [&] { return findings_of(self, rows_of(self)); });
+  field.derived("time_to_target", [&] { return ranking_json(rows_of(self)); });
+  field.derived("results", [&] { return results_json(rows_of(self)); });
   LOCKSTEP_REQUIRED_FIELDS(notes, machine, curves, points, config);
   field.when(self.script.has_value(), "script", self.script);
   field("training_config", self.training);
@@ -176,6 +226,7 @@ Study read_study(const std::string& text, const std::string& file) {
     throw Error(Fault::config, "'" + file + "' does not contain a scaling study",
                 "pass the directory or the scaling.json that `lockstep scale` wrote");
   if (study.parameters == 0) study.parameters = parameters_of_old_study(study);
+  reword_old_notes(study.outlook);
   return study;
 }
 

@@ -30,6 +30,13 @@ struct Predicted {
 /// The largest relative error at which the forecast model counts as explaining a measured point.
 inline constexpr double kLargestModelError = 0.1;
 
+/// Beyond this multiple of the largest measured size, a forecast is not presented as evidence: two doublings
+/// often cross a boundary of the machine, such as that of a node or a switch.
+inline constexpr int kFarExtrapolation = 4;
+/// How far a forecast lies beyond the measured sizes, the largest of which has `measured_ranks`; empty if it
+/// does not.
+[[nodiscard]] std::string extrapolation_text(int measured_sizes, int measured_ranks, int forecast_ranks);
+
 /// A measured point and the step time that the forecast model gives for it.
 struct CheckedPoint {
   Mode mode = Mode::strong;

@@ -22,8 +22,8 @@ std::string launches_text(const Study& study) {
 }
 
 constexpr auto kFactorsExplained = R"(<ul>
-<li>Global efficiency = parallel efficiency x computation efficiency. Parallel efficiency, the fraction of a
-step that the average rank spends computing, is load balance x communication x data supply.</li>
+<li>The factors show where time is lost in the traced steps. They explain the efficiency, but their product
+differs from it: tracing slows a step down, and the reference has losses of its own.</li>
 <li>The serial fraction is the Karp-Flatt metric. If it grows with the number of ranks, parallel overhead is
 growing.</li></ul>
 )";

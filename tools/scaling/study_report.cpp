@@ -6,7 +6,6 @@
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
-#include <iterator>
 
 #include "tools/report/chart.h"
 #include "tools/scaling/caveats.h"
@@ -18,6 +17,9 @@
 namespace lockstep::scaling {
 
 namespace {
+
+constexpr const char* kForecastRanges =
+    "The range of a forecast is not a confidence interval, and holds only under the forecast's assumptions.";
 
 void add_filled(const Table& table, std::vector<Table>& tables) {
   if (!table.rows.empty()) tables.push_back(table);
@@ -42,7 +44,10 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
   std::vector<std::string> method{
       "The step time of a launch is its median after warm-up. Parentheses show 95 % confidence intervals, "
       "which need three launches. Speed-up is throughput relative to the reference; efficiency is speed-up "
-      "divided by the ratio of ranks."};
+      "divided by the ratio of ranks. A threshold or ranking is stated only if the intervals support it."};
+  if (any([](const Row& row) { return row.apart; }))
+    method.emplace_back("With periodic synchronisation, the step time is the mean over a period.");
+  if (!study.outlook.points.empty()) method.emplace_back(kForecastRanges);
   if (study.script)
     method.emplace_back(
         "A step is the time between two optimizer steps of the script on rank 0. The mean also includes "
@@ -60,14 +65,15 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
   if (any([](const Row& row) { return std::isfinite(row.training.seconds); }))
     method.emplace_back(
         "Time to solution is the configured number of steps multiplied by the step time. It excludes "
-        "start-up, evaluation and checkpoints, and does not show whether a larger batch reaches the same "
-        "accuracy.");
+        "start-up, evaluation and checkpoints, and does not show whether a larger batch, a compressor or a "
+        "relaxed "
+        "rule reaches the same accuracy. Its interval, like those of the costs, covers only the step time.");
   if (any([](const Row& row) { return !row.point->target_runs.empty(); }))
     method.push_back(
         fmt::format("The target was checked every {}. Its time includes evaluation and "
                     "checkpoints, but not start-up. "
                     "Statistical efficiency is the samples that the first row of a scaling mode needed, "
-                    "divided by those of this row.",
+                    "divided by those of this row. Intervals are over seeds and need three trainings.",
                     interval_text(study)));
   return method;
 }
@@ -106,21 +112,33 @@ std::string markdown_report(const StudyReport& report) {
   return report.placement.rows.empty() ? text : text + "\n" + report::markdown_table(report.placement);
 }
 
+/// A table may be pasted on its own, so its caption repeats the limits of its figures.
+std::string latex_notes(const StudyReport& report, const Table& table) {
+  const auto has_cell = [&](const char* part) {
+    return std::ranges::any_of(table.rows, [&](const auto& row) {
+      return std::ranges::any_of(
+          row, [&](const std::string& cell) { return cell.find(part) != std::string::npos; });
+    });
+  };
+  const bool only_forecasts = table.title.starts_with("Forecast");
+  const bool forecasts = only_forecasts || has_cell("forecast");
+  std::vector<std::string> notes;
+  if (has_cell(" to ") && !only_forecasts)
+    notes.push_back(
+        fmt::format("Parentheses show 95 % confidence intervals{}.", forecasts ? " in measured rows" : ""));
+  if (forecasts) notes.insert(notes.end(), {kForecastRanges, report.extrapolation});
+  if (table.title.starts_with("Training to"))
+    notes.emplace_back("Intervals over seeds need three trainings.");
+  notes.insert(notes.end(), {report.unrepeated, report.disclosures});
+  std::erase(notes, "");
+  return fmt::format("{}", fmt::join(notes, " "));
+}
+
 std::string latex_report(const StudyReport& report) {
   std::string text = "% Tables for \\input. The preamble needs \\usepackage{graphicx}.\n";
   std::vector<Table> tables = report.tables;
   add_filled(report.placement, tables);
-  for (const Table& table : tables) {
-    const bool intervals = std::ranges::any_of(table.rows, [](const auto& row) {
-      return std::ranges::any_of(
-          row, [](const std::string& cell) { return cell.find(" to ") != std::string::npos; });
-    });
-    std::vector<std::string> notes{report.disclosures};
-    if (intervals && !table.title.starts_with("Forecast"))
-      notes.insert(notes.begin(), "Parentheses show 95 % confidence intervals.");
-    std::erase(notes, "");
-    text += "\n" + report::latex_table(table, fmt::format("{}", fmt::join(notes, " ")));
-  }
+  for (const Table& table : tables) text += "\n" + report::latex_table(table, latex_notes(report, table));
   return text;
 }
 
@@ -135,9 +153,12 @@ StudyReport study_report(const Study& study) {
                      .method = method_of(study, rows),
                      .system = system_of(study),
                      .placement = placement_table(rows),
-                     .advice = diagnosis_of(study, rows)};
-  std::ranges::move(forecast_findings(study.outlook), std::back_inserter(report.findings));
-  std::ranges::move(caveats_of(study), std::back_inserter(report.findings));
+                     .advice = diagnosis_of(study, rows),
+                     .unrepeated = unrepeated_text(study)};
+  for (const Mode mode : {Mode::strong, Mode::weak})
+    if (const std::string reach = forecast_reach(study.outlook, rows, mode);
+        report.extrapolation.find(reach) == std::string::npos)
+      report.extrapolation += (report.extrapolation.empty() ? "" : " ") + reach;
   report.figures = study_figures(study, rows, report.disclosures);
   add_filled(target_table(study, rows), report.tables);
   add_filled(factor_table(rows), report.advice_tables);

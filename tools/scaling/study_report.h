@@ -22,6 +22,8 @@ struct StudyReport {
   Table placement;
   std::vector<std::string> advice;
   std::vector<Table> advice_tables;
+  /// For tables that are shown without the findings: what limits all of them, and those with forecasts.
+  std::string unrepeated = {}, extrapolation = {};
 };
 [[nodiscard]] StudyReport study_report(const Study& study);
 

@@ -30,6 +30,13 @@ std::string or_dash(const std::string& text) { return text.empty() ? "-" : text;
 std::string known_count(int count) { return count > 0 ? std::to_string(count) : "-"; }
 std::string integer_text(double value) { return std::isfinite(value) ? fmt::format("{:.0f}", value) : "-"; }
 
+template <class Text>
+std::string with_interval(const Estimate& estimate, Text text) {
+  if (!std::isfinite(estimate.value)) return "-";
+  if (!std::isfinite(estimate.low)) return text(estimate.value);
+  return fmt::format("{} ({} to {})", text(estimate.value), text(estimate.low), text(estimate.high));
+}
+
 /// The cells that identify a row. The mode is shown if the rows have both.
 NamedCells row_name(const std::vector<Row>& rows, const Row& row, int nodes, int ranks) {
   const bool both = rows.front().curve->mode != rows.back().curve->mode;
@@ -45,9 +52,15 @@ NamedCells named_row(const std::vector<Row>& rows, const Row& row, const NamedCe
   return all;
 }
 
-std::string factor_text(double factor) {
-  if (!std::isfinite(factor)) return "-";
-  return fmt::format("{:.2f}{}", factor, factor < kGoodEfficiency ? " !" : "");
+/// The same for a table that has each point once. A single rank does not use communication settings.
+NamedCells point_row(const std::vector<Row>& rows, const Row& row, const NamedCells& cells) {
+  NamedCells all = named_row(rows, row, cells);
+  all[1].second = or_dash(settings_text(row.point->settings));
+  return all;
+}
+
+std::string factor_text(const Estimate& factor) {
+  return estimate_text(factor) + (factor.high < kGoodEfficiency ? " !" : "");
 }
 
 std::string title_of(Mode mode, const std::vector<Row>& rows) {
@@ -58,17 +71,10 @@ std::string title_of(Mode mode, const std::vector<Row>& rows) {
   return "";
 }
 
-/// With the range of a forecast.
-std::string node_hours_text(double hours, const Predicted& size) {
-  if (!std::isfinite(hours) || !(size.speedup_low > 0)) return amount_text(hours);
-  return fmt::format("{} ({} to {})", amount_text(hours),
-                     amount_text(hours * size.speedup / size.speedup_high),
-                     amount_text(hours * size.speedup / size.speedup_low));
-}
-
-/// `measured` has the same settings and resources per rank as `size`.
+/// `measured` has the same settings and resources per rank as `size`. Every figure has the relative
+/// uncertainty of `step_ms`.
 NamedCells cost_row(const std::vector<Row>& rows, const Study& study, const Row& measured,
-                    const Predicted& size) {
+                    const Predicted& size, const Estimate& step_ms) {
   const Point& point = *measured.point;
   const TrainingTime training = training_time(study, point, size.batch, size.step_ms);
   const double flops = point.flops_per_sample * 1e3 * static_cast<double>(size.batch) / size.step_ms;
@@ -76,14 +82,16 @@ NamedCells cost_row(const std::vector<Row>& rows, const Study& study, const Row&
   const Placement& placement = point.placement;
   const int charged = placement.allocated_cores > 0 ? placement.allocated_cores : placement.threads;
   const int cores = placement.gpus > 0 ? 0 : charged;
+  const auto hours = [&](double value) { return amount_range_text(proportional(value, step_ms)); };
   NamedCells cells = row_name(rows, measured, size.nodes, size.ranks);
-  cells.insert(cells.end(), {{"sustained", flops_text(flops > 0 ? flops : kUnknown)},
-                             {"steps", integer_text(training.steps)},
-                             {"time to solution", time_text(training.seconds)},
-                             {"node-hours", node_hours_text(training.hours_on(size.nodes), size)},
-                             {"core-hours", amount_text(ratio * training.hours_on(cores))},
-                             {"GPU-hours", amount_text(ratio * training.hours_on(point.placement.gpus))},
-                             {"step time", study.outlook.points.empty() ? "-" : "measured"}});
+  cells.insert(cells.end(),
+               {{"sustained", flops > 0 ? flops_range_text(inversely_proportional(flops, step_ms)) : "-"},
+                {"steps", integer_text(training.steps)},
+                {"time to solution", time_range_text(proportional(training.seconds, step_ms))},
+                {"node-hours", hours(training.hours_on(size.nodes))},
+                {"core-hours", hours(ratio * training.hours_on(cores))},
+                {"GPU-hours", hours(ratio * training.hours_on(point.placement.gpus))},
+                {"step time", study.outlook.points.empty() ? "-" : "measured"}});
   return cells;
 }
 
@@ -92,27 +100,18 @@ std::string steps_to_target(const Row& row) {
   const std::vector<TargetRun>& runs = row.point->target_runs;
   if (runs.empty()) return row.point->failure.empty() ? "not trained" : "failed";
   const auto reached = std::ranges::count(runs, true, &TargetRun::reached);
-  if (reached == std::ssize(runs)) return integer_text(row.target.steps.value);
+  if (reached == std::ssize(runs)) return with_interval(row.target.steps, integer_text);
   if (reached > 0) return fmt::format("reached in {} of {}", reached, runs.size());
   if (std::ranges::any_of(runs, &TargetRun::diverged)) return "not reached (diverged)";
   return fmt::format("not reached in {:.0f}", runs.front().steps);
 }
 
-std::string time_estimate_text(const Estimate& seconds) {
-  return time_text(seconds.value) +
-         (std::isfinite(seconds.low) ? " (" + time_text(seconds.low) + " to " + time_text(seconds.high) + ")"
-                                     : "");
-}
-
 }  // namespace
 
 std::string estimate_text(const Estimate& estimate) {
-  if (!std::isfinite(estimate.value)) return "-";
   const double size = std::abs(estimate.value);
   const int digits = size >= 100 ? 0 : size >= 10 ? 1 : 2;
-  if (!std::isfinite(estimate.low)) return fmt::format("{:.{}f}", estimate.value, digits);
-  return fmt::format("{:.{}f} ({:.{}f} to {:.{}f})", estimate.value, digits, estimate.low, digits,
-                     estimate.high, digits);
+  return with_interval(estimate, [digits](double value) { return fmt::format("{:.{}f}", value, digits); });
 }
 
 std::string amount_text(double amount) {
@@ -122,17 +121,27 @@ std::string amount_text(double amount) {
   return fmt::format("{:.{}f}", std::round(amount / unit) * unit, std::max(0, digits));
 }
 
-std::string time_text(double seconds) {
-  if (!std::isfinite(seconds)) return "-";
-  if (seconds < 120) return amount_text(seconds) + " s";
-  return seconds < 7200 ? amount_text(seconds / 60) + " min" : amount_text(seconds / 3600) + " h";
+std::string time_text(double seconds) { return time_range_text({seconds}); }
+
+std::string amount_range_text(const Estimate& amount) { return with_interval(amount, amount_text); }
+
+std::string time_range_text(const Estimate& seconds) {
+  if (!std::isfinite(seconds.value)) return "-";
+  if (seconds.value < 120) return amount_range_text(seconds) + " s";
+  return seconds.value < 7200 ? amount_range_text(seconds.times(1.0 / 60)) + " min"
+                              : amount_range_text(seconds.times(1.0 / 3600)) + " h";
 }
 
-std::string flops_text(double flops_per_s) {
-  if (!std::isfinite(flops_per_s)) return "-";
+std::string flops_range_text(const Estimate& flops_per_s) {
+  if (!std::isfinite(flops_per_s.value)) return "-";
   const char* prefix = "MGTPE";
-  for (flops_per_s /= 1e6; flops_per_s >= 1000 && prefix[1] != 0; ++prefix) flops_per_s /= 1000;
-  return fmt::format("{} {}FLOP/s", amount_text(flops_per_s), *prefix);
+  double unit = 1e6;
+  for (; flops_per_s.value >= 1000 * unit && prefix[1] != 0; ++prefix) unit *= 1000;
+  return fmt::format("{} {}FLOP/s", amount_range_text(flops_per_s.times(1 / unit)), *prefix);
+}
+
+std::string samples_per_s_text(const Estimate& samples_per_s) {
+  return with_interval(samples_per_s, samples_per_s.value < 100 ? amount_text : integer_text);
 }
 
 const Row* forecast_reference(const std::vector<Row>& rows, Mode mode) {
@@ -148,18 +157,17 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
       if (row.curve->mode != mode) continue;
       const Point& point = *row.point;
       const bool communicates = point.ranks > 1 && row.traced_ms > 0;
-      cells.push_back(
-          named_row(rows, row,
-                    {{"cores", known_count(point.placement.gpus > 0 ? 0 : point.placement.cores)},
-                     {"GPUs", known_count(point.placement.gpus)},
-                     {"batch", or_dash(batch_text(point))},
-                     {"step ms", estimate_text(row.step_ms)},
-                     {"mean ms", estimate_text({row.mean_ms})},
-                     {"samples/s", row.samples_per_s < 100 ? amount_text(row.samples_per_s)
-                                                           : integer_text(row.samples_per_s)},
-                     {"speed-up", row.reference ? "reference" : estimate_text(row.speedup)},
-                     {"efficiency", row.reference ? "reference" : estimate_text(row.efficiency)},
-                     {"comm ms", communicates ? estimate_text({row.waits.communication}) : "-"}}));
+      cells.push_back(named_row(
+          rows, row,
+          {{"cores", known_count(point.placement.gpus > 0 ? 0 : point.placement.cores)},
+           {"GPUs", known_count(point.placement.gpus)},
+           {"batch", or_dash(batch_text(point))},
+           {"step ms", estimate_text(row.step_ms)},
+           {"mean ms", estimate_text({row.mean_ms})},
+           {"samples/s", samples_per_s_text(inversely_proportional(row.samples_per_s, row.step_ms))},
+           {"speed-up", row.reference ? "reference" : estimate_text(row.speedup)},
+           {"efficiency", row.reference ? "reference" : estimate_text(row.efficiency)},
+           {"comm ms", communicates ? estimate_text(row.communication_ms) : "-"}}));
       cells.back().front().second = "-";  // the title has the mode
     }
     if (!cells.empty()) tables.push_back(table_of_cells(title_of(mode, rows), cells));
@@ -174,12 +182,14 @@ Table cost_table(const Study& study, const std::vector<Row>& rows) {
     const Point& point = *row.point;
     cells.push_back(cost_row(
         rows, study, row,
-        {.ranks = point.ranks, .batch = point.batch, .step_ms = row.step_ms.value, .nodes = point.nodes}));
+        {.ranks = point.ranks, .batch = point.batch, .step_ms = row.step_ms.value, .nodes = point.nodes},
+        row.step_ms));
   }
   for (const Predicted& size : study.outlook.points) {
     const Row* const reference = forecast_reference(rows, size.mode);
     if (reference == nullptr || cells.empty()) continue;
-    cells.push_back(cost_row(rows, study, *reference, size));
+    cells.push_back(
+        cost_row(rows, study, *reference, size, inversely_proportional(size.step_ms, speedup_range(size))));
     cells.back().back().second = "forecast";
   }
   return table_of_cells("Sustained performance, and cost of the whole training projected from the step time",
@@ -189,18 +199,23 @@ Table cost_table(const Study& study, const std::vector<Row>& rows) {
 Table target_table(const Study& study, const std::vector<Row>& rows) {
   if (std::ranges::all_of(rows, [](const Row& row) { return row.point->target_runs.empty(); })) return {};
   std::vector<NamedCells> cells;
+  std::set<std::pair<Mode, const Point*>> shown;
   for (const Row& row : rows) {
+    if (!shown.emplace(row.curve->mode, row.point).second) continue;
     const ToTarget& target = row.target;
-    const TrainingTime time{.seconds = target.seconds.value};
-    cells.push_back(named_row(rows, row,
+    const auto ratio = [&](const Estimate& each) {
+      return target.baseline && std::isfinite(each.value) ? "reference" : estimate_text(each);
+    };
+    const double node_hours = TrainingTime{.seconds = target.seconds.value}.hours_on(row.point->nodes);
+    cells.push_back(point_row(rows, row,
                               {{"batch", std::to_string(row.point->batch)},
-                               {"throughput", estimate_text({target.throughput})},
+                               {"throughput", ratio(target.throughput)},
                                {"steps", steps_to_target(row)},
-                               {"samples", integer_text(target.samples.value)},
-                               {"stat. efficiency", estimate_text({target.statistical_efficiency})},
-                               {"time", time_estimate_text(target.seconds)},
-                               {"speed-up", estimate_text({target.speedup})},
-                               {"node-hours", amount_text(time.hours_on(row.point->nodes))}}));
+                               {"samples", with_interval(target.samples, integer_text)},
+                               {"stat. efficiency", ratio(target.statistical_efficiency)},
+                               {"time", time_range_text(target.seconds)},
+                               {"speed-up", ratio(target.speedup)},
+                               {"node-hours", amount_range_text(proportional(node_hours, target.seconds))}}));
   }
   return table_of_cells(
       "Training to " + study.target + "; ratios are relative to the first row of each scaling mode", cells);
@@ -209,13 +224,16 @@ Table target_table(const Study& study, const std::vector<Row>& rows) {
 Table placement_table(const std::vector<Row>& rows) {
   std::vector<NamedCells> cells;
   std::set<const Point*> shown;
+  const bool lossy = std::ranges::any_of(rows, &Row::lossy);
   for (const Row& row : rows) {
     const Point& point = *row.point;
     if (!shown.insert(&point).second) continue;
-    cells.push_back(named_row(
+    cells.push_back(point_row(
         rows, row,
         {{"launches", std::to_string(point.launches.size())},
          {"trainings", known_count(static_cast<int>(point.target_runs.size()))},
+         {"rule", lossy && point.ranks > 1 ? row.sync.rule : "-"},
+         {"compressor", lossy && point.ranks > 1 ? row.sync.compressor : "-"},
          {row.of_script ? "backend" : "all-reduce", point.ranks > 1 ? or_dash(point.algorithm) : "-"},
          {"hosts", or_dash(host_list(point.placement.hosts))}}));
   }
@@ -228,17 +246,17 @@ Table factor_table(const std::vector<Row>& rows) {
   std::vector<NamedCells> cells;
   for (const Row& row : rows) {
     const Factors& factors = row.factors;
-    if (!std::isfinite(factors.load_balance)) continue;
-    cells.push_back(named_row(rows, row,
-                              {{"global", factor_text(factors.global())},
-                               {"parallel", factor_text(factors.parallel())},
-                               {"computation", factor_text(factors.computation)},
-                               {"load balance", factor_text(factors.load_balance)},
-                               {"communication", factor_text(factors.communication)},
-                               {"data supply", factor_text(factors.data_supply)},
-                               {"serial fraction", estimate_text({row.serial_fraction.value})}}));
+    if (!std::isfinite(factors.load_balance.value)) continue;
+    const bool alone = row.point->ranks == 1;
+    cells.push_back(
+        named_row(rows, row,
+                  {{"computation", row.reference ? "reference" : factor_text(factors.computation)},
+                   {"load balance", alone ? "-" : factor_text(factors.load_balance)},
+                   {"communication", alone ? "-" : factor_text(factors.communication)},
+                   {"data supply", factor_text(factors.data_supply)},
+                   {"serial fraction", estimate_text(row.serial_fraction)}}));
   }
-  return table_of_cells("Efficiency factors (1 is ideal, ! marks values below 0.8)", cells);
+  return table_of_cells("Factors of the traced steps (1 is no loss, ! marks intervals below 0.8)", cells);
 }
 
 }  // namespace lockstep::scaling

@@ -89,6 +89,18 @@ TEST(ForecastFit, a_point_that_it_cannot_explain_is_reported_and_widens_the_rang
   EXPECT_TRUE(says(forecaster, row, "cannot explain the measurement on 4 ranks"));
 }
 
+TEST(ForecastFit, is_tested_only_on_a_point_that_it_was_not_fitted_to) {
+  const StepLoad load = ring_load();
+  Measurements measured = on_nodes(load);
+  const Forecaster exact(load, measured, {});
+  EXPECT_TRUE(says(exact, row_at(exact, load, 16), "2 multi-rank points that it was fitted to"));
+  EXPECT_TRUE(says(exact, row_at(exact, load, 16), "0.0 %."));
+  measured.points.back().step_s *= 2;
+  const Forecaster surprised(load, measured, {});
+  EXPECT_TRUE(says(surprised, row_at(surprised, load, 16),
+                   "on 4 ranks from at most 2 ranks with an error of -50.0 %"));
+}
+
 TEST(ForecastFit, more_ranks_are_not_more_efficient_than_the_measured_ones) {
   const StepLoad load = ring_load();
   for (const int nodes : {0, 1, 3}) {

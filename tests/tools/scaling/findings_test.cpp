@@ -150,9 +150,10 @@ std::string findings_of_sweep(double ring_ms, double noise) {
 }
 
 TEST(Sweeps, the_best_setting_is_named_only_where_it_is_certain) {
-  EXPECT_NE(findings_of_sweep(40, 0.01).find("Best of 2 settings"), std::string::npos);
-  EXPECT_NE(findings_of_sweep(49.9, 0.05).find("do not differ significantly"), std::string::npos);
-  EXPECT_NE(findings_of_sweep(60, 0.01).find("None of the 2 settings is faster than allreduce.name=shared"),
+  EXPECT_NE(findings_of_sweep(40, 0.01).find("(strong scaling): allreduce.name=ring, with"),
+            std::string::npos);
+  EXPECT_NE(findings_of_sweep(49.9, 0.05).find("cannot be told apart"), std::string::npos);
+  EXPECT_NE(findings_of_sweep(60, 0.01).find("(strong scaling): allreduce.name=shared, with"),
             std::string::npos);
 }
 

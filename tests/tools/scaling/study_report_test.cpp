@@ -40,8 +40,10 @@ TEST(StudyReport, states_flops_cost_and_the_largest_efficient_size) {
   Study study = weak_study();
   // 512 samples in 0.2 s; 36 x 125 steps take 900 s on 8 nodes and 16 cores.
   EXPECT_PRED2(holds, file_of(study, "scaling.md"),
-               "| 8 | 16 | 2.56 TFLOP/s | 4500 | 15.0 min | 2.00 | 4.00 |");
-  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "at least 0.8 up to 6 ranks on 3 nodes.");
+               "| 8 | 16 | 2.56 (2.56 to 2.56) TFLOP/s | 4500 | 15.0 (15.0 to 15.0) min | 2.00 (2.00 to "
+               "2.00) | 4.00 (4.00 to 4.00) |");
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"),
+               "at least 0.8 up to 6 ranks on 3 nodes. It is below 0.8 with 16 ranks.");
   study.min_efficiency = 0.45;
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "up to 16 ranks on 8 nodes, the largest size measured");
   study.min_efficiency = 0.95;
@@ -51,7 +53,7 @@ TEST(StudyReport, states_flops_cost_and_the_largest_efficient_size) {
 TEST(StudyReport, keeps_advice_out_of_the_text_to_paste_and_gives_one_communication_time) {
   const Study study = weak_study();
   EXPECT_PRED2(holds, file_of(study, "report.html"), "The all-reduce wait is 100 ms");
-  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "0.50 (0.50 to 0.50) | 100 |");
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "0.50 (0.50 to 0.50) | 100 (100 to 100) |");
   EXPECT_PRED2(holds, file_of(study, "report.html"), "Try larger batches");
   for (const char* name : {"scaling.md", "scaling.tex"})
     EXPECT_FALSE(holds(file_of(study, name), "Try ")) << name;
@@ -107,8 +109,8 @@ TEST(StudyReport, statistical_efficiency_needs_every_seed_to_reach_the_target) {
   study.points[2].target_runs = {{.reached = true, .steps = 50, .samples = 25600, .seconds = 10},
                                  {.seed = 2, .steps = 4500}};
   const std::string text = file_of(read_study(study_text(study), "scaling.json"), "scaling.md");
-  EXPECT_PRED2(holds, text, "| 2.73 | 200 | 38400 | 0.50 | 20.0 s | 1.50 |");
-  EXPECT_PRED2(holds, text, "| 4.00 | reached in 1 of 2 | - | - | - | - |");
+  EXPECT_PRED2(holds, text, "| 2.73 (2.73 to 2.73) | 200 | 38400 | 0.50 | 20.0 s | 1.50 |");
+  EXPECT_PRED2(holds, text, "| 4.00 (4.00 to 4.00) | reached in 1 of 2 | - | - | - | - |");
   study.points[2].target_runs = {{.diverged = true}};
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "not reached (diverged)");
 }
@@ -128,7 +130,7 @@ TEST(StudyReport, charges_allocated_cores_and_discloses_mixed_hardware) {
   study.points[2].placement.allocated_cores = 64;
   const std::string text = file_of(read_study(study_text(study), "scaling.json"), "scaling.md");
   EXPECT_PRED2(holds, text, "different kinds of node: new (ranks: 16); old (ranks: 2, 6).");
-  EXPECT_PRED2(holds, text, "| 15.0 min | 2.00 | 16.0 |");
+  EXPECT_PRED2(holds, text, "| 2.00 (2.00 to 2.00) | 16.0 (16.0 to 16.0) |");
 }
 
 TEST(StudyReport, names_an_efficient_forecast_size_only_if_the_measurements_agree) {
@@ -143,11 +145,21 @@ TEST(StudyReport, names_an_efficient_forecast_size_only_if_the_measurements_agre
                            .speedup_high = 50}};
   // 36 x 50 steps take 180 s on 20 nodes.
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| 1.00 (0.800 to 2.00) |");
-  EXPECT_FALSE(holds(file_of(study, "scaling.md"), "largest forecast size"));
-  study.min_efficiency = 0.45;
-  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "largest forecast size that keeps 0.45 is 40 ranks");
-  study.outlook.checks = {{Mode::weak, 16, 200, 100}};
-  EXPECT_FALSE(holds(file_of(study, "scaling.md"), "largest forecast size"));
+  const auto claims = [&](double least, const std::vector<CheckedPoint>& checks) {
+    study.min_efficiency = least;
+    study.outlook.checks = checks;
+    return holds(file_of(study, "scaling.md"), "whole range of the forecast keeps");
+  };
+  const CheckedPoint six{Mode::weak, 6, 110, 110}, sixteen{Mode::weak, 16, 200, 200};
+  EXPECT_TRUE(claims(0.45, {six, sixteen}));
+  EXPECT_FALSE(claims(0.8, {six, sixteen}));
+  EXPECT_FALSE(claims(0.45, {sixteen})) << "one point is no evidence";
+  EXPECT_FALSE(claims(0.45, {six, {Mode::weak, 16, 200, 100}}));
+  study.outlook.points.front().speedup_low = 17;
+  EXPECT_FALSE(claims(0.45, {six, sixteen})) << "the range straddles the limit";
+  study.outlook.points.front().speedup_low = 40;
+  study.outlook.points.front().ranks = 65;
+  EXPECT_FALSE(claims(0.45, {six, sixteen})) << "more than four times the measured size";
 }
 
 TEST(Placement, counts_a_shared_gpu_once) {

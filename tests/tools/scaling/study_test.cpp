@@ -66,10 +66,10 @@ TEST(Analysis, speed_up_efficiency_and_serial_fraction_are_those_of_the_machine)
 TEST(Analysis, factors_multiply_to_the_efficiency) {
   const Study study = made_study();
   for (const Row& row : rows_of(study)) {
-    EXPECT_NEAR(row.factors.load_balance, 1, 1e-9);
-    EXPECT_NEAR(row.factors.communication, 0.9, 1e-9);
-    EXPECT_NEAR(row.factors.data_supply, 1, 1e-9);
-    EXPECT_NEAR(row.factors.global(), 0.9 * row.efficiency.value, 1e-9);
+    EXPECT_NEAR(row.factors.load_balance.value, 1, 1e-9);
+    EXPECT_NEAR(row.factors.communication.value, row.reference ? 1 : 0.9, 1e-9);
+    EXPECT_NEAR(row.factors.data_supply.value, 1, 1e-9);
+    EXPECT_NEAR(row.factors.global(), row.reference ? 1 : 0.9 * row.efficiency.value, 1e-9);
   }
 }
 

@@ -78,7 +78,7 @@ Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, P
   Launch times;
   if (signals.name().empty()) {
     times = study.script ? read_script_launch(folder, rounds.steps, point, study)
-                         : read_launch_times(folder, point.ranks, rounds.steps);
+                         : read_launch_times(folder, point.ranks, timed_steps(point, rounds.steps));
     if (!study.script) describe_launch(folder, point, study);
     if (const char* const cores = std::getenv("SLURM_CPUS_PER_TASK"))
       point.placement.allocated_cores = point.ranks * static_cast<int>(std::strtol(cores, nullptr, 10));
