@@ -174,6 +174,14 @@ std::vector<std::string> source_notes(const ForecastSource& source) {
   return notes;
 }
 
+void add_extrapolation_note(const forecast::Measurements& measured, forecast::Forecast& all) {
+  if (measured.points.empty() || all.rows.empty()) return;
+  const std::string note =
+      scaling::extrapolation_text(static_cast<int>(measured.points.size()), measured.points.back().ranks,
+                                  std::ranges::max(all.rows, {}, &forecast::ForecastRow::ranks).ranks);
+  if (!note.empty()) all.notes.push_back(note);
+}
+
 int run_forecast(Context& context) {
   if (!context.works_alone()) return 0;
   const auto words = parse_bench(forecast_usage(), context);
@@ -214,6 +222,7 @@ int run_forecast(Context& context) {
   if (all.rows.empty() && impossible) throw Error(*impossible);
   std::ranges::move(forecast::batch_notes(load, all.rows), std::back_inserter(all.notes));
   std::ranges::move(forecaster.notes(all.rows), std::back_inserter(all.notes));
+  add_extrapolation_note(source.measured, all);
   std::printf("%s", forecast::forecast_table(load, machine, all).c_str());
   write_json(path_word(*words, "json"), forecast::forecast_json(load, machine, all));
   return 0;
