@@ -36,7 +36,10 @@ void sync_path(const std::string& path, Fault fault) {
 std::error_code replace_file(const std::string& path, const std::string& text) {
   const std::string aside = path + "." + this_host() + "-" + std::to_string(::getpid());
   std::error_code failure;
-  if ((std::ofstream(aside, std::ios::binary) << text).flush()) {
+  std::ofstream file(aside, std::ios::binary);
+  file << text;
+  file.close();  // NFS reports a full disk or an exceeded quota only here
+  if (file) {
     std::filesystem::rename(aside, path, failure);
   } else {
     failure = {errno, std::generic_category()};
