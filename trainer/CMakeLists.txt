@@ -37,6 +37,7 @@ lockstep_library(
           external/torch_optimizer.cpp
           files/file_broadcast.cpp
           files/line_file.cpp
+          files/line_reader.cpp
           files/png.cpp
           files/rescue_token.cpp
           files/run_lock.cpp

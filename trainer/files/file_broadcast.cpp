@@ -40,7 +40,7 @@ Error uncopied(const std::string& path, const std::string& why) {
 }
 
 void read_file_part(const SourceFile& source, const FilePart& part, std::byte* into) {
-  const int descriptor = ::open(source.path.c_str(), O_RDONLY | O_CLOEXEC);
+  const int descriptor = ::open(source.path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
   if (descriptor < 0) throw uncopied(source.path, std::strerror(errno));
   std::int64_t done = 0;
   ssize_t got = 1;

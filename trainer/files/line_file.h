@@ -1,6 +1,7 @@
 // An append-only text file that never has a partial line. On a full disk, lines are buffered until they fit.
 #pragma once
 
+#include <functional>
 #include <string>
 #include <string_view>
 
@@ -27,7 +28,14 @@ class LineFile {
   int descriptor_ = -1;
 };
 
-/// Atomically replaces the file at `path`: a killed process leaves either the old or the new content.
-void replace_text(const std::string& path, const std::string& text);
+/// Atomically replaces the file at `path`: a killed process leaves either the old or the new content. On
+/// a full disk it truncates the file instead. Returns false if that fails too.
+bool replace_text(const std::string& path, const std::string& text);
+
+/// Overwrites a small existing file within the disk blocks that it has, which needs no free space or quota on
+/// most file systems. `text_for` gets the available bytes; its result is padded with spaces. Returns false if
+/// that is too long or cannot be written.
+[[nodiscard]] bool overwrite_in_place(const std::string& path,
+                                      const std::function<std::string(std::size_t)>& text_for);
 
 }  // namespace lockstep::trainer

@@ -22,6 +22,7 @@
 #include "core/system/launcher.h"
 #include "core/system/log.h"
 #include "core/system/slurm_queue.h"
+#include "trainer/files/line_reader.h"
 
 namespace lockstep::trainer {
 
@@ -62,9 +63,9 @@ const Holder& myself() {
 /// Only an empty file is free. Text that cannot be parsed may be a heartbeat that is being written, so it
 /// counts as an unknown holder.
 std::optional<Holder> read_holder(const std::string& file) {
-  std::string line;
-  if (!std::getline(std::ifstream(file), line)) return std::nullopt;
-  const auto json = parse_json<Json>(line);
+  const std::string text = read_small_file(file, kMaxLineBytes);
+  if (text.empty()) return std::nullopt;
+  const auto json = parse_json<Json>(text.substr(0, text.find('\n')));
   if (!json.is_object()) return Holder{};
   try {
     return Holder{json.at("host"),
@@ -137,7 +138,8 @@ RunLock::RunLock(RunLockOptions options) : options_(std::move(options)) {}
 bool RunLock::open() {
   descriptor_ = ::open(file_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666);
   writable_ = descriptor_ >= 0;
-  if (!writable_) descriptor_ = ::open(file_.c_str(), O_RDONLY | O_CLOEXEC);  // enough to test the lock
+  if (!writable_)
+    descriptor_ = ::open(file_.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);  // enough to test the lock
   std::error_code not_owner;  // whatever the umask, other users must be able to see who holds the claim
   std::filesystem::permissions(
       file_, std::filesystem::perms::group_read | std::filesystem::perms::others_read,

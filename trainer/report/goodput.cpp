@@ -8,6 +8,7 @@
 #include "core/system/host_clock.h"
 #include "core/system/launcher.h"
 #include "core/system/output.h"
+#include "trainer/files/line_reader.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/json_fields.h"
 
@@ -34,11 +35,10 @@ std::string launch_line(const LaunchRecord& launch) {
 
 std::vector<LaunchRecord> read_launches(const std::string& path) {
   std::vector<LaunchRecord> launches;
-  std::ifstream file(path);
-  for (std::string line; std::getline(file, line);) {
+  for_each_line(path, [&](const TextLine& line, std::size_t /*offset*/) {
     LaunchRecord launch;  // a full disk or a lost node may have torn its line
-    if (JsonFields::read(parse_json<JsonFields::Json>(line), launch)) launches.push_back(launch);
-  }
+    if (JsonFields::read(parse_json<JsonFields::Json>(line.text), launch)) launches.push_back(launch);
+  });
   return launches;
 }
 

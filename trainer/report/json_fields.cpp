@@ -1,9 +1,8 @@
 #include "trainer/report/json_fields.h"
 
 #include <cmath>
-#include <filesystem>
-#include <fstream>
-#include <iterator>
+
+#include "trainer/files/line_reader.h"
 
 namespace lockstep::trainer {
 
@@ -13,10 +12,7 @@ nlohmann::ordered_json json_number(double value) {
 }
 
 nlohmann::ordered_json read_json_file(const std::string& path) {
-  std::error_code unknown;
-  std::ifstream file;
-  if (std::filesystem::is_regular_file(path, unknown)) file.open(path);  // opening a pipe would block
-  return parse_json<nlohmann::ordered_json>(std::string(std::istreambuf_iterator<char>(file), {}));
+  return parse_json<nlohmann::ordered_json>(read_small_file(path, kMaxJsonBytes));
 }
 
 void JsonFields::format(const std::string& name, int version) {

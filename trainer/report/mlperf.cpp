@@ -3,13 +3,13 @@
 // A resumed run continues the log as one run, with the clock still running.
 #include <algorithm>
 #include <chrono>
-#include <fstream>
 #include <set>
 #include <utility>
 
 #include "core/json_text.h"
 #include "core/system/log.h"
 #include "trainer/files/line_file.h"
+#include "trainer/files/line_reader.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/sinks.h"
 
@@ -81,20 +81,19 @@ class MlperfLog final : public RunLog {
   }
   /// Takes an existing log back to the step where this process starts. Lines that the user added are kept.
   void rewind() {
-    std::ifstream previous(path_);
-    if (!previous) return;
     std::string kept;
-    for (std::string line; std::getline(previous, line);) {
+    const auto keep = [&](const TextLine& stored, std::size_t /*offset*/) {
+      const std::string& line = stored.text;
       const auto event = parse_json<LogLine>(line.starts_with(kMllog) ? line.substr(kMllog.size()) : "");
       if (event.contains("key") && event["key"].is_string()) {
         const auto key = event["key"].get<std::string>();
-        if (is_superseded(key, event)) continue;
+        if (is_superseded(key, event)) return;
         logged_keys_.insert(key);
         if (key == "epoch_start" || key == "epoch_stop") in_epoch_ = key == "epoch_start";
       }
       kept += line + "\n";
-    }
-    replace_text(path_, kept);
+    };
+    if (for_each_line(path_, keep)) replace_text(path_, kept);
   }
   void put(const char* type, const char* key, const LogLine& value = nullptr,
            const LogLine& metadata = LogLine::object(), std::int64_t at_ms = time_ms()) {

@@ -35,12 +35,6 @@ fs::path fresh_directory(const std::string& name) {
   }
 }
 
-bool holds_run(const fs::path& directory) {
-  std::error_code unreadable;  // make_writable() tells why
-  return fs::exists(directory / "summary.json", unreadable) ||
-         fs::exists(directory / "checkpoints", unreadable);
-}
-
 /// Called right after a stream failed, whose system call left its reason.
 Error cannot_write(const fs::path& directory) {
   return {Fault::config,
@@ -59,10 +53,16 @@ void make_writable(const fs::path& directory) {
 
 }  // namespace
 
+bool holds_run(const std::string& directory) {
+  std::error_code unreadable;  // make_writable() tells why
+  return fs::exists(directory + "/summary.json", unreadable) ||
+         fs::exists(directory + "/checkpoints", unreadable);
+}
+
 std::string make_run_directory(const std::string& wanted, const std::string& name, bool resume,
                                const std::string& resolved_config, RunLock* claim) {
   const fs::path directory = wanted.empty() ? fresh_directory(name) : fs::path(wanted);
-  if (!resume && holds_run(directory)) {
+  if (!resume && holds_run(directory.string())) {
     throw Error(Fault::config, "the run directory '" + directory.string() + "' already contains a run",
                 "continue it with --resume, or choose another with --run-dir");
   }

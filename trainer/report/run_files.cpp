@@ -1,10 +1,9 @@
 #include "trainer/report/run_files.h"
 
 #include <cmath>
-#include <fstream>
-#include <iterator>
 
 #include "core/config/yaml_text.h"
+#include "trainer/files/line_reader.h"
 
 namespace lockstep::trainer {
 
@@ -123,13 +122,12 @@ RunOutcome read_outcome(const std::string& directory, const std::string& file) {
 
 void read_events(const std::string& directory, const std::function<void(const RunEvent&)>& use,
                  const std::string& only) {
-  std::ifstream file(directory + "/metrics.jsonl");
-  for (std::string text; std::getline(file, text);) {
-    if (text.find(only) == std::string::npos) continue;  // saves parsing most lines of a long run
+  for_each_line(directory + "/metrics.jsonl", [&](const TextLine& stored, std::size_t /*offset*/) {
+    if (stored.text.find(only) == std::string::npos) return;  // saves parsing most lines of a long run
     RunEvent line;
-    JsonFields::read(parse_json<JsonFields::Json>(text), line);
+    JsonFields::read(parse_json<JsonFields::Json>(stored.text), line);
     if (only.empty() || line.event == only) use(line);
-  }
+  });
 }
 
 std::vector<double> read_save_seconds(const std::string& directory) {
@@ -150,8 +148,8 @@ std::map<std::string, std::string> settings_in(const std::string& resolved) try 
 }
 
 std::map<std::string, std::string> read_settings(const std::string& directory) {
-  std::ifstream file(directory + "/config.yaml");
-  return settings_in({std::istreambuf_iterator<char>(file), {}});
+  constexpr std::size_t kMaxConfigBytes = std::size_t{4} << 20;  // as after alias expansion
+  return settings_in(read_small_file(directory + "/config.yaml", kMaxConfigBytes));
 }
 
 static RunSummary summary_when_done(const std::string& directory) {

@@ -6,7 +6,6 @@
 #include <chrono>
 #include <cmath>
 #include <cstdio>
-#include <fstream>
 #include <numeric>
 #include <optional>
 #include <utility>
@@ -15,6 +14,7 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "trainer/files/line_file.h"
+#include "trainer/files/line_reader.h"
 #include "trainer/metric/criterion.h"
 #include "trainer/report/evaluation_file.h"
 #include "trainer/report/goodput.h"
@@ -208,8 +208,7 @@ class TerminalLog final : public RunLog {
       const auto& [until, reached, spent] = *end.target;
       summary.target = {until, reached, end.steps, spent.total(), spent.total() - spent.start, spent};
     }
-    std::ofstream file(directory_ + "/summary.json");
-    if (!(file << JsonFields::text(summary)).flush())
+    if (!replace_text(directory_ + "/summary.json", JsonFields::text(summary)))
       print("note     cannot write " + directory_ + "/summary.json");
   }
   void print(const std::string& line) {
@@ -230,17 +229,14 @@ class TerminalLog final : public RunLog {
   /// A resumed run repeats the steps after its checkpoint: their old lines go.
   void keep_lines_before(std::int64_t first_step) {
     const std::string path = directory_ + "/metrics.jsonl";
-    std::ifstream old(path);
-    if (!old) return;
     std::string kept;
-    for (std::string line; std::getline(old, line);) {
+    const auto keep = [&](const TextLine& line, std::size_t /*offset*/) {
       RunEvent parsed;
-      if (!JsonFields::read(parse_json<LogLine>(line), parsed) || parsed.step > first_step) continue;
+      if (!JsonFields::read(parse_json<LogLine>(line.text), parsed) || parsed.step > first_step) return;
       remember(parsed);
-      kept += line + "\n";
-    }
-    old.close();
-    replace_text(path, kept);
+      kept += line.text + "\n";
+    };
+    if (for_each_line(path, keep)) replace_text(path, kept);
   }
 
   void show_progress(const StepRecord& record) {

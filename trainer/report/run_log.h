@@ -110,6 +110,9 @@ class RunLog {
 /// The target (TargetEnd::text) that it has reached, by its summary; empty: none.
 [[nodiscard]] std::string reached_by(const std::string& directory);
 
+/// Whether `directory` has results that only a resumed run may change.
+[[nodiscard]] bool holds_run(const std::string& directory);
+
 class RunLock;
 /// Makes the run directory (and parents), claims it if asked to, and writes config.yaml into it, unless
 /// `resume` finds one there: that describes the checkpoints until the log starts. Empty `wanted`:

@@ -1,5 +1,7 @@
 #include "trainer/run/outcome_file.h"
 
+#include <algorithm>
+#include <filesystem>
 #include <system_error>
 #include <utility>
 
@@ -9,6 +11,8 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/files/line_file.h"
+#include "trainer/files/run_lock.h"
 #include "trainer/report/run_files.h"
 
 namespace lockstep::trainer {
@@ -18,13 +22,47 @@ namespace {
 /// Appended by core/cuda/check.cpp and by the Python package, whose errors cross the C API as text.
 constexpr auto kContextLostMark = "(the CUDA context is lost)";
 
+/// The launch ID until the ranks have connected and agreed on one. python/lockstep/_launch.py knows it too.
+constexpr auto kStartingLaunch = "starting";
+
 /// The fields on which the batch script acts, which cannot parse JSON.
 std::string key_value_lines(const RunOutcome& outcome) {
+  // The script takes a status as the sign that the ranks have connected.
+  if (outcome.status == "running" && outcome.launch == kStartingLaunch) return "launch=starting\n";
   std::string lines = "status=" + outcome.status + "\n";
   if (outcome.exit_code) lines += "exit_code=" + std::to_string(*outcome.exit_code) + "\n";
   if (!outcome.failed_host.empty()) lines += "failed_host=" + outcome.failed_host + "\n";
   if (outcome.error.find(kContextLostMark) != std::string::npos) lines += "context_lost=true\n";
   return lines;
+}
+
+/// Shortens the messages, such as a traceback, until the JSON has at most `room` bytes or they are empty.
+std::string outcome_json(RunOutcome outcome, std::size_t room) {
+  std::string text = JsonFields::text(outcome);
+  while (text.size() > room) {
+    std::string* longest = std::max({&outcome.reason, &outcome.error, &outcome.hint},
+                                    [](const auto* a, const auto* b) { return a->size() < b->size(); });
+    if (longest->empty()) break;
+    longest->resize(longest->size() * 3 / 4);
+    text = JsonFields::text(outcome);
+  }
+  return text;
+}
+
+/// The old content must not stay, because it is false. `text_for` gets the number of bytes that fit.
+void store_outcome(const std::string& path, const std::function<std::string(std::size_t)>& text_for) {
+  const std::string text = text_for(std::string::npos);
+  std::error_code failure = replace_file(path, text);
+  if (!failure || overwrite_in_place(path, text_for)) return;
+  // A copy-on-write file system cannot overwrite either, but removing a file frees space there.
+  if (std::error_code ignored; std::filesystem::remove(path, ignored)) failure = replace_file(path, text);
+  if (failure) log::warn("cannot write {}: {}", path, failure.message());
+}
+
+void write_start_error(const std::string& directory, const Error& error) {
+  RunOutcome outcome = failed_outcome(error);
+  outcome.launch = kStartingLaunch;
+  write_outcome_files(directory, std::move(outcome), {});
 }
 
 std::string host_of_current_failure() {
@@ -50,10 +88,33 @@ void write_outcome_files(const std::string& directory, RunOutcome outcome, RunSt
   outcome.save_s = at.save_s;
   outcome.job = job ? job->id : "";
   if (outcome.host.empty()) outcome.host = this_host();
-  std::error_code failure = replace_file(directory + "/outcome.json", JsonFields::text(outcome));
+  store_outcome(directory + "/outcome.json", [&](std::size_t room) { return outcome_json(outcome, room); });
   // Second, because the script may end the job as soon as it sees this file.
-  if (!failure) failure = replace_file(directory + "/.outcome", key_value_lines(outcome));
-  if (failure) log::warn("cannot write outcome.json or .outcome in {}: {}", directory, failure.message());
+  store_outcome(directory + "/.outcome", [&](std::size_t /*room*/) { return key_value_lines(outcome); });
+}
+
+void mark_starting(const std::string& directory) {
+  // A launch that has not ended may be alive. Any other no longer writes the file, so no lock is needed.
+  const RunOutcome recorded = read_outcome(directory);
+  if (!recorded.status.empty() && (recorded.status != "running" || recorded.launch == kStartingLaunch))
+    open_outcome(directory, kStartingLaunch);
+}
+
+void write_start_failure(const std::string& directory, const Error& error, MayLock may_lock) noexcept {
+  if (directory.empty()) return;
+  try {
+    const RunOutcome recorded = read_outcome(directory);
+    if (recorded.launch == kStartingLaunch) {
+      if (recorded.status == "running") write_start_error(directory, error);
+    } else if (may_lock == MayLock::yes) {
+      std::filesystem::create_directories(directory);
+      RunLock lock;
+      lock.take(directory);
+      write_start_error(directory, error);
+    }
+  } catch (const std::exception& failure) {
+    log::warn("cannot record the outcome of the run: {}", failure.what());
+  }
 }
 
 void open_outcome(const std::string& directory, const std::string& launch) {

@@ -11,9 +11,19 @@
 
 namespace lockstep::trainer {
 
-/// Writes both files, and adds the Slurm job and this host. A write error, such as a full disk, is only
-/// logged.
+/// Writes both files, and adds the Slurm job and this host. On a full disk they are overwritten in place,
+/// with shorter messages if necessary. If that fails too, they are removed and a warning is logged.
 void write_outcome_files(const std::string& directory, RunOutcome outcome, RunStatus at);
+
+/// Called before MPI starts, without the lock. Replaces the outcome of a launch that has ended by "running",
+/// so that it is not taken for the result of this one.
+void mark_starting(const std::string& directory);
+enum class MayLock : bool { no, yes };
+/// Records the first error of a launch that has not yet locked `directory`, if that is marked as starting.
+/// With `may_lock` it is also recorded in a new directory and after a killed launch, which blocks like
+/// RunLock::take(). The outcome of a live job is left alone. Does nothing if `directory` is empty.
+void write_start_failure(const std::string& directory, const Error& error,
+                         MayLock may_lock = MayLock::no) noexcept;
 
 /// Marks the run as running from the existing checkpoint. This job must hold the lock on `directory`.
 /// `launch` distinguishes the ranks of this launch from those of earlier ones that are still alive.

@@ -2,7 +2,10 @@
 #include "trainer/run/outcome_file.h"
 
 #include <gtest/gtest.h>
+#include <sys/resource.h>
+#include <unistd.h>
 
+#include <csignal>
 #include <exception>
 #include <filesystem>
 #include <fstream>
@@ -11,7 +14,9 @@
 #include "comm/collectives.h"
 #include "core/error.h"
 #include "core/json_text.h"
+#include "core/system/host_name.h"
 #include "tests/support/scratch_directory.h"
+#include "trainer/files/run_lock.h"
 
 namespace lockstep::trainer::outcome_file_test {
 namespace {
@@ -22,6 +27,16 @@ class OutcomeFile : public testing::Test {
   [[nodiscard]] nlohmann::json now() const {
     std::ifstream file(directory() + "/outcome.json");
     return parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
+  }
+  [[nodiscard]] std::string lines() const {
+    std::ifstream file(directory() + "/.outcome");
+    return {std::istreambuf_iterator<char>(file), {}};
+  }
+  /// As on a full disk, the temporary files of replace_file() cannot be created.
+  void forbid_new_files() const {
+    for (const char* file : {"/outcome.json.", "/.outcome."})
+      std::filesystem::create_directories(directory() + file + this_host() + "-" +
+                                          std::to_string(::getpid()) + "/x");
   }
   template <class Thrown>
   void fail_with(const Thrown& thrown, const RunStatus& at = {}) const {
@@ -76,10 +91,6 @@ TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
 }
 
 TEST_F(OutcomeFile, repeats_its_main_fields_for_the_batch_script) {
-  const auto lines = [&] {
-    std::ifstream file(directory() + "/.outcome");
-    return std::string(std::istreambuf_iterator<char>(file), {});
-  };
   open_outcome(directory());
   EXPECT_EQ(lines(), "status=running\n");
   fail_with(Error(Fault::device, "a kernel\nstatus=done (the CUDA context is lost)", "resume"));
@@ -109,6 +120,63 @@ TEST_F(OutcomeFile, ignores_an_earlier_launch_and_adds_the_checkpoint_of_a_survi
   }
   EXPECT_EQ(now().at("failed_host"), "n2");
   EXPECT_EQ(now().at("checkpoint"), "checkpoints/step-7");
+}
+
+TEST_F(OutcomeFile, is_overwritten_in_place_on_a_full_disk) {
+  write_outcome(directory(), {.end = {.status = "done"}}, {});
+  forbid_new_files();
+  open_outcome(directory());
+  EXPECT_EQ(now().at("status"), "running");
+  fail_with(Error(Fault::checkpoint, "no space", "free some"));
+  EXPECT_EQ(now().at("reason"), "checkpoint error: no space");
+  EXPECT_TRUE(lines().starts_with("status=failed\nexit_code=6\n ")) << lines();
+}
+
+TEST_F(OutcomeFile, shortens_a_message_to_the_blocks_that_it_has) {
+  std::string traceback = "first line";
+  for (int line = 0; line < 1009; ++line) traceback += "\n\"\xc3\xa9\"";
+  open_outcome(directory());
+  rlimit before{};
+  ::getrlimit(RLIMIT_FSIZE, &before);
+  const rlimit one_block{1024, before.rlim_max};
+  const auto handler = std::signal(SIGXFSZ, SIG_IGN);
+  ::setrlimit(RLIMIT_FSIZE, &one_block);
+  fail_with(Error(Fault::data, traceback, "a hint"));
+  ::setrlimit(RLIMIT_FSIZE, &before);
+  std::signal(SIGXFSZ, handler);
+  EXPECT_EQ(now().at("exit_code"), 3);
+  EXPECT_EQ(now().at("hint"), "a hint");
+  EXPECT_TRUE(now().at("error").get<std::string>().starts_with("first line"));
+}
+
+TEST_F(OutcomeFile, does_not_describe_the_previous_launch_while_the_ranks_connect) {
+  mark_starting(directory());
+  write_start_failure(directory(), Error(Fault::config, "rejected"));
+  EXPECT_TRUE(std::filesystem::is_empty(directory()));
+  write_outcome(directory(), {.end = {.status = "done"}}, {});
+  mark_starting(directory());
+  EXPECT_EQ(now().at("status"), "running");
+  EXPECT_EQ(lines().find("status="), std::string::npos) << "the batch script would stop probing the nodes";
+  write_start_failure(directory(), Error(Fault::communication, "first"));
+  write_start_failure(directory(), Error(Fault::config, "second"), MayLock::yes);
+  EXPECT_EQ(now().at("error"), "first");
+  EXPECT_EQ(lines(), "status=failed\nexit_code=4\n");
+}
+
+TEST_F(OutcomeFile, a_failed_start_replaces_a_killed_launch_but_not_a_live_one) {
+  const Error timeout(Fault::communication, "the job did not start");
+  open_outcome(directory(), "other");
+  {
+    RunLock live;
+    live.take(directory());
+    mark_starting(directory());
+    write_start_failure(directory(), timeout, MayLock::yes);
+    EXPECT_EQ(now().at("launch"), "other");
+  }
+  write_start_failure(directory(), timeout, MayLock::yes);
+  EXPECT_EQ(now().at("exit_code"), 4);
+  write_start_failure(directory() + "/new", timeout, MayLock::yes);
+  EXPECT_EQ(read_outcome(directory() + "/new").exit_code, 4);
 }
 
 }  // namespace
