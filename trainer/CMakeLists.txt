@@ -114,6 +114,7 @@ lockstep_library(
           setup/input_paths.cpp
           setup/parts.cpp
           setup/placement.cpp
+          setup/replay.cpp
           setup/resume_policy.cpp
           setup/run_plan.cpp
           setup/schema.cpp

@@ -16,6 +16,7 @@
 #include "trainer/run/run_context.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
+#include "trainer/setup/replay.h"
 
 namespace lockstep::trainer {
 
@@ -136,12 +137,13 @@ FailureHooks TrainingJob::failure_hooks(comm::World& world) {
           .peer_lost = [&world] { return !comm::lost_host(world).empty(); }};
 }
 
-Outcome TrainingJob::run(const Config& config, comm::World& world, std::unique_ptr<Workload> workload) {
-  comm::Control control(host_collectives(config, world));
-  require_same_settings(config, control);
+Outcome TrainingJob::run(const Config& given, comm::World& world, std::unique_ptr<Workload> workload) {
+  comm::Control control(host_collectives(given, world));
+  require_same_settings(given, control);
   launch_ = control.broadcast(std::to_string(std::random_device()()));
   if (world.size() > 1) options_.training.failure = failure_hooks(world);
   if (options_.training.resume) options_.training.run_directory = lock_existing(control);
+  const Config config = with_replayed_choices(given, directory(), control);
   const auto data_opened = std::chrono::system_clock::now();
   RunContext context(config, world, std::move(workload), directory());
   options_.after_setup();

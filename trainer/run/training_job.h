@@ -34,7 +34,7 @@ class TrainingJob {
   explicit TrainingJob(JobOptions options);
 
   /// Collective; call once. A run that is rejected leaves no directory, and a finished one is not changed.
-  [[nodiscard]] Outcome run(const Config& config, comm::World& world, std::unique_ptr<Workload> workload);
+  [[nodiscard]] Outcome run(const Config& given, comm::World& world, std::unique_ptr<Workload> workload);
   /// Call from a catch clause. Records the error in outcome.json, if the directory is this job's.
   /// Returns false if another rank has recorded an earlier one.
   bool record_failure(comm::World& world) noexcept;

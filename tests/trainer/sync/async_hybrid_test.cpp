@@ -7,12 +7,15 @@
 #include <map>
 #include <mutex>
 #include <numeric>
+#include <regex>
 
 #include "tests/trainer/custom/two_heads.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/setup/parts.h"
+#include "trainer/setup/replay.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::trainer::async_hybrid_test {
@@ -29,6 +32,17 @@ class AsyncGroups : public testing::TestWithParam<Overrides> {
   AsyncGroups() { write_tiny_images(scratch_.file("images.h5")); }
   Outcome run(const char* name, int ranks, const Overrides& settings, int stop_after = 0) {
     return run_part(scratch_.path(), scratch_.file(name), with(settings), stop_after, true, ranks);
+  }
+  /// With the choices of the original, which TrainingJob applies.
+  [[nodiscard]] Config replay_config(const Overrides& settings) const {
+    const Config config = tiny_config(scratch_.path(), "images", with(settings, {replay_}));
+    const auto world = comm::make_self_world();
+    comm::Control control(host_collectives(config, *world));
+    return with_replayed_choices(config, "", control);
+  }
+  std::uint64_t replayed_hash(const Overrides& settings, int ranks) {
+    const ScratchDirectory directory;
+    return run_tiny(replay_config(settings), ranks, {.run_directory = directory.path()}).end.parameter_hash;
   }
   void expect_error(int ranks, const Overrides& settings, Fault fault, const char* words) {
     try {
@@ -81,6 +95,40 @@ TEST_F(AsyncGroups, one_group_can_be_replayed) {
   const Outcome original = run("run", 2, {"sync.hybrid.groups=1"});
   EXPECT_EQ(run("replay", 2, {"sync.hybrid.groups=1", replay_}).end.parameter_hash,
             original.end.parameter_hash);
+}
+
+TEST_F(AsyncGroups, a_replay_repeats_the_automatic_choices_also_without_them_in_the_log) {
+  const Overrides automatic{"compress.name=auto",         "compress.min_elements=0", "allreduce.name=auto",
+                            "allreduce.auto.cache=false", "sync.hybrid.sizes=[3,2]", "train.steps=7"};
+  // A resumed run keeps these, which a new benchmark could not be relied on to choose.
+  run("run", 5,
+      with(automatic, {"compress.name=int8", "allreduce.auto.schedule=ring:segment=65536",
+                       "allreduce.auto.bucket_mib=0.001", "train.steps=3"}));
+  const std::uint64_t original = run("run", 5, automatic).end.parameter_hash;
+  EXPECT_EQ(replayed_hash(automatic, 5), original);
+  EXPECT_NE(replayed_hash(with(automatic, {"compress.name=bf16"}), 5), original) << "a named one is kept";
+
+  const std::string logged = replay_config(automatic).resolved(), log = scratch_.file("run/arrivals.jsonl");
+  std::string text;
+  std::getline(std::ifstream(log), text, '\0');
+  const std::string released = std::regex_replace(text, std::regex(R"(,"choices":\{[^}]*\})"), "");
+  ASSERT_NE(released, text);
+  std::ofstream(log) << released;
+  EXPECT_EQ(replay_config(automatic).resolved(), logged);
+}
+
+TEST_F(AsyncGroups, a_replay_of_an_extended_run_has_its_compression_warm_up) {
+  const Overrides settings{"compress.name=topk", "compress.min_elements=0", "train.steps=23"};
+  run("run", 2, with(settings, {"train.steps=5"}));
+  const std::uint64_t original = run("run", 2, settings).end.parameter_hash;
+  EXPECT_EQ(replayed_hash(settings, 2), original);
+  EXPECT_NE(replayed_hash(with(settings, {"compress.exact_steps=4"}), 2), original);
+}
+
+TEST_F(AsyncGroups, a_replay_has_the_threads_of_the_original_unless_they_are_set) {
+  run("run", 2, {"device=cpu", "device.cpu.threads=2", "train.steps=1"});
+  EXPECT_EQ(replay_config({"device=cpu"}).part("device").integer("threads"), 2);
+  EXPECT_EQ(replay_config({"device=cpu", "device.cpu.threads=3"}).part("device").integer("threads"), 3);
 }
 
 TEST_F(AsyncGroups, the_histogram_counts_every_update_within_the_bound) {
@@ -179,7 +227,7 @@ TEST_F(AsyncGroups, nan_is_reported_or_skipped) {
 }
 
 TEST_F(AsyncGroups, a_replay_that_does_not_fit_says_so) {
-  expect_error(2, {replay_}, Fault::config, "cannot open");
+  expect_error(2, {replay_}, Fault::config, "cannot read sync.hybrid.replay");
   run("run", 2, {});
   expect_error(3, {replay_}, Fault::config, "its groups have [4,4] microbatches");
   expect_error(2, {replay_, "eval.every_steps=2"}, Fault::config, "cannot pause at step 2");

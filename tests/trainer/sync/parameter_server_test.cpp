@@ -1,7 +1,9 @@
 // The staleness bound and the arrival log, without timing: the test chooses the order of arrivals.
 #include <gtest/gtest.h>
+#include <sys/stat.h>
 
 #include <algorithm>
+#include <filesystem>
 #include <fstream>
 #include <iterator>
 #include <numeric>
@@ -151,6 +153,39 @@ TEST_F(ArrivalLog, rejects_an_impossible_order_and_a_missing_update) {
   EXPECT_THROW(static_cast<void>(updates()), Error);
   std::ofstream(path_) << text_.replace(text_.find("[0,1]"), 5, "[1,1]");
   EXPECT_THROW(static_cast<void>(updates()), Error);
+}
+
+TEST_F(ArrivalLog, may_be_cut_anywhere_and_end_with_zeros) {
+  const std::size_t first_barrier = text_.find('}', text_.find("barrier"));
+  for (std::size_t size = 1; size < text_.size() - 1; ++size) {
+    std::ofstream(path_) << text_.substr(0, size);
+    EXPECT_EQ(updates(), size > first_barrier ? 2U : 0U) << size;
+    std::filesystem::resize_file(path_, size + 7);
+    EXPECT_EQ(updates(1), 0U) << size;
+  }
+}
+
+TEST_F(ArrivalLog, rejects_zeros_an_endless_line_a_pipe_and_a_device) {
+  for (const std::size_t size : {std::size_t{1}, std::size_t{4096}, kMaxLineBytes + 1}) {
+    std::filesystem::resize_file(path_, 0);
+    std::filesystem::resize_file(path_, size);
+    EXPECT_THROW(static_cast<void>(updates()), Error) << size;
+  }
+  ASSERT_EQ(::mkfifo(scratch_.file("pipe").c_str(), 0600), 0);
+  EXPECT_THROW(ArrivalReader{scratch_.file("pipe")}, Error);
+  EXPECT_THROW(ArrivalReader{"/dev/zero"}, Error);
+}
+
+TEST_F(ArrivalLog, has_the_choices_of_each_launch) {
+  EXPECT_EQ(ArrivalReader(path_).choices_after(0), "") << "as in earlier releases";
+  const std::string two = R"({"threads":2})", three = R"({"threads":3})";
+  ArrivalWriter(path_, 2).barrier(plan_, 2, 3, "abc", two);
+  ArrivalWriter(path_, 3).barrier(plan_, 3, 4, "abc", three);
+  EXPECT_EQ(ArrivalReader(path_).choices_after(2), two);
+  EXPECT_EQ(ArrivalReader(path_).choices_after(3), three);
+  EXPECT_EQ(ArrivalReader(path_).choices_after(9), three);
+  EXPECT_EQ(changed_choices(two, three), "threads was 2 and is now 3");
+  EXPECT_EQ(changed_choices(two, two) + changed_choices("", two), "");
 }
 
 TEST_F(ArrivalLog, a_damaged_byte_is_harmless_or_a_config_error) {

@@ -9,6 +9,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "core/excerpt.h"
 #include "core/json_text.h"
 #include "core/system/log.h"
 
@@ -17,6 +18,15 @@ namespace lockstep::trainer {
 namespace {
 
 using ArrivalLine = nlohmann::ordered_json;
+
+constexpr InputKind kReplayedLog{
+    .fault = Fault::config,
+    .what = "sync.hybrid.replay",
+    .hint = "set it to the directory of an asynchronous run, or to its arrivals.jsonl"};
+
+std::string choices_of_barrier(const ArrivalLine& line) {
+  return line.contains("choices") && line["choices"].is_object() ? line["choices"].dump() : "";
+}
 
 ArrivalLine group_batches(const AsyncPlan& plan) {
   ArrivalLine batches = ArrivalLine::array();
@@ -52,15 +62,13 @@ std::string arrival_log_path(const std::string& path) {
 
 ArrivalWriter::ArrivalWriter(const std::string& path, std::int64_t step) {
   file_.open(path);
-  std::ifstream old(path);
-  if (!old) return;
-  std::size_t read = 0, kept = 0;
-  for (std::string text; std::getline(old, text) && !old.eof();) {
-    read += text.size() + 1;
-    if (text.find("barrier") == std::string::npos) continue;
-    const auto line = parse_json<ArrivalLine>(text);
-    if (line.contains("barrier") && line["barrier"] <= step) kept = read;
-  }
+  std::size_t kept = 0;
+  const auto find_last_barrier = [&](const TextLine& stored, std::size_t offset) {
+    if (!stored.complete || stored.text.find("barrier") == std::string::npos) return;
+    const auto line = parse_json<ArrivalLine>(stored.text);
+    if (line.contains("barrier") && line["barrier"] <= step) kept = offset;
+  };
+  if (!for_each_line(path, find_last_barrier)) return;
   std::error_code error;
   std::filesystem::resize_file(path, kept, error);
   if (error) log::warn("cannot truncate {}: {}", path, error.message());
@@ -83,17 +91,25 @@ void ArrivalWriter::update(const Ticket& ticket, std::int64_t staleness, double 
 }
 
 void ArrivalWriter::barrier(const AsyncPlan& plan, std::int64_t from, std::int64_t step,
-                            const std::string& hash) {
-  put(ArrivalLine{
-      {"barrier", step}, {"from", from}, {"microbatches", group_batches(plan)}, {"parameter_hash", hash}}
-          .dump());
+                            const std::string& hash, const std::string& choices) {
+  ArrivalLine line{
+      {"barrier", step}, {"from", from}, {"microbatches", group_batches(plan)}, {"parameter_hash", hash}};
+  if (!choices.empty()) line["choices"] = parse_json<ArrivalLine>(choices);
+  put(line.dump());
 }
 
-ArrivalReader::ArrivalReader(std::string path) : path_(std::move(path)), file_(path_) {
-  if (!file_)
-    throw Error(Fault::config, "sync.hybrid.replay: cannot open '" + path_ + "'",
-                "set it to the directory of an asynchronous run, or to its arrivals.jsonl");
+std::string changed_choices(const std::string& logged, const std::string& now) {
+  const auto before = parse_json<ArrivalLine>(logged), after = parse_json<ArrivalLine>(now);
+  if (!after.is_object()) return "";
+  std::string text;
+  for (const auto& choice : after.items())
+    if (before.contains(choice.key()) && before[choice.key()] != choice.value())
+      text += fmt::format("{}{} was {} and is now {}", text.empty() ? "" : "; ", choice.key(),
+                          excerpt(before[choice.key()].dump()), choice.value().dump());
+  return text;
 }
+
+ArrivalReader::ArrivalReader(std::string path) : path_(std::move(path)), file_(path_, kReplayedLog) {}
 
 void ArrivalReader::require(bool holds, const std::string& what) const {
   if (!holds)
@@ -114,6 +130,34 @@ void ArrivalReader::check(const LoggedUpdates& updates, const AsyncPlan& plan, s
   require(can_be_served(updates.tickets, plan), "the versions before this barrier are not a possible order");
 }
 
+/// Skips blank lines, and a last line that was torn when the run was killed.
+bool ArrivalReader::next_line(std::string& text) {
+  for (TextLine line; file_.next(line);) {
+    ++line_;
+    require(line.text.size() < kMaxLineBytes, fmt::format("it is longer than {} MiB", kMaxLineBytes >> 20));
+    if (line.text.find_first_not_of(" \r") == std::string::npos) continue;
+    // After a crash of the file system, the end may be zeros. A file of nothing else is not a log.
+    const bool may_be_torn =
+        !line.complete && (line.text.starts_with('{') || (line_ > 1 && line.text[0] == 0));
+    if (may_be_torn && parse_json<ArrivalLine>(line.text).is_discarded()) return false;
+    text = std::move(line.text);
+    return true;
+  }
+  return false;
+}
+
+std::string ArrivalReader::choices_after(std::int64_t step) {
+  std::string choices;
+  for (std::string text; next_line(text);) {
+    const auto line = parse_json<ArrivalLine>(text);
+    require(line.is_object(), "expected a JSON object");
+    if (!line.contains("barrier")) continue;
+    choices = choices_of_barrier(line);
+    if (line["barrier"] > step) break;
+  }
+  return choices;
+}
+
 std::optional<LoggedUpdates> ArrivalReader::next(const AsyncPlan& plan, std::int64_t step,
                                                  std::int64_t cursor) {
   LoggedUpdates updates;
@@ -121,11 +165,8 @@ std::optional<LoggedUpdates> ArrivalReader::next(const AsyncPlan& plan, std::int
     require(value.is_number_integer(), "expected an update or a barrier");
     return value.get<std::int64_t>();
   };
-  for (std::string text; std::getline(file_, text);) {
-    ++line_;
-    if (text.find_first_not_of(" \r") == std::string::npos) continue;
+  for (std::string text; next_line(text);) {
     auto line = parse_json<ArrivalLine>(text);
-    if (line.is_discarded() && file_.eof()) break;  // the run was killed while writing
     require(line.is_object(), "expected a JSON object");
     if (!line.contains("barrier")) {
       Ticket ticket{static_cast<std::size_t>(integer(line["group"])), integer(line["first"]),
@@ -146,6 +187,7 @@ std::optional<LoggedUpdates> ArrivalReader::next(const AsyncPlan& plan, std::int
             fmt::format("its groups have {} microbatches per step, but those of this run have {}",
                         line["microbatches"].dump(), group_batches(plan).dump()));
     if (line["parameter_hash"].is_string()) updates.hash = line["parameter_hash"].get<std::string>();
+    updates.choices = choices_of_barrier(line);
     std::ranges::sort(updates.tickets, {}, &Ticket::first);
     check(updates, plan, cursor);
     return updates;

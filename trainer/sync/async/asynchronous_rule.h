@@ -34,6 +34,7 @@ struct AsyncLoop {
   const std::string& run_directory;
   data::Loader& loader;
   std::int64_t from = 0, to = 0;
+  std::string choices;  ///< a JSON object for the arrival log: what Lockstep chose by itself
   /// Runs one local step on the loader's next microbatches, whose indices start at `first`.
   std::function<StepResult(std::int64_t step, std::int64_t first)> local_step;
   /// On rank 0. `waited_s`: its wait for the servers since the previous call.

@@ -54,6 +54,7 @@ void Coordinator::begin(const AsyncLoop& loop, std::int64_t cursor) {
                 "use its train.steps, eval.every_steps and checkpoint.every_steps");
   barrier_.step = logged->barrier;
   replayed_hash_ = logged->hash;
+  replayed_choices_ = logged->choices;
   for (const Ticket& ticket : logged->tickets) replayed_[ticket.group].push_back(ticket);
 }
 
@@ -134,12 +135,13 @@ std::vector<AsyncStep> Coordinator::take_steps() {
 
 AsyncBarrier Coordinator::end(const AsyncLoop& loop, const std::string& hash) {
   complete_steps(barrier_.step);
-  writer_.barrier(plan_, loop.from, barrier_.step, hash);
-  if (reader_ && hash != replayed_hash_ && !std::exchange(differed_, true))
-    loop.note(
-        fmt::format("the replay differs from the original at step {}: check that the settings, data, threads "
-                    "and processor are the same",
-                    barrier_.step));
+  writer_.barrier(plan_, loop.from, barrier_.step, hash, loop.choices);
+  if (reader_ && hash != replayed_hash_ && !std::exchange(differed_, true)) {
+    const std::string cause = changed_choices(replayed_choices_, loop.choices);
+    loop.note(fmt::format(
+        "the replay differs from the original at step {}: {}", barrier_.step,
+        cause.empty() ? "check that the settings, data, threads and processor are the same" : cause));
+  }
   return barrier_;
 }
 

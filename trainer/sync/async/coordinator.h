@@ -43,7 +43,7 @@ class Coordinator {
   std::optional<ArrivalReader> reader_;
   ArrivalWriter writer_;
   std::vector<std::deque<Ticket>> replayed_;  ///< by group
-  std::string replayed_hash_;
+  std::string replayed_hash_, replayed_choices_;
   bool differed_ = false;
   AsyncBarrier barrier_;
   std::int64_t from_ = 0;       ///< the step of the previous barrier
