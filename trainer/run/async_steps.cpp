@@ -6,16 +6,19 @@
 
 #include "core/system/host_clock.h"
 #include "trainer/run/diagnose.h"
+#include "trainer/setup/replay.h"
 
 namespace lockstep::trainer {
 
 AsyncBarrier AsyncSteps::run_until(std::int64_t boundary) {
   run_.progress.next = boundary;
+  const std::string choices = automatic_choices(run_.config, run_.device, run_.constants);
   const AsyncBarrier barrier =
       run_.engine->asynchronous()->run({.run_directory = run_.options.run_directory,
                                         .loader = *run_.loader,
                                         .from = run_.progress.done,
                                         .to = boundary,
+                                        .choices = choices,
                                         .local_step = std::bind_front(&AsyncSteps::local_step, this),
                                         .log_steps = std::bind_front(&AsyncSteps::log_steps, this),
                                         .note = std::bind_front(&RunContext::note, &run_),
