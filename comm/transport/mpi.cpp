@@ -119,13 +119,14 @@ class MpiTransport final : public HostTransport {
   }
   [[nodiscard]] bool shares() const noexcept override { return topology().nodes() == 1; }
 
-  /// The window's own calls wait without a deadline, so ranks first meet with one.
+  /// The window's own calls cannot be interrupted, so a barrier first finds the ranks that are missing.
   std::vector<std::byte*> share(std::size_t bytes) override {
     const Deadline deadline(deadline_s());
     MPI_Request request = MPI_REQUEST_NULL;
     check_mpi(MPI_Ibarrier(comm_, &request), "MPI_Ibarrier");
     if (!complete_by(request, deadline, false, [this] { return job_->watch.hopeless(id_); }))
       expire({.name = "sharing memory"}, deadline, {});
+    const auto limit = limit_blocking_calls("sharing memory", deadline_s());
     return share_window(*job_, comm_, bytes);
   }
 

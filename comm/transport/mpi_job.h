@@ -14,6 +14,7 @@
 #include "comm/diagnosis/mpi_watch.h"
 #include "comm/diagnosis/report.h"
 #include "comm/transport/host_transport.h"
+#include "core/system/watchdog.h"
 
 namespace lockstep::comm {
 
@@ -47,6 +48,8 @@ struct MpiJob {
 /// The MPI type of a dtype that MPI can sum; none for 16-bit floats.
 [[nodiscard]] std::optional<MPI_Datatype> mpi_datatype(Dtype dtype);
 
+/// For MPI calls that have no nonblocking form. Ends the process unless the result is destroyed in time.
+[[nodiscard]] std::unique_ptr<Watchdog> limit_blocking_calls(const char* what, double deadline_s);
 /// Collective. MPI_Comm_dup with a deadline.
 [[nodiscard]] MPI_Comm duplicate_by(MpiJob& job, MPI_Comm comm, const Deadline& deadline);
 /// Collective.

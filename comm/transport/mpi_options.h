@@ -1,10 +1,12 @@
-// Details of the MPI transport that only tests and the C API change.
+// Details of the MPI transport for the `lockstep` command, the C API and tests.
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 
 #include "comm/transport.h"
+#include "core/error.h"
 
 namespace lockstep::comm {
 
@@ -17,7 +19,12 @@ struct MpiOptions {
   double start_s = 300;
   /// Whether the report of a timeout has stack traces. Taking them installs a signal handler.
   bool stack_traces = true;
+  /// Called from another thread when `start_s` has passed, just before the process exits. Must not throw.
+  std::function<void(const Error&)> on_start_timeout = {};
 };
+/// Options under which the start and the end of MPI have the timeout `deadline_s`. A very short one is raised
+/// to what this process has shown that starting may take.
+[[nodiscard]] MpiOptions mpi_options_with_deadline(double deadline_s);
 /// make_mpi_world() of worlds.h with these details.
 [[nodiscard]] std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions& options);
 

@@ -1,6 +1,7 @@
 // The job as MPI sees it: start, end, and the ranks of a node.
 #include <dlfcn.h>
 #include <spdlog/fmt/fmt.h>
+#include <unistd.h>
 
 #include <algorithm>
 #include <array>
@@ -8,8 +9,11 @@
 #include <chrono>
 #include <cstdio>
 #include <cstdlib>
+#include <ctime>
 #include <exception>
+#include <fstream>
 #include <optional>
+#include <sstream>
 #include <string>
 #include <thread>
 #include <utility>
@@ -42,6 +46,9 @@ bool cuda_aware() {
 /// So long a rank that failed takes to end the job, at most.
 constexpr std::chrono::seconds kAbortedWithin{2};
 
+/// MPI itself takes seconds to start and end on a busy machine, however short run.deadline_s is.
+constexpr double kShortestLimit_s = 10;
+
 /// That of MPI_COMM_WORLD, for abort_job(); null: there is none.
 std::atomic<MpiWatch*> watch_of_process{nullptr};
 
@@ -57,9 +64,23 @@ void abort_instead_of_success(int exit_code, void* /*unused*/) {
   if (exit_code == 0) abort_job(static_cast<int>(Fault::communication));
 }
 
-/// The start-up timeout: Open MPI hangs if ranks cannot reach each other, for example over a container
-/// network. After `limit_s` the process exits, because the main thread is stuck inside MPI.
-void limit_start_up(Watchdog& self, int rank, double limit_s) {
+/// Seconds since this process was created, also across exec; 0 if unknown.
+double process_age_s() {
+  constexpr int kFieldsAfterName = 19;  // before `starttime`, see proc(5)
+  std::string line;
+  std::getline(std::ifstream("/proc/self/stat"), line);
+  std::istringstream fields(line.substr(line.rfind(')') + 1));
+  for (int field = 0; field < kFieldsAfterName; ++field) fields >> line;
+  double ticks = 0;
+  timespec now{};
+  if (!(fields >> ticks) || ::clock_gettime(CLOCK_BOOTTIME, &now) != 0) return 0;
+  return std::max(0.0, static_cast<double>(now.tv_sec) - ticks / static_cast<double>(::sysconf(_SC_CLK_TCK)));
+}
+
+/// The start-up timeout: Open MPI hangs if a rank has died, or if ranks cannot reach each other, for example
+/// over a container network. The process then exits, because the main thread is stuck inside MPI.
+void limit_start_up(Watchdog& self, int rank, const MpiOptions& options) {
+  const double limit_s = options.start_s;
   using Seconds = std::chrono::duration<double>;
   constexpr double kWarnAfter_s = 30;     // a thousand ranks start in less
   constexpr double kRankZeroFirst_s = 4;  // rank 0 reports for all, and the launcher then ends the others
@@ -67,20 +88,24 @@ void limit_start_up(Watchdog& self, int rank, double limit_s) {
   if (!self.sleep(Seconds(warn_s))) return;
   if (rank == 0) {
     log::warn(
-        "MPI has not connected all ranks within {:.0f} s: a node is slow to start, or MPI uses a network "
-        "interface that cannot reach the other nodes; run `lockstep doctor` to find the right value for "
-        "OMPI_MCA_btl_tcp_if_include (with MPICH: UCX_NET_DEVICES or FI_TCP_IFACE)",
+        "MPI has not connected all ranks within {:.0f} s: a rank has died or is slow to start, or MPI uses a "
+        "network interface that cannot reach the other nodes; run `lockstep doctor` to find the right value "
+        "for OMPI_MCA_btl_tcp_if_include (with MPICH: UCX_NET_DEVICES or FI_TCP_IFACE)",
         warn_s);
   }
   if (!self.sleep(Seconds(limit_s - warn_s + (rank == 0 ? 0 : kRankZeroFirst_s)))) return;
-  log::error("rank {}: the job did not start within {:.0f} s", rank, limit_s);
-  std::_Exit(static_cast<int>(Fault::communication));
+  const Error error(Fault::communication, fmt::format("the job did not start within {:.0f} s", limit_s),
+                    "look for a rank that failed to start; if one is only slow, raise run.deadline_s");
+  log::error("rank {}: {}\n  hint: {}", rank, error.what(), error.hint());
+  if (options.on_start_timeout) options.on_start_timeout(error);
+  std::_Exit(error.exit_code());
 }
 
 class MpiWorld final : public World, public FaultHandler {
  public:
   /// Takes ownership of `ranks`. For MPI_COMM_WORLD that means finalising MPI.
-  MpiWorld(MpiOptions options, MPI_Comm ranks) : options_(options), job_(std::make_shared<MpiJob>(ranks)) {
+  MpiWorld(MpiOptions options, MPI_Comm ranks)
+      : options_(std::move(options)), job_(std::make_shared<MpiJob>(ranks)) {
     MPI_Comm_rank(job_->world, &rank_);
     MPI_Comm_size(job_->world, &size_);
     MPI_Comm node = MPI_COMM_NULL;
@@ -162,7 +187,7 @@ class MpiWorld final : public World, public FaultHandler {
   [[nodiscard]] bool takes_gpu_memory() const override { return job_->cuda_aware; }
   [[nodiscard]] std::vector<Baseline> baselines() override { return mpi_baselines(*job_); }
   [[nodiscard]] std::shared_ptr<Watchpost> watchpost() override {
-    return make_mpi_watchpost(job_, job_->world, options_.farewell_s);
+    return make_mpi_watchpost(job_, job_->world, deadline_s_);
   }
   [[nodiscard]] bool speaks() const noexcept override { return job_->speaks; }
   [[nodiscard]] std::string description() const override {
@@ -172,6 +197,7 @@ class MpiWorld final : public World, public FaultHandler {
  private:
   /// Collective, once all ranks are known to be done.
   void release() {
+    const auto limit = size_ > 1 ? limit_blocking_calls("shutdown", options_.farewell_s) : nullptr;
     const std::shared_ptr<MpiJob> job = std::exchange(job_, nullptr);
     if (!job->failed) job->watch.release();
     for (MPI_Win& window : job->windows) MPI_Win_free(&window);
@@ -185,7 +211,7 @@ class MpiWorld final : public World, public FaultHandler {
   void tell_of_missing() {
     const auto loss = job_->watch.loss();
     if (!loss) {
-      log::error("rank {}: not all ranks reached shutdown within {} s", rank_, options_.farewell_s);
+      log::error("rank {}: not all ranks reached shutdown within {:.0f} s", rank_, options_.farewell_s);
       if (job_->world == MPI_COMM_WORLD) ::on_exit(abort_instead_of_success, nullptr);
     } else if (loss->kind == RankFailure::Kind::failed) {
       std::this_thread::sleep_for(kAbortedWithin);  // it says why, and ends the job with its exit code
@@ -207,6 +233,23 @@ class MpiWorld final : public World, public FaultHandler {
 
 }  // namespace
 
+std::unique_ptr<Watchdog> limit_blocking_calls(const char* what, double deadline_s) {
+  const double limit_s = std::max(deadline_s, kShortestLimit_s);
+  return std::make_unique<Watchdog>("limit", [what, limit_s](Watchdog& self) {
+    if (!self.sleep(std::chrono::duration<double>(limit_s))) return;
+    log::error("{} did not finish within {:.0f} s: a rank was lost or hangs", what, limit_s);
+    std::_Exit(static_cast<int>(Fault::communication));
+  });
+}
+
+MpiOptions mpi_options_with_deadline(double deadline_s) {
+  // Healthy ranks reach MPI far apart if they first import PyTorch, and more so on a busy machine. The time
+  // that this rank has needed is the best estimate of how much later another one may come.
+  const double least_s = std::min(kShortestLimit_s + 2 * process_age_s(), MpiOptions{}.start_s);
+  const double limit_s = std::max(deadline_s, least_s);
+  return {.farewell_s = limit_s, .start_s = limit_s};
+}
+
 std::unique_ptr<World> make_mpi_world(int* argc, char*** argv) {
   return make_mpi_world(argc, argv, MpiOptions{});
 }
@@ -215,7 +258,7 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
   const Launch launch = read_launch();  // MPI_Init sets variables of its own
   std::optional<Watchdog> timeout;
   if (options.start_s > 0)
-    timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options.start_s); });
+    timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options); });
   ::setenv("MPICH_MAX_THREAD_SAFETY", "multiple", 0);  // Cray MPICH caps the thread level otherwise
   int provided = MPI_THREAD_SINGLE;
   check_mpi(MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, &provided), "MPI_Init_thread");

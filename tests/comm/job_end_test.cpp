@@ -8,6 +8,7 @@
 #include <string>
 
 #include "comm/diagnosis/report.h"
+#include "comm/transport/mpi_options.h"
 #include "core/system/host_name.h"
 #include "tests/comm/endings.h"
 
@@ -123,6 +124,12 @@ TEST(JobEnd, rank_that_never_starts_does_not_hold_the_others) {
   EXPECT_LT(ending.seconds, kSeconds);
   EXPECT_EQ(ending.count("MPI has not connected all ranks within 2 s"), 1) << ending.output;
   EXPECT_TRUE(ending.says("rank 0: the job did not start within 4 s")) << ending.output;
+}
+
+TEST(JobEnd, start_and_end_have_the_deadline_unless_no_job_could_meet_it) {
+  EXPECT_EQ(comm::mpi_options_with_deadline(1000).start_s, 1000);
+  EXPECT_EQ(comm::mpi_options_with_deadline(1000).farewell_s, 1000);
+  EXPECT_GE(comm::mpi_options_with_deadline(0.001).start_s, 10);
 }
 
 TEST(JobEnd, rank_that_never_comes_to_the_end_does_not_hold_the_others) {
