@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "api/call.h"
+#include "cli/command.h"
 #include "comm/transport/mpi_options.h"
 #include "comm/worlds.h"
 #include "core/error.h"
@@ -49,6 +50,13 @@ lockstep_context* context_of(MPI_Comm ranks) {
   return context_with(comm::make_mpi_world(MPI_Comm_c2f(ranks)), ranks);
 }
 
+/// Starts MPI with these options, unless it is running.
+lockstep_context* context_of_world(comm::MpiOptions options) {
+  if (mpi_is_running()) return context_of(MPI_COMM_WORLD);
+  options.stack_traces = false;
+  return context_with(comm::make_mpi_world(nullptr, nullptr, options), MPI_COMM_WORLD);
+}
+
 lockstep_context* context_of_group(const lockstep_context& parent, std::span<const int> ranks) {
   const std::set<int> members(ranks.begin(), ranks.end());
   if (members.size() != ranks.size() || !members.contains(parent.world->rank()) || *members.begin() < 0 ||
@@ -89,12 +97,17 @@ int lockstep_init_fortran(int comm, lockstep_context** context) {
 }
 
 int lockstep_init_world(lockstep_context** context) {
+  return lockstep::api::create_context(context,
+                                       [] { return lockstep::api::context_of_world({.start_s = 0}); });
+}
+
+/// For the Python package: the same, but the process exits unless all ranks start within `deadline_s`. That
+/// is recorded in `run_directory`, which may be empty.
+extern "C" int lockstep_private_init_world(double deadline_s, const char* run_directory,
+                                           lockstep_context** context) {
   using namespace lockstep;
-  return api::create_context(context, [] {
-    if (api::mpi_is_running()) return api::context_of(MPI_COMM_WORLD);
-    return api::context_with(comm::make_mpi_world(nullptr, nullptr, {.start_s = 0, .stack_traces = false}),
-                             MPI_COMM_WORLD);
-  });
+  return api::create_context(
+      context, [&] { return api::context_of_world(cli::job_mpi_options(deadline_s, run_directory)); });
 }
 
 int lockstep_init_group(const lockstep_context* parent, const int* ranks, int count,

@@ -1,6 +1,7 @@
 // What `lockstep run` needs besides the public API (python/lockstep/_run/): the lock and the outcome of its
 // run directory, which are those of `lockstep train`, and the heartbeat.
 #include <cstdio>
+#include <filesystem>
 #include <nlohmann/json.hpp>
 #include <string>
 
@@ -21,7 +22,17 @@ extern "C" int lockstep_private_open_run(const char* wanted, const char* name, c
       std::fprintf(stderr, "\nlockstep: busy error: another job has taken over the run directory\n");
       comm::abort_job(static_cast<int>(Fault::busy));
     }});
-    directory = trainer::make_run_directory(wanted, name, true, config, &lock);
+    try {
+      if (std::error_code unknown; std::filesystem::is_directory(wanted, unknown)) {
+        lock.take(wanted);  // first, so that a full disk is recorded as this launch's failure
+        trainer::open_outcome(wanted, launch);
+      }
+      directory = trainer::make_run_directory(wanted, name, true, config, &lock);
+    } catch (const Error& error) {
+      trainer::write_start_failure(wanted, error);
+      trainer::write_failure(wanted, {}, launch);
+      throw;
+    }
     trainer::open_outcome(directory, launch);
     *path = directory.c_str();
   });

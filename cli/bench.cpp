@@ -242,7 +242,7 @@ int bench_links(Context& context) {
   const auto words = parse_bench(options, context);
   if (!words) return 0;
   const Config config = load_config(*words);
-  const bench::NetworkTimes times = bench::bench_network(config, context.world());
+  const bench::NetworkTimes times = bench::bench_network(config, context.world(config));
   if (context.rank() != 0) return 0;
   std::printf("%d rank(s) on %d node(s); all-reduce of 16 bytes: %.1f us\n", times.ranks, times.nodes,
               1e6 * times.all_reduce_s);

@@ -66,7 +66,7 @@ int run_check(Context& context) {
   if (words->count("trial") > 0) {
     const auto directory = (*words)["trial"].as<std::string>();
     load_python_model(context, config, {.run = directory});
-    comm::World& world = context.world();
+    comm::World& world = context.world(config);
     static_cast<void>(trainer::generate_missing_data(config, world));
     check::run_trial(trainer::with_initial_normalisation(config, ""), ranks, world, directory);
     return 0;

@@ -9,7 +9,9 @@
 #include <vector>
 
 #include "comm/transport.h"
+#include "comm/transport/mpi_options.h"
 #include "comm/worlds.h"
+#include "core/config/options.h"
 #include "core/system/launcher.h"
 
 namespace lockstep::cli {
@@ -28,6 +30,13 @@ class Context {
   }
   /// Starts MPI on first use; collective.
   [[nodiscard]] comm::World& world();
+  /// The same, with run.deadline_s as the timeout.
+  [[nodiscard]] comm::World& world(const Config& config);
+  /// From now on, outcome.json in `directory` describes this launch, even if that fails before it has locked
+  /// the directory. Call it before MPI or Python starts.
+  void begin_run(const std::string& directory);
+  /// Empty unless begin_run() was called.
+  [[nodiscard]] const std::string& run_directory() const noexcept { return run_directory_; }
   /// Rank of this process; before world() was called the one that the launcher told it.
   [[nodiscard]] int rank() const { return world_ ? world_->rank() : read_launch().rank; }
   /// For work that one process does. True in the first; the second tells that the others do nothing.
@@ -40,7 +49,12 @@ class Context {
   int argc_;
   char** argv_;
   std::unique_ptr<comm::World> world_;
+  std::string run_directory_;
 };
+
+/// Gives the start and the end of MPI a timeout. That of the start is recorded in `run_directory`, unless it
+/// is empty, and in LOCKSTEP_ERROR_FILE.
+[[nodiscard]] comm::MpiOptions job_mpi_options(double deadline_s, const std::string& run_directory);
 
 struct Command {
   std::string_view name;

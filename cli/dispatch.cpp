@@ -9,6 +9,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <exception>
+#include <filesystem>
 #include <new>
 #include <stdexcept>
 #include <string>
@@ -26,11 +27,18 @@
 #include "core/system/hydra.h"
 #include "core/system/output.h"
 #include "trainer/report/run_files.h"
+#include "trainer/run/outcome_file.h"
 
 namespace lockstep::cli {
 
 comm::World& Context::world() {
   if (!world_) world_ = comm::make_mpi_world(&argc_, &argv_);
+  return *world_;
+}
+
+comm::World& Context::world(const Config& config) {
+  const double deadline_s = config.section("run").real("deadline_s");
+  if (!world_) world_ = comm::make_mpi_world(&argc_, &argv_, job_mpi_options(deadline_s, run_directory_));
   return *world_;
 }
 
@@ -81,13 +89,20 @@ void record_error(const Error& error, const std::string& where) {
     std::fprintf(stderr, "  cannot write %s: %s\n", file, failure.message().c_str());
 }
 
-void print_error(const Error& error, const std::string& origin) {
+/// Until the ranks have connected, two of them keep outcome.json up to date, because one may have died.
+bool writes_start_outcome() {
+  const Launch launch = read_launch();
+  return launch.rank == 0 || launch.rank == launch.ranks - 1;
+}
+
+void print_error(const Context& context, const Error& error, const std::string& origin) {
   const std::string what = error.what(), where = origin.empty() ? "" : " [" + origin + "]";
   const bool traceback = what.find("\nTraceback") != std::string::npos;
   std::fprintf(stderr, "\nlockstep: %s error%s: %s\n", fault_name(error.fault()), where.c_str(),
                (traceback ? what : readable(what)).c_str());
   if (!error.hint().empty()) std::fprintf(stderr, "  hint: %s\n", error.hint().c_str());
   record_error(error, where);
+  trainer::write_start_failure(context.run_directory(), error);
 }
 
 [[noreturn]] void fail(Context& context, const Error& error) {
@@ -100,7 +115,8 @@ void print_error(const Error& error, const std::string& origin) {
     if (world != nullptr && comm::peer_has_failed(*world)) comm::abort_job(exit_code);
   }
   const bool several = world != nullptr && world->size() > 1;
-  print_error(error, several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "");
+  print_error(context, error,
+              several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "");
   if (world != nullptr) comm::abort_job(exit_code);
   abort_hydra_job(exit_code);
   std::exit(exit_code);
@@ -143,7 +159,7 @@ int run(const Command& command, Context& context) {
     return code;
   } catch (const comm::SharedError& error) {
     std::fflush(stdout);
-    if (context.rank() == 0) print_error(error, error.origin());
+    if (context.rank() == 0) print_error(context, error, error.origin());
     context.finish();
     return error.exit_code();
   } catch (const std::bad_alloc&) {
@@ -156,6 +172,23 @@ int run(const Command& command, Context& context) {
 }
 
 }  // namespace
+
+void Context::begin_run(const std::string& directory) {
+  if (directory.empty()) return;
+  run_directory_ = std::filesystem::absolute(directory).string();  // a model's code may change the directory
+  ::setenv("LOCKSTEP_STARTING_RUN", run_directory_.c_str(), 1);    // for python/lockstep/_launch.py
+  if (writes_start_outcome()) trainer::mark_starting(run_directory_);
+}
+
+comm::MpiOptions job_mpi_options(double deadline_s, const std::string& run_directory) {
+  comm::MpiOptions options = comm::mpi_options_with_deadline(deadline_s);
+  const auto may_lock = writes_start_outcome() ? trainer::MayLock::yes : trainer::MayLock::no;
+  options.on_start_timeout = [run_directory, may_lock](const Error& error) {
+    record_error(error, "");
+    trainer::write_start_failure(run_directory, error, may_lock);
+  };
+  return options;
+}
 
 int dispatch(int argc, char** argv) {
   const std::string name = argc > 1 ? argv[1] : "--help";

@@ -113,7 +113,7 @@ int run_eval(Context& context) {
   }
   const auto known = trainer::read_saved_schema(learned);
   const trainer::Evaluation evaluation =
-      trainer::evaluate_file(config, weights, context.world(), predictions, known ? &*known : nullptr);
+      trainer::evaluate_file(config, weights, context.world(config), predictions, known ? &*known : nullptr);
   if (context.rank() != 0) return 0;
   if (!note.empty()) std::printf("note     %s\n", note.c_str());
   print_evaluation(evaluation);

@@ -52,7 +52,7 @@ int run_generate(Context& context) {
   if (!words) return 0;
   refuse_negative(*words);
   const auto [config, weights, run, found, learned] = find_trained_model(context, *words);
-  if (context.world().rank() != 0) return 0;  // one speaks
+  if (context.world(config).rank() != 0) return 0;  // one speaks
   if (!found.empty()) std::fprintf(stderr, "note     %s\n", found.c_str());
   const auto samples = trainer::read_saved_schema(run);
   trainer::generate(

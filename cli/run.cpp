@@ -111,6 +111,7 @@ int run_script(Context& context) {
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   undo_default_binding();
+  context.begin_run(path_word(*words, "run-dir"));
   exec_python({.python = path_word(*words, "python"),
                .setting = "--python",
                .arguments = arguments,

@@ -113,9 +113,11 @@ int run_train(Context& context) {
   const auto job = read_slurm_job();
   options.job_end = trainer::job_end(config.section("run"), context.rank() == 0 ? job : std::nullopt);
   const std::string resumed = options.resume ? path_word(*words, "run-dir") : "";
+  if (words->count("dry-run") == 0 && (options.resume || !trainer::holds_run(path_word(*words, "run-dir"))))
+    context.begin_run(path_word(*words, "run-dir"));
   load_python_model(context, config, {.run = resumed});
   signals.renew();
-  comm::World& world = context.world();
+  comm::World& world = context.world(config);
   signals.renew();
   if (const std::string made = trainer::generate_missing_data(config, world); !made.empty())
     std::printf("%s\n", made.c_str());

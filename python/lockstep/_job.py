@@ -11,7 +11,20 @@ import pickle
 import sys
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
-from ctypes import Array, Structure, addressof, byref, c_char, c_char_p, c_int, c_int32, c_int64, c_void_p, sizeof
+from ctypes import (
+    Array,
+    Structure,
+    addressof,
+    byref,
+    c_char,
+    c_char_p,
+    c_double,
+    c_int,
+    c_int32,
+    c_int64,
+    c_void_p,
+    sizeof,
+)
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, TypeVar, cast
 
 from ._horovod.requests import ROUND, Requests
@@ -241,6 +254,13 @@ def init(
             importlib.import_module("._horovod.process_sets", __package__).add_process_set(each)
 
 
+def _given_deadline_s(settings: Mapping[str, object]) -> float:
+    try:
+        return float(str(settings.get("run.deadline_s", 0)))
+    except ValueError:  # reported when the settings are checked
+        return 0
+
+
 def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
     if (running := current()) is not None:
         if (comm is not None or settings) and running.context and running.active:
@@ -250,12 +270,13 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
         raise LockstepError("comm is not an mpi4py communicator", "for a subset of ranks, use MPI.COMM_WORLD.Split()")
     with contextlib.suppress(ModuleNotFoundError):
         importlib.import_module("torch")  # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
-    context = c_void_p()
-    if comm is None:
-        check(library().lockstep_init_world(byref(context)))
-    else:
+    context, chosen = c_void_p(), {**default_settings, **(settings or {})}
+    if comm is not None:
         check(library().lockstep_init_fortran(comm.py2f(), byref(context)))
-    chosen = {**default_settings, **(settings or {})}
+    elif (deadline_s := _given_deadline_s(chosen)) > 0:
+        check(library().lockstep_private_init_world(c_double(deadline_s), b"", byref(context)))
+    else:  # a script may do any amount of work before init(), so the default timeout does not apply
+        check(library().lockstep_init_world(byref(context)))
     started = Job.connect(context, chosen)
     started.settings = chosen
     begin(started)

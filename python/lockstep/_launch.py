@@ -3,6 +3,7 @@
 Any Python 3 must be able to parse this file, so that an old one gets a clear error.
 """
 
+import contextlib
 import json
 import os
 import signal
@@ -20,12 +21,17 @@ def reject(problem: str, hint: str) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
     sys.stderr.write("\nlockstep: config error: %s\n  hint: %s\n" % (problem, hint))
-    try:  # as cli/dispatch.cpp does, for `lockstep scale`
-        with open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
-            reason = "config error: " + problem
-            json.dump({"status": "failed", "exit_code": 2, "reason": reason, "error": problem, "hint": hint}, file)
-    except (KeyError, OSError):
-        pass
+    failure = {"status": "failed", "exit_code": 2, "reason": "config error: " + problem, "error": problem, "hint": hint}
+    # As cli/dispatch.cpp does. The library cannot be used, because it may be what failed to load.
+    with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
+        json.dump(failure, file)
+    with contextlib.suppress(KeyError, OSError, ValueError):
+        with open(os.environ["LOCKSTEP_STARTING_RUN"] + "/outcome.json", "r+") as file:
+            outcome = json.load(file)
+            if (outcome["status"], outcome["launch"]) == ("running", "starting"):
+                file.seek(0)
+                file.write(json.dumps({**outcome, **failure}, indent=2) + "\n")
+                file.truncate()
     sys.exit(2)
 
 

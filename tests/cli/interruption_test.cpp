@@ -82,6 +82,16 @@ TEST_F(Interruption, killed_rank_ends_the_job_and_resume_repeats_the_bits) {
   EXPECT_TRUE(outcome_says(R"("status": "done")"));
 }
 
+TEST_F(Interruption, a_launch_that_cannot_start_python_replaces_the_previous_outcome) {
+  std::ofstream(dir() + "/train.py") << "pass\n";
+  const std::string run = dir() + "/cut";
+  const Ran ran =
+      shell("mkdir " + run + R"(; echo '{"status": "done"}' >)" + run + "/outcome.json; $L run --run-dir " +
+            run + " --python " + dir() + "/missing " + dir() + "/train.py");
+  EXPECT_EQ(ran.code, 2) << ran.output;
+  EXPECT_TRUE(outcome_says(R"("error": "cannot run)"));
+}
+
 TEST_F(Interruption, usr1_through_mpirun_stops_resumably) {
   const Ran cut = interrupt("kill -USR1 $MPIRUN");
   EXPECT_NE(cut.output.find("ended with 75"), std::string::npos) << cut.output;

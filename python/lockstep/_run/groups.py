@@ -7,7 +7,7 @@ import os
 import socket
 import sys
 from collections.abc import Mapping, Sequence
-from ctypes import byref, c_char_p, c_void_p
+from ctypes import byref, c_char_p, c_double, c_void_p
 from typing import Any, NamedTuple, NoReturn
 
 import torch.distributed as dist
@@ -30,7 +30,8 @@ class Groups:
     def __init__(self, options: Options) -> None:
         """Collective. Starts MPI."""
         context = c_void_p()
-        check(library().lockstep_init_world(byref(context)))
+        deadline_s, directory = c_double(options.deadline_s), os.fsencode(options.run_directory)
+        check(library().lockstep_private_init_world(deadline_s, directory, byref(context)))
         self.options = options
         self.world = Group.connect(context, NO_DEADLINE)  # for the main thread
         self.everyone = range(self.world.place.size)

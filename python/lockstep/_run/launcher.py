@@ -17,7 +17,7 @@ from typing import NoReturn, TypeVar
 from torch.optim import Optimizer
 
 from .. import _job, _stop
-from .._library import COMMUNICATION, LockstepError
+from .._library import COMMUNICATION, CONFIG, LockstepError
 from .._messages import as_error
 from . import backend, compression, rendezvous, script
 from .drift import Drift
@@ -52,7 +52,10 @@ class Launcher:
             self.directory.abort(as_error(raised, COMMUNICATION))
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
-        self.log = StepLog(self.directory.path, self.groups.world, options)
+        try:
+            self.log = StepLog(self.directory.path, self.groups.world, options)
+        except OSError as raised:
+            self.directory.abort(as_error(raised, CONFIG))
 
     def run(self) -> int:
         self.guarded(self.install)

@@ -46,12 +46,14 @@ class Tee(io.FileIO):
         return size
 
 
+def _failure_fields(error: LockstepError, reason: str) -> dict[str, object]:
+    return dict(status="failed", exit_code=error.status, reason=reason, error=error.message, hint=error.hint)
+
+
 def _write_error_file(error: LockstepError, reason: str) -> None:
     """As cli/dispatch.cpp does, for `lockstep scale`."""
     with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
-        json.dump(
-            dict(status="failed", exit_code=error.status, reason=reason, error=error.message, hint=error.hint), file
-        )
+        json.dump(_failure_fields(error, reason), file)
 
 
 class RunDirectory:
@@ -70,7 +72,10 @@ class RunDirectory:
         assert opened is not None
         self.path, self.launch = opened
         os.makedirs(self.path, exist_ok=True)  # if the nodes share no file system
-        self.log = os.open(f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
+        try:
+            self.log = os.open(f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
+        except OSError:  # a full disk must not end the training
+            self.log = os.open(os.devnull, os.O_WRONLY)
         # If the script wraps them again, collecting these would close the streams.
         self.streams = sys.stdout, sys.stderr = tuple(
             io.TextIOWrapper(Tee(number, self.log), stream.encoding, stream.errors, line_buffering=True)
@@ -94,7 +99,11 @@ class RunDirectory:
         except LockstepError as error:
             return error
         except OSError as error:
-            return LockstepError(f"cannot write to the run directory: {error}", "choose another with --run-dir")
+            hint = "free some space, or choose another with --run-dir"
+            failure = LockstepError(f"cannot write to the run directory: {error}", hint)
+            fields = _failure_fields(failure, f"config error: {failure.message}")
+            library().lockstep_private_end_run(created.value, json.dumps({**fields, "launch": launch}).encode())
+            return failure
         return str(path), launch
 
     def note(self, text: str) -> None:
@@ -119,11 +128,7 @@ class RunDirectory:
             kind = "script" if error.message.startswith(OWN_EXIT) else FAULTS.get(error.status, "script")
             reason = f"{kind} error{where}: "
             self.record(
-                status="failed",
-                exit_code=error.status,
-                reason=reason + error.message,
-                error=error.message,
-                hint=error.hint,
+                **_failure_fields(error, reason + error.message),
                 failed_host=socket.gethostname() if error.status == UNFIT else self.groups.lost_host(),
             )
             self.print(f"{reason}{error}")
