@@ -108,13 +108,14 @@ TEST_F(AsyncGroups, a_replay_repeats_the_automatic_choices_also_without_them_in_
   EXPECT_EQ(replayed_hash(automatic, 5), original);
   EXPECT_NE(replayed_hash(with(automatic, {"compress.name=bf16"}), 5), original) << "a named one is kept";
 
-  const std::string logged = replay_config(automatic).resolved(), log = scratch_.file("run/arrivals.jsonl");
+  const std::uint64_t logged = replay_config(automatic).fingerprint();
+  const std::string log = scratch_.file("run/arrivals.jsonl");
   std::string text;
   std::getline(std::ifstream(log), text, '\0');
   const std::string released = std::regex_replace(text, std::regex(R"(,"choices":\{[^}]*\})"), "");
   ASSERT_NE(released, text);
   std::ofstream(log) << released;
-  EXPECT_EQ(replay_config(automatic).resolved(), logged);
+  EXPECT_EQ(replay_config(automatic).fingerprint(), logged);
 }
 
 TEST_F(AsyncGroups, a_replay_of_an_extended_run_has_its_compression_warm_up) {
