@@ -16,6 +16,13 @@ def is_rank_zero() -> bool:
     return next(filter(None, ranks), "0") == "0"
 
 
+def overwrite(path: str, text: str) -> None:
+    """In place, which needs no free space."""
+    with open(path, "r+") as file:
+        file.write(text)
+        file.truncate()
+
+
 def reject(problem: str, hint: str) -> None:
     if not is_rank_zero():
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
@@ -26,12 +33,12 @@ def reject(problem: str, hint: str) -> None:
     with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
         json.dump(failure, file)
     with contextlib.suppress(KeyError, OSError, ValueError):
-        with open(os.environ["LOCKSTEP_STARTING_RUN"] + "/outcome.json", "r+") as file:
+        directory = os.environ["LOCKSTEP_STARTING_RUN"]
+        with open(directory + "/outcome.json") as file:
             outcome = json.load(file)
-            if (outcome["status"], outcome["launch"]) == ("running", "starting"):
-                file.seek(0)
-                file.write(json.dumps({**outcome, **failure}, indent=2) + "\n")
-                file.truncate()
+        if (outcome["status"], outcome["launch"]) == ("running", "starting"):
+            overwrite(directory + "/outcome.json", json.dumps({**outcome, **failure}, indent=2) + "\n")
+            overwrite(directory + "/.outcome", "status=failed\nexit_code=2\n")
     sys.exit(2)
 
 
