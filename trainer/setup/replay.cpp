@@ -88,7 +88,7 @@ Config with_replayed_choices(const Config& config, const std::string& resumed, c
   if (compressor == "auto") repeat(kChosenCompressor, kChosenCompressor);
   // The default warm-up depends on the length that the run had when it first started.
   if (config.section("compress").integer("exact_steps") < 0 &&
-      choices.value(kChosenCompressor, Choices()) == compressor)
+      (compressor == "auto" || choices.value(kChosenCompressor, Choices()) == compressor))
     repeat(kChosenWarmUp, kChosenWarmUp);
   if (chooses_schedule(config)) {
     if (config.part("allreduce").text("schedule").empty()) repeat(kChosenAlgorithm, kChosenAlgorithm);
