@@ -37,6 +37,7 @@ lockstep_library(
           external/torch_optimizer.cpp
           files/file_broadcast.cpp
           files/line_file.cpp
+          files/line_reader.cpp
           files/png.cpp
           files/rescue_token.cpp
           files/run_lock.cpp
@@ -115,6 +116,7 @@ lockstep_library(
           setup/parts.cpp
           setup/placement.cpp
           setup/presets.cpp
+          setup/replay.cpp
           setup/resume_policy.cpp
           setup/run_plan.cpp
           setup/schema.cpp
