@@ -1,10 +1,11 @@
 // lockstep forecast STUDY|RUN|CONFIG [--compute-ms 45] [--ranks 2,8,64,512] [--link 100Gbit,2us] ...
 #include "tools/forecast/forecast.h"
+#include "core/json_text.h"
+#include "core/system/input_file.h"
 
 #include <algorithm>
 #include <cmath>
 #include <cstdio>
-#include <fstream>
 #include <iterator>
 
 #include "cli/bench_compress.h"
@@ -110,9 +111,11 @@ comm::MeasuredLink link_of(const Options& options) {
   if (file.empty()) return {.line = comm::parse_link(options.text("link"))};
   if (options.given("link"))
     throw Error(Fault::config, "--link and --measured cannot be combined", "pass only one of them");
-  std::ifstream in(file);
-  if (!in) throw Error(Fault::config, "cannot read '" + file + "'", "check the path of --measured");
-  const comm::MeasuredLink link = comm::measured_link({std::istreambuf_iterator<char>(in), {}}, file);
+  constexpr InputKind kMeasurement{.fault = Fault::config,
+                                   .what = "the measurement",
+                                   .hint = "check the path of --measured",
+                                   .most_bytes = kMaxJsonBytes};
+  const comm::MeasuredLink link = comm::measured_link(read_file(file, kMeasurement), file);
   std::printf("# link measured between %d ranks; median error of the fitted all-reduce times: %.0f %%\n",
               link.ranks, 100 * link.error);
   return link;

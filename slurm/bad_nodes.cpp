@@ -15,6 +15,7 @@
 #include <system_error>
 
 #include "core/error.h"
+#include "core/system/input_file.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -63,17 +64,17 @@ void record_bad_node(const std::string& host, const std::string& reason) {
   std::filesystem::create_directories(std::filesystem::path(file).parent_path(), ignored);
   const std::string line = host + ' ' + std::to_string(std::time(nullptr)) + ' ' + one_line(reason) + '\n';
   // One write to the end: lines of several processes do not mix.
-  const int list = ::open(file.c_str(), O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0644);
+  const int list = ::open(file.c_str(), O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0644);
   if (list < 0) refuse(file);
   const bool whole = ::write(list, line.data(), line.size()) == static_cast<ssize_t>(line.size());
   if (::close(list) != 0 || !whole) refuse(file);
 }
 
 std::vector<BadNode> bad_nodes() {
-  std::ifstream list(bad_nodes_file());
+  std::ifstream list = open_if_regular(bad_nodes_file());
   const std::int64_t oldest = std::time(nullptr) - kRemembered_s;
   std::map<std::string, BadNode> latest;
-  for (std::string line; std::getline(list, line);) {
+  for (std::string line; read_line(list, line);) {
     std::istringstream words(line);
     BadNode node;
     if (!(words >> node.host >> node.since) || !is_host(node.host) || node.since < oldest) continue;

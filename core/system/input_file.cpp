@@ -7,6 +7,8 @@
 
 #include <cerrno>
 #include <cstring>
+#include <filesystem>
+#include <limits>
 #include <vector>
 
 namespace lockstep {
@@ -46,6 +48,11 @@ class Input {
     return text;
   }
 
+  [[nodiscard]] Error refusal(const std::string& reason) const {
+    return {kind_.fault, "cannot read " + std::string(kind_.what) + " '" + path_ + "': " + reason,
+            std::string(kind_.hint)};
+  }
+
  private:
   /// 0 at the end.
   [[nodiscard]] std::size_t read_some(std::vector<char>& block) const {
@@ -57,10 +64,6 @@ class Input {
       if (errno == EAGAIN && ::poll(&writer, 1, kPipePatienceMs) == 0)
         throw refusal("it is a pipe that delivered no data for 60 s");
     }
-  }
-  [[nodiscard]] Error refusal(const std::string& reason) const {
-    return {kind_.fault, "cannot read " + std::string(kind_.what) + " '" + path_ + "': " + reason,
-            std::string(kind_.hint)};
   }
   [[nodiscard]] Error too_large() const {
     return refusal("it is larger than " + std::to_string(kind_.most_bytes >> 20) + " MiB");
@@ -78,6 +81,35 @@ void expect_file(const std::string& path, const InputKind& kind) { const Input i
 
 std::string read_file(const std::string& path, const InputKind& kind) {
   return Input(path, kind, true).read();
+}
+
+std::ifstream open_input(const std::string& path, const InputKind& kind) {
+  const Input input(path, kind, false);
+  std::ifstream file(path, std::ios::binary);
+  if (!file) throw input.refusal(std::strerror(errno));
+  return file;
+}
+
+std::ifstream open_if_regular(const std::string& path) {
+  std::error_code unknown;
+  return std::ifstream(std::filesystem::is_regular_file(path, unknown) ? path : "", std::ios::binary);
+}
+
+std::string file_start(const std::string& path, std::size_t bytes) {
+  std::string start(bytes, '\0');
+  std::ifstream file = open_if_regular(path);
+  file.read(start.data(), std::ssize(start));
+  start.resize(static_cast<std::size_t>(file.gcount()));
+  return start;
+}
+
+bool read_line(std::istream& in, std::string& line, std::size_t most_bytes) {
+  line.clear();
+  if (in.peek() == std::istream::traits_type::eof()) return false;
+  for (char c = 0; line.size() < most_bytes; line += c)
+    if (!in.get(c) || c == '\n') return true;
+  in.ignore(std::numeric_limits<std::streamsize>::max(), '\n');
+  return true;
 }
 
 }  // namespace lockstep

@@ -1,8 +1,10 @@
 // User-specified input files. Reading a directory, pipe or device could fail obscurely, hang or never end, so
-// each is rejected with a specific message before anything is read.
+// each is rejected with a specific message before anything is read. The test project.input_guards
+// rejects code that opens a file for reading in any other way.
 #pragma once
 
 #include <cstddef>
+#include <fstream>
 #include <string>
 #include <string_view>
 
@@ -25,5 +27,17 @@ void expect_file(const std::string& path, const InputKind& kind);
 /// Reads an entire small file, or a pipe that has a writer (a shell's `<(...)`). Throws like expect_file();
 /// stops reading soon after `kind.most_bytes`.
 [[nodiscard]] std::string read_file(const std::string& path, const InputKind& kind);
+
+/// Opens a file in binary mode. Throws like expect_file().
+[[nodiscard]] std::ifstream open_input(const std::string& path, const InputKind& kind);
+
+/// For a file that may be absent: the stream has failed unless `path` is a readable regular file.
+[[nodiscard]] std::ifstream open_if_regular(const std::string& path);
+
+/// Up to `bytes` from the start of a file, to detect its format. Empty unless it is a readable regular file.
+[[nodiscard]] std::string file_start(const std::string& path, std::size_t bytes);
+
+/// std::getline() for logs and lists, in bounded memory: only the first `most_bytes` of a line are kept.
+[[nodiscard]] bool read_line(std::istream& in, std::string& line, std::size_t most_bytes = 1 << 20);
 
 }  // namespace lockstep

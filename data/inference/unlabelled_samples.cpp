@@ -1,21 +1,16 @@
 #include "data/inference/unlabelled_samples.h"
 
-#include <array>
 #include <filesystem>
-#include <fstream>
 
 #include "core/error.h"
+#include "core/system/input_file.h"
 #include "data/inference/sample_schema.h"
 #include "data/io/numpy_array.h"
 
 namespace lockstep::data {
 namespace {
 
-bool is_hdf5(const std::string& path) {
-  std::array<char, 4> start{};
-  std::ifstream(path, std::ios::binary).read(start.data(), start.size());
-  return std::string_view(start.data(), start.size()) == "\x89HDF";
-}
+bool is_hdf5(const std::string& path) { return file_start(path, 4) == "\x89HDF"; }
 
 }  // namespace
 
@@ -26,6 +21,8 @@ std::shared_ptr<const UnlabelledSamples> open_unlabelled_samples(const std::vect
   for (const std::string& path : paths) {
     if (!std::filesystem::exists(path, unknown))
       throw Error(Fault::data, "there is no file '" + path + "'", "check the path and the working directory");
+    if (!std::filesystem::is_directory(path, unknown) && !std::filesystem::is_regular_file(path, unknown))
+      expect_file(path, {.what = "the input"});
   }
   const auto open = is_hdf5(paths.front()) || is_numpy_file(paths.front()) ? open_unlabelled_arrays
                     : known.fact("table").empty()                          ? open_unlabelled_images

@@ -43,13 +43,8 @@ Error damaged(const std::string& path, const char* format) {
 /// The file as it is stored.
 class StoredFile final : public ByteStream::Source {
  public:
-  explicit StoredFile(const std::string& path) : path_(path) {
-    expect_file(path, {.what = "the file"});
-    file_.open(path, std::ios::binary | std::ios::ate);
-    if (!file_) {
-      throw Error(Fault::data, fmt::format("cannot open '{}': {}", path, std::strerror(errno)),
-                  "check the path");
-    }
+  explicit StoredFile(const std::string& path) : path_(path), file_(open_input(path, {.what = "the file"})) {
+    file_.seekg(0, std::ios::end);
     size_ = static_cast<std::uint64_t>(file_.tellg());
     file_.seekg(0);
   }

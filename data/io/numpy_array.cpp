@@ -2,13 +2,13 @@
 
 #include <algorithm>
 #include <cstring>
-#include <fstream>
 #include <memory>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "core/system/input_file.h"
 #include "data/io/utf8.h"
 #include "data/io/zip_archive.h"
 
@@ -152,8 +152,7 @@ std::vector<std::string> NumpyArray::read_texts() const {
 }
 
 bool is_numpy_file(const std::string& path) {
-  std::string start(512, '\0');  // includes the name of a ZIP archive's first member
-  std::ifstream(path, std::ios::binary).read(start.data(), std::ssize(start));
+  const std::string start = file_start(path, 512);  // includes the name of a ZIP archive's first member
   return start.starts_with(kNumpyMagic) ||
          (start.starts_with(kZipMagic) && start.find(".npy") != std::string::npos);
 }

@@ -1,10 +1,11 @@
 #include "data/io/other_formats.h"
 
 #include <filesystem>
-#include <fstream>
 #include <string_view>
 
 #include <spdlog/fmt/fmt.h>
+
+#include "core/system/input_file.h"
 
 namespace lockstep::data {
 namespace {
@@ -50,8 +51,7 @@ Error not_hdf5(const std::string& path) {
         Fault::data, fmt::format("'{}' is a Zarr store, not an HDF5 file", path),
         fmt::format("convert it to NetCDF-4 in Python: xarray.open_zarr('{}').to_netcdf('new.nc')", path)};
   }
-  std::string start(16, '\0');
-  std::ifstream(path, std::ios::binary).read(start.data(), static_cast<std::streamsize>(start.size()));
+  const std::string start = file_start(path, 16);
   for (const auto& [begins, name, hint] : kFormats) {
     if (!start.starts_with(begins)) continue;
     const std::string converted = std::filesystem::path(path).stem().string() + "-new";

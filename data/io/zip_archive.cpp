@@ -4,6 +4,8 @@
 
 #include <zip.h>
 
+#include "core/system/input_file.h"
+
 namespace lockstep::data {
 namespace {
 
@@ -47,6 +49,7 @@ std::size_t ZipReader::read(std::span<std::byte> into) {
 
 ZipArchive::ZipArchive(const std::string& path, Fault fault, ZipChecksums checksums)
     : path_(path), fault_(fault), verify_(checksums == ZipChecksums::required) {
+  expect_file(path, {.fault = fault, .what = "the ZIP archive"});
   int code = ZIP_ER_OK;
   zip_t* const opened = zip_open(path.c_str(), ZIP_RDONLY, &code);
   if (opened == nullptr) throw unreadable_zip(path, fault, code);

@@ -9,15 +9,27 @@ namespace {
 
 /// A longer cell is the rest of a file behind a quote that nobody closed.
 constexpr std::size_t kLongestCell = std::size_t{1} << 20;
+/// The widest table, of 100,000 columns, has 160 bytes for each cell.
+constexpr std::size_t kLongestRow = std::size_t{16} << 20;
+/// Empty cells take memory too. Tables have a lower limit with a message of its own.
+constexpr std::size_t kMostCellsInRow = 1'000'000;
 
 }  // namespace
 
 CellReader::CellReader(const std::string& path, const std::string& encoding, char delimiter)
     : path_(path), text_({path}, {.encoding = encoding}), delimiter_(delimiter) {}
 
+void CellReader::reject_row(const std::string& excess) const {
+  throw Error(Fault::data, fmt::format("'{}', row {}: the row {}", path_, row_, excess),
+              "check that it is a CSV or TSV file with one row per line");
+}
+
 /// Whether a character is left; then buffer_[at_] is it.
 bool CellReader::more() {
   while (at_ == buffer_.size()) {
+    buffer_start_ += buffer_.size();
+    if (buffer_start_ - row_start_ > kLongestRow)
+      reject_row(fmt::format("does not end within {} MiB", kLongestRow >> 20));
     buffer_.clear();
     at_ = 0;
     if (!text_.read(buffer_)) return false;
@@ -64,9 +76,11 @@ void CellReader::read_cell(std::string& cell, std::size_t column) {
 }
 
 bool CellReader::next(std::vector<std::string>& cells) {
+  row_start_ = buffer_start_ + at_;
   if (!more()) return false;
   ++row_;
   for (std::size_t column = 0;; ++column) {
+    if (column == kMostCellsInRow) reject_row(fmt::format("has more than {} cells", kMostCellsInRow));
     if (cells.size() <= column) cells.emplace_back();
     read_cell(cells[column], column);
     if (more() && buffer_[at_++] == delimiter_) continue;

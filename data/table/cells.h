@@ -16,7 +16,7 @@ class CellReader {
   CellReader(const std::string& path, const std::string& encoding, char delimiter);
 
   /// Reads the next row; false at the end. A blank line yields one empty cell. Throws Fault::data, with file,
-  /// row and column, for an unclosed quote or text after a closing quote.
+  /// row and column, for an unclosed quote, text after a closing quote, or a row that exceeds the limits.
   [[nodiscard]] bool next(std::vector<std::string>& cells);
   /// The 1-based number of the row last returned by next().
   [[nodiscard]] std::int64_t row() const noexcept { return row_; }
@@ -24,6 +24,7 @@ class CellReader {
  private:
   [[nodiscard]] bool more();
   [[nodiscard]] bool at_stop();
+  [[noreturn]] void reject_row(const std::string& excess) const;
   void skip_blanks();
   void read_cell(std::string& cell, std::size_t column);
   void read_quoted(std::string& cell, std::size_t column);
@@ -33,6 +34,7 @@ class CellReader {
   char delimiter_;
   std::string buffer_;
   std::size_t at_ = 0;
+  std::size_t buffer_start_ = 0, row_start_ = 0;  ///< offsets in the text
   std::int64_t row_ = 0;
 };
 

@@ -68,6 +68,8 @@ class Predictor:
         elif self.script.defines("inputs"):
             samples = self.script.call_with_task("inputs", os.path.abspath(name))
             yield Input(name, samples if hasattr(samples, "__getitem__") else list(samples))
+        elif not os.path.isfile(name):
+            raise LockstepError(f"cannot read '{name}': it is a pipe or a device", "pass a regular file", DATA)
         elif name.endswith(".npy"):
             import numpy
 

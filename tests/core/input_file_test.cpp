@@ -42,6 +42,27 @@ TEST_F(InputFile, small_files_are_read_whole) {
   EXPECT_NO_THROW(expect_file(place("link"), kNotes));
 }
 
+TEST_F(InputFile, streams_and_format_detection_never_block_on_a_pipe) {
+  ASSERT_EQ(mkfifo(place("pipe").c_str(), 0600), 0);
+  std::ofstream(place("notes")) << "abc";
+  for (const std::string& path : {place("pipe"), place("absent"), place("")}) {
+    expect_error(Fault::checkpoint, {path}, [&] { static_cast<void>(open_input(path, kNotes)); });
+    EXPECT_TRUE(open_if_regular(path).fail()) << path;
+    EXPECT_EQ(file_start(path, 4), "") << path;
+  }
+  EXPECT_EQ(open_input(place("notes"), kNotes).get(), 'a');
+  EXPECT_EQ(file_start(place("notes"), 2), "ab");
+  EXPECT_EQ(file_start(place("notes"), 7), "abc");
+}
+
+TEST_F(InputFile, long_lines_are_truncated_and_the_next_line_is_intact) {
+  std::ofstream(place("log")) << "ab\n\nabc\nabcdefg\nz";
+  std::ifstream log = open_if_regular(place("log"));
+  std::string all;
+  for (std::string line; read_line(log, line, 3);) all += line + "|";
+  EXPECT_EQ(all, "ab||abc|abc|z|");
+}
+
 TEST_F(InputFile, what_is_no_file_is_refused_at_once_by_name) {
   std::filesystem::create_directory(place("folder"));
   ASSERT_EQ(mkfifo(place("pipe").c_str(), 0600), 0);

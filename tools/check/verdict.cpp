@@ -15,6 +15,7 @@
 #include <optional>
 
 #include "core/excerpt.h"
+#include "core/system/input_file.h"
 #include "core/system/launcher.h"
 #include "core/system/subprocess.h"
 #include "tools/check/trial.h"
@@ -51,9 +52,9 @@ class CheckDirectory {
 };
 
 std::string final_line(const std::string& file) {
-  std::ifstream lines(file);
+  std::ifstream lines = open_if_regular(file);
   std::string last;
-  for (std::string line; std::getline(lines, line);)
+  for (std::string line; read_line(lines, line);)
     if (!line.empty()) last = line;
   return last;
 }

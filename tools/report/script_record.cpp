@@ -6,6 +6,7 @@
 #include <set>
 
 #include "core/excerpt.h"
+#include "core/system/input_file.h"
 #include "trainer/report/json_fields.h"
 
 namespace lockstep::report {
@@ -17,9 +18,9 @@ std::vector<std::string> logged_warnings(const std::string& directory) {
   std::set<std::string> warnings;
   std::error_code none;
   for (const auto& entry : std::filesystem::directory_iterator(directory, none)) {
-    if (!entry.path().filename().string().starts_with("rank-") || !entry.is_regular_file(none)) continue;
-    std::ifstream log(entry.path());
-    for (std::string line; std::getline(log, line);)
+    if (!entry.path().filename().string().starts_with("rank-")) continue;
+    std::ifstream log = open_if_regular(entry.path());
+    for (std::string line; read_line(log, line);)
       if (const std::size_t at = line.find(kMark); at != std::string::npos)
         warnings.insert(readable(line.substr(at + kMark.size())));
   }

@@ -2,11 +2,11 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <filesystem>
-#include <fstream>
 #include <optional>
 #include <string_view>
 
 #include "core/error.h"
+#include "core/system/input_file.h"
 #include "trainer/weights/weight_file.h"
 
 namespace lockstep::trainer {
@@ -69,7 +69,7 @@ std::string python_quoted(const std::string& text) {
 }  // namespace
 
 void reject_unsupported_format(const std::string& path) {
-  const std::string start = weight_file_start(path, 2048);
+  const std::string start = file_start(path, 2048);
   if (const auto kind = recognise(start)) {
     const std::string made = std::filesystem::path(path).replace_extension(".safetensors").string();
     throw Error(Fault::checkpoint, fmt::format("'{}' {}, not a safetensors file", path, kind->what),
@@ -80,14 +80,6 @@ void reject_unsupported_format(const std::string& path) {
       Fault::checkpoint,
       fmt::format("'{}' is neither a checkpoint, a safetensors or PyTorch file nor an HDF5 state dict", path),
       "save the weights with safetensors.torch.save_file(model.state_dict(), ...)");
-}
-
-std::string weight_file_start(const std::string& path, std::size_t size) {
-  std::string bytes(size, '\0');
-  std::ifstream file(path, std::ios::binary);
-  file.read(bytes.data(), std::ssize(bytes));
-  bytes.resize(static_cast<std::size_t>(file.gcount()));
-  return bytes;
 }
 
 }  // namespace lockstep::trainer

@@ -19,6 +19,7 @@
 #include "core/dtype.h"
 #include "core/error.h"
 #include "core/json_text.h"
+#include "core/system/input_file.h"
 #include "data/hdf5/output_file.h"
 
 static_assert(std::endian::native == std::endian::little, "safetensors is little-endian, and so are we");
@@ -154,11 +155,8 @@ Reader reader_of(const std::string& type) {
 /// Opens the file and reads its header; `data` begin behind it.
 nlohmann::json open_header(const std::string& path, Data& data) {
   data.path = path;
-  data.file.open(path, std::ios::binary | std::ios::ate);
-  if (!data.file) {
-    throw Error(Fault::checkpoint, fmt::format("cannot open '{}': {}", path, std::strerror(errno)),
-                "check the path");
-  }
+  data.file = open_input(path, {.fault = Fault::checkpoint, .what = "the weight file"});
+  data.file.seekg(0, std::ios::end);
   const auto file_bytes = static_cast<std::uint64_t>(data.file.tellg());
   if (file_bytes < 8) throw damaged(path, fmt::format("it has only {} bytes", file_bytes));
   data.file.seekg(0);
@@ -209,7 +207,7 @@ std::string header_of(const NamedTensors& tensors, const std::map<std::string, s
 }  // namespace
 
 bool looks_like_safetensors(const std::string& path) {
-  std::ifstream file(path, std::ios::binary);
+  std::ifstream file = open_if_regular(path);
   std::array<char, 9> start{};
   file.read(start.data(), start.size());
   std::uint64_t header_bytes = 0;

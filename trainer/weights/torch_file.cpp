@@ -18,6 +18,7 @@
 
 #include "core/dtype.h"
 #include "core/excerpt.h"
+#include "core/system/input_file.h"
 #include "data/io/zip_archive.h"
 #include "trainer/weights/torch_tensors.h"
 #include "trainer/weights/weight_file.h"
@@ -172,7 +173,8 @@ TorchRecords::Record next_legacy_record(const std::shared_ptr<std::ifstream>& fi
 
 /// Five pickles (magic number, version, system, content, storage keys), then the storages, little-endian.
 WeightFile open_torch_legacy(const std::string& path) {
-  const auto file = std::make_shared<std::ifstream>(path, std::ios::binary);
+  const auto file = std::make_shared<std::ifstream>(
+      open_input(path, {.fault = Fault::checkpoint, .what = "the weight file"}));
   for (int header = 0; header < 3; ++header) static_cast<void>(Pickle(*file, path));
   const Pickle content(*file, path), keys(*file, path);
   std::map<std::string, TorchStorage> storages;
@@ -191,14 +193,14 @@ WeightFile open_torch_legacy(const std::string& path) {
 }  // namespace
 
 bool looks_like_torch_file(const std::string& path) {
-  const std::string start = weight_file_start(path, kTorchStartBytes);
+  const std::string start = file_start(path, kTorchStartBytes);
   return start.starts_with(kTorchZipMagic) ||
          (start.starts_with('\x80') && start.find(kTorchLegacyMagic) != std::string::npos);
 }
 
 WeightFile open_torch_file(const std::string& path) {
-  return weight_file_start(path, kTorchStartBytes).starts_with(kTorchZipMagic) ? open_torch_zip(path)
-                                                                               : open_torch_legacy(path);
+  return file_start(path, kTorchStartBytes).starts_with(kTorchZipMagic) ? open_torch_zip(path)
+                                                                        : open_torch_legacy(path);
 }
 
 }  // namespace lockstep::trainer

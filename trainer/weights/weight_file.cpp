@@ -3,14 +3,13 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
-#include <array>
 #include <filesystem>
-#include <fstream>
 #include <initializer_list>
 #include <string_view>
 #include <vector>
 
 #include "core/error.h"
+#include "core/system/input_file.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/state_file.h"
@@ -24,12 +23,7 @@ namespace {
 namespace fs = std::filesystem;
 
 /// The first eight bytes of every HDF5 file without a user block.
-bool looks_like_hdf5(const std::string& path) {
-  std::ifstream file(path, std::ios::binary);
-  std::array<char, 8> start{};
-  file.read(start.data(), start.size());
-  return file.good() && std::string_view(start.data(), start.size()) == "\x89HDF\r\n\x1a\n";
-}
+bool looks_like_hdf5(const std::string& path) { return file_start(path, 8) == "\x89HDF\r\n\x1a\n"; }
 
 bool is_checkpoint(const fs::path& folder) {
   std::error_code unknown;
@@ -120,9 +114,10 @@ WeightFile open_weights(const std::string& path) {
   const bool folder = fs::is_directory(resolve_checkpoint(path).directory, failure) || is_checkpoint(path);
   const std::string file = !folder ? path : is_checkpoint(path) ? "" : weights_in(path);
   if (folder && file.empty()) return {path, open_model_state(shared_state_file(path)), true};
-  if (!fs::is_regular_file(file, failure)) {
+  if (!fs::exists(file, failure)) {
     throw Error(Fault::checkpoint, fmt::format("there is no weight file '{}'", file), "check the path");
   }
+  expect_file(file, {.fault = Fault::checkpoint, .what = "the weight file"});
   WeightFile opened = open_file(file);
   opened.path = path;
   opened.config = config_in(model_folder(path));

@@ -41,7 +41,4 @@ struct WeightFile {
 /// converts it to safetensors.
 [[noreturn]] void reject_unsupported_format(const std::string& path);
 
-/// Up to `size` bytes from the start of a file, to detect its format. Empty if the file cannot be read.
-[[nodiscard]] std::string weight_file_start(const std::string& path, std::size_t size);
-
 }  // namespace lockstep::trainer
