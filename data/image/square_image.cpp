@@ -97,7 +97,7 @@ std::vector<std::byte> read_image(const std::string& path) {
                             static_cast<double>(size) / 1e9),
                 "cut the image into tiles");
   }
-  return read_bytes(path);
+  return read_bytes(path, kMostImageBytes);
 }
 
 ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareFormat& form,

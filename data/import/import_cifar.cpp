@@ -59,7 +59,7 @@ void write_records(LabelledImageWriter& images, const std::string& path, std::si
 std::vector<std::string> class_name_lines(const std::string& path) {
   std::vector<std::string> lines;
   if (path.empty()) return lines;
-  const std::string text = read_text(path);
+  const std::string text = read_text(path, kStreamBlock);
   for (std::size_t at = 0; at < text.size();) {
     const std::size_t end = std::min(text.find('\n', at), text.size());
     std::string line = text.substr(at, end - at);

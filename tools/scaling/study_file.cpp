@@ -1,8 +1,10 @@
 // scaling.json.
+#include "core/json_text.h"
+#include "core/system/input_file.h"
 #include "tools/scaling/study.h"
 
 #include <cmath>
-#include <fstream>
+#include <filesystem>
 #include <regex>
 
 #include "core/error.h"
@@ -180,8 +182,10 @@ Study read_study(const std::string& text, const std::string& file) {
 }
 
 Study load_study(const std::string& file) {
-  std::ifstream in(file);
-  return read_study({std::istreambuf_iterator<char>(in), {}}, file);
+  constexpr InputKind kStudyFile{
+      .fault = Fault::config, .what = "the scaling study", .most_bytes = kMaxJsonBytes};
+  std::error_code unknown;
+  return read_study(std::filesystem::exists(file, unknown) ? read_file(file, kStudyFile) : "", file);
 }
 
 void write_output(const std::string& file, const std::string& text) {
