@@ -67,6 +67,8 @@ lockstep_library(
           schema/cf/cf_conventions.cpp
           schema/cf/cf_coordinates.cpp
           schema/cf/cf_grid.cpp
+          schema/cf/cf_calendar.cpp
+          schema/cf/cf_time.cpp
           table/plan.cpp
           table/schema.cpp
           text/tokenizer_json.cpp
@@ -137,6 +139,10 @@ lockstep_library(
       text/token_file.cpp
       text/token_header.cpp
       text/tokenizer.cpp
+      text/decomposition.cpp
+      text/label_text.cpp
+      io/spool.cpp
+      schema/boxes/separate_classes.cpp
   LINKS lockstep::core
   PRIVATE_LINKS
     lockstep_hdf5

@@ -25,9 +25,6 @@ namespace lockstep::data {
 /// The unit in a cell such as "12.5 kg" or "$3,000"; empty for anything else.
 [[nodiscard]] std::string_view unit_in(std::string_view cell);
 
-/// Removes accented letters. Precomposed (NFC) and decomposed (NFD, as on macOS) forms give the same result.
-[[nodiscard]] std::string without_accented(std::string_view word);
-
 /// Converts ASCII letters to lower case.
 [[nodiscard]] std::string to_lower_ascii(std::string_view text);
 

@@ -12,6 +12,7 @@
 #include "data/schema/class_labels.h"
 #include "data/schema/layout.h"
 #include "data/tensor_names.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -57,6 +58,14 @@ Names united(std::span<StoredTensor* const> files) {
   return all;
 }
 
+/// The classes of an HDF5 file are never merged, because existing runs depend on their numbers.
+void note_alike_classes(const Names& classes, StoredTensor& target) {
+  LabelSpellings spellings;
+  for (const std::string& name : classes) spellings.add(name);
+  if (const std::string alike = spellings.difference(); !alike.empty())
+    target.notes.push_back(alike + ", but are separate classes: if that is a mistake, correct the labels");
+}
+
 /// Which class each number of a file is; empty when the numbers are the classes.
 std::map<std::int64_t, std::int64_t> numbers_by_name(const StoredTensor& file, const Names& classes) {
   std::map<std::int64_t, std::int64_t> numbers;
@@ -64,8 +73,8 @@ std::map<std::int64_t, std::int64_t> numbers_by_name(const StoredTensor& file, c
   const bool identical = names_of(file) == classes;
   std::int64_t place = 0;
   for (const auto& [number, name] : file.names) {
-    const auto found = identical ? classes.begin() + place++ : std::ranges::find(classes, name);
-    numbers[number] = found == classes.end() ? kNoClass : found - classes.begin();
+    const std::int64_t found = identical ? place++ : static_cast<std::int64_t>(find_label(classes, name));
+    numbers[number] = found == std::ssize(classes) ? kNoClass : found;
     same = same && numbers[number] == number;
   }
   if (same) numbers.clear();
@@ -167,6 +176,7 @@ TargetInfo read_targets(std::span<StoredTensor* const> files, const TargetReques
   if (question.kind == Targets::numbers) read_all_as_numbers(files);
   if (question.kind == Targets::numbers || !are_classes(*files.front(), question)) return {};
   TargetInfo answer{.classes = true, .names = question.names.empty() ? united(files) : question.names};
+  if (question.names.empty()) note_alike_classes(answer.names, *files.front());
   auto forms = forms_of(files, question, answer.names);
   const bool renumbered =
       std::ranges::any_of(forms, [](const LabelEncoding& form) { return !form.numbers.empty(); });

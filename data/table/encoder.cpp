@@ -8,6 +8,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/numbers.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -23,8 +24,10 @@ std::optional<double> plain_number(const std::string& cell) {
 /// number; a boolean matches in any spelling. Their number when it is none of them.
 std::size_t word_of(const TableColumn& column, const std::string& cell) {
   const auto& words = column.words;
-  const std::string text = is_missing_cell(cell) ? "" : cell;
-  auto found = std::ranges::find(words, text);
+  auto found = std::ranges::find(words, cell);
+  if (found != words.end()) return static_cast<std::size_t>(found - words.begin());
+  const std::string text = is_missing_cell(cell) ? "" : visible_form(cell);
+  found = words.begin() + static_cast<std::ptrdiff_t>(find_label(words, text));
   if (found == words.end() && all_booleans(words)) {
     found = std::ranges::find(words, to_lower_ascii(text), to_lower_ascii);
     const auto value = text == "0" || text == "1" ? std::optional(text == "1") : parse_boolean(text);

@@ -12,6 +12,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/numbers.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -19,7 +20,9 @@ namespace {
 using Row = std::vector<std::string>;
 
 constexpr std::size_t kRowsSeen = 100;  ///< tell the delimiter
-constexpr std::size_t kMostAbove = 20;  ///< titles, dates and blank rows stand above the names
+constexpr std::size_t kBytesSeen = std::size_t{64}
+                                   << 20;  ///< of memory: fewer rows are seen if they are huge
+constexpr std::size_t kMostAbove = 20;     ///< titles, dates and blank rows stand above the names
 constexpr std::size_t kMostColumns = 100'000;
 
 /// Commas last: they also part decimals and words.
@@ -68,8 +71,9 @@ Sight look(const std::string& path, const std::string& encoding, char delimiter,
   Sight sight{.delimiter = delimiter};
   CellReader reader(path, encoding, delimiter);
   std::map<std::size_t, std::size_t> widths;
-  std::size_t filled = 0;
-  for (Row row; sight.rows.size() < kRowsSeen && reader.next(row);) {
+  std::size_t filled = 0, bytes = 0;
+  for (Row row; sight.rows.size() < kRowsSeen && bytes < kBytesSeen && reader.next(row);) {
+    for (const std::string& cell : row) bytes += sizeof(std::string) + cell.size();
     if (reader.row() == 1 && row.front() == "sep=") row.assign(1, "");
     sight.rows.push_back(row);
     if (is_blank(row)) continue;
@@ -158,10 +162,9 @@ std::size_t find_header(const std::string& path, const TableFormat& form, const 
 }  // namespace
 
 std::size_t find_column(const std::vector<std::string>& names, std::string_view name) {
-  const auto found = std::ranges::find(names, name);
-  if (found != names.end()) return static_cast<std::size_t>(found - names.begin());
-  const std::string small = to_lower_ascii(name);
-  const auto is_it = [&](const std::string& each) { return to_lower_ascii(each) == small; };
+  if (const std::size_t found = find_label(names, name); found < names.size()) return found;
+  const std::string small = to_lower_ascii(visible_form(name));
+  const auto is_it = [&](const std::string& each) { return to_lower_ascii(visible_form(each)) == small; };
   if (std::ranges::count_if(names, is_it) != 1) return names.size();
   return static_cast<std::size_t>(std::ranges::find_if(names, is_it) - names.begin());
 }

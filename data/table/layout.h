@@ -25,7 +25,8 @@ struct TableLayout {
   std::vector<std::string> names;  ///< unique: a second "x" becomes "x (2)", an unnamed one "column 3"
 };
 
-/// Index of a column, ignoring case if that is unambiguous; names.size() if it is not found.
+/// Index of a column, ignoring invisible characters, and case if that is unambiguous; names.size() if it is
+/// not found.
 [[nodiscard]] std::size_t find_column(const std::vector<std::string>& names, std::string_view name);
 
 /// `wanted` lists required columns: names identify the header row, and numbers are positions in a table

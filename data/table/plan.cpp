@@ -37,14 +37,11 @@ std::vector<std::string> categories_of(const ColumnSurvey& column) {
 }
 
 /// Words of one look are easily taken for one: "Paris" and "paris", "Other" and "other.".
-std::string look_of(const std::string& word, bool marks) {
-  std::string look = to_lower_ascii(marks ? without_accented(word) : word);
+std::string look_of(const std::string& word) {
+  std::string look = to_lower_ascii(visible_form(word));
   if (look.ends_with('.')) look.pop_back();
   return look;
 }
-
-/// Whether accents stand behind their letters as characters of their own, as macOS writes them.
-bool has_accent_marks(const std::string& word) { return word.find_first_of("\xcc\xcd") != std::string::npos; }
 
 class TablePlan {
  public:
@@ -64,7 +61,7 @@ class TablePlan {
       const std::string why = left_out(i);
       if (why.empty()) {
         schema.inputs.push_back(input_column(i));
-        note_alike(schema.inputs.back());
+        note_alike(schema.inputs.back(), survey_.columns[i]);
         note_dates(survey_.columns[i]);
         note_units(survey_.columns[i]);
         note_identifier(i);
@@ -161,12 +158,13 @@ class TablePlan {
                                                     : "";
   }
 
-  /// Tells of "Paris" beside "paris", and of accents that are written in two ways.
-  void note_alike(const TableColumn& column) {
-    const bool marks = std::ranges::any_of(column.words, has_accent_marks);
+  /// Reports spellings that were merged, and those that were not: "Paris" and "paris".
+  void note_alike(const TableColumn& column, const ColumnSurvey& cells) {
+    if (const std::string merged = cells.spellings.difference(); !merged.empty() && !column.numbers())
+      notes_.push_back(fmt::format("column '{}': {}, and are treated as one category", column.name, merged));
     std::map<std::string, std::string> seen;
     for (const std::string& word : column.words) {
-      const auto [other, fresh] = seen.emplace(look_of(word, marks), word);
+      const auto [other, fresh] = seen.emplace(look_of(word), word);
       if (fresh) continue;
       notes_.push_back(
           fmt::format("column '{}': '{}' and '{}' look similar but are treated as different categories",
@@ -244,7 +242,7 @@ class TablePlan {
             target.words.size(), column.name));
     }
     check_classes(column, target);
-    note_alike(target);
+    note_alike(target, column);
     note_units(column);
     return target;
   }

@@ -36,7 +36,13 @@ void add_cell(ColumnSurvey& column, const std::string& cell, std::int64_t row, b
     column.differing = cell;
   }
   if (column.texts.size() > kMostTexts) return;
-  if (!column.texts.insert(cell.substr(0, kLongestSurveyedText)).second) ++column.repeats;
+  const std::string text = cell.substr(0, kLongestSurveyedText);
+  const bool known = column.texts.contains(text);
+  if (known || !column.spellings.add(text)) ++column.repeats;
+  if (known || !column.texts.insert(column.spellings.preferred(text)).second) return;
+  if (column.texts.size() > column.spellings.size())  // a plainer spelling has replaced another
+    std::erase_if(column.texts,
+                  [&](const std::string& each) { return column.spellings.preferred(each) != each; });
 }
 
 bool all_numbers(const ColumnSurvey& column, const NumberSurvey& numbers) {

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "data/table/layout.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 
@@ -36,6 +37,7 @@ struct ColumnSurvey {
   std::int64_t differing_row = 0;  ///< first row whose value depends on the decimal separator
   std::string differing;
   std::set<std::string> texts;  ///< distinct values; incomplete if there are more than kMostTexts
+  LabelSpellings spellings;     ///< `texts` has only the preferred ones
   std::int64_t repeats = 0;     ///< cells that were already in `texts`, until it was full
 };
 inline constexpr std::size_t kMostTexts = 1000;

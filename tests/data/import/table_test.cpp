@@ -168,12 +168,37 @@ TEST(Table, numbers_with_units_are_words_and_a_note_says_so) {
 }
 
 TEST(Table, words_that_look_alike_are_told) {
-  for (const char* other : {"Caf\xc3\xa9", "Cafe\xcc\x81.", "cafe\xcc\x81"})
+  for (const char* other : {"caf\xc3\xa9", "Cafe\xcc\x81.", "cafe\xcc\x81"})
     EXPECT_NE(
         note_on(std::string("place,kind\nCafe\xcc\x81,a\n") + other + ",b\n").find("different categories"),
         std::string::npos)
         << other;
   EXPECT_EQ(note_on("place,kind\nM\xc3\xbcller,a\nM\xc3\xb6ller,b\n"), "");
+}
+
+TEST(Table, invisible_characters_do_not_change_names_numbers_or_categories) {
+  EXPECT_EQ(
+      import(
+          "size,colour,kind\u00a0\n1.5\u00a0,red\u200b,a\n2.5,blue,\ufeffb\n3.5,red,b\n2.5,\u3000blue,a\n"),
+      import(kPlain));
+  EXPECT_EQ(import("size,kind\n1,a\n\u00a0,b\n5,a\n"), import("size,kind\n1,a\n,b\n5,a\n"));
+  EXPECT_EQ(
+      note_on("place,kind\nNew\u00a0York,a\nNew York,b\nBern,a\n"),
+      "column 'place': 'New<U+00A0>York' and 'New York' differ only in invisible characters or the encoding "
+      "of accents, and are treated as one category");
+}
+
+TEST(Table, a_row_is_bounded_in_bytes_and_in_cells) {
+  const TemporaryFolder folder;
+  const auto expect_rejected = [&](const std::string& row, const std::string& reason) {
+    write_file(folder.file("t.csv"), "a,b\n" + row);
+    CellReader reader(folder.file("t.csv"), "binary", ',');
+    std::vector<std::string> cells;
+    ASSERT_TRUE(reader.next(cells));
+    expect_error(Fault::data, {"row 2", reason}, [&] { (void)reader.next(cells); });
+  };
+  expect_rejected(std::string(std::size_t{17} << 20, '1'), "does not end within 16 MiB");
+  expect_rejected(std::string(1'000'000, ','), "more than 1000000 cells");
 }
 
 TEST(Table, test_rows_have_no_part_in_the_means) {

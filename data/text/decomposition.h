@@ -1,0 +1,13 @@
+// Unicode normalisation form D, under which an accented letter equals its base followed by the accent.
+#pragma once
+
+#include <string>
+#include <string_view>
+
+namespace lockstep::data {
+
+/// Covers the Basic Multilingual Plane except the CJK compatibility ideographs. Combining marks are reordered
+/// for European, Hebrew, Arabic, Indic, Thai and Japanese text.
+[[nodiscard]] std::u32string decomposed(std::u32string_view text);
+
+}  // namespace lockstep::data

@@ -1,0 +1,117 @@
+#include "data/text/label_text.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/excerpt.h"
+#include "data/io/utf8.h"
+#include "data/text/decomposition.h"
+
+namespace lockstep::data {
+namespace {
+
+/// A byte that is not UTF-8 becomes this surrogate plus its value, as with Python's "surrogateescape".
+constexpr char32_t kEscapedByte = 0xdc00;
+
+CodePoint label_character(std::string_view text, std::size_t at) {
+  const CodePoint found = code_point_at(text, at);
+  return found.bytes > 0 ? found : CodePoint{kEscapedByte + static_cast<unsigned char>(text[at]), 1};
+}
+
+/// Unicode's property White_Space.
+bool is_unicode_space(char32_t c) {
+  return c == ' ' || (c >= '\t' && c <= '\r') || c == 0x85 || c == 0xa0 || c == 0x1680 ||
+         (c >= 0x2000 && c <= 0x200a) || c == 0x2028 || c == 0x2029 || c == 0x202f || c == 0x205f ||
+         c == 0x3000;
+}
+
+/// The soft hyphen, zero-width characters, direction marks, variation selectors and the byte-order mark.
+bool has_no_width(char32_t c) {
+  return c == 0xad || c == 0x34f || c == 0x61c || c == 0x180e || (c >= 0x200b && c <= 0x200f) ||
+         (c >= 0x202a && c <= 0x202e) || (c >= 0x2060 && c <= 0x206f) || c == 0xfe0e || c == 0xfe0f ||
+         c == 0xfeff;
+}
+
+/// Joiners change the shape of Arabic and Indic letters and of emoji, so there they are visible.
+bool is_visible_joiner(char32_t c, char32_t previous) {
+  const bool joins = (previous >= 0x600 && previous < 0xe00) || (previous >= 0x2600 && previous < 0x2c00) ||
+                     (previous >= 0x1f000 && previous < 0x20000);
+  return joins && (c == 0x200c || c == 0x200d);
+}
+
+/// Spells out the characters that make two labels differ.
+std::string with_code_points(const std::string& label) {
+  std::string shown;
+  for (std::size_t at = 0; at < label.size();) {
+    const auto [c, bytes] = label_character(label, at);
+    const bool hidden = (c != ' ' && is_unicode_space(c)) || has_no_width(c) || (c >= 0x300 && c < 0x370);
+    shown += hidden ? fmt::format("<U+{:04X}>", c) : label.substr(at, bytes);
+    at += bytes;
+  }
+  return excerpt(shown);
+}
+
+}  // namespace
+
+std::string_view trim_invisible(std::string_view text) {
+  std::size_t first = text.size(), end = text.size();
+  for (std::size_t at = 0; at < text.size();) {
+    const auto [c, bytes] = label_character(text, at);
+    if (!is_unicode_space(c) && !has_no_width(c)) {
+      first = std::min(first, at);
+      end = at + bytes;
+    }
+    at += bytes;
+  }
+  return text.substr(first, end - first);
+}
+
+std::string visible_form(std::string_view label) {
+  if (std::ranges::all_of(label, [](unsigned char c) { return c > ' ' && c < 0x80; }))
+    return std::string(label);
+  label = trim_invisible(label);
+  std::u32string visible;
+  for (std::size_t at = 0; at < label.size();) {
+    const auto [c, bytes] = label_character(label, at);
+    at += bytes;
+    if (is_unicode_space(c)) {
+      if (visible.back() != U' ') visible += U' ';
+    } else if (!has_no_width(c) || is_visible_joiner(c, visible.back())) {
+      visible += static_cast<char32_t>(c);
+    }
+  }
+  std::string key;
+  for (const char32_t c : decomposed(visible)) append_code_point(key, c);
+  return key;
+}
+
+std::size_t find_label(const std::vector<std::string>& names, std::string_view label) {
+  auto found = std::ranges::find(names, label);
+  if (found == names.end()) found = std::ranges::find(names, visible_form(label), visible_form);
+  return static_cast<std::size_t>(found - names.begin());
+}
+
+bool LabelSpellings::add(const std::string& label) {
+  const auto [entry, is_new] = preferred_.try_emplace(visible_form(label), label);
+  std::string& best = entry->second;
+  if (label == best) return is_new;
+  // A tab sorts before a space, so the greater of two equally long spellings is the plainer one.
+  const bool plainer = label.size() < best.size() || (label.size() == best.size() && label > best);
+  const std::string other = plainer ? std::exchange(best, label) : label;
+  if (variant_.empty()) variant_ = other;
+  return false;
+}
+
+const std::string& LabelSpellings::preferred(const std::string& label) const {
+  return preferred_.at(visible_form(label));
+}
+
+std::string LabelSpellings::difference() const {
+  if (variant_.empty()) return {};
+  return fmt::format("'{}' and '{}' differ only in invisible characters or the encoding of accents",
+                     with_code_points(variant_), with_code_points(preferred(variant_)));
+}
+
+}  // namespace lockstep::data
