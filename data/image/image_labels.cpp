@@ -8,12 +8,15 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/image/image_tree.h"
+#include "data/io/utf8.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
 
 /// How a list and a folder name the same image alike.
 std::string key_of(std::string path) {
+  if (path.starts_with(kUtf8Mark)) path.erase(0, kUtf8Mark.size());  // lists that were concatenated
   for (char& c : path) c = c == '\\' ? '/' : c;
   if (path.starts_with("./")) path.erase(0, 2);
   return without_image_extension(path);
@@ -39,7 +42,7 @@ ImageLabels::ImageLabels(const std::string& source, const LabelColumns& columns,
 
 void ImageLabels::add(const LabelList::Entry& entry) {
   const auto [known, is_new] = lines_.try_emplace(key_of(entry.file), Line{entry.label, entry.line, {}});
-  if (is_new || known->second.label == entry.label) return;
+  if (is_new || visible_form(known->second.label) == visible_form(entry.label)) return;
   throw Error(Fault::data,
               fmt::format("'{}' assigns '{}' to two classes, '{}' in line {} and '{}' in line {}", source_,
                           excerpt(entry.file), excerpt(known->second.label), known->second.number,

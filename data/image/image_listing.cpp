@@ -5,6 +5,7 @@
 #include <charconv>
 #include <map>
 #include <optional>
+#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -12,6 +13,7 @@
 #include "data/image/image_labels.h"
 #include "data/image/image_tree.h"
 #include "data/image/split_folders.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -33,6 +35,16 @@ struct Named {
   }
   void add(const ImageTree& folder, const std::string& image, std::int32_t label) {
     images.push_back({folder.path + "/" + image, label});
+  }
+  /// Merges the classes whose names look the same, and returns an example.
+  std::string merge_spellings() {
+    LabelSpellings spellings;
+    for (const auto& [name, number] : classes) spellings.add(name);
+    std::vector<std::int32_t> merged(classes.size());
+    for (const auto& [name, number] : std::exchange(classes, {}))
+      merged[static_cast<std::size_t>(number)] = number_of(spellings.preferred(name));
+    for (ListedImage& image : images) image.label = merged[static_cast<std::size_t>(image.label)];
+    return spellings.difference();
   }
 };
 
@@ -57,7 +69,7 @@ class Lister {
   std::string root_;
   std::string source_;
   std::optional<ImageLabels> labels_;
-  std::map<std::string, std::int32_t> label_of_class_;
+  std::map<std::string, std::int32_t> label_of_class_;  ///< by visible_form()
   ImageListing listing_;
 };
 
@@ -94,7 +106,7 @@ Named Lister::by_labels(const ImageTree& folder) {
   folder.each([&](const ImageTree& here, const std::string& image) {
     const std::string path = here.path + "/" + image;
     const std::string label = labels_->class_of(path.substr(root_.size() + 1));
-    if (label.empty()) {
+    if (trim_invisible(label).empty()) {
       unnamed.push_back(image);
     } else {
       named.add(here, image, named.number_of(label));
@@ -138,7 +150,7 @@ void Lister::name_classes(const Named& train, bool by_value) {
   const bool numbers = std::ranges::all_of(names, [](const auto& name) { return whole_number(name) >= 0; });
   if (numbers && by_value) std::ranges::stable_sort(names, {}, whole_number);
   for (const auto& name : names)
-    label_of_class_.emplace(name, static_cast<std::int32_t>(label_of_class_.size()));
+    label_of_class_.emplace(visible_form(name), static_cast<std::int32_t>(label_of_class_.size()));
   for (std::size_t i = 0; numbers && i < names.size(); ++i) {
     if (whole_number(names[i]) == static_cast<std::int64_t>(i)) continue;
     listing_.notes.push_back(
@@ -149,10 +161,10 @@ void Lister::name_classes(const Named& train, bool by_value) {
 
 /// By name, also when a list puts numbers behind it ("n03995372 85 1 499 272"). -1: no class of training.
 std::int32_t Lister::label_of(const std::string& name) const {
-  auto found = label_of_class_.find(name);
+  auto found = label_of_class_.find(visible_form(name));
   const std::size_t space = labels_ ? name.find(' ') : std::string::npos;
   if (found == label_of_class_.end() && space != std::string::npos && std::isdigit(name[space + 1]) != 0)
-    found = label_of_class_.find(name.substr(0, space));
+    found = label_of_class_.find(visible_form(name.substr(0, space)));
   return found == label_of_class_.end() ? -1 : found->second;
 }
 
@@ -206,6 +218,8 @@ void Lister::add_split(const SplitFolder& split) {
   const bool listed = !named.images.empty();
   if (!listed) named = by_folders(folder);
   if (named.classes.empty()) return note_unlabelled(folder, split.split);
+  if (const std::string merged = named.merge_spellings(); !merged.empty())
+    listing_.notes.push_back(merged + ", and are treated as one class");
   if (train) name_classes(named, listed);
   const auto labels = numbers_of(named, folder);
   for (auto& image : named.images) image.label = labels[static_cast<std::size_t>(image.label)];
