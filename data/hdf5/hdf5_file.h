@@ -100,7 +100,8 @@ class Hdf5Array {
   void read(FlatSpan into) const;
   /// A box within the dataset, as a dense array of storage().dtype.
   void read_box(const Hdf5Box& box, std::byte* into) const;
-  /// Rows of a dataset of strings, one string each. Throws Fault::data when it holds anything else.
+  /// Rows of a dataset of strings, or of a NetCDF character array [rows, length]. Throws Fault::data when it
+  /// holds anything else.
   [[nodiscard]] std::vector<std::string> read_texts(std::int64_t first, std::int64_t count) const;
   /// The names of an enumeration's values; empty for other types.
   [[nodiscard]] std::map<std::int64_t, std::string> enumeration() const;
@@ -175,6 +176,9 @@ class Hdf5File {
                          const Hdf5Creation& how = {});
   /// A dataset of strings, one a row. Throws Fault::data when the disk refuses.
   void write_texts(const std::string& name, const std::vector<std::string>& texts);
+  /// The same in blocks, in order: the block that starts at row 0 creates the dataset with `rows` rows.
+  void write_texts(const std::string& name, const std::vector<std::string>& texts, std::int64_t first,
+                   std::int64_t rows);
   void set_attribute(const std::string& object, const std::string& key, const std::string& text);
   void set_attribute(const std::string& object, const std::string& key, std::span<const double> numbers);
   void set_attribute(const std::string& object, const std::string& key, std::int64_t number);

@@ -23,7 +23,7 @@ Selection select(hid_t dataset, const Shape& shape, std::int64_t first, std::int
   start.at(0) = static_cast<hsize_t>(first);
   block.at(0) = static_cast<hsize_t>(count);
   H5Sselect_hyperslab(selection.file.id(), H5S_SELECT_SET, start.data(), nullptr, block.data(), nullptr);
-  const auto length = static_cast<hsize_t>(count);
+  const auto length = static_cast<hsize_t>(H5Sget_select_npoints(selection.file.id()));
   selection.memory = owned(H5Screate_simple(1, &length, nullptr), H5Sclose);
   return selection;
 }
@@ -39,7 +39,8 @@ std::vector<std::string> lent_texts(hid_t dataset, hid_t type, const Selection& 
 }
 
 std::vector<std::string> fixed_texts(hid_t dataset, hid_t type, const Selection& rows, std::size_t count) {
-  const std::size_t width = H5Tget_size(type);
+  const std::size_t width =
+      H5Tget_size(type) * static_cast<std::size_t>(H5Sget_select_npoints(rows.file.id())) / count;
   std::vector<char> bytes(width * count);
   if (H5Dread(dataset, type, rows.memory.id(), rows.file.id(), H5P_DEFAULT, bytes.data()) < 0) return {};
   std::vector<std::string> texts;
@@ -59,7 +60,9 @@ std::vector<std::string> Hdf5Array::read_texts(std::int64_t first, std::int64_t 
   const Hdf5Guard guard;
   const hid_t id = state_->id();
   const auto type = owned(H5Dget_type(id), H5Tclose);
-  if (H5Tget_class(type.id()) != H5T_STRING || shape.rank() == 0 || shape.count() != shape[0]) {
+  const bool characters = shape.rank() == 2 && H5Tget_size(type.id()) == 1;
+  if (H5Tget_class(type.id()) != H5T_STRING || shape.rank() == 0 ||
+      (shape.count() != shape[0] && !characters)) {
     throw Error(Fault::data,
                 fmt::format("{} of type {} and shape {} does not contain one string per row", where(),
                             storage().type, shape.text()),
@@ -76,18 +79,28 @@ std::vector<std::string> Hdf5Array::read_texts(std::int64_t first, std::int64_t 
 }
 
 void Hdf5File::write_texts(const std::string& name, const std::vector<std::string>& texts) {
+  write_texts(name, texts, 0, std::ssize(texts));
+}
+
+void Hdf5File::write_texts(const std::string& name, const std::vector<std::string>& texts, std::int64_t first,
+                           std::int64_t rows) {
   const Hdf5Guard guard;
   const auto type = owned(H5Tcopy(H5T_C_S1), H5Tclose);
   H5Tset_size(type.id(), H5T_VARIABLE);
   H5Tset_cset(type.id(), H5T_CSET_UTF8);
-  const auto rows = static_cast<hsize_t>(texts.size());
-  const auto space = owned(H5Screate_simple(1, &rows, nullptr), H5Sclose);
-  const auto made = owned(
-      H5Dcreate2(state_->id(), name.c_str(), type.id(), space.id(), H5P_DEFAULT, H5P_DEFAULT, H5P_DEFAULT),
-      H5Dclose);
+  const auto extent = static_cast<hsize_t>(rows);
+  const auto space = owned(H5Screate_simple(1, &extent, nullptr), H5Sclose);
+  const auto dataset = owned(first > 0 ? H5Dopen2(state_->id(), name.c_str(), H5P_DEFAULT)
+                                       : H5Dcreate2(state_->id(), name.c_str(), type.id(), space.id(),
+                                                    H5P_DEFAULT, H5P_DEFAULT, H5P_DEFAULT),
+                             H5Dclose);
+  if (dataset.valid() && texts.empty()) return;
+  const Selection block = select(dataset.id(), Shape{rows}, first, std::ssize(texts));
   std::vector<const char*> lent;
   for (const std::string& text : texts) lent.push_back(text.c_str());
-  if (made.valid() && H5Dwrite(made.id(), type.id(), H5S_ALL, H5S_ALL, H5P_DEFAULT, lent.data()) >= 0) return;
+  if (dataset.valid() &&
+      H5Dwrite(dataset.id(), type.id(), block.memory.id(), block.file.id(), H5P_DEFAULT, lent.data()) >= 0)
+    return;
   throw Error(Fault::data, fmt::format("cannot write '{}:{}': {}", path(), name, hdf5_reason()),
               "check the free space on the disk");
 }

@@ -12,7 +12,7 @@
 
 #include "core/error.h"
 #include "data/hdf5/writer.h"
-#include "data/schema/cf/cf_grid.h"
+#include "data/schema/cf/cf_time.h"
 
 namespace lockstep::data {
 namespace {
@@ -36,26 +36,12 @@ double median_step(std::vector<double> intervals) {
   return *middle;
 }
 
-std::optional<Coordinate> read_times(const Hdf5File& file, const std::string& path, std::int64_t count) {
-  if (path.empty() || !file.has_dataset(path) || file.dataset(path).storage().shape != Shape{count})
-    return {};
-  auto times = read_coordinate(file, path);
-  if (times && (times->role != "time" || times->units == kTextUnits)) return {};
-  return times;
-}
-
-/// From the dimension scale of an axis, or else from a dataset "time" next to the tensor.
-std::optional<Coordinate> times_along(const StoredTensor& tensor, const std::string& scale,
-                                      std::int64_t count) {
-  const std::string sibling = tensor.path.substr(0, tensor.path.rfind('/') + 1) + "time";
-  return read_times(*tensor.file, scale.empty() ? sibling : scale, count);
-}
-
 /// Tensors from the second file of a pair are read in the order of the first.
 std::optional<Coordinate> times_of(const SplitPart& part) {
   for (const StoredTensor& tensor : part.tensors) {
     if (tensor.file->path() != part.file.path()) continue;
-    if (auto times = times_along(tensor, tensor.coordinate, tensor.rows)) return times;
+    auto times = find_times(*tensor.file, tensor.path, 0);
+    if (times && std::ssize(times->values) == tensor.rows) return times;  // a table may have been transposed
   }
   return {};
 }
@@ -158,6 +144,8 @@ class LeadPairs final : public Dataset {
     notes_.push_back(fmt::format("the target is '{}' {} step(s){} after the input '{}': {} pairs from {}{}",
                                  tensors_[1].name, lead_, step_s_ > 0 ? " of " + duration_of(step_s_) : "",
                                  tensors_[0].name, size_, counts, gap));
+    if (!series.time_name.empty() && series.time_name != "time")
+      notes_.push_back(fmt::format("the times of the samples are read from '{}'", series.time_name));
     if (series.untimed_files)
       notes_.push_back(fmt::format("files without a time coordinate are separate series; {}", remedy));
     const double learned_s = trained ? std::strtod(trained->fact(kTimeStepFact).c_str(), nullptr) : 0;
@@ -200,7 +188,8 @@ TimeSeries find_series(std::span<const SplitPart> parts, bool continuous) {
       series.starts[first] = true;
       series.untimed_files = series.untimed_files || !times || !before;
     }
-    in_seconds = in_seconds && (!times || times->units.starts_with("seconds since"));
+    in_seconds = in_seconds && (!times || are_dates(*times));
+    if (times && series.time_name.empty()) series.time_name = times->name;
     mark_recorded_starts(part.fact(kSeriesStartsAttribute), first, series.starts);
     before = std::move(times);
   }
@@ -213,13 +202,11 @@ TimeSeries find_series(std::span<const SplitPart> parts, bool continuous) {
 
 std::vector<bool> series_starts_of(const StoredTensor& tensor, int sample_axes) {
   const Shape shape = tensor.file->dataset(tensor.path).storage().shape;
-  auto scales = tensor.file->scales(tensor.path);
-  scales.resize(static_cast<std::size_t>(sample_axes));
   const auto length = static_cast<std::size_t>(shape[sample_axes - 1]);
-  const auto times = times_along(tensor, scales.back(), shape[sample_axes - 1]);
+  const auto times = find_times(*tensor.file, tensor.path, sample_axes - 1);
   bool time_is_outer = false;  // as in [time, member]: neighbours are not consecutive
   for (int axis = 0; axis + 1 < sample_axes && !times; ++axis)
-    if (times_along(tensor, scales[static_cast<std::size_t>(axis)], shape[axis])) time_is_outer = true;
+    if (find_times(*tensor.file, tensor.path, axis)) time_is_outer = true;
   std::vector<double> intervals(times ? length : 0, kUnknownInterval);
   for (std::size_t i = 1; times && i < length; ++i) intervals[i] = times->values[i] - times->values[i - 1];
   const double step = median_step(intervals);

@@ -6,6 +6,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "data/schema/cf/cf_conventions.h"
+#include "data/schema/cf/cf_time.h"
 
 namespace lockstep::data {
 namespace {
@@ -37,7 +38,7 @@ std::string time_note(const Hdf5File& file, const std::vector<std::string>& scal
     return scale.empty() ? "" : file.attribute(scale, "units").value_or("");
   };
   const auto is_time = [&](const std::string& scale) {
-    return scale.ends_with("/time") || units(scale).find(" since ") != std::string::npos;
+    return !scale.empty() && is_time_variable(file, scale);
   };
   const auto name = [](const std::string& scale) { return scale.substr(scale.rfind('/') + 1); };
   if (scales.empty() || !units(scales.front()).starts_with("degree")) return {};

@@ -11,11 +11,12 @@
 
 #include <zlib.h>
 
+#include "data/schema/cf/cf_calendar.h"
+
 namespace lockstep::data {
 namespace {
 
 constexpr double kNoPosition = 1e30;  ///< replaces NaN and fill values, so that coordinates can be sorted
-constexpr double kDay_s = 86400;
 
 std::string folded(std::string text) {
   std::ranges::transform(text, text.begin(), [](unsigned char c) { return std::tolower(c); });
@@ -54,43 +55,12 @@ double days_since_1970(int year, int month, int day) {
   return static_cast<double>(date.time_since_epoch().count());
 }
 
-struct TimeUnits {
-  double step_s = 0;
-  int year = 0, month = 0, day = 0;
-  double time_of_day_s = 0;
-};
-
-/// "hours since 1900-01-01 00:00:00" in lower case; none for other forms and for time zones other than UTC.
-std::optional<TimeUnits> parse_time_units(const std::string& text) {
-  constexpr std::pair<std::string_view, double> kSteps[] = {
-      {"day", kDay_s}, {"hour", 3600}, {"min", 60}, {"sec", 1}};
-  TimeUnits units;
-  std::istringstream in(text);
-  std::string step, since, zone;
-  char dash = 0;
-  in >> step >> since >> units.year >> dash >> units.month >> dash >> units.day;
-  for (const auto& [name, seconds] : kSteps)
-    if (step.starts_with(name)) units.step_s = seconds;
-  if (!in || units.step_s == 0 || units.year < 0 || units.year > 9999) return {};
-  if (!(std::chrono::year(units.year) / units.month / units.day).ok()) return {};
-  for (const double seconds : {3600, 60, 1}) {
-    const int separator = in.peek();
-    if (seconds == 3600 ? separator != ' ' && separator != 't' : separator != ':') break;
-    double value = 0;
-    if (std::isdigit(in.ignore().peek()) != 0) in >> value;
-    units.time_of_day_s += value * seconds;
-  }
-  in >> zone;
-  if (!is_any_of(zone, {"", "z", "utc", "+00:00", "+0:00"})) return {};
-  return units;
-}
-
 /// The Gregorian time with the same date as a time in a calendar without leap years.
-double from_noleap(const TimeUnits& units, double elapsed_s) {
+double from_noleap(const CalendarTime& epoch, double elapsed_s) {
   constexpr double kMarch = 59;  // days before it
-  const double days = days_since_1970(1970, units.month, units.day) + elapsed_s / kDay_s;
+  const double days = days_since_1970(1970, epoch.month, epoch.day) + elapsed_s / kDay_s;
   const double years = std::clamp(std::floor(days / 365), -9999.0, 9999.0), rest = days - 365 * years;
-  const int year = units.year + static_cast<int>(years);
+  const int year = epoch.year + static_cast<int>(years);
   return kDay_s *
          (rest + (rest < kMarch ? days_since_1970(year, 1, 1) : days_since_1970(year, 3, 1) - kMarch));
 }
@@ -100,20 +70,22 @@ void convert_times(Coordinate& time, const std::string& text, const std::string&
   constexpr int kGregorianReform = 1582;
   const auto units = parse_time_units(text);
   time.units = text;
-  if (!units) return;
+  if (!units || units->step_s > kDay_s) return;
+  const CalendarTime& start = units->epoch;
+  if (start.year < 0 || !(std::chrono::year(start.year) / start.month / start.day).ok()) return;
   const bool noleap = is_any_of(calendar, {"noleap", "365_day"});
   const bool standard = is_any_of(calendar, {"", "standard", "gregorian"});
   const bool dated =
-      noleap || calendar == "proleptic_gregorian" || (standard && units->year > kGregorianReform);
-  const double epoch = days_since_1970(units->year, units->month, units->day);
+      noleap || calendar == "proleptic_gregorian" || (standard && start.year > kGregorianReform);
+  const double epoch = days_since_1970(start.year, start.month, start.day);
   for (double& value : time.values) {
-    const double elapsed_s = value * units->step_s + units->time_of_day_s;
-    value = noleap ? from_noleap(*units, elapsed_s) : elapsed_s + (dated ? epoch * kDay_s : 0);
+    const double elapsed_s = value * units->step_s + start.time_of_day_s;
+    value = noleap ? from_noleap(start, elapsed_s) : elapsed_s + (dated ? epoch * kDay_s : 0);
   }
   time.units = "seconds since 1970-1-1";
   if (dated) return;
-  time.units = "seconds since " + std::to_string(units->year) + "-" + std::to_string(units->month) + "-" +
-               std::to_string(units->day) + (standard ? "" : ", " + calendar);
+  time.units = "seconds since " + std::to_string(start.year) + "-" + std::to_string(start.month) + "-" +
+               std::to_string(start.day) + (standard ? "" : ", " + calendar);
 }
 
 /// The values of a coordinate variable, or of one of its rows.
@@ -133,6 +105,13 @@ std::vector<double> coordinate_values(const Hdf5File& file, const std::string& p
     if (!(std::abs(value) < kNoPosition)) value = kNoPosition;
   }
   return values;
+}
+
+bool has_coordinate_values(const Hdf5File& file, const std::string& path) {
+  if (path.empty() || !file.has_dataset(path)) return false;
+  if (file.attribute_shown(path, "NAME").starts_with("This is a netCDF dimension but not")) return false;
+  const Hdf5Storage storage = file.dataset(path).storage();
+  return storage.stored_bytes > 0 || storage.layout == Hdf5Layout::other;
 }
 
 class GridReader {
@@ -223,11 +202,9 @@ class GridReader {
 }  // namespace
 
 std::optional<Coordinate> read_coordinate(const Hdf5File& file, const std::string& path) {
-  if (path.empty() || !file.has_dataset(path)) return {};
-  if (file.attribute_shown(path, "NAME").starts_with("This is a netCDF dimension but not")) return {};
+  if (!has_coordinate_values(file, path)) return {};
   const Hdf5Array array = file.dataset(path);
   const Hdf5Storage& storage = array.storage();
-  if (storage.stored_bytes == 0 && storage.layout != Hdf5Layout::other) return {};
   Coordinate coordinate{variable_name(path), coordinate_role(file, path), {}, {}, {}};
   if (storage.type == "string" && storage.shape.rank() == 1) {
     coordinate.units = kTextUnits;
@@ -242,6 +219,11 @@ std::optional<Coordinate> read_coordinate(const Hdf5File& file, const std::strin
   }
   if (coordinate.values.empty()) return {};
   return coordinate;
+}
+
+std::vector<double> read_coordinate_numbers(const Hdf5File& file, const std::string& path) {
+  if (!has_coordinate_values(file, path) || !file.dataset(path).storage().dtype) return {};
+  return coordinate_values(file, path, {});
 }
 
 void read_grid(StoredTensor& tensor, int sample_axes) {

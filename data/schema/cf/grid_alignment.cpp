@@ -16,6 +16,7 @@
 #include "core/error.h"
 #include "data/name_words.h"
 #include "data/schema/cf/cf_grid.h"
+#include "data/schema/cf/cf_time.h"
 
 namespace lockstep::data {
 namespace {
@@ -341,11 +342,24 @@ GridMismatch align_grid(StoredTensor& tensor, const TensorSpec& reference, const
 
 void align_rows(std::span<StoredTensor> tensors, const StoredTensor& reference) {
   const StoredTensor& first = tensors.front();
-  const auto own = read_coordinate(*first.file, first.coordinate);
-  const auto other = read_coordinate(*reference.file, reference.coordinate);
-  if (!own || !other) return;
+  auto own = read_coordinate(*first.file, first.coordinate);
+  auto other = read_coordinate(*reference.file, reference.coordinate);
+  const bool auxiliary = !own || !other;
+  if (auxiliary) {
+    own = find_times(*first.file, first.path, 0);
+    other = find_times(*reference.file, reference.path, 0);
+    if (!own || !other || !are_dates(*own) || own->units != other->units) return;
+  }
   const auto order = matching_order(*own, *other);
-  if (!order || (!std::ranges::is_sorted(*order) && std::ssize(*order) != first.rows))
+  const bool differ = !order || (!std::ranges::is_sorted(*order) && std::ssize(*order) != first.rows);
+  if (differ && auxiliary) {  // prepared pairs may have the target at a later time
+    if (first.rows == reference.rows)
+      tensors.front().notes.push_back(
+          fmt::format("the times in '{}' differ between {} and {}, whose samples are paired by position",
+                      own->name, first.where, reference.where));
+    return;
+  }
+  if (differ)
     throw Error(Fault::data, difference_text(*own, first.where, *other, reference.where),
                 "list the files that hold different variables of the same samples next to each other, and "
                 "select the same values of this coordinate in each");
