@@ -99,6 +99,13 @@ std::int64_t count_classes(const Dataset& dataset, int target, std::int64_t igno
         fmt::format("if 1 is the first class, set data.first_label to 1; otherwise set data.classes to {}",
                     range.most + 1));
   }
+  constexpr std::int64_t kMostLikelyClasses = 1'000'000;
+  if (range.most > std::max(kMostLikelyClasses, dataset.size()))
+    throw Error(
+        Fault::data,
+        fmt::format("{}; its largest label is {}, but it has only {} samples", asked, range.most,
+                    dataset.size()),
+        "correct the label, or number the classes consecutively; if there are that many, set data.classes");
   if (!range.whole)
     throw Error(Fault::config,
                 fmt::format("{}; only some labels were read, and the largest was {}", asked, range.most),

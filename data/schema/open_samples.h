@@ -50,6 +50,7 @@ struct ReadingOptions {
   std::string note = {};           ///< a sentence to go before those of the data
   bool check_labels = true;        ///< refuse labels outside the classes now, not when they are fed
   std::string import_output = {};  ///< set by importers, which read in order: see SequentialReading
+  bool detects = false;            ///< the loss needs boxes
 };
 
 /// The same as people mean it (docs/reference/data-format.md): channels first, one class number a label

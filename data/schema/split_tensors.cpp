@@ -104,7 +104,10 @@ SplitTensors open_tensors(const Hdf5File& file, const SplitLocation& place, cons
     const bool fits = tensor.rows == samples;
     if (!fits && (counts || !roles.known())) throw unlike_rows(tensor, samples);
     if (fits) split.tensors.push_back(std::move(tensor));
-    if (!fits) split.beside.push_back(name);
+    if (fits) continue;
+    const std::string mismatch = fmt::format(" (of shape {}, but there are {} samples)",
+                                             file.dataset(path).storage().shape.text(), samples);
+    split.beside.push_back(is_box_name(name) ? name + mismatch : name);
   }
   return split;
 }

@@ -85,6 +85,36 @@ TEST_F(BoxFiles, every_format_gives_the_same_box) {
   EXPECT_EQ(refused({{"box_columns", "[ymin, ymin, ymax, xmax, class]"}}).fault(), Fault::config);
 }
 
+TEST_F(BoxFiles, classes_may_be_in_a_separate_dataset) {
+  const auto write_apart = [&](const std::vector<double>& boxes, const char* name,
+                               const std::vector<double>& labels) {
+    RawFile& file = write({{}, {}}, 0);
+    file.put_numbers("boxes", H5T_IEEE_F32LE, {2, 2, 4}, boxes);
+    file.put_numbers(name, H5T_STD_I64LE, {2, 2}, labels);
+  };
+  const double nan = std::nan("");
+  write_apart({0, 0, 0, 0, -1, -1, -1, -1, 2, 9, 6, 14, nan, nan, nan, nan}, "labels", {0, 0, 1, -100});
+  EXPECT_EQ(counts_of(*open()), (std::vector{0, 1}));
+  EXPECT_EQ(boxes_in(target_of(*open(), 1)), Boxes{kBox});
+  EXPECT_LT(box_tensor(*open({}, "/", nullptr, Targets::numbers)), 0);
+  const std::vector<double> torchvision{9, 2, 14, 6, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0};
+  write_apart(torchvision, "category_id", {2, 0, 0, 0});
+  for (const char* columns : {"[xmin, ymin, xmax, ymax]", "[class, xmin, ymin, xmax, ymax]"})
+    EXPECT_EQ(boxes_in(target_of(*open({{"box_columns", columns}, {"first_label", "1"}}), 0)), Boxes{kBox});
+  write_apart(torchvision, "iscrowd", {1, 0, 0, 0});
+  EXPECT_TRUE(mentions(refused({{"boxes", "on"}}), "four columns and no class"));
+}
+
+TEST_F(BoxFiles, too_few_boxes_and_a_stray_class_are_named) {
+  write({{}, {}, {}}, 0).put_numbers("boxes", H5T_IEEE_F32LE, {1, 1, 5}, {2, 9, 6, 14, 1});
+  EXPECT_TRUE(mentions(refused({{"boxes", "on"}}), "'boxes' (of shape [1, 1, 5], but there are 3 samples)"));
+  write({{kRow}, {}, {kRow, {2, 9, 6, 14, 1e7}}});
+  EXPECT_TRUE(
+      mentions(refused(), "sample 2: a box has the class 10000000, but only 2 different classes occur"));
+  write({{kRow}, {{2, 9, 6, 14, 90}}});
+  EXPECT_EQ(open()->classes(), 91) << "the classes of COCO have gaps";
+}
+
 TEST_F(BoxFiles, the_name_or_the_setting_decides_between_boxes_and_a_field) {
   write({{kRow}}, 15, "a.h5", "target");
   EXPECT_LT(box_tensor(*open({}, "/", nullptr, Targets::numbers)), 0);

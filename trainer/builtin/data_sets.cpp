@@ -107,7 +107,8 @@ std::unique_ptr<data::Dataset> open_split(const Config& config, const std::strin
                                  .targets = targets_of(config),
                                  .trained = trained,
                                  .split_key = section + ".split",
-                                 .note = split.note});
+                                 .note = split.note,
+                                 .detects = config.part_name("loss") == "detection"});
   if (set->size() > 0) {
     if (trained != nullptr) expect_target(config, *set, split.name, *trained);
     if (data::has_labelled_sample(*set)) return set;

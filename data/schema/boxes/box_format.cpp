@@ -49,6 +49,9 @@ BoxFormat::BoxFormat(const Options& settings)
 
 BoxFormat::BoxFormat(std::vector<std::string> columns, std::string coordinates, std::int64_t first_label)
     : columns_(std::move(columns)), coordinates_(std::move(coordinates)), first_label_(first_label) {
+  // Files that have the classes in another dataset have four columns.
+  if (std::ssize(columns_) == kBoxColumns - 1 && std::ranges::count(columns_, "class") == 0)
+    columns_.emplace_back("class");
   const auto place = [&](const char* name) {
     const auto found = std::ranges::find(columns_, name);
     return found == columns_.end() ? -1 : static_cast<int>(found - columns_.begin());
@@ -56,6 +59,12 @@ BoxFormat::BoxFormat(std::vector<std::string> columns, std::string coordinates, 
   y_ = {place("ymin"), place("ymax"), std::max(place("ycentre"), place("ycenter")), place("height")};
   x_ = {place("xmin"), place("xmax"), std::max(place("xcentre"), place("xcenter")), place("width")};
   class_ = place("class");
+}
+
+std::vector<std::string> BoxFormat::coordinate_columns() const {
+  std::vector<std::string> names = columns_;
+  std::erase(names, "class");
+  return names;
 }
 
 bool BoxFormat::is_complete() const {

@@ -41,6 +41,9 @@ class BoxFormat {
   /// Completes "the box ...": "has a minimum greater than its maximum".
   [[nodiscard]] std::string flaw_text(BoxFlaw flaw, const BoxLimits& limits) const;
   [[nodiscard]] bool is_relative() const noexcept { return coordinates_ == "relative"; }
+  [[nodiscard]] std::size_t class_column() const noexcept { return static_cast<std::size_t>(class_); }
+  /// The names of the other four columns.
+  [[nodiscard]] std::vector<std::string> coordinate_columns() const;
   /// Other common formats, the most similar first.
   [[nodiscard]] std::vector<BoxFormat> alternatives() const;
   /// The settings that turn `other` into this format: "data.first_label to 1".

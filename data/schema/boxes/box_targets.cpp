@@ -9,6 +9,7 @@
 #include "core/error.h"
 #include "data/elements.h"
 #include "data/schema/boxes/labelled_share.h"
+#include "data/schema/boxes/separate_classes.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/read_inputs.h"
 #include "data/schema/unwritten_data.h"
@@ -17,6 +18,9 @@
 
 namespace lockstep::data {
 namespace {
+
+/// The largest public detection dataset, V3Det, has 13,204 classes.
+constexpr std::int64_t kMostLikelyBoxClasses = 20'000;
 
 /// Floats of a netCDF file get a channel axis when they are opened.
 bool has_box_shape(const TensorSpec& tensor) {
@@ -37,6 +41,24 @@ std::vector<std::string> tensor_names_of(const SplitPart& part) {
   std::vector<std::string> names;
   for (const StoredTensor& tensor : part.tensors) names.push_back(tensor.spec.name);
   return names;
+}
+
+/// The name in an entry of SplitPart::beside.
+std::string without_remark(const std::string& entry) { return entry.substr(0, entry.find(" (")); }
+
+std::string quoted_entry(const std::string& entry) {
+  const std::string name = without_remark(entry);
+  return "'" + name + "'" + entry.substr(name.size());
+}
+
+/// Otherwise such a file would be reported as having no target.
+void reject_unusable_boxes(const SplitPart& part) {
+  for (const std::string& entry : part.beside) {
+    if (!is_box_name(without_remark(entry))) continue;
+    throw Error(Fault::data,
+                fmt::format("cannot use the boxes of '{}': {}", part.file.path(), quoted_entry(entry)),
+                "store boxes as [samples, rows, 5], and fill the rows of a sample without boxes with -1");
+  }
 }
 
 /// The input and the tensor that has the name and shape of boxes. Unless boxes are `expected`, any other
@@ -63,8 +85,14 @@ std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const Rea
   const bool forced = settings.text("boxes") == "on";
   const bool learned = how.trained != nullptr && box_tensor(*how.trained) >= 0;
   if (!forced && how.trained != nullptr && !learned) return {};
+  // Class labels of a whole sample and regression targets can have the shape of the classes of boxes.
+  const bool may_be_boxes = how.targets != Targets::numbers && settings.text("target").empty() &&
+                            settings.integer("lead") == 0 && settings.integer("downsample") <= 1;
   for (SplitPart& part : parts) {
-    if (auto named = pair_by_box_name(part, settings, forced || learned)) return named;
+    const bool expected =
+        forced || learned || how.detects || (may_be_boxes && has_separate_classes(part, settings));
+    if (expected) join_separate_classes(part, settings);
+    if (auto named = pair_by_box_name(part, settings, expected)) return named;
     auto pair = find_pair(part, settings);
     if (!pair) continue;
     const StoredTensor& target = *find_tensor(part, pair->target);
@@ -77,6 +105,7 @@ std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const Rea
 /// Gives the boxes of a file the name that they have in `pair` and the shape [rows, 5]. A file without them
 /// counts as unlabelled, so it must have nothing else that may be boxes.
 void unify_boxes(SplitPart& part, const TensorPair& pair, const Options& settings) {
+  join_separate_classes(part, settings);
   const std::vector<std::string> names = tensor_names_of(part);
   const int named = find_named(names, pair.target, {});
   auto boxes = named < 0 ? part.tensors.end() : part.tensors.begin() + named;
@@ -90,17 +119,16 @@ void unify_boxes(SplitPart& part, const TensorPair& pair, const Options& setting
   }
   const auto unusable = [&](const std::string& name) {
     return Error(Fault::data,
-                 fmt::format("'{}' has no boxes '{}' for its samples, but has '{}', which may hold them",
-                             part.file.path(), pair.target, name),
+                 fmt::format("'{}' has no boxes '{}' for its samples, but has {}, which may hold them",
+                             part.file.path(), pair.target, quoted_entry(name)),
                  "store boxes as [samples, rows, 5] under the same name in all files; if the file is "
                  "unlabelled, remove that HDF5 dataset");
   };
   for (const StoredTensor& tensor : part.tensors)
     if (tensor.spec.name != pair.input && (has_box_shape(tensor.spec) || is_box_name(tensor.spec.name)))
       throw unusable(tensor.spec.name);
-  for (const std::string& entry : part.beside)  // a remark may follow the name
-    if (const std::string name = entry.substr(0, entry.find(" (")); is_box_name(name) || name == pair.target)
-      throw unusable(name);
+  for (const std::string& entry : part.beside)
+    if (is_box_name(without_remark(entry)) || without_remark(entry) == pair.target) throw unusable(entry);
 }
 
 /// Whether the file has an HDF5 dataset named like the flag that is not among the tensors of the split.
@@ -124,6 +152,7 @@ std::optional<BoxTargets> BoxTargets::find(std::vector<SplitPart>& parts, const 
     for (SplitPart& part : parts) unify_boxes(part, *pair, settings);
     return BoxTargets(*std::move(pair), parts, how);
   }
+  if (how.detects || settings.text("boxes") == "on") reject_unusable_boxes(parts.front());
   if (settings.text("boxes") == "auto") return {};
   throw Error(Fault::config,
               fmt::format("{} is on, but '{}' has no input with a target", settings.where("boxes"),
@@ -224,11 +253,18 @@ PlaneSize BoxTargets::prepare_input(StoredTensor& input, SetAlignment& alignment
   return {shape[shape.rank() - 2], shape[shape.rank() - 1]};
 }
 
-void BoxTargets::Totals::add(const FileBoxes& file) {
+void BoxTargets::Totals::add(const FileBoxes& file, const std::string& where) {
   samples += std::ssize(file.labelled);
   unlabelled += std::count(file.labelled.begin(), file.labelled.end(), false);
   boxes += std::ssize(file.boxes);
-  for (const LabelledBox& box : file.boxes) classes = std::max<std::int64_t>(classes, box.label + 1);
+  for (std::size_t i = 0; i < file.boxes.size(); ++i) {
+    const std::int32_t label = file.boxes[i].label;
+    labels.insert(label);
+    if (label < classes) continue;
+    classes = std::int64_t{label} + 1;
+    largest_in = fmt::format("{}, sample {}", where,
+                             std::ranges::upper_bound(file.starts, i) - file.starts.begin() - 1);
+  }
   clipped += file.clipped;
   dropped += file.dropped;
   without_area += file.without_area;
@@ -257,7 +293,7 @@ void BoxTargets::convert(SplitPart& part, SetAlignment& alignment, Totals& total
                 fmt::format("{} has {} boxes, but the files that were opened first have at most {} rows",
                             target.where, file.boxes.size(), rows_),
                 "set data.box_rows to the largest number of boxes in a sample");
-  totals.add(file);
+  totals.add(file, target.where);
   target.spec = {
       .name = pair_.target, .dtype = Dtype::f32, .shape = Shape{rows_, kBoxColumns}, .boxes = true};
   target.reader = make_box_reader(std::move(file), rows_);
@@ -280,6 +316,12 @@ void BoxTargets::convert_all(std::vector<SplitPart>& parts, SetAlignment& alignm
                 "set data.bad_boxes to refuse to see the first of them, and the format that would fit");
   inferred_ = classes_ == 0;
   if (inferred_) classes_ = totals_.classes;
+  if (inferred_ && classes_ > kMostLikelyBoxClasses && classes_ > 2 * std::ssize(totals_.labels))
+    throw Error(
+        Fault::data,
+        fmt::format("{}: a box has the class {}, but only {} different classes occur", totals_.largest_in,
+                    classes_ - 1 + settings_.integer("first_label"), totals_.labels.size()),
+        "correct the class, or number the classes consecutively; if there are that many, set data.classes");
   if (classes_ == 0)
     throw Error(
         Fault::config,
@@ -301,8 +343,12 @@ void BoxTargets::describe(Hdf5Samples& set, const std::string& split) const {
         probed,
         totals_.unlabelled > 0 ? fmt::format("; {} samples are unlabelled", totals_.unlabelled) : ""));
   if (inferred_)
-    set.note(fmt::format("the number of classes is not specified: inferred {} from the largest class in '{}'",
-                         classes_, pair_.target));
+    set.note(
+        fmt::format("the number of classes is not specified: inferred {} from the largest class in '{}'{}",
+                    classes_, pair_.target,
+                    classes_ > 2 * std::ssize(totals_.labels)
+                        ? fmt::format(", although only {} of them occur", totals_.labels.size())
+                        : ""));
   if (totals_.clipped + totals_.dropped > 0)
     set.note(fmt::format("{}: clipped {} and dropped {} malformed box(es)", files, totals_.clipped,
                          totals_.dropped));

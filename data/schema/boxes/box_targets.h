@@ -3,6 +3,7 @@
 #pragma once
 
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -40,7 +41,9 @@ class BoxTargets {
   struct Totals {
     std::int64_t samples = 0, unlabelled = 0, boxes = 0, classes = 0;
     std::int64_t clipped = 0, dropped = 0, without_area = 0;
-    void add(const FileBoxes& file);
+    std::set<std::int32_t> labels;  ///< those that occur
+    std::string largest_in;         ///< the first sample with the largest of them
+    void add(const FileBoxes& file, const std::string& where);
   };
   BoxTargets(TensorPair pair, const std::vector<SplitPart>& parts, const ReadingOptions& how);
   void choose_classes(const std::vector<SplitPart>& parts, const Dataset* trained);
