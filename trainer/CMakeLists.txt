@@ -62,6 +62,7 @@ lockstep_library(
           optim/state_range.cpp
           predictions/prediction_writer.cpp
           predictions/write_boxes.cpp
+          predictions/output_files.cpp
           predictions/write_hdf5.cpp
           predictions/write_lines.cpp
           predictions/write_terminal.cpp

@@ -5,7 +5,6 @@
 #include <algorithm>
 #include <array>
 #include <filesystem>
-#include <fstream>
 #include <set>
 #include <string_view>
 #include <system_error>
@@ -14,6 +13,7 @@
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
+#include "core/system/input_file.h"
 #include "core/system/output.h"
 #include "data/hdf5/hdf5_file.h"
 
@@ -74,19 +74,20 @@ bool is_own_text(std::string_view start) {
 /// Predictions as CSV or JSON lines, by how their first line begins.
 bool is_own_answer(std::string_view start) {
   const std::string_view line = start.substr(0, start.find('\n'));
-  for (const std::string_view names : {"file,prediction", "file,row,prediction", "file,sample,prediction"})
+  for (const std::string_view names :
+       {"file,prediction", "file,row,prediction", "file,sample,prediction",
+        "file,ymin,xmin,ymax,xmax,class,name,score", "file,sample,ymin,xmin,ymax,xmax,class,name,score"})
     if (line.starts_with(names)) return true;
-  return line.starts_with("{\"file\":\"") && line.find(",\"prediction\":") != std::string_view::npos;
+  const auto has = [&](std::string_view text) { return line.find(text) != std::string_view::npos; };
+  return line.starts_with(R"({"file":")") &&
+         (has(R"(,"prediction":)") || has(R"(,"boxes":[{"ymin":)") || line.ends_with(R"(,"boxes":[]})"));
 }
 
 /// What cannot be read may be anybody's.
 bool is_own(const std::string& path) {
   std::error_code unknown;
   if (std::filesystem::file_size(path, unknown) == 0) return true;
-  std::string start(4096, '\0');
-  std::ifstream file(path, std::ios::binary);
-  file.read(start.data(), static_cast<std::streamsize>(start.size()));
-  start.resize(static_cast<std::size_t>(file.gcount()));
+  const std::string start = file_start(path, 4096);
   if (is_own_text(start) || is_own_answer(start)) return true;
   try {
     return start.starts_with("\x89HDF\r\n") && is_own_hdf5(path);

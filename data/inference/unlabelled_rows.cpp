@@ -2,6 +2,7 @@
 #include "core/error.h"
 #include "data/inference/sample_schema.h"
 #include "data/inference/unlabelled_samples.h"
+#include "data/io/spool.h"
 #include "data/table/encoder.h"
 
 namespace lockstep::data {
@@ -16,20 +17,28 @@ class Rows final : public UnlabelledSamples {
   }
 
   [[nodiscard]] std::int64_t size() const noexcept override {
-    return static_cast<std::int64_t>(rows_.size());
+    return static_cast<std::int64_t>(records_.size() / record_bytes());
   }
   void read(std::int64_t index, std::byte* into) const override {
-    const auto row = std::span(inputs_).subspan(static_cast<std::size_t>(index) * width_, width_);
-    std::ranges::copy(std::as_bytes(row), into);
+    records_.read(static_cast<std::size_t>(index) * record_bytes() + sizeof(Place),
+                  {into, width_ * sizeof(float)});
   }
   [[nodiscard]] Origin origin(std::int64_t index) const override {
-    const auto& [file, row] = rows_[static_cast<std::size_t>(index)];
-    return {.file = paths_[file], .number = row};
+    Place place;
+    records_.read(static_cast<std::size_t>(index) * record_bytes(),
+                  std::as_writable_bytes(std::span(&place, 1)));
+    return {.file = paths_[place.file], .number = place.row};
   }
   [[nodiscard]] std::string_view numbered_by() const noexcept override { return "row"; }
   [[nodiscard]] std::vector<std::string> notes() const override { return notes_; }
 
  private:
+  struct Place {
+    std::size_t file = 0;
+    std::int64_t row = 0;
+  };
+  [[nodiscard]] std::size_t record_bytes() const noexcept { return sizeof(Place) + width_ * sizeof(float); }
+
   void add(const std::string& path, const UnlabelledOptions& form) {
     std::vector<std::string> wanted;
     if (schema_.named)
@@ -42,10 +51,12 @@ class Rows final : public UnlabelledSamples {
                                             wanted);
     TableEncoder encoder(schema_, survey);
     TableRows rows(path, survey.form, survey.layout);
+    std::vector<float> inputs(width_);
     for (std::vector<std::string> cells; rows.next(cells);) {
-      inputs_.resize(inputs_.size() + width_);
-      encoder.encode(cells, rows.row(), std::span(inputs_).last(width_));
-      rows_.emplace_back(paths_.size(), rows.row());
+      encoder.encode(cells, rows.row(), inputs);
+      const Place place{paths_.size(), rows.row()};
+      records_.append(std::as_bytes(std::span(&place, 1)));
+      records_.append(std::as_bytes(std::span(inputs)));
     }
     paths_.push_back(path);
     std::ranges::move(encoder.notes(), std::back_inserter(notes_));
@@ -53,8 +64,7 @@ class Rows final : public UnlabelledSamples {
 
   TableSchema schema_;
   std::size_t width_;
-  std::vector<float> inputs_;
-  std::vector<std::pair<std::size_t, std::int64_t>> rows_;  ///< file and row of each
+  Spool records_;  ///< the place and the features of each row
   std::vector<std::string> paths_, notes_;
 };
 

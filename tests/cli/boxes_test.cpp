@@ -31,6 +31,8 @@ TEST_F(Boxes, evaluation_predictions_and_the_report_agree) {
   EXPECT_EQ(json_of(file("run/evaluation.json"))["box_classes"], evaluation["box_classes"]);
 
   run(here("$L predict run maps.h5 --min-score 0.001 --output all.csv"));
+  run(here(
+      "$MPI -n 3 $L predict run maps.h5 --min-score 0.001 --output all.csv"));  // replaces its own output
   const std::string from_file = run(here("$L eval maps.h5 --detections all.csv"));
   EXPECT_EQ(from_file.substr(from_file.find("Average precision")),
             alone.substr(alone.find("Average precision")));

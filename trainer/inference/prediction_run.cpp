@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "core/error.h"
+#include "data/io/utf8.h"
 #include "data/schema/tensor_access.h"
 #include "data/text/text_reader.h"
 #include "data/text/tokenizer.h"
@@ -38,6 +39,17 @@ std::vector<std::string> token_names(const data::Tokenizer& tokenizer, std::int6
     names.push_back(name);
   }
   return names;
+}
+
+/// Only the last context window of a text affects the next token, and no window holds this many bytes.
+std::string end_of_text(const std::string& path, const std::string& encoding) {
+  constexpr std::size_t kKeptBytes = std::size_t{8} << 20;
+  std::string text;
+  for (data::TextReader reader({path}, {.encoding = encoding}); reader.read(text);) {
+    if (text.size() > 2 * kKeptBytes)
+      text.erase(0, data::whole_characters(std::string_view(text).substr(0, text.size() - kKeptBytes)));
+  }
+  return text;
 }
 
 PredictionSpec form_of(const data::LoaderSpec& spec, const data::SampleSchema& samples,
@@ -143,19 +155,18 @@ void predict_boxes(Answerer& model, data::Loader& loader, const Config& config,
   if (samples.numbered_by().empty() && options.note)
     options.note("boxes refer to the images after they were cropped and resized to the training data's " +
                  samples.input().shape.text());
-  std::vector<SampleDetections> all;
+  const auto writer = make_detection_writer(options.output, form);
   for (std::int64_t done = 0; done < samples.size();) {
     const Microbatch& fed = loader.next();
     model.read(fed);
     for (std::size_t row = 0; row < fed.indices.size(); ++row, ++done) {
-      SampleDetections sample{samples.origin(fed.indices[row]),
-                              detections_of(model.answer(row), spec.classes, how)};
-      for (Detection& each : sample.detections)
+      std::vector<Detection> detections = detections_of(model.answer(row), spec.classes, how);
+      for (Detection& each : detections)
         each.box = data::box_in_window(each.box, spec.image(), spec.box_window);
-      options.output.empty() ? print_detections(sample, form) : all.push_back(std::move(sample));
+      writer->add(samples.origin(fed.indices[row]), detections);
     }
   }
-  if (!options.output.empty()) write_detections(options.output, all, form);
+  writer->finish();
 }
 
 }  // namespace
@@ -197,9 +208,7 @@ void predict_next(const Config& config, const std::string& file, const data::Sam
   const auto writer = make_prediction_writer(
       options.output, {.classes = token_names(*tokenizer, spec.classes), .samples = std::ssize(texts)});
   for (const std::string& path : texts) {
-    std::string text;
-    for (data::TextReader reader({path}, {.encoding = encoding}); reader.read(text);) continue;
-    const std::vector<std::int32_t> tokens = data::encode_prompt(*tokenizer, text);
+    const std::vector<std::int32_t> tokens = data::encode_prompt(*tokenizer, end_of_text(path, encoding));
     if (tokens.empty()) throw Error(Fault::data, "'" + path + "' is empty", "remove it from the input files");
     const std::span<const float> scores = model.after(tokens);
     std::vector<float> answer(scores.begin(), scores.end());

@@ -5,17 +5,15 @@
 #include <algorithm>
 #include <cstdio>
 #include <filesystem>
-#include <system_error>
-#include <utility>
+#include <vector>
 
 #include <spdlog/fmt/fmt.h>
 #include <nlohmann/json.hpp>
 
 #include "core/csv.h"
-#include "core/error.h"
 #include "core/excerpt.h"
-#include "core/system/output.h"
-#include "data/hdf5/hdf5_file.h"
+#include "data/io/spool.h"
+#include "trainer/predictions/output_files.h"
 
 namespace lockstep::trainer {
 
@@ -25,35 +23,63 @@ const std::string& class_of(const Detection& detection, const PredictionSpec& fo
   return form.classes.at(static_cast<std::size_t>(detection.box.label));
 }
 
-Error unwritable_boxes(const std::string& path, const std::error_code& failure) {
-  return {Fault::data, "cannot write '" + path + "': " + failure.message(),
-          "choose another path with --output"};
-}
+class BoxesOnTerminal final : public DetectionWriter {
+ public:
+  explicit BoxesOnTerminal(const PredictionSpec& form) : form_(form) {
+    for (const std::string& name : form.classes) width_ = std::max(width_, excerpt(name).size());
+  }
 
-std::string boxes_as_csv(std::span<const SampleDetections> samples, const PredictionSpec& form) {
-  std::vector<std::string> names{"file", "ymin", "xmin", "ymax", "xmax", "class", "name", "score"};
-  if (!form.numbered_by.empty()) names.insert(names.begin() + 1, form.numbered_by);
-  std::string text = csv_line(names);
-  for (const auto& [origin, detections] : samples) {
+  void add(const data::Origin& origin, std::span<const Detection> detections) override {
+    std::string text = excerpt(origin.file);
+    if (!form_.numbered_by.empty()) text += fmt::format(", {} {}", form_.numbered_by, origin.number);
+    text += fmt::format(": {} {}\n", detections.size(), detections.size() == 1 ? "box" : "boxes");
+    for (const Detection& each : detections)
+      text += fmt::format("  {:<{}}  {:.2f}  y {:6.1f} to {:6.1f}  x {:6.1f} to {:6.1f}\n",
+                          excerpt(class_of(each, form_)), width_, each.score, each.box.ymin, each.box.ymax,
+                          each.box.xmin, each.box.xmax);
+    std::printf("%s", text.c_str());
+  }
+  void finish() override {}
+
+ private:
+  PredictionSpec form_;
+  std::size_t width_ = 0;
+};
+
+class BoxesAsCsv final : public DetectionWriter {
+ public:
+  BoxesAsCsv(const std::string& path, const PredictionSpec& form) : form_(form), output_(path) {
+    std::vector<std::string> names{"file", "ymin", "xmin", "ymax", "xmax", "class", "name", "score"};
+    if (!form.numbered_by.empty()) names.insert(names.begin() + 1, form.numbered_by);
+    output_.write(csv_line(names));
+  }
+
+  void add(const data::Origin& origin, std::span<const Detection> detections) override {
     for (const Detection& each : detections) {
       std::vector<std::string> cells{origin.file};
-      if (!form.numbered_by.empty()) cells.push_back(std::to_string(origin.number));
+      if (!form_.numbered_by.empty()) cells.push_back(std::to_string(origin.number));
       for (const float value : {each.box.ymin, each.box.xmin, each.box.ymax, each.box.xmax})
         cells.push_back(fmt::format("{}", value));
       cells.insert(cells.end(),
-                   {std::to_string(each.box.label), class_of(each, form), fmt::format("{}", each.score)});
-      text += csv_line(cells);
+                   {std::to_string(each.box.label), class_of(each, form_), fmt::format("{}", each.score)});
+      output_.write(csv_line(cells));
     }
   }
-  return text;
-}
+  void finish() override { output_.finish(); }
 
-std::string boxes_as_json(std::span<const SampleDetections> samples, const PredictionSpec& form) {
-  using Object = nlohmann::ordered_json;
-  std::string text;
-  for (const auto& [origin, detections] : samples) {
+ private:
+  PredictionSpec form_;
+  TextOutput output_;
+};
+
+class BoxesAsJson final : public DetectionWriter {
+ public:
+  BoxesAsJson(const std::string& path, const PredictionSpec& form) : form_(form), output_(path) {}
+
+  void add(const data::Origin& origin, std::span<const Detection> detections) override {
+    using Object = nlohmann::ordered_json;
     Object line{{"file", origin.file}};
-    if (!form.numbered_by.empty()) line[form.numbered_by] = origin.number;
+    if (!form_.numbered_by.empty()) line[form_.numbered_by] = origin.number;
     line["boxes"] = Object::array();
     for (const Detection& each : detections)
       line["boxes"].push_back({{"ymin", each.box.ymin},
@@ -61,78 +87,83 @@ std::string boxes_as_json(std::span<const SampleDetections> samples, const Predi
                                {"ymax", each.box.ymax},
                                {"xmax", each.box.xmax},
                                {"class", each.box.label},
-                               {"name", class_of(each, form)},
+                               {"name", class_of(each, form_)},
                                {"score", each.score}});
-    text += line.dump(-1, ' ', false, Object::error_handler_t::replace) + '\n';
+    output_.write(line.dump(-1, ' ', false, Object::error_handler_t::replace) + '\n');
   }
-  return text;
-}
+  void finish() override { output_.finish(); }
 
-void write_box_arrays(data::Hdf5File file, std::span<const SampleDetections> samples,
-                      const PredictionSpec& form) {
-  std::int64_t rows = 1;
-  for (const SampleDetections& sample : samples) rows = std::max(rows, std::ssize(sample.detections));
-  const std::int64_t count = std::ssize(samples);
-  const auto each = static_cast<std::size_t>(rows), columns = static_cast<std::size_t>(data::kBoxColumns);
-  std::vector<float> boxes(samples.size() * each * columns, -1), scores(samples.size() * each, -1);
-  std::vector<std::string> files;
-  std::vector<std::int64_t> numbers;
-  for (const auto& [origin, detections] : samples) {
-    for (std::size_t row = files.size() * each; const Detection& detection : detections) {
-      data::write_boxes({&detection.box, 1}, std::span(boxes).subspan(row * columns, columns));
-      scores[row++] = detection.score;
+ private:
+  PredictionSpec form_;
+  TextOutput output_;
+};
+
+/// The arrays have as many rows as the sample with the most detections, which is known only at the end. Until
+/// then, each sample's count and detections wait in a spool in the directory of the output.
+class BoxesAsHdf5 final : public DetectionWriter {
+ public:
+  BoxesAsHdf5(const std::string& path, const PredictionSpec& form)
+      : output_(path, form), spool_(std::filesystem::absolute(path).parent_path()), samples_(form.samples) {}
+
+  void add(const data::Origin& origin, std::span<const Detection> detections) override {
+    output_.add(origin);
+    const std::size_t count = detections.size();
+    rows_ = std::max(rows_, count);
+    spool_.append(std::as_bytes(std::span(&count, 1)));
+    spool_.append(std::as_bytes(detections));
+  }
+
+  void finish() override {
+    write_arrays();
+    output_.finish();
+  }
+
+ private:
+  template <class T>
+  [[nodiscard]] std::vector<T> take(std::size_t count) {
+    std::vector<T> values(count);
+    spool_.read(taken_, std::as_writable_bytes(std::span(values)));
+    taken_ += count * sizeof(T);
+    return values;
+  }
+
+  void write_arrays() {
+    constexpr std::int64_t kBoxesPerWrite = 1 << 16;
+    constexpr auto kColumns = static_cast<std::size_t>(data::kBoxColumns);
+    const auto rows = static_cast<std::int64_t>(rows_);
+    auto box_array =
+        output_.file().make_dataset("/boxes", Dtype::f32, Shape{samples_, rows, data::kBoxColumns});
+    auto score_array = output_.file().make_dataset("/score", Dtype::f32, Shape{samples_, rows});
+    for (std::int64_t first = 0; first < samples_;) {
+      const std::int64_t count = std::clamp<std::int64_t>(kBoxesPerWrite / rows, 1, samples_ - first);
+      std::vector<float> scores(static_cast<std::size_t>(count) * rows_, -1),
+          boxes(scores.size() * kColumns, -1);
+      for (std::size_t start = 0; start < scores.size(); start += rows_) {
+        std::size_t row = start;
+        for (const Detection& each : take<Detection>(take<std::size_t>(1).front())) {
+          data::write_boxes({&each.box, 1}, std::span(boxes).subspan(row * kColumns, kColumns));
+          scores[row++] = each.score;
+        }
+      }
+      box_array.write_rows(first, count, flat(std::span(boxes)));
+      score_array.write_rows(first, count, flat(std::span(scores)));
+      first += count;
     }
-    files.push_back(origin.file);
-    numbers.push_back(origin.number);
   }
-  file.set_attribute("/", "format", "lockstep answers 1");
-  file.make_dataset("/boxes", Dtype::f32, Shape{count, rows, data::kBoxColumns})
-      .write_rows(0, count, flat(std::span(boxes)));
-  file.make_dataset("/score", Dtype::f32, Shape{count, rows}).write_rows(0, count, flat(std::span(scores)));
-  file.write_texts("/file", files);
-  file.write_texts("/class_names", form.classes);
-  if (!form.numbered_by.empty())
-    file.make_dataset("/" + form.numbered_by, Dtype::i64, Shape{count})
-        .write_rows(0, count, flat(std::span(numbers)));
-  file.close();
-}
 
-void write_boxes_as_hdf5(const std::string& path, std::span<const SampleDetections> samples,
-                         const PredictionSpec& form) {
-  const std::string partial = path + ".partial";
-  std::error_code failure;
-  try {
-    write_box_arrays(data::Hdf5File::create(partial), samples, form);
-    std::filesystem::rename(partial, path, failure);
-    if (failure) throw unwritable_boxes(path, failure);
-  } catch (...) {
-    std::filesystem::remove(partial, failure);
-    throw;
-  }
-}
+  ArrayOutput output_;
+  data::Spool spool_;
+  std::int64_t samples_;
+  std::size_t rows_ = 1, taken_ = 0;
+};
 
 }  // namespace
 
-void print_detections(const SampleDetections& sample, const PredictionSpec& form) {
-  std::string text = excerpt(sample.origin.file);
-  if (!form.numbered_by.empty()) text += fmt::format(", {} {}", form.numbered_by, sample.origin.number);
-  const std::size_t count = sample.detections.size();
-  text += fmt::format(": {} {}\n", count, count == 1 ? "box" : "boxes");
-  std::size_t width = 0;
-  for (const std::string& name : form.classes) width = std::max(width, excerpt(name).size());
-  for (const Detection& each : sample.detections)
-    text += fmt::format("  {:<{}}  {:.2f}  y {:6.1f} to {:6.1f}  x {:6.1f} to {:6.1f}\n",
-                        excerpt(class_of(each, form)), width, each.score, each.box.ymin, each.box.ymax,
-                        each.box.xmin, each.box.xmax);
-  std::printf("%s", text.c_str());
-}
-
-void write_detections(const std::string& path, std::span<const SampleDetections> samples,
-                      const PredictionSpec& form) {
-  if (path.ends_with(".h5") || path.ends_with(".hdf5")) return write_boxes_as_hdf5(path, samples, form);
-  const std::string text =
-      path.ends_with(".csv") ? boxes_as_csv(samples, form) : boxes_as_json(samples, form);
-  if (const std::error_code failure = replace_file(path, text)) throw unwritable_boxes(path, failure);
+std::unique_ptr<DetectionWriter> make_detection_writer(const std::string& path, const PredictionSpec& form) {
+  if (path.empty()) return std::make_unique<BoxesOnTerminal>(form);
+  if (path.ends_with(".csv")) return std::make_unique<BoxesAsCsv>(path, form);
+  if (path.ends_with(".h5") || path.ends_with(".hdf5")) return std::make_unique<BoxesAsHdf5>(path, form);
+  return std::make_unique<BoxesAsJson>(path, form);
 }
 
 }  // namespace lockstep::trainer

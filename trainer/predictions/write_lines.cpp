@@ -1,16 +1,11 @@
 // Answers as text, a line a sample: CSV with a column for each class's probability, or JSON objects.
-#include <cstdio>
-#include <filesystem>
-#include <fstream>
-#include <system_error>
-
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 #include <nlohmann/json.hpp>
 
 #include "core/csv.h"
 #include "core/error.h"
-#include "core/system/output.h"
+#include "trainer/predictions/output_files.h"
 #include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::trainer {
@@ -23,36 +18,26 @@ using Json = nlohmann::ordered_json;
 constexpr std::size_t kMostColumns = 1000;
 constexpr std::size_t kLikeliestTold = 10;
 
+/// Returns `form`, if one line can hold a prediction.
+const PredictionSpec& fitting_a_line(const PredictionSpec& form, const std::string& path) {
+  if (form.single() || (form.classes.empty() && form.shape.rank() == 1 &&
+                        form.shape.count() <= static_cast<std::int64_t>(kMostColumns)))
+    return form;
+  throw Error(
+      Fault::config,
+      fmt::format("a prediction of shape {} does not fit in one line of '{}'", form.shape.text(), path),
+      "use a file name that ends in .h5");
+}
+
 class LineWriter : public PredictionWriter {
  public:
-  LineWriter(std::string path, PredictionSpec form) : form_(std::move(form)), path_(std::move(path)) {
-    if (!form_.single() && (!form_.classes.empty() || form_.shape.rank() != 1 ||
-                            form_.shape.count() > static_cast<std::int64_t>(kMostColumns)))
-      throw Error(
-          Fault::config,
-          fmt::format("a prediction of shape {} does not fit in one line of '{}'", form_.shape.text(), path_),
-          "use a file name that ends in .h5");
-    file_.open(path_ + ".partial", std::ios::binary);
-  }
-  LineWriter(const LineWriter&) = delete;
-  LineWriter& operator=(const LineWriter&) = delete;
-  ~LineWriter() override {
-    std::error_code ignored;
-    if (file_.is_open()) std::filesystem::remove(path_ + ".partial", ignored);
-  }
+  LineWriter(const std::string& path, const PredictionSpec& form)
+      : form_(fitting_a_line(form, path)), output_(path) {}
 
-  void finish() final {
-    file_.flush();
-    if (!file_) throw refused("the write failed (the disk may be full)");
-    file_.close();
-    sync_path(path_ + ".partial", Fault::data);
-    std::error_code failure;
-    std::filesystem::rename(path_ + ".partial", path_, failure);
-    if (failure) throw refused(failure.message());
-  }
+  void finish() final { output_.finish(); }
 
  protected:
-  void put(const std::string& line) { file_ << line; }
+  void put(const std::string& line) { output_.write(line); }
   [[nodiscard]] bool all_told() const { return form_.classes.size() <= kMostColumns; }
   /// The names of the independent labels that apply.
   [[nodiscard]] std::vector<std::string> labels_in(std::span<const float> probabilities) const {
@@ -65,11 +50,7 @@ class LineWriter : public PredictionWriter {
   PredictionSpec form_;
 
  private:
-  [[nodiscard]] Error refused(const std::string& why) const {
-    return {Fault::data, "cannot write '" + path_ + "': " + why, "choose another path with --output"};
-  }
-  std::string path_;
-  std::ofstream file_;
+  TextOutput output_;
 };
 
 class CsvWriter final : public LineWriter {
