@@ -8,7 +8,6 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/config/boolean.h"
-#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -27,12 +26,6 @@ constexpr std::string_view kDigits = "0123456789";
 std::size_t digits_at(std::string_view text) {
   return static_cast<std::size_t>(
       std::ranges::find_if_not(text, [](char c) { return c >= '0' && c <= '9'; }) - text.begin());
-}
-
-/// Web pages pad cells with no-break spaces. The CSV reader has already removed unquoted ASCII blanks.
-std::string_view unpadded_cell(std::string_view cell) {
-  const auto is_ascii = [](char c) { return static_cast<unsigned char>(c) < 0x80; };
-  return cell.empty() || (is_ascii(cell.front()) && is_ascii(cell.back())) ? cell : trim_invisible(cell);
 }
 
 /// The digits of "1234" or "1,234,567"; false when it is neither.
@@ -56,7 +49,6 @@ bool ungroup(std::string_view whole, char comma, std::string& digits) {
 }  // namespace
 
 std::optional<double> number_in(std::string_view cell, char decimal) {
-  cell = unpadded_cell(cell);
   const bool negative = cell.starts_with('-') || cell.starts_with(kMinusSign);
   if (cell.starts_with('-') || cell.starts_with('+')) cell.remove_prefix(1);
   if (cell.starts_with(kMinusSign)) cell.remove_prefix(kMinusSign.size());
@@ -74,7 +66,7 @@ std::optional<double> number_in(std::string_view cell, char decimal) {
 }
 
 bool is_missing_cell(std::string_view cell) {
-  return std::ranges::find(kMissingWords, unpadded_cell(cell)) != kMissingWords.end();
+  return std::ranges::find(kMissingWords, cell) != kMissingWords.end();
 }
 
 bool all_booleans(const std::vector<std::string>& texts) {

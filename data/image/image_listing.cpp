@@ -106,7 +106,7 @@ Named Lister::by_labels(const ImageTree& folder) {
   folder.each([&](const ImageTree& here, const std::string& image) {
     const std::string path = here.path + "/" + image;
     const std::string label = labels_->class_of(path.substr(root_.size() + 1));
-    if (trim_invisible(label).empty()) {
+    if (label != " " && trim_invisible(label).empty()) {  // character recognition has the class " "
       unnamed.push_back(image);
     } else {
       named.add(here, image, named.number_of(label));

@@ -38,8 +38,14 @@ double median_step(std::vector<double> intervals) {
 
 /// Tensors from the second file of a pair are read in the order of the first.
 std::optional<Coordinate> times_of(const SplitPart& part) {
+  const auto size_of_sample = [](const StoredTensor& each) {
+    return std::pair(each.spec.shape.count(), each.spec.shape.rank());
+  };
+  const std::string& rows = std::ranges::max_element(part.tensors, {}, size_of_sample)->coordinate;
   for (const StoredTensor& tensor : part.tensors) {
-    if (tensor.file->path() != part.file.path()) continue;
+    // A list along another dimension may happen to be as long as the fields.
+    const bool unrelated = tensor.spec.shape.rank() == 0 && !rows.empty() && tensor.coordinate != rows;
+    if (unrelated || tensor.file->path() != part.file.path()) continue;
     auto times = find_times(*tensor.file, tensor.path, 0);
     if (times && std::ssize(times->values) == tensor.rows) return times;  // a table may have been transposed
   }

@@ -1,5 +1,8 @@
 #include "data/table/cells.h"
 
+#include <array>
+#include <cstring>
+
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
@@ -71,7 +74,13 @@ void CellReader::read_cell(std::string& cell, std::size_t column) {
   cell.clear();
   skip_blanks();
   if (!at_stop() && buffer_[at_] == '"') return read_quoted(cell, column);
-  while (!at_stop()) cell += buffer_[at_++];
+  const std::array<char, 3> stops{delimiter_, '\n', '\0'};
+  while (!at_stop()) {
+    // strcspn() also stops at a NUL byte, which the next iteration takes as its first.
+    const std::size_t count = 1 + std::strcspn(buffer_.c_str() + at_ + 1, stops.data());
+    cell.append(buffer_, at_, count);
+    at_ += count;
+  }
   cell.erase(cell.find_last_not_of(" \t") + 1);
 }
 

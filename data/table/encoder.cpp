@@ -26,7 +26,7 @@ std::size_t word_of(const TableColumn& column, const std::string& cell) {
   const auto& words = column.words;
   auto found = std::ranges::find(words, cell);
   if (found != words.end()) return static_cast<std::size_t>(found - words.begin());
-  const std::string text = is_missing_cell(cell) ? "" : visible_form(cell);
+  const std::string text = is_missing_cell(unpadded_cell(cell)) ? "" : visible_form(cell);
   found = words.begin() + static_cast<std::ptrdiff_t>(find_label(words, text));
   if (found == words.end() && all_booleans(words)) {
     found = std::ranges::find(words, to_lower_ascii(text), to_lower_ascii);
@@ -34,10 +34,10 @@ std::size_t word_of(const TableColumn& column, const std::string& cell) {
     if (found == words.end() && value.has_value()) found = std::ranges::find(words, value, parse_boolean);
   }
   for (const char sign : {'.', ','}) {
-    const auto number = found == words.end() ? number_in(cell, sign) : std::nullopt;
+    const auto number = found == words.end() ? number_in(unpadded_cell(cell), sign) : std::nullopt;
     if (number) found = std::ranges::find(words, number_text(*number));
   }
-  const auto number = found == words.end() ? plain_number(cell) : std::nullopt;
+  const auto number = found == words.end() ? plain_number(std::string(unpadded_cell(cell))) : std::nullopt;
   const auto is_it = [&](const std::string& word) { return plain_number(word) == number; };
   if (number && std::ranges::count_if(words, is_it) == 1) found = std::ranges::find_if(words, is_it);
   return static_cast<std::size_t>(found - words.begin());
@@ -71,7 +71,8 @@ std::optional<TableEncoder::Place> TableEncoder::find(const TableColumn& column)
 
 double TableEncoder::number(const TableColumn& column, const Place& place, const std::string& cell,
                             std::int64_t row) const {
-  if (const auto number = number_in(cell, place.decimal)) return (*number - column.mean) / column.deviation;
+  if (const auto number = number_in(unpadded_cell(cell), place.decimal))
+    return (*number - column.mean) / column.deviation;
   throw Error(
       Fault::data,
       fmt::format("'{}', row {}, column '{}': '{}' is not a number, but the column was numeric in training",
@@ -96,7 +97,7 @@ void TableEncoder::encode(const std::vector<std::string>& cells, std::int64_t ro
       const std::size_t word = word_of(column, cell);
       if (word == column.words.size()) record_unseen(i, cell, row);
       if (word < column.words.size()) into[at + word] = 1;
-    } else if (!is_missing_cell(cell)) {
+    } else if (!is_missing_cell(unpadded_cell(cell))) {
       into[at] = static_cast<float>(number(column, places_[i], cell, row));
     } else if (column.gaps) {
       into[at + 1] = 1;
@@ -109,7 +110,7 @@ void TableEncoder::encode(const std::vector<std::string>& cells, std::int64_t ro
 
 std::optional<double> TableEncoder::target(const std::vector<std::string>& cells, std::int64_t row) const {
   const std::string& cell = cells[target_.value().cell];
-  if (is_missing_cell(cell)) return {};
+  if (is_missing_cell(unpadded_cell(cell))) return {};
   if (schema_.target.numbers()) return number(schema_.target, *target_, cell, row);
   const std::size_t word = word_of(schema_.target, cell);
   if (word < schema_.target.words.size()) return static_cast<double>(word);

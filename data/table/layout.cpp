@@ -19,10 +19,9 @@ namespace {
 
 using Row = std::vector<std::string>;
 
-constexpr std::size_t kRowsSeen = 100;  ///< tell the delimiter
-constexpr std::size_t kBytesSeen = std::size_t{64}
-                                   << 20;  ///< of memory: fewer rows are seen if they are huge
-constexpr std::size_t kMostAbove = 20;     ///< titles, dates and blank rows stand above the names
+constexpr std::size_t kRowsSeen = 100;       ///< tell the delimiter
+constexpr std::size_t kBytesSeen = 1 << 26;  ///< in memory, if the rows are huge
+constexpr std::size_t kMostAbove = 20;       ///< titles, dates and blank rows stand above the names
 constexpr std::size_t kMostColumns = 100'000;
 
 /// Commas last: they also part decimals and words.

@@ -23,20 +23,21 @@ void add_number(NumberSurvey& numbers, const std::optional<double>& number, cons
 }
 
 void add_cell(ColumnSurvey& column, const std::string& cell, std::int64_t row, bool measure) {
-  if (is_missing_cell(cell)) {
+  const std::string_view value = unpadded_cell(cell);
+  if (is_missing_cell(value)) {
     ++column.missing;
     return;
   }
   ++column.cells;
-  const auto point = number_in(cell, '.'), comma = number_in(cell, ',');
+  const auto point = number_in(value, '.'), comma = number_in(value, ',');
   add_number(column.point, point, cell, row, measure);
   add_number(column.comma, comma, cell, row, measure);
   if (column.differing_row == 0 && point && comma && *point != *comma) {
     column.differing_row = row;
-    column.differing = cell;
+    column.differing = value;
   }
   if (column.texts.size() > kMostTexts) return;
-  const std::string text = cell.substr(0, kLongestSurveyedText);
+  const std::string text((point || comma ? value : std::string_view(cell)).substr(0, kLongestSurveyedText));
   const bool known = column.texts.contains(text);
   if (known || !column.spellings.add(text)) ++column.repeats;
   if (known || !column.texts.insert(column.spellings.preferred(text)).second) return;
@@ -126,7 +127,7 @@ TableSurvey survey_table(const std::string& path, const TableFormat& form,
   const std::size_t needed = target.empty() ? survey.columns.size() : survey.column_index(target);
   TableRows rows(path, form, survey.layout);
   for (std::vector<std::string> cells; rows.next(cells);) {
-    if (needed < cells.size() && is_missing_cell(cells[needed])) continue;
+    if (needed < cells.size() && is_missing_cell(unpadded_cell(cells[needed]))) continue;
     ++survey.rows;
     const bool measure = !measured || measured(rows.row());
     for (std::size_t i = 0; i < cells.size(); ++i) add_cell(survey.columns[i], cells[i], rows.row(), measure);

@@ -68,6 +68,11 @@ std::string_view trim_invisible(std::string_view text) {
   return text.substr(first, end - first);
 }
 
+std::string_view unpadded_cell(std::string_view cell) {
+  const auto is_ascii = [](char c) { return static_cast<unsigned char>(c) < 0x80; };
+  return cell.empty() || (is_ascii(cell.front()) && is_ascii(cell.back())) ? cell : trim_invisible(cell);
+}
+
 std::string visible_form(std::string_view label) {
   if (std::ranges::all_of(label, [](unsigned char c) { return c > ' ' && c < 0x80; }))
     return std::string(label);

@@ -17,6 +17,10 @@ namespace lockstep::data {
 /// Removes invisible characters and white space from both ends.
 [[nodiscard]] std::string_view trim_invisible(std::string_view text);
 
+/// The same for a number or missing value that was padded with no-break spaces or the like. Other cells are
+/// returned at once, including those with ASCII blanks, which the CSV reader keeps only within quotes.
+[[nodiscard]] std::string_view unpadded_cell(std::string_view cell);
+
 /// The index of `label`, or else of the first name with the same visible form; names.size() if there is none.
 /// The exact match comes first, because stored datasets may have both spellings as separate classes.
 [[nodiscard]] std::size_t find_label(const std::vector<std::string>& names, std::string_view label);

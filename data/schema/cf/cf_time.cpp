@@ -53,7 +53,7 @@ std::vector<double> read_text_dates(const Hdf5Array& array, const std::string& c
   for (std::int64_t first = 0; first < rows; first += kDatesPerRead) {
     for (const std::string& text : array.read_texts(first, std::min(kDatesPerRead, rows - first))) {
       const auto date = parse_date(to_lower_ascii(text));
-      if (!date) return {};
+      if (!date || text.find_first_of("-/") < 4) return {};  // "3-1-2" is an identifier
       values.push_back(seconds_since_origin(*date, calendar));
     }
   }
