@@ -3,14 +3,16 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <cstddef>
+#include <cstring>
 #include <filesystem>
+#include <fstream>
 #include <iterator>
 #include <optional>
 
 #include "core/device/memory.h"
 #include "core/system/host_clock.h"
-#include "core/system/input_file.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/hdf5_file.h"
 #include "tools/bench/bench_rig.h"
@@ -104,10 +106,10 @@ std::string pending_file(Job& job) {
 Files read_files(const std::vector<std::string>& files) {
   Files read;
   for (const std::string& file : data::expand_globs(files)) {
-    expect_file(file, {.what = "the data file"});
-    if (file_start(file, 1).empty())
-      throw Error(Fault::data, "cannot read '" + file + "': it is empty or unreadable",
-                  "copy or create it again");
+    std::ifstream in(file, std::ios::binary);
+    char first = 0;
+    if (!in || !in.get(first))
+      throw Error(Fault::data, "cannot read '" + file + "': " + std::strerror(errno));
     ++read.count;
     read.bytes += static_cast<std::int64_t>(std::filesystem::file_size(file));
   }
