@@ -99,19 +99,6 @@ std::string_view unit_in(std::string_view cell) {
   return unit == "-" || unit == "+" ? std::string_view() : unit;
 }
 
-std::string without_accented(std::string_view word) {
-  std::string rest;
-  for (std::size_t at = 0; at < word.size();) {
-    const auto lead = static_cast<unsigned char>(word[at]);
-    const bool mark = lead == 0xcc || lead == 0xcd;    // U+0300 ... U+036F
-    const bool letter = lead >= 0xc3 && lead <= 0xc9;  // U+00C0 ... U+024F
-    if (mark && !rest.empty()) rest.pop_back();
-    if (!mark && !letter) rest += word[at];
-    at += mark || letter ? 2 : 1;
-  }
-  return rest;
-}
-
 std::string to_lower_ascii(std::string_view text) {
   std::string small(text);
   for (char& c : small) c = c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
