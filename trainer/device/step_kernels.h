@@ -34,6 +34,8 @@ struct StepKernels {
   void (*end_wait)(StepScalars* scalars, Stream& stream);
   /// Starts a round with this rank's vote, which is NaN after a failure. Null on CPUs.
   void (*vote)(Confirmation* confirmation, int ranks, const StepScalars* scalars, Stream& stream) = nullptr;
+  /// *skip = kSkipFailed if the stream has failed or a vote is missing. Null on CPUs.
+  void (*check_votes)(const Confirmation* confirmation, std::int32_t* skip, Stream& stream) = nullptr;
   /// Norm, loss, the decision to skip, the clip factor, the next loss scale, from sums over all ranks.
   /// `squares`: two doubles that add up to the gradients' squares. On a GPU, sets kSkipFailed if the stream
   /// has failed or a vote is missing.
@@ -45,6 +47,8 @@ struct StepKernels {
   /// average = decay * average + (1 - decay) values, unless skipped.
   void (*update_average)(FlatSpan average, FlatSpan values, const EmaRule& rule, const StepScalars* scalars,
                          Stream& stream);
+  /// See count_update().
+  void (*count)(AppliedUpdates* applied, const StepScalars* scalars, Stream& stream);
   /// Between ranks that decide for themselves: before the sum of their tails, and after it (see rules.h).
   void (*report)(StepTail* tail, const StepScalars* scalars, Stream& stream);
   void (*agree)(StepScalars* scalars, const StepTail* tail, float mean, Stream& stream);

@@ -11,13 +11,25 @@ namespace lockstep::trainer {
 /// A value of StepScalars::skip on GPUs: communication has failed on some rank. It is never cleared.
 inline constexpr std::int32_t kSkipFailed = 3;
 
-/// The state of StepReduction::confirm(). A vote is the number of its round, so stale data cannot pass for
-/// one.
+/// The state of a Receipt. A vote is the number of its round, so stale data cannot pass for one.
 struct Confirmation {
   double votes = 0;  ///< all-reduced
   double round = 0;
   double expected = 0;
 };
+
+/// The position of a replica after its last update. It is kept in stream order, because a step can fail after
+/// its update.
+struct AppliedUpdates {
+  std::int64_t steps = 0;    ///< of the run; 0: this process has made no update
+  std::int64_t updates = 0;  ///< that the optimizer's bias correction counts
+};
+
+constexpr void count_update(AppliedUpdates& applied, const StepScalars& scalars) {
+  if (scalars.skip == kSkipNonfinite || scalars.skip == kSkipFailed) return;
+  applied.steps = scalars.step + 1;
+  applied.updates = scalars.step + 1 - scalars.idle_steps;
+}
 
 /// What ranks ask of each other is one number, exact in f32 for a million of them: every rank that was asked
 /// to stop adds the first, rank 0 the second when a checkpoint is due. A number more would cut the sum into

@@ -81,6 +81,10 @@ void update_average(FlatSpan average, FlatSpan values, const EmaRule& rule, cons
   });
 }
 
+void count_applied(AppliedUpdates* applied, const StepScalars* scalars, Stream& stream) {
+  stream.host([=] { count_update(*applied, *scalars); });
+}
+
 void report(StepTail* tail, const StepScalars* scalars, Stream& stream) {
   stream.host([=] { report_skip(*tail, *scalars); });
 }
@@ -123,6 +127,7 @@ const StepKernels cpu_step_kernels = {
     .finish = finish,
     .update_state = update_state,
     .update_average = update_average,
+    .count = count_applied,
     .report = report,
     .agree = agree,
     .mix = mix_values,

@@ -51,6 +51,11 @@ __global__ void vote_kernel(Confirmation* confirmation, int ranks, const StepSca
   *confirmation = {healthy ? round : std::numeric_limits<double>::quiet_NaN(), round, round * ranks};
 }
 
+__global__ void check_votes_kernel(const Confirmation* confirmation, std::int32_t* skip,
+                                   const volatile std::uint32_t* failed) {
+  if (*failed != 0 || confirmation->votes != confirmation->expected) *skip = kSkipFailed;
+}
+
 /// The kernels of the update read only `skip`, so a later failure cannot interrupt it.
 __global__ void finish_kernel(StepScalars* scalars, const double* squares, const StepTail* tail,
                               const Confirmation* confirmation, StepRule rule,
@@ -80,6 +85,10 @@ __global__ void average_kernel(float4* average, const float4* values, std::int64
     kept.w = keep * kept.w + take * fresh.w;
     average[i] = kept;
   }
+}
+
+__global__ void count_applied_kernel(AppliedUpdates* applied, const StepScalars* scalars) {
+  count_update(*applied, *scalars);
 }
 
 __global__ void report_kernel(StepTail* tail, const StepScalars* scalars) { report_skip(*tail, *scalars); }
@@ -153,6 +162,11 @@ void vote(Confirmation* confirmation, int ranks, const StepScalars* scalars, Str
   check_launch("vote");
 }
 
+void check_votes(const Confirmation* confirmation, std::int32_t* skip, Stream& stream) {
+  check_votes_kernel<<<1, 1, 0, native(stream)>>>(confirmation, skip, failure_flag(stream));
+  check_launch("check_votes");
+}
+
 void finish(StepScalars* scalars, const double* squares, const StepTail* tail,
             const Confirmation* confirmation, const StepRule& rule, Stream& stream) {
   finish_kernel<<<1, 1, 0, native(stream)>>>(scalars, squares, tail, confirmation, rule,
@@ -176,6 +190,11 @@ void update_average(FlatSpan average, FlatSpan values, const EmaRule& rule, cons
       static_cast<float4*>(average.data), static_cast<const float4*>(values.data), average.count / 4, rule,
       scalars);
   check_launch("update_average");
+}
+
+void count_applied(AppliedUpdates* applied, const StepScalars* scalars, Stream& stream) {
+  count_applied_kernel<<<1, 1, 0, native(stream)>>>(applied, scalars);
+  check_launch("count_update");
 }
 
 void report(StepTail* tail, const StepScalars* scalars, Stream& stream) {
@@ -221,9 +240,11 @@ const StepKernels cuda_step_kernels = {
     .begin_wait = begin_wait,
     .end_wait = end_wait,
     .vote = vote,
+    .check_votes = check_votes,
     .finish = finish,
     .update_state = update_state,
     .update_average = update_average,
+    .count = count_applied,
     .report = report,
     .agree = agree,
     .mix = mix,
