@@ -125,6 +125,7 @@ lockstep_library(
           step/microbatches.cpp
           step/model_update.cpp
           step/moving_average.cpp
+          step/receipt.cpp
           step/replica.cpp
           step/shard_plan.cpp
           step/split_planner.cpp

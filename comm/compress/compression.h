@@ -68,6 +68,9 @@ class Compression {
 
   /// Residuals and momenta, different on every rank. Blocking; no stream may be using the exchange.
   void save(StateWriter& writer) const;
+  /// The same after an exchange that may have failed halfway, for all ranks to load: momenta and factors as
+  /// last committed, which is at most one exchange ago, and no residuals. No exchange may follow.
+  void save_alone(StateWriter& writer);
   /// False when the state was written by another number of ranks, other groups, or a compressor whose
   /// residuals are in other units: then nothing was loaded, and carry() is the way.
   [[nodiscard]] bool load(const StateReader& reader);

@@ -56,6 +56,19 @@ void Compression::save(StateWriter& writer) const {
   }
 }
 
+/// Residuals are left out, because one rank's would count on every rank: its noise would not average out.
+void Compression::save_alone(StateWriter& writer) {
+  if (!any()) return;
+  const std::int32_t rejected = 0;
+  copy_from_host(&rejected, accepted_->span);
+  StateMap state;
+  StateWriter all(state);
+  save(all);
+  for (const char* residuals : {"residual/", "owner/", "waiting/"})
+    std::erase_if(state.entries, [&](const auto& entry) { return entry.first.starts_with(residuals); });
+  writer.all_of(state);
+}
+
 bool Compression::load(const StateReader& reader) {
   if (!any()) return true;
   if (!reader.has("groups") || reader.text("groups") != signature() || other_units(reader)) return false;

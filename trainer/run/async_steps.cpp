@@ -25,6 +25,7 @@ AsyncBarrier AsyncSteps::run_until(std::int64_t boundary) {
 }
 
 StepResult AsyncSteps::local_step(std::int64_t step, std::int64_t first_microbatch) {
+  run_.check_peers();
   StepEngine& engine = *run_.engine;
   const data::Shard& shard = run_.plan.shard;
   const int workers = shard.ranks - engine.traits().server_ranks;

@@ -1,5 +1,6 @@
 #include "trainer/run/checkpointer.h"
 
+#include <spdlog/fmt/fmt.h>
 #include <sys/resource.h>
 
 #include <algorithm>
@@ -42,6 +43,37 @@ std::string age_text(const std::string& place) {
   return duration_text(std::max(0.0, std::chrono::duration<double>(age).count())) + " old";
 }
 
+/// What a run loses when all ranks resume from this rank's replica after `step` steps.
+std::string lost_text(const RunContext& run, std::int64_t step, bool concurrent) {
+  const StepEngine& engine = *run.engine;
+  const SyncTraits& rule = engine.traits();
+  std::string text = fmt::format(
+      "rank {} saved step {} alone, so a run that resumes from it is no longer bitwise identical to an "
+      "uninterrupted one",
+      run.control.rank(), step);
+  const char* separator = ": ";
+  const auto add = [&](bool applies, const std::string& loss) {
+    if (applies) text += std::exchange(separator, "; ") + loss;
+  };
+  add(rule.local(), "all ranks continue from its replica");
+  add(rule.local() && !rule.asynchronous,
+      "the updates of other replicas that it had not received are dropped, and their samples are not "
+      "repeated");
+  add(rule.asynchronous,
+      "the updates in flight or in reserve (at most two per group) are dropped, and their samples are "
+      "skipped");
+  add(rule.asynchronous ||
+          std::ranges::count(rule.transfers, SyncTransfer::Route::owners, &SyncTransfer::route) > 0,
+      "the parameter servers restart from that replica, without their momentum");
+  add(engine.delay() > 0 && step > rule.warmup_steps,
+      fmt::format(
+          "the gradients in flight (up to {} step(s)) are dropped, and their samples are not repeated",
+          engine.delay()));
+  add(engine.compression().options().any(), "compression residuals restart at zero");
+  add(concurrent && engine.compression().any(), "the compressor's momenta and factors, if any, are reset");
+  return text;
+}
+
 }  // namespace
 
 double checkpoint_interval_s(double every_s, double save_s, bool adaptive) {
@@ -78,21 +110,44 @@ KeepRule Checkpointer::keep_rule(const Progress& at) const {
   return keep;
 }
 
-Checkpoint Checkpointer::gather(const Progress& at, bool periodic, bool alone, StateMap shared_map) const {
-  Checkpoint checkpoint;
-  checkpoint.shared = std::move(shared_map);
-  checkpoint.step = at.done;
-  checkpoint.fingerprint = hash_text(run_.config.fingerprint());
-  checkpoint.periodic = periodic;
-  StateWriter own(checkpoint.mine);
-  run_.engine->save_own(own);
-  if (!alone && run_.control.rank() != 0) return checkpoint;
+void Checkpointer::add_run_state(const Progress& at, Checkpoint& checkpoint) const {
   StateWriter shared(checkpoint.shared);
-  run_.engine->save(shared);
   shared.all_of(run_.constants);
   StateWriter progress = shared.scope("progress");
   at.save(progress);
-  if (alone) progress.integer("rescued", 1);
+}
+
+Checkpoint Checkpointer::gather(const Progress& at, bool periodic, StateMap shared_map) const {
+  Checkpoint checkpoint{.step = at.done,
+                        .fingerprint = hash_text(run_.config.fingerprint()),
+                        .shared = std::move(shared_map),
+                        .periodic = periodic};
+  StateWriter own(checkpoint.mine), shared(checkpoint.shared);
+  run_.engine->save_own(own);
+  if (run_.control.rank() != 0) return checkpoint;
+  run_.engine->save(shared);
+  add_run_state(at, checkpoint);
+  return checkpoint;
+}
+
+Checkpoint Checkpointer::gather_alone(const Progress& at, bool concurrent) const {
+  StepEngine& engine = *run_.engine;
+  Checkpoint checkpoint{.step = at.done,
+                        .fingerprint = hash_text(run_.config.fingerprint()),
+                        .shared = {.borrows = !concurrent},
+                        .periodic = true};
+  StateWriter shared(checkpoint.shared);
+  if (engine.saves_exactly()) {
+    engine.save(shared);
+  } else {
+    checkpoint.step = engine.save_alone(shared);
+    // The compressor changes its state during the backward pass, which nothing can pause.
+    StateWriter compression(checkpoint.mine, "compression");
+    if (!concurrent) engine.compression().save_alone(compression);
+    shared.text(kLostKey, lost_text(run_, checkpoint.step, concurrent));
+  }
+  add_run_state(at, checkpoint);
+  shared.scope("progress").integer("rescued", 1);
   return checkpoint;
 }
 
@@ -106,15 +161,15 @@ double Checkpointer::write(const Progress& at, const Checkpoint& checkpoint) con
 /// Without per-rank state, only the update changes what is saved, so the copy can overlap the next step.
 void Checkpointer::start_writing(bool periodic, bool waits) {
   const bool held =
-      !waits && run_.control.rank() == 0 && run_.engine->saves_alone() && run_.engine->hold_updates();
+      !waits && run_.control.rank() == 0 && run_.engine->saves_exactly() && run_.engine->hold_updates();
   Checkpoint checkpoint;
   if (!held)
-    checkpoint = gather(run_.progress, periodic, false,
+    checkpoint = gather(run_.progress, periodic,
                         waits ? StateMap{.borrows = true} : StateMap{.spare = std::move(spare_)});
   auto work = [this, at = run_.progress, periodic, held, checkpoint = std::move(checkpoint)]() mutable {
     if (held) {
       const Held until_copied(*run_.engine);
-      checkpoint = gather(at, periodic, false, {.spare = std::move(spare_)});
+      checkpoint = gather(at, periodic, {.spare = std::move(spare_)});
     }
     ::setpriority(PRIO_PROCESS, 0, ::getpriority(PRIO_PROCESS, 0) + kWriterNiceness);  // Linux: per thread
     const double seconds = write(at, checkpoint);
@@ -176,7 +231,7 @@ void Checkpointer::save_now(SaveReason reason, bool waits) {
   run_.compute->synchronize();
   if (reason == SaveReason::last)
     return record_saved(run_.progress.done,
-                        write(run_.progress, gather(run_.progress, false, false, {.borrows = true})));
+                        write(run_.progress, gather(run_.progress, false, {.borrows = true})));
   start_writing(reason == SaveReason::periodic, waits);
   if (waits) await_writing();
 }
@@ -196,17 +251,24 @@ void Checkpointer::add_evaluation() {
 void Checkpointer::write_alone(const Progress& at, const Checkpoint& checkpoint) const {
   static_cast<void>(save_checkpoint_alone(run_.options.run_directory, checkpoint, keep_rule(at),
                                           run_.control.rank(), run_.control.size()));
+  if (const StateReader shared(checkpoint.shared); shared.has(kLostKey))
+    log::warn("{}", shared.text(kLostKey));
 }
 
 bool Checkpointer::save_alone() noexcept {
-  if (run_.progress.saved == run_.progress.done || run_.progress.done == 0) return true;
+  Progress& progress = run_.progress;
+  const auto is_new = [&](std::int64_t step) { return step > std::max<std::int64_t>(progress.saved, 0); };
+  if (run_.engine->saves_exactly() && !is_new(progress.done)) return true;
   try {
-    write_alone(run_.progress, gather(run_.progress, true, true, {.borrows = true}));
-    run_.progress.saved = run_.progress.done;
+    const Checkpoint checkpoint = gather_alone(progress, false);
+    if (!is_new(checkpoint.step)) return true;
+    write_alone(progress, checkpoint);
+    progress.saved = progress.done = checkpoint.step;
+    return true;
   } catch (const std::exception& error) {
-    log::warn("cannot save the checkpoint of step {}: {}", run_.progress.done, error.what());
+    log::warn("cannot save the checkpoint of step {}: {}", progress.done, error.what());
+    return false;
   }
-  return run_.progress.saved == run_.progress.done;
 }
 
 void Checkpointer::find_rescued() noexcept {
@@ -239,13 +301,13 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
     at.saved = std::max(at.saved, newest());
     Checkpoint checkpoint;
     const bool newer =
-        run_.engine->saves_alone() && run_.engine->between_updates(kPatience, [&](std::int64_t done) {
+        run_.survivors_save() && run_.engine->between_updates(kPatience, [&](std::int64_t done) {
           at.done = done;
-          if (done > at.saved) checkpoint = gather(at, true, true);
+          if (done > at.saved || run_.engine->traits().asynchronous) checkpoint = gather_alone(at, true);
         });
-    if (newer && at.done > at.saved) {
+    if (newer && checkpoint.step > std::max<std::int64_t>(at.saved, 0)) {
       write_alone(at, checkpoint);
-      at.saved = at.done;
+      at.saved = at.done = checkpoint.step;
     }
   } catch (const std::exception& error) {
     log::warn("cannot save the checkpoint of step {}: {}", at.done, error.what());

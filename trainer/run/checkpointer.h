@@ -50,10 +50,10 @@ class Checkpointer {
   void poll();
   /// Call after finish_writing(). Adds the evaluation result to this step's checkpoint, if there is one.
   void add_evaluation();
-  /// Saves from this rank alone after an error that left the weights intact. There must be no per-rank state.
-  /// Returns false if the write fails.
+  /// Saves from this rank alone after an error that left the weights intact, once the streams are idle. Needs
+  /// RunContext::survivors_save(), and logs what is lost. Returns false if the write fails.
   [[nodiscard]] bool save_alone() noexcept;
-  /// Looks for the checkpoint of another rank's save_alone(), which may be one step ahead.
+  /// Looks for the checkpoint of another rank's save_alone(), which may be ahead of this rank.
   void find_rescued() noexcept;
   /// Called on rank 0 from another thread while steps run. Saves the model as of the last update and returns
   /// the resulting newest_text(). `at`: the run's progress when those steps started.
@@ -75,9 +75,12 @@ class Checkpointer {
     std::int64_t step = 0;
     std::shared_future<double> seconds;
   };
-  /// Gathers the complete checkpoint if `alone`, otherwise this rank's shard. `shared_map`: see StateMap.
-  [[nodiscard]] Checkpoint gather(const Progress& at, bool periodic, bool alone,
-                                  StateMap shared_map = {}) const;
+  /// Gathers this rank's part of a collective checkpoint. `shared_map`: see StateMap.
+  [[nodiscard]] Checkpoint gather(const Progress& at, bool periodic, StateMap shared_map) const;
+  /// Gathers a whole checkpoint from this replica; its step may differ from `at.done`. If `concurrent`, steps
+  /// are running.
+  [[nodiscard]] Checkpoint gather_alone(const Progress& at, bool concurrent) const;
+  void add_run_state(const Progress& at, Checkpoint& checkpoint) const;
   [[nodiscard]] KeepRule keep_rule(const Progress& at) const;
   void write_alone(const Progress& at, const Checkpoint& checkpoint) const;
   [[nodiscard]] std::int64_t newest() const;

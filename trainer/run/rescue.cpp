@@ -26,8 +26,7 @@ Rescue::Rescue(RunContext& run, Checkpointer& checkpointer, StopRequest& stop)
     : run_(run),
       checkpointer_(checkpointer),
       stop_(stop),
-      token_(run.engine->saves_alone() ? RescueToken(run.options.run_directory, run.control)
-                                       : RescueToken()) {}
+      token_(run.survivors_save() ? RescueToken(run.options.run_directory, run.control) : RescueToken()) {}
 
 void Rescue::report_status() const {
   if (run_.options.status != nullptr)
@@ -51,8 +50,22 @@ void Rescue::count_applied_steps() noexcept {
   }
 }
 
+/// Waits for the streams, which may have failed for another reason than the loop.
+bool Rescue::replica_is_valid() noexcept {
+  const int trainers = run_.control.size() - run_.engine->traits().server_ranks;
+  if (run_.control.rank() >= trainers) return false;
+  try {
+    run_.engine->synchronize();
+    return true;
+  } catch (const Error& error) {
+    return rescuer_after(error.fault(), run_.replica.device(), true) == Rescuer::this_rank;
+  } catch (const std::exception&) {
+    return false;
+  }
+}
+
 void Rescue::after(Fault fault, bool replicas_equal) noexcept {
-  const Rescuer rescuer =
+  Rescuer rescuer =
       replicas_equal ? rescuer_after(fault, run_.replica.device(), run_.survivors_save()) : Rescuer::nobody;
   try {
     stop_.end_steps();
@@ -61,7 +74,8 @@ void Rescue::after(Fault fault, bool replicas_equal) noexcept {
   }
   if (rescuer == Rescuer::this_rank) count_applied_steps();
   report_status();
-  if (rescuer == Rescuer::nobody || !run_.engine->saves_alone()) return token_.withdraw();
+  if (rescuer == Rescuer::nobody || !run_.survivors_save()) return token_.withdraw();
+  if (rescuer == Rescuer::this_rank && !replica_is_valid()) rescuer = Rescuer::other_rank;
 
   const FailureHooks& hooks = run_.options.failure;
   const std::function<bool()> save = [&] {
@@ -71,12 +85,14 @@ void Rescue::after(Fault fault, bool replicas_equal) noexcept {
     return true;
   };
   const Progress& progress = run_.progress;
-  const bool unsaved = progress.done > std::max(progress.saved, progress.first);
+  // Under a local rule, other replicas may be ahead of this one.
+  const bool unsaved =
+      !run_.engine->keeps_one_model() || progress.done > std::max(progress.saved, progress.first);
   token_.rescue({.save = rescuer == Rescuer::this_rank ? save : nullptr,
                  .hand_over = unsaved ? hooks.hand_over : nullptr,
                  .claim_s = kRescueSlack_s + 2 * stop_.step_s(),
                  .save_s = kRescueSlack_s + 4 * checkpointer_.expected_save_s()});
-  if (progress.saved != progress.done) checkpointer_.find_rescued();
+  if (unsaved || progress.saved != progress.done) checkpointer_.find_rescued();
   report_status();
 }
 

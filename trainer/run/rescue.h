@@ -1,5 +1,8 @@
-// Saves a run after an error on some rank. A failed all-reduce never reaches the update, so each replica
-// holds the model as of its last complete step, and one rank can save it without the others.
+// Saves a run after an error on some rank. A failed exchange never reaches a replica, so each one holds a
+// valid model as of its last update, and one rank can save it without the others.
+//
+// All ranks resume from that replica, with its optimizer and the state that the rule and the compressor keep
+// on all ranks. State that only other ranks had, residuals, and data in flight are dropped.
 #pragma once
 
 #include "trainer/files/rescue_token.h"
@@ -20,6 +23,7 @@ class Rescue {
 
  private:
   void count_applied_steps() noexcept;
+  [[nodiscard]] bool replica_is_valid() noexcept;
   void report_status() const;
 
   RunContext& run_;

@@ -2,6 +2,7 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
 #include <filesystem>
 #include <utility>
 
@@ -20,6 +21,7 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr auto kBatching = "batching";
+constexpr auto kAheadKey = "sync/ahead";
 
 /// The config of the run's last start; none if it is gone, or of another version.
 std::optional<Config> stored_config(const Config& config, const std::string& run_directory) {
@@ -146,6 +148,27 @@ std::optional<ResumePoint> resume_point_in(const Config& config, const std::stri
   } catch (const Error&) {
     return std::nullopt;
   }
+}
+
+UsedAhead used_ahead(const Checkpoint& checkpoint) {
+  const StateReader shared(checkpoint.shared);
+  if (!shared.has(kAheadKey)) return {};
+  return {shared.integer(kAheadKey), std::max<std::int64_t>(shared.integer("sync/per_step"), 1)};
+}
+
+std::int64_t first_unused_step(const Checkpoint& checkpoint, const UsedAhead& ahead, const SyncTraits& rule,
+                               std::int64_t steps) {
+  if (rule.asynchronous && StateReader(checkpoint.shared).has(kAheadKey)) return checkpoint.step;
+  const std::int64_t begun = data::steps_of(ahead.microbatches, ahead.per_step, data::Tail::wrap);
+  return std::max(checkpoint.step, std::min(checkpoint.step + begun, steps));
+}
+
+std::string ahead_text(const UsedAhead& ahead, std::int64_t saved, std::int64_t first) {
+  return fmt::format(
+      "the asynchronous groups had already trained on {} microbatch(es) beyond step {}: resuming after step "
+      "{}, so that no sample is used twice; {} microbatch(es) are skipped",
+      ahead.microbatches, saved, first,
+      std::max<std::int64_t>((first - saved) * ahead.per_step - ahead.microbatches, 0));
 }
 
 std::string read_optimizer_state(Checkpoint& checkpoint, const Optimizer& optimizer, comm::Control& control) {

@@ -17,6 +17,10 @@ namespace lockstep::trainer {
 
 class Optimizer;
 class StepEngine;
+struct SyncTraits;
+
+/// In the shared state of a checkpoint that one rank saved alone: a note on what was lost, if anything.
+inline constexpr auto kLostKey = "lost";
 
 /// The resumable state found in a run directory.
 struct SavedRun {
@@ -48,6 +52,20 @@ void save_batching(StateWriter& shared, const Config& config, const BatchPlan& p
 /// A note on the learning rate if a run that finished after `done` steps is extended; otherwise empty.
 [[nodiscard]] std::string longer_text(const Config& config, const std::string& run_directory,
                                       const BatchPlan& plan, std::int64_t done);
+
+/// Asynchronous groups may have trained beyond the step of their checkpoint.
+struct UsedAhead {
+  std::int64_t microbatches = 0;
+  std::int64_t per_step = 1;
+};
+/// Call before drop_other_kinds().
+[[nodiscard]] UsedAhead used_ahead(const Checkpoint& checkpoint);
+/// Call after drop_other_kinds(). The step at which a run of `steps` steps resumes. Only asynchronous groups
+/// can start within a step, so other rules leave out the steps that were partly used.
+[[nodiscard]] std::int64_t first_unused_step(const Checkpoint& checkpoint, const UsedAhead& ahead,
+                                             const SyncTraits& rule, std::int64_t steps);
+/// The note for a run that therefore resumes at step `first` instead of `saved`.
+[[nodiscard]] std::string ahead_text(const UsedAhead& ahead, std::int64_t saved, std::int64_t first);
 
 /// Collective, blocking. Call between constructing and loading the engine: adds the optimizer state that this
 /// rank holds to the shared state. Returns a note if the replicas cannot keep their own optimizer state.

@@ -205,18 +205,29 @@ void RunContext::restore() {
   Checkpoint found = *std::exchange(saved.checkpoint, std::nullopt);  // as large as the model: free it soon
   for (const std::string& text : workload->check_resume(options.run_directory, control)) note(text);
   note(samples_text(found, workload->training_data().spec().samples));
+  const UsedAhead ahead = used_ahead(found);
   for (const std::string& text : drop_other_kinds(found, kinds_of(*this))) note(text);
+  const std::int64_t first = first_unused_step(found, ahead, run_plan.sync.traits, plan.steps);
+  if (first > found.step) ModelUpdate::add_idle_steps(found.shared, first - found.step);
   if (!replica.store().frozen_layout().slots().empty())
     note(migrate_frozen_rule(found, run_plan.sync.traits, control));
   saved_ranks_ = found.ranks;
   const StateReader shared(found.shared);
-  make_engine(shared, found.step);
+  make_engine(shared, first);
   note(read_optimizer_state(found, *optimizer, control));
   engine->load(shared);
   check_replicas_agree(replica.store(), found.step, control);
-  note(load_residuals(found, engine->compression(), control));
-  note(load_replicas(found, *engine, world.size()));
+  const std::string residuals = load_residuals(found, engine->compression(), control);
+  const std::string replicas = load_replicas(found, *engine, world.size());
+  if (shared.has(kLostKey)) {
+    note(shared.text(kLostKey));
+  } else {
+    note(residuals);
+    note(replicas);
+  }
   progress.load(shared.scope("progress"), found.step);
+  progress.first = progress.next = progress.done = first;
+  if (first > found.step) note(ahead_text(ahead, found.step, first));
   const bool on_interval = evaluate_every > 0 && progress.evaluated % evaluate_every == 0;
   if (on_interval && !progress.latest.empty()) workload->evaluated(progress.evaluated, progress.latest);
   if (!optimizer->opaque() && !on_plateau_)
@@ -291,6 +302,16 @@ Evaluation RunContext::evaluate(const std::function<bool()>& interrupted) {
   replica.refresh_working(replica.store().values(), *compute);
   if (!result.values.empty()) control.run_on_all([&] { apply_criterion(config, result); });
   return result;
+}
+
+bool RunContext::survivors_save() const {
+  return config.section("checkpoint").boolean("exact_resume") ? engine->saves_exactly()
+                                                              : engine->saves_alone();
+}
+
+void RunContext::check_peers() {
+  if (engine->keeps_one_model() || peers_write_gradients_ || !options.failure.peer_lost) return;
+  if (options.failure.peer_lost()) control.barrier();  // fails with the report that names the rank
 }
 
 double RunContext::take_data_wait_s() {

@@ -47,8 +47,11 @@ class RunContext {
   /// The time for which steps have waited for data since the previous call.
   [[nodiscard]] double take_data_wait_s();
   [[nodiscard]] BalanceOptions balance_options() const;
-  /// Whether each replica is a complete and valid checkpoint after a failed all-reduce.
-  [[nodiscard]] bool survivors_save() const { return engine->saves_alone() && !peers_write_gradients_; }
+  /// Whether one rank may save its replica without the others. The same on every rank.
+  [[nodiscard]] bool survivors_save() const;
+  /// Throws Fault::communication if a rank was lost. Call before a step, because local steps send nothing
+  /// that could fail.
+  void check_peers();
 
   // Members are constructed in this order, collectively, and each may use those above it until it is
   // destroyed. `log`, `options`, `engine` and `constants` are set by start().
@@ -91,7 +94,8 @@ class RunContext {
   comm::CompressorChoice compressor_;
   std::string autotuned_;  ///< the result of `allreduce.name: auto`
   int saved_ranks_ = 0;    ///< that wrote the checkpoint; 0: there is none
-  /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update.
+  /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update. A rank
+  /// finds that out only in its next all-reduce (comm/peer/board.h).
   bool peers_write_gradients_ = false;
   bool nominal_bytes_ = false;  ///< see RunFacts
   /// From loading init.weights; none until it is known that no checkpoint replaces them.

@@ -251,6 +251,22 @@ void StepEngine::save(StateWriter& writer) const {
   context_.replica.store().save_frozen(model);
 }
 
+void StepEngine::synchronize() {
+  exchange_.stream().record().wait();
+  context_.compute.synchronize();
+}
+
+std::int64_t StepEngine::save_alone(StateWriter& writer) const {
+  const std::int64_t applied = model_.applied().steps;
+  if (applied == 0) return 0;
+  StateWriter rule = writer.scope("sync"), model = writer.scope("model");
+  const std::int64_t step = synchroniser_->save_alone(rule, applied);
+  model_.save_alone(writer, step);
+  reduction_.save(writer);
+  context_.replica.store().save_frozen(model);
+  return step;
+}
+
 void StepEngine::load(const StateReader& reader) {
   context_.compute.synchronize();
   context_.replica.store().load_frozen(reader.scope("model"));

@@ -89,6 +89,12 @@ class StepEngine {
   void load(const StateReader& reader);
   /// Saves per-rank state: compression state, the optimizer shard, and the local replica before averaging.
   void save_own(StateWriter& writer) const;
+  /// Blocks until the streams are idle after an error. Throws the failure of the compute stream, if any.
+  void synchronize();
+  /// After synchronize(), or within between_updates(). In place of save() unless saves_exactly(): saves this
+  /// replica as of its last update, for all ranks to resume from. Returns the step at which they do; 0 if
+  /// there was no update.
+  [[nodiscard]] std::int64_t save_alone(StateWriter& writer) const;
   /// Call after load(). Restores this rank's local replica, if one was saved.
   bool load_own(const StateReader& reader);
   /// Whether all replicas hold the same parameters after each step.
@@ -99,8 +105,13 @@ class StepEngine {
   }
   /// Maximum number of steps between a gradient and its update.
   [[nodiscard]] std::int64_t delay() const noexcept { return synchroniser_->delay(); }
-  /// Whether this rank can write a complete checkpoint alone, even while it waits for other ranks.
-  [[nodiscard]] bool saves_alone() const noexcept { return ranks_alike() && delay() == 0; }
+  /// Whether a rank that trains holds all weights and optimizer state, and so can save without the others.
+  /// The same on every rank.
+  [[nodiscard]] bool saves_alone() const noexcept {
+    return keeps_one_model() ? !model_.sharded() : !options_.shard;
+  }
+  /// Whether it then loses nothing, so that the resumed run is bitwise identical to an uninterrupted one.
+  [[nodiscard]] bool saves_exactly() const noexcept { return ranks_alike() && delay() == 0; }
   [[nodiscard]] comm::Compression& compression() noexcept { return exchange_.compression(); }
   [[nodiscard]] const comm::Compression& compression() const noexcept { return exchange_.compression(); }
   [[nodiscard]] std::span<const comm::Bucket> buckets() const noexcept { return exchange_.buckets(); }

@@ -133,8 +133,12 @@ constexpr Setting kCheckpoint[] = {
     {"every_minutes", SettingType::real, "10",
      "periodic checkpoint interval in minutes since the last checkpoint; a periodic checkpoint is replaced "
      "by the next checkpoint; the interval grows if saving would take more than 5 % of it; if unset in a run "
-     "with per-rank state, it shrinks to 100 x the save time, but not below 30 s; 0: off",
+     "that no survivor can save, it shrinks to 100 x the save time, but not below 30 s; 0: off",
      "[0,inf)"},
+    {"exact_resume", SettingType::boolean, "false",
+     "after a failure, one rank saves alone only if the resumed run stays bitwise identical; with "
+     "compression or "
+     "a relaxed rule, the steps since the last checkpoint are then repeated"},
     {"background", SettingType::boolean, "true",
      "asynchronous checkpointing: write checkpoints while training continues; false: training waits for the "
      "write"},

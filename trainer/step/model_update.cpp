@@ -38,7 +38,10 @@ ModelUpdate::ModelUpdate(const StepContext& site, Optimizer& optimizer, const St
               site.collectives.prefers_regular_chunks()),
       group_(&site.collectives),
       ema_(site, options.ema),
-      shares_(momentum_of_state(site.replica)) {
+      shares_(momentum_of_state(site.replica)),
+      counts_(site.replica.device() == Device{} || !options.sync.traits.bulk() ||
+              options.exchange.compression.any()),
+      applied_(make_array(site.replica.device(), Dtype::i64, sizeof(AppliedUpdates) / sizeof(std::int64_t))) {
   if (sharded()) {
     optimizer_.allocate_shard(shards_.ranges(), shards_.scope());
   } else {
@@ -63,15 +66,41 @@ std::int64_t ModelUpdate::idle_steps(const StateReader& saved) {
   return saved.has(kIdleSteps) ? saved.integer(kIdleSteps) : 0;
 }
 
+void ModelUpdate::add_idle_steps(StateMap& saved, std::int64_t steps) {
+  const std::int64_t before = idle_steps(StateReader(saved));
+  saved.entries.erase(kIdleSteps);
+  StateWriter(saved).integer(kIdleSteps, before + steps);
+}
+
 void ModelUpdate::run(FlatSpan gradients, FlatSpan used, Stream& communication) {
-  const bool on_host = site_.replica.device() == Device{};
-  if (on_host) site_.compute.host([this] { updating_.acquire(); });
-  update(gradients, used, communication);
-  if (!on_host) return;
-  site_.compute.host([this] {
-    if (scalars_->skip != kSkipNonfinite) updates_done_ = scalars_->step + 1;
-    updating_.release();
+  exclusively([&] {
+    update(gradients, used, communication);
+    if (counts_)
+      site_.kernels.count(static_cast<AppliedUpdates*>(applied_.span.data), scalars_, site_.compute);
   });
+}
+
+void ModelUpdate::exclusively(const std::function<void()>& work) {
+  if (exclusive_ || site_.replica.device() != Device{}) return work();
+  site_.compute.host([this] { updating_.acquire(); });
+  exclusive_ = true;
+  work();
+  exclusive_ = false;
+  site_.compute.host([this] { updating_.release(); });
+}
+
+void ModelUpdate::receive(const Receipt& receipt, Stream& communication, const std::function<void()>& first) {
+  if (exclusive_) site_.compute.host([this] { updating_.release(); });
+  if (first) first();
+  site_.compute.wait(communication.record());
+  if (exclusive_) site_.compute.host([this] { updating_.acquire(); });
+  receipt.check(&scalars_->skip, site_.compute);
+}
+
+AppliedUpdates ModelUpdate::applied() const {
+  AppliedUpdates on_host;
+  copy_to_host(applied_.span, &on_host);
+  return on_host;
 }
 
 void ModelUpdate::update(FlatSpan gradients, FlatSpan used, Stream& communication) {
@@ -117,7 +146,7 @@ void ModelUpdate::all_gather(FlatSpan array, Stream& communication) {
 bool ModelUpdate::between(std::chrono::milliseconds patience,
                           const std::function<void(std::int64_t done)>& look) {
   if (!updating_.try_acquire_for(patience)) return false;
-  const std::int64_t done = updates_done_;
+  const std::int64_t done = applied().steps;
   try {
     if (done > 0) look(done);
   } catch (...) {
@@ -134,13 +163,20 @@ bool ModelUpdate::hold() {
   return true;
 }
 
-void ModelUpdate::save(StateWriter& writer) const {
+void ModelUpdate::save(StateWriter& writer) const { save(writer, idle_steps_); }
+
+/// The count is negative for an asynchronous group that has taken more steps than the run.
+void ModelUpdate::save_alone(StateWriter& writer, std::int64_t steps) const {
+  save(writer, steps - applied().updates);
+}
+
+void ModelUpdate::save(StateWriter& writer, std::int64_t idle_count) const {
   StateWriter model = writer.scope("model");
   site_.replica.store().save_trained(model);
   StateWriter optimizer = writer.scope(scope_of(optimizer_));
   optimizer_.save(optimizer);
   ema_.save(writer);
-  if (idle_steps_ > 0) writer.integer(kIdleSteps, idle_steps_);
+  if (idle_count != 0) writer.integer(kIdleSteps, idle_count);
 }
 
 void ModelUpdate::save_shard(StateWriter& writer) const {

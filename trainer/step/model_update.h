@@ -32,6 +32,18 @@ class ModelUpdate {
   [[nodiscard]] std::int64_t idle_steps() const noexcept { return idle_steps_; }
   /// The number of idle steps recorded in a checkpoint.
   [[nodiscard]] static std::int64_t idle_steps(const StateReader& saved);
+  /// Records that a resumed run leaves out `steps` steps.
+  static void add_idle_steps(StateMap& saved, std::int64_t steps);
+
+  /// Enqueues `work`, which changes the replica or the state that Synchroniser::save_alone() saves, such that
+  /// between() never sees it half done. Calls may be nested.
+  void exclusively(const std::function<void()>& work);
+  /// Enqueues a wait for `communication`, and skips all later changes of the replica if `receipt` shows a
+  /// failure. A rule must await every exchange of parameters in this way, and the replica must be valid at
+  /// that point, because a survivor or between() may save it there. `first` enqueues further waits.
+  void receive(const Receipt& receipt, Stream& communication, const std::function<void()>& first = {});
+  /// Blocking. On a GPU, it is counted only under a relaxed rule or with compression.
+  [[nodiscard]] AppliedUpdates applied() const;
 
   /// Called from another thread while steps run on the CPU. Blocks updates and calls `look` with the number
   /// completed. Returns false if the timeout `patience` expires or no update has completed.
@@ -63,6 +75,8 @@ class ModelUpdate {
 
   /// Saves the replicated state, excluding frozen parameters. Like those below, blocks and enqueues nothing.
   void save(StateWriter& writer) const;
+  /// The same as of the last applied update, for a run that resumes after `steps` steps.
+  void save_alone(StateWriter& writer, std::int64_t steps) const;
   /// Saves this rank's optimizer shard, if there is one.
   void save_shard(StateWriter& writer) const;
   /// The same for a checkpoint of synchronised replicas, of which only the first saves its shards.
@@ -70,6 +84,7 @@ class ModelUpdate {
   void load(const StateReader& reader);
 
  private:
+  void save(StateWriter& writer, std::int64_t idle_count) const;
   void update(FlatSpan gradients, FlatSpan used, Stream& communication);
   /// Enqueues `work`, and counts the time that the compute stream spends in it as exposed communication.
   void count_wait(const std::function<void()>& work);
@@ -85,7 +100,9 @@ class ModelUpdate {
   std::int64_t idle_steps_ = 0, last_idle_ = -1;
   FlatArray shares_;  ///< per state element: weight of the new statistics
   std::binary_semaphore updating_{1};
-  std::int64_t updates_done_ = 0;  ///< steps of the run, guarded by `updating_`
+  bool exclusive_ = false;  ///< work that is enqueued now runs while the compute stream holds `updating_`
+  bool counts_;             ///< whether `applied_` is kept
+  FlatArray applied_;       ///< one AppliedUpdates, guarded by `updating_`
 };
 
 }  // namespace lockstep::trainer

@@ -21,7 +21,7 @@ StepReduction::StepReduction(const StepContext& site, const StepRule& rule)
                              site.replica.spec().statistics_count() + kTailElements)),
       scalars_(make_array(site.replica.device(), Dtype::u8, sizeof(StepScalars))),
       squares_(make_array(site.replica.device(), Dtype::f64, 2)),
-      confirmation_(make_array(site.replica.device(), Dtype::f64, sizeof(Confirmation) / sizeof(double))) {
+      receipt_(site, scalars()) {
   StepScalars start;
   if (rule_.scaling.dynamic) start.loss_scale = rule_.scaling.first;
   copy_from_host(&start, scalars_.span);
@@ -103,13 +103,8 @@ void StepReduction::add_shard_squares(FlatSpan gradients, std::span<const StateR
   among.sum(total, stream);
 }
 
-void StepReduction::confirm(Stream& stream) {
-  comm::Collectives& ranks = site_.collectives;
-  // Where the host sends the messages, it stops at the first failure.
-  if (site_.kernels.vote == nullptr || ranks.size() == 1 || !ranks.capturable()) return;
-  site_.kernels.vote(static_cast<Confirmation*>(confirmation_.span.data), ranks.size(), scalars(), stream);
-  ranks.sum(confirmation_.span.part(0, 1), stream);
-  confirmed_ = stream.record();
+void StepReduction::confirm(Stream& stream, comm::Collectives* among) {
+  if (receipt_.request(among != nullptr ? *among : site_.collectives, stream)) confirmed_ = stream.record();
 }
 
 void StepReduction::decide(FlatSpan gradients) {
@@ -120,7 +115,7 @@ void StepReduction::decide(FlatSpan gradients) {
     end_wait();
   }
   site_.kernels.finish(scalars(), static_cast<const double*>(squares_.span.data), tail_of(statistics_.span),
-                       static_cast<const Confirmation*>(confirmation_.span.data), rule_, site_.compute);
+                       receipt_.confirmation(), rule_, site_.compute);
 }
 
 void StepReduction::read(StepScalars* host) { site_.kernels.read(scalars(), host, site_.compute); }

@@ -15,6 +15,7 @@
 #include "core/tensor/state.h"
 #include "trainer/step/context.h"
 #include "trainer/step/options.h"
+#include "trainer/step/receipt.h"
 
 namespace lockstep::trainer {
 
@@ -65,11 +66,9 @@ class StepReduction {
   /// the sum of squares of all ranks' shards there, so that no gradients remain for decide().
   void add_shard_squares(FlatSpan gradients, std::span<const StateRange> shard, comm::Collectives& among,
                          Stream& stream);
-  /// Collective, after the step's last all-reduce on `stream`. An aborted NCCL or peer-memory kernel passes
-  /// on invalid data, with which another rank's all-reduce can complete without an error. So these transports
-  /// all-reduce one more number, and decide() sets kSkipFailed unless every rank got this far without a
-  /// failure.
-  void confirm(Stream& stream);
+  /// Collective over `among` (null: all ranks), after the step's last all-reduce on `stream`. Requests a
+  /// Receipt, so that decide() sets kSkipFailed unless every rank got this far without a failure.
+  void confirm(Stream& stream, comm::Collectives* among = nullptr);
   /// Enqueues the step's decision, based on all reduced values and the remaining `gradients`.
   void decide(FlatSpan gradients);
 
@@ -90,9 +89,9 @@ class StepReduction {
   const StepContext& site_;
   StepRule rule_;
   FlatArray statistics_;
-  FlatArray scalars_;                ///< one StepScalars as bytes
-  FlatArray squares_;                ///< sums of squares: early gradients, remaining gradients
-  FlatArray confirmation_;           ///< one Confirmation
+  FlatArray scalars_;  ///< one StepScalars as bytes
+  FlatArray squares_;  ///< sums of squares: early gradients, remaining gradients
+  Receipt receipt_;
   Event confirmed_;                  ///< between confirm() and decide()
   std::function<bool()> asks_late_;  ///< of the step that is being enqueued
 };

@@ -93,6 +93,11 @@ class Synchroniser {
   virtual void average_replicas() {}
   /// Saves the rule's state. Blocking; nothing is enqueued.
   virtual void save(StateWriter& /*writer*/) const {}
+  /// Saves the part of that state which is identical on all ranks, after a failure or from
+  /// ModelUpdate::between(). load() must restart the rest from the replica. The host runs ahead of the
+  /// device, so read only what is written in stream order. `steps`: the step after the last applied update.
+  /// Returns the step at which the run resumes.
+  virtual std::int64_t save_alone(StateWriter& /*writer*/, std::int64_t steps) const { return steps; }
   virtual void load(const StateReader& /*reader*/) {}
   /// Whether the rule's state was saved with the current groups, so that saved replicas can be restored.
   [[nodiscard]] virtual bool same_groups(const StateReader& /*reader*/) const { return true; }

@@ -85,7 +85,7 @@ class Adasum final : public LocalSteps {
     vector::add(values(), delta, compute);
     communication.wait(compute.record());
     add_over_ranks(delta, communication);
-    compute.wait(communication.record());
+    mean().receive(site().step.collectives);
     vector::add(start_.span(), delta, compute);
     site().step.kernels.mix(values(), delta, 0, site().agreement.scalars(), compute);
     site().step.kernels.mix(start_.span(), delta, 0, site().agreement.scalars(), compute);

@@ -24,6 +24,7 @@ class Delayed final : public DelayedGradients {
  private:
   void send_losses() override {
     site().agreement.sum(site().exchange.stream());
+    site().agreement.confirm(site().exchange.stream());
     losses_summed_ = site().exchange.stream().record();
   }
   void receive_losses(bool /*applies*/) override { await(losses_summed_); }

@@ -28,7 +28,8 @@ DelayedGradients::~DelayedGradients() { DelayedGradients::drop(); }
 
 DelayedGradients::Sum DelayedGradients::make_sum() const {
   const Device device = site_.step.replica.device();
-  Sum sum{.gradients = make_array(device, gradients().dtype, gradients().count)};
+  Sum sum{.gradients = make_array(device, gradients().dtype, gradients().count),
+          .receipt = Receipt(site_.step, site_.agreement.scalars())};
   if (const std::int64_t flags = site_.agreement.usage().count; flags > 0)
     sum.used = make_array(device, Dtype::f32, flags);
   if (site_.exchange.compression().any()) sum.invalid = make_array(device, Dtype::f32, kTailElements);
@@ -95,6 +96,7 @@ void DelayedGradients::check_oldest() {
 DelayedGradients::Sum DelayedGradients::apply_oldest() {
   check_oldest();
   await(sums_.front().summed);
+  sums_.front().receipt.check(&site_.agreement.scalars()->skip, site_.step.compute);
   receive_losses(true);
   Sum oldest = std::move(sums_.front());
   sums_.pop_front();
@@ -112,7 +114,10 @@ void DelayedGradients::send(Sum sum) {
   if (compressed) open_verdict(sum);
   site_.exchange.begin(sum.gradients.span, {numbers_.step + delay_, numbers_.rate, numbers_.scale});
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, site_.step.compute.record());
-  if (compressed) commit_compression(sum);
+  if (compressed)
+    commit_compression(sum);
+  else
+    sum.receipt.request(site_.step.collectives, site_.exchange.stream());
   sum.step = numbers_.step;
   sum.summed = site_.exchange.stream().record();
   sums_.push_back(std::move(sum));
@@ -135,7 +140,10 @@ void DelayedGradients::commit_compression(Sum& sum) {
   site_.step.collectives.sum(sum.invalid.span, stream);
   vector::add({&tail->loss, 1, Dtype::f32, stream.device()}, sum.gradients.span.part(0, 1), stream);
   vector::count_nonfinite(sum.gradients.span, nonfinite_.span, stream);
-  compression.accept_unless(static_cast<const std::int32_t*>(nonfinite_.span.data), stream);  // the low half
+  auto* rejected = static_cast<std::int32_t*>(nonfinite_.span.data);  // the low half
+  sum.receipt.request(site_.step.collectives, stream);
+  sum.receipt.check(rejected, stream);
+  compression.accept_unless(rejected, stream);
   const auto reports = std::make_shared<std::vector<comm::BucketReport>>();
   comm::note(stream, [reports, &compression, step = numbers_.step + delay_] {
     *reports = compression.reports(step);

@@ -73,6 +73,7 @@ class DelayedGradients : public Synchroniser {
     FlatArray used;     ///< the usage flags of that step, if the module reports them
     FlatArray invalid;  ///< with compression: a StepTail, whose loss is 0 unless the gradients are invalid
     BucketReports reports;
+    Receipt receipt;
     Event summed;
   };
 

@@ -26,7 +26,7 @@ void DeltaMean::advance(FlatSpan start, FlatSpan base, FlatSpan to, std::int64_t
   vector::scale(mean_.share(), delta, compute);
   site_.exchange.begin(delta, {.step = step});
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, compute.record());
-  site_.exchange.finish(compute);
+  mean_.receive(site_.step.collectives, [&] { site_.exchange.finish(compute); });
   // Not the step's skip flag: an f16 overflow sets that on one rank, and skips only the local update.
   vector::fill(rejected_.span, 1, compute);
   site_.step.kernels.mix(rejected_.span, zero_.span, 0, site_.agreement.scalars(), compute);

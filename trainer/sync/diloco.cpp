@@ -72,7 +72,8 @@ class Diloco final : public LocalSteps {
         momentum_(make_values(site)),
         delta_(make_values(site)),
         decision_(make_array(site.step.replica.device(), Dtype::f32, sizeof(StepScalars) / sizeof(float))),
-        rejected_(make_array(site.step.replica.device(), Dtype::f32, 2)) {
+        rejected_(make_array(site.step.replica.device(), Dtype::f32, 2)),
+        receipt_(site.step, site.agreement.scalars()) {
     start_here();
     site.step.compute.synchronize();
   }
@@ -85,6 +86,11 @@ class Diloco final : public LocalSteps {
   [[nodiscard]] std::string text() const override;
   void average_replicas() override;
   void save(StateWriter& writer) const override;
+  /// Omits a fragment in flight, whose delta the replica still holds.
+  std::int64_t save_alone(StateWriter& writer, std::int64_t steps) const override {
+    save_outer_state(writer);
+    return steps;
+  }
   void load(const StateReader& reader) override;
 
  private:
@@ -117,13 +123,10 @@ class Diloco final : public LocalSteps {
   void receive();
   void accept_compression();
   void apply(std::int64_t fragment);
+  void save_outer_state(StateWriter& writer) const;
   /// Blocks until no message uses the arrays.
-  void await_sent() const {
-    if (arriving_ && sent_) site().exchange.summed(buckets_of(arriving_->fragment).back()).wait();
-  }
-  [[nodiscard]] const StepScalars* decision() const {
-    return static_cast<const StepScalars*>(decision_.span.data);
-  }
+  void await_sent() const { sent_.wait(); }
+  [[nodiscard]] StepScalars* decision() const { return static_cast<StepScalars*>(decision_.span.data); }
 
   OuterRule rule_;
   std::int64_t fragments_;
@@ -135,7 +138,8 @@ class Diloco final : public LocalSteps {
   FlatArray decision_;  ///< the StepScalars of the step that sent the fragment
   FlatArray rejected_;  ///< nonzero if that step was skipped; then a constant 0
   std::optional<Arriving> arriving_;
-  bool sent_ = false;  ///< by this process: a loaded fragment has arrived already
+  Receipt receipt_;
+  Event sent_;  ///< the end of the last exchange of this process; a loaded fragment has arrived already
 };
 
 bool Diloco::meet(const comm::StepNumbers& numbers) {
@@ -170,7 +174,8 @@ void Diloco::send(std::int64_t fragment, std::int64_t step) {
   record_decision();
   exchange.begin(delta_.span, {.step = step}, chosen);
   exchange.complete(exchange.buckets().back().last_slot, compute.record());
-  sent_ = true;
+  receipt_.request(site().step.collectives, exchange.stream());
+  sent_ = exchange.stream().record();
 }
 
 /// Records the decision of the sending step, on which all ranks agree. A rank that sees NaN or Inf later must
@@ -184,9 +189,11 @@ void Diloco::record_decision() {
 }
 
 void Diloco::accept_compression() {
-  site().exchange.finish(site().step.compute);
-  site().exchange.compression().accept_unless(static_cast<const std::int32_t*>(rejected_.span.data),
-                                              buckets_of(arriving_->fragment), site().step.compute);
+  Stream& compute = site().step.compute;
+  auto* rejected = static_cast<std::int32_t*>(rejected_.span.data);
+  site().model.receive(receipt_, site().exchange.stream(), [&] { site().exchange.finish(compute); });
+  for (std::int32_t* skip : {&decision()->skip, rejected}) receipt_.check(skip, compute);
+  site().exchange.compression().accept_unless(rejected, buckets_of(arriving_->fragment), compute);
 }
 
 void Diloco::receive() {
@@ -224,16 +231,18 @@ std::string Diloco::text() const {
          std::to_string(delay_) + " steps later";
 }
 
+void Diloco::save_outer_state(StateWriter& writer) const {
+  StateWriter anchor = writer.scope("anchor"), momentum = writer.scope("momentum");
+  save_slots(anchor, layout(), anchor_.span);
+  save_slots(momentum, layout(), momentum_.span);
+}
+
 void Diloco::save(StateWriter& writer) const {
-  const auto put = [&](std::string_view name, const FlatArray& array) {
-    StateWriter slots = writer.scope(name);
-    save_slots(slots, layout(), array.span);
-  };
-  put("anchor", anchor_);
-  put("momentum", momentum_);
+  save_outer_state(writer);
   if (!arriving_) return;
   await_sent();
-  put("movement", delta_);
+  StateWriter delta = writer.scope("movement");
+  save_slots(delta, layout(), delta_.span);
   StepScalars scalars;
   copy_to_host(decision_.span, &scalars);
   const std::int64_t numbers[] = {arriving_->fragment, arriving_->due, fragments_, bucket_count(),

@@ -47,6 +47,10 @@ class Easgd final : public LocalSteps {
     mean_.save(writer);
     start_.save(writer);
   }
+  std::int64_t save_alone(StateWriter& writer, std::int64_t steps) const override {
+    centre_.save(writer);
+    return steps;
+  }
   void load(const StateReader& reader) override {
     centre_.load(reader);
     if (!deltas_.compressed()) return;

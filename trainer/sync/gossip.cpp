@@ -53,7 +53,9 @@ std::vector<std::vector<int>> distances(const std::string& graph, int ranks) {
 class Gossip final : public LocalSteps {
  public:
   Gossip(const Options& options, const SyncContext& site)
-      : LocalSteps(site, kAgreeEvery), every_(site.options.sync.period) {
+      : LocalSteps(site, kAgreeEvery),
+        every_(site.options.sync.period),
+        receipt_(site.step, site.agreement.scalars()) {
     if (options.text("graph") == "directed")
       follow(read_links(options, "links", site.step.collectives.size()));
     else
@@ -90,6 +92,7 @@ class Gossip final : public LocalSteps {
       choco_->mix(phase, numbers.step, mixed_.span);
     else
       mix(phases_[phase], communication);
+    receipt_.request(phases_[phase].sends_to, phases_[phase].receives_from, communication);
     mixed_by_ = communication.record();
   }
 
@@ -138,9 +141,11 @@ class Gossip final : public LocalSteps {
     if (rate_factor() != 1) vector::scale(rate_factor(), rate(), site().step.compute);
     if (!mixes_) return;
     site().agreement.begin_wait();
-    site().step.compute.wait(mixed_by_);
+    site().model.receive(receipt_, site().exchange.stream());
     site().agreement.end_wait();
-    site().step.kernels.mix(values(), mixed_.span, 0, site().agreement.scalars(), site().step.compute);
+    site().model.exclusively([&] {
+      site().step.kernels.mix(values(), mixed_.span, 0, site().agreement.scalars(), site().step.compute);
+    });
   }
 
   /// The update renews the working copy after mixing, except in an overflow and for unused parameters.
@@ -152,6 +157,7 @@ class Gossip final : public LocalSteps {
   bool meet(const comm::StepNumbers& /*numbers*/) override { return false; }
 
   std::int64_t every_;
+  Receipt receipt_;
   bool mixes_ = false;               ///< in the step that is being enqueued
   std::vector<Neighbours> phases_;   ///< exchanges cycle through them
   std::unique_ptr<Choco> choco_;     ///< null without compression

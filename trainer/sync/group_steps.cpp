@@ -34,6 +34,7 @@ void GroupSteps::decide(bool /*agrees*/) {
     agreement.add_shard_squares(gradients, site().model.shards().ranges(), *group_, site().exchange.stream());
     gradients = gradients.part(0, 0);
   }
+  agreement.confirm(site().exchange.stream(), group_.get());
   agreement.begin_wait();
   site().step.compute.wait(site().exchange.stream().record());
   agreement.end_wait();

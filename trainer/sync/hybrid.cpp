@@ -219,7 +219,7 @@ void Hybrid::post(bool back) {
   vector::cast(back ? kept : mine, back ? mine : kept, site().step.compute);
   stream.wait(site().step.compute.record());
   across_->exchange(sends, receives, stream);
-  site().step.compute.wait(stream.record());
+  mean().receive(*across_);
   if (!compressed()) return;
   for (const comm::Recv& receive : receives) decode(receive.from, back);
 }
@@ -245,7 +245,7 @@ void Hybrid::share_in_group() {
     const FlatSpan part = delta_.span.part(first.first, last.first + last.count - first.first);
     if (part.count > 0) group().broadcast(part, member, stream);
   }
-  site().step.compute.wait(stream.record());
+  mean().receive(group());
 }
 
 std::string Hybrid::text() const {

@@ -16,13 +16,15 @@ void LocalSteps::update() {
   StepReduction& agreement = site_.agreement;
   const bool agrees = agrees_in(numbers_.step);
   decide(agrees);
-  site_.model.run(site_.step.replica.store().gradients(), agreement.usage(), site_.exchange.stream());
-  apart_ = true;
-  updated(numbers_);
-  if (!agrees) return;
-  agreement.begin_wait();
-  apart_ = !meet(numbers_) || site_.model.has_opaque_state();
-  agreement.end_wait();
+  site_.model.exclusively([&] {
+    site_.model.run(site_.step.replica.store().gradients(), agreement.usage(), site_.exchange.stream());
+    apart_ = true;
+    updated(numbers_);
+    if (!agrees) return;
+    agreement.begin_wait();
+    apart_ = !meet(numbers_) || site_.model.has_opaque_state();
+    agreement.end_wait();
+  });
 }
 
 void LocalSteps::average_replicas() {

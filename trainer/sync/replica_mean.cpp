@@ -23,7 +23,13 @@ void take_bits_from_rank_zero(FlatSpan state, FlatSpan contribution, const SyncC
 
 }  // namespace
 
-ReplicaMean::ReplicaMean(const SyncContext& site) : site_(site) {}
+ReplicaMean::ReplicaMean(const SyncContext& site)
+    : site_(site), receipt_(site.step, site.agreement.scalars()) {}
+
+void ReplicaMean::receive(comm::Collectives& among, const std::function<void()>& first) {
+  receipt_.request(among, site_.exchange.stream());
+  site_.model.receive(receipt_, site_.exchange.stream(), first);
+}
 
 float ReplicaMean::share() const noexcept {
   return share_.value_or(static_cast<float>(site_.options.microbatches) /
@@ -48,7 +54,7 @@ void ReplicaMean::sum(FlatSpan array) {
     for (const comm::Bucket& bucket : site_.exchange.buckets())
       ranks.sum(array.part(bucket.range.first, bucket.range.count), communication, bucket.index);
   }
-  site_.step.compute.wait(communication.record());
+  receive(ranks);
 }
 
 void ReplicaMean::weigh(FlatSpan array, FlatSpan place) {

@@ -2,6 +2,7 @@
 // averaging after one local step equals one step on the global batch.
 #pragma once
 
+#include <functional>
 #include <optional>
 
 #include "core/device/memory.h"
@@ -26,6 +27,9 @@ class ReplicaMean {
   /// The same for the optimizer's state buffers and the update counts that belong to them.
   void average_optimizer();
 
+  /// Collective over `among`. ModelUpdate::receive() for what was enqueued on the exchange stream.
+  void receive(comm::Collectives& among, const std::function<void()>& first = {});
+
   /// This rank's weight in the mean; by default its fraction of a step's microbatches.
   [[nodiscard]] float share() const noexcept;
   /// Overrides the weight. The weights of all ranks must add up to 1.
@@ -45,6 +49,7 @@ class ReplicaMean {
   void average_shard(FlatSpan buffer);
 
   SyncContext site_;
+  Receipt receipt_;
   std::optional<float> share_;
   FlatArray own_;     ///< used if the gradient array cannot be reused
   FlatArray state_;   ///< for the mean of running statistics

@@ -38,12 +38,12 @@ class SlowMo final : public LocalSteps {
   }
 
   [[nodiscard]] std::string text() const override { return deltas_.optimizer_text(); }
-  void save(StateWriter& writer) const override {
-    if (!start_.any()) return;
-    start_.save(writer);
-    StateWriter momentum = writer.scope("momentum");
-    save_slots(momentum, site().step.replica.store().layout(), momentum_.span);
-    writer.real("rate", static_cast<double>(rate_));
+  void save(StateWriter& writer) const override { save_at_rate(writer, rate_); }
+  std::int64_t save_alone(StateWriter& writer, std::int64_t steps) const override {
+    float applied_rate = 0;
+    copy_to_host(last_rate_.span, &applied_rate);
+    save_at_rate(writer, applied_rate);
+    return steps;
   }
 
   void load(const StateReader& reader) override {
@@ -55,6 +55,14 @@ class SlowMo final : public LocalSteps {
   }
 
  private:
+  void save_at_rate(StateWriter& writer, float rate) const {
+    if (!start_.any()) return;
+    start_.save(writer);
+    StateWriter momentum = writer.scope("momentum");
+    save_slots(momentum, site().step.replica.store().layout(), momentum_.span);
+    writer.real("rate", static_cast<double>(rate));
+  }
+
   bool meet(const comm::StepNumbers& numbers) override {
     deltas_.average_model(start_.span(), numbers.step);
     const bool averaged = deltas_.average_optimizer(numbers.step);

@@ -2,6 +2,7 @@
 // group, and groups exchange updates with parameter servers without waiting for each other. See protocol.h
 // for the terms. Servers exist only between barriers; at a barrier their state is gathered on all ranks.
 #include <algorithm>
+#include <atomic>
 #include <deque>
 #include <utility>
 
@@ -50,6 +51,7 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   AsyncBarrier run(const AsyncLoop& loop) override;
   void average_replicas() override;
   void save(StateWriter& writer) const override;
+  std::int64_t save_alone(StateWriter& writer, std::int64_t steps) const override;
   void load(const StateReader& reader) override;
   [[nodiscard]] bool same_groups(const StateReader& reader) const override {
     return reader.has("group_ends") &&
@@ -71,6 +73,9 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   void work(const AsyncLoop& loop, ServiceThread& service);
   [[nodiscard]] MessageHeader compute(const Ticket& ticket, const AsyncLoop& loop);
   [[nodiscard]] AsyncMessage exchange(Ticket* finished, MessageHeader report, ServiceThread& service);
+  /// Call before the replica receives an update from microbatches below `end`.
+  void use_up_to(std::int64_t end) { used_end_ = std::max(used_end_.load(), end); }
+  void take_values(FlatSpan received);
   void share_values();
   void log_steps(const AsyncLoop& loop);
   void gather(const ParameterServer* server);
@@ -88,6 +93,9 @@ class AsyncHybrid final : public GroupSteps, public AsynchronousRule {
   std::int64_t flags_ = 0;          ///< for the next request
   std::int64_t barrier_bytes_ = 0;  ///< like evaluation, they count towards no step
   double waited_s_ = 0;
+  Receipt group_receipt_;
+  /// For save_alone(): the replica holds no update from microbatches from `used_end_` on.
+  std::atomic<std::int64_t> used_end_{0}, next_barrier_{0};
   std::deque<Ticket> queue_;
   std::vector<std::int64_t> histogram_;
   std::unique_ptr<Coordinator> coordinator_;  ///< on rank 0
@@ -99,7 +107,8 @@ AsyncHybrid::AsyncHybrid(const SyncContext& site)
       plan_(plan_asynchronous(site.options, layout())),
       mailbox_(site.options.sync.world->mailbox(plan_.deadline_s)),
       all_(host_ranks()),
-      members_(host_ranks()->among(site.options.sync.traits.replica_of(all_.rank()))) {
+      members_(host_ranks()->among(site.options.sync.traits.replica_of(all_.rank()))),
+      group_receipt_(site.step, site.agreement.scalars()) {
   const std::vector<int>& ends = site.options.sync.traits.replica_ends;
   group_index_ = static_cast<std::size_t>(std::ranges::upper_bound(ends, all_.rank()) - ends.begin());
   for (int rank = all_.rank() - members_.rank(); rank < all_.rank(); ++rank)
@@ -111,6 +120,8 @@ AsyncHybrid::AsyncHybrid(const SyncContext& site)
 AsyncBarrier AsyncHybrid::run(const AsyncLoop& loop) {
   if (local_steps_ < 0) local_steps_ = loop.from;
   averaged_ = false;
+  next_barrier_ = loop.to;
+  use_up_to(loop.from * plan_.per_step + ahead_);
   all_.run_on_all([&] {
     if (all_.rank() != 0) return;
     if (!coordinator_)
@@ -140,15 +151,21 @@ AsyncBarrier AsyncHybrid::run(const AsyncLoop& loop) {
 }
 
 void AsyncHybrid::work(const AsyncLoop& loop, ServiceThread& service) {
-  const auto enqueue = [&](const AsyncMessage& of_leader) {
-    for (Ticket& ticket : AsyncMessage{from_first_rank(of_leader.words, members_)}.tickets(group_index_)) {
+  const auto enqueue = [&](AsyncMessage message) {
+    message.words.push_back(used_end_);  // of the leader's values, which the members receive next
+    message.words = from_first_rank(message.words, members_);
+    use_up_to(message.words.back());
+    message.words.pop_back();
+    for (Ticket& ticket : message.tickets(group_index_)) {
       for (std::int64_t i = 0; i < ticket.steps; ++i)
         loop.loader.append(first_of(ticket, i), site().options.microbatches);
       queue_.push_back(std::move(ticket));
     }
   };
   if (members_.rank() == 0)
-    client_ = std::make_unique<ServerClient>(plan_, layout(), values(), unsent_.span, site().step.compute);
+    site().model.exclusively([&] {
+      client_ = std::make_unique<ServerClient>(plan_, layout(), values(), unsent_.span, site().step.compute);
+    });
   if (plan_.compression.any()) share_values();
   loop.loader.clear();
   enqueue(exchange(nullptr, {}, service));
@@ -173,6 +190,7 @@ MessageHeader AsyncHybrid::compute(const Ticket& ticket, const AsyncLoop& loop) 
   MessageHeader report{.kind = MessageKind::report, .sender = group_index_};
   for (std::int64_t i = 0; i < ticket.steps; ++i, ++local_steps_) {
     const std::int64_t first = first_of(ticket, i);
+    use_up_to(first - offset_ + averaged_microbatches());
     const StepResult result = loop.local_step((first - offset_) / plan_.per_step, first);
     flags_ |= (result.stop ? kWantsStop : 0) | (result.save ? kWantsSave : 0) |
               (result.skipped ? kSawNonfinite : 0);
@@ -195,7 +213,7 @@ AsyncMessage AsyncHybrid::exchange(Ticket* finished, MessageHeader report, Servi
   comm::Mailbox::Wait wait{
       "a request to the parameter servers", {0}, plan_.reply_deadline_s(), [&] { return service.ended(); }};
   if (finished != nullptr) {
-    client_->push(*finished, values(), *mailbox_);
+    site().model.exclusively([&] { client_->push(*finished, values(), *mailbox_); });
     finished->versions.resize(plan_.servers.size());
     for (const AsyncPlan::Server& server : plan_.servers) wait.peers.push_back(server.rank);
   }
@@ -212,7 +230,8 @@ AsyncMessage AsyncHybrid::exchange(Ticket* finished, MessageHeader report, Servi
       tickets = std::move(reply);
       continue;
     }
-    client_->pull(reply, values());
+    use_up_to(header.end);
+    site().model.exclusively([&] { client_->pull(reply, values()); });
     finished->versions[header.sender] = header.version;
     report.staleness = std::max(report.staleness, header.staleness);
     flags_ |= header.flags;
@@ -224,10 +243,24 @@ AsyncMessage AsyncHybrid::exchange(Ticket* finished, MessageHeader report, Servi
   return tickets;
 }
 
+/// Collectives never write to the replica itself, so that it stays valid if one fails.
+void AsyncHybrid::take_values(FlatSpan received) {
+  site().model.exclusively([&] {
+    site().step.kernels.mix(values(), received, 0, site().agreement.scalars(), site().step.compute);
+  });
+}
+
 void AsyncHybrid::share_values() {
   if (members_.size() > 1) {
-    group().broadcast(values(), 0, site().exchange.stream());
-    site().exchange.stream().synchronize();
+    Stream &compute = site().step.compute, &communication = site().exchange.stream();
+    const FlatSpan shared = mean().work_space(values().count);
+    if (client_) vector::cast(values(), shared, compute);
+    communication.wait(compute.record());
+    group().broadcast(shared, 0, communication);
+    group_receipt_.request(group(), communication);
+    site().model.receive(group_receipt_, communication);
+    if (!client_) take_values(shared);
+    communication.synchronize();
   }
   site().step.replica.refresh_working(values(), site().step.compute);
 }
@@ -239,19 +272,22 @@ void AsyncHybrid::log_steps(const AsyncLoop& loop) {
 }
 
 void AsyncHybrid::gather(const ParameterServer* server) {
-  all_.barrier();  // with the longer deadline
+  use_up_to(static_cast<std::int64_t>(all_.maximum(static_cast<double>(used_end_))));  // the longer deadline
+  const FlatSpan gathered = mean().work_space(values().count);
   Stream &compute = site().step.compute, &communication = site().exchange.stream();
-  for (const FlatSpan array : {values(), momentum_.span})
+  for (const FlatSpan array : {gathered, momentum_.span})
     if (array.count > 0) vector::fill(array, 0, compute);
   compute.synchronize();
   const std::int64_t sent = site().step.collectives.traffic().bytes;
-  if (server != nullptr) server->store(values(), momentum_.span);
-  if (client_) std::exchange(client_, nullptr)->undo_look_ahead(values(), momentum_.span);
-  for (const FlatSpan array : {values(), momentum_.span})
+  if (server != nullptr) server->store(gathered, momentum_.span);
+  if (client_) std::exchange(client_, nullptr)->undo_look_ahead(gathered, momentum_.span);
+  for (const FlatSpan array : {gathered, momentum_.span})
     for (const comm::Bucket& bucket : site().exchange.buckets())
       if (array.count > 0)
         site().step.collectives.sum(array.part(bucket.range.first, bucket.range.count), communication,
                                     bucket.index);
+  mean().receive(site().step.collectives);
+  take_values(gathered);
   communication.synchronize();
   barrier_bytes_ += site().step.collectives.traffic().bytes - sent;
   site().step.replica.refresh_working(values(), compute);
@@ -297,10 +333,21 @@ void AsyncHybrid::save(StateWriter& writer) const {
     save_slots(residual, layout(), unsent_.span);
 }
 
+/// The run resumes after the last microbatch in the replica, so none is used twice. Earlier tickets that were
+/// in flight or in reserve are dropped.
+std::int64_t AsyncHybrid::save_alone(StateWriter& writer, std::int64_t /*steps*/) const {
+  const std::int64_t end = used_end_, step = std::min(end / plan_.per_step, next_barrier_.load());
+  writer.integer("ahead", end - step * plan_.per_step);
+  writer.integer("per_step", plan_.per_step);
+  return step;
+}
+
 void AsyncHybrid::load(const StateReader& reader) {
-  if (!reader.has("local_steps")) return;
-  local_steps_ = reader.integer("local_steps");
-  ahead_ = reader.integer("ahead") * plan_.per_step / reader.integer("per_step");
+  if (!reader.has("ahead")) return;
+  // Rounds up if the microbatch size has changed, so that no sample is used twice.
+  ahead_ =
+      data::steps_of(reader.integer("ahead") * plan_.per_step, reader.integer("per_step"), data::Tail::wrap);
+  if (reader.has("local_steps")) local_steps_ = reader.integer("local_steps");
   if (reader.has("staleness")) histogram_ = reader.integers("staleness");
   if (momentum_.span.count > 0) load_saved_slots(reader.scope("server_momentum"), layout(), momentum_.span);
   if (unsent_.span.count > 0) load_saved_slots(reader.scope("unsent"), layout(), unsent_.span);

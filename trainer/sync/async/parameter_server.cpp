@@ -44,6 +44,7 @@ void ParameterServer::receive(AsyncMessage message, std::int64_t flags, const Re
     if (next == deferred_.end()) return;
     const MessageHeader push = next->header();
     apply(*next);
+    end_ = std::max(end_, push.end);
     reply(push.sender, reply_to(push, flags));
     readers_[push.sender].version = ++version_;
     deferred_.erase(next);
@@ -94,7 +95,8 @@ AsyncMessage ParameterServer::reply_to(const MessageHeader& push, std::int64_t f
                                          .first = push.first,
                                          .version = version_,
                                          .staleness = version_ - reader.version.value_or(0),
-                                         .flags = flags},
+                                         .flags = flags,
+                                         .end = end_},
                                         bytes);
   if (codec_) {
     const FlatSpan wire = reply.payload(Dtype::u8, bytes);

@@ -47,6 +47,7 @@ class ParameterServer {
   std::vector<Reader> readers_;
   std::list<AsyncMessage> deferred_;
   std::int64_t version_ = 0;
+  std::int64_t end_ = 0;  ///< see MessageHeader
   std::unique_ptr<Stream> stream_;
 };
 

@@ -69,6 +69,7 @@ struct alignas(16) MessageHeader {
   std::int64_t staleness = 0;  ///< in a report: the largest on any server
   std::int64_t flags = 0;
   std::int64_t queued = 0;  ///< in a request: tickets that the group has not started
+  std::int64_t end = 0;     ///< the microbatch after the ticket; in a reply, after all that were applied
   float loss = 0, gradient_norm = 0;
 };
 

@@ -46,7 +46,8 @@ void ServerClient::push(const Ticket& ticket, FlatSpan values, comm::Mailbox& ma
     AsyncMessage message =
         AsyncMessage::of({.sender = ticket.group,
                           .first = ticket.first,
-                          .version = ticket.versions.empty() ? -1 : ticket.versions[index]},
+                          .version = ticket.versions.empty() ? -1 : ticket.versions[index],
+                          .end = ticket.first + ticket.steps * plan_.groups[ticket.group].microbatches},
                          static_cast<std::int64_t>(sent.bytes()));
     copy_to_host(sent, message.payload(sent.dtype, sent.count).data);
     mailbox.send(server.rank, kServicePort, std::move(message.words));
