@@ -4,6 +4,10 @@
 // Flags count epochs, one counter per thread block, kept in device memory so that a captured graph may be
 // launched again and again. All ranks launch the same grids in the same order, so block b of one rank meets
 // block b of the others.
+//
+// Copies cannot be cancelled, so after an aborted wait they overwrite the gradients of a rank that has not
+// arrived, perhaps during its update. The aborted kernel first marks all boards. A rank that finds the mark
+// when it begins an operation was overtaken, and must not save its replica.
 #pragma once
 
 #include <vector_types.h>
@@ -28,6 +32,7 @@ struct Board {
   // Written by peers: flags[block][from]. Row kMostBlocks belongs to meetings without a sum.
   std::uint32_t begin[kMostBlocks + 1][kMostRanks];
   std::uint32_t end[kMostBlocks][kMostRanks];
+  std::uint32_t aborted;
   // Own.
   std::uint32_t epochs[kMostBlocks + 1];
   std::uint32_t line_epochs[kLineBlocks];
@@ -43,6 +48,7 @@ struct Notes {
   std::int32_t bucket;  ///< of the operation begun last
   std::int32_t waiting_for;
   std::uint64_t waited_ns;  ///< not 0: a wait for rank `waiting_for` has lasted longer than the deadline
+  std::uint32_t overtaken;  ///< not 0: a peer had aborted before this rank began an operation
   std::uint32_t abort;      ///< end all waits
 };
 

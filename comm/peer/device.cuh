@@ -86,11 +86,16 @@ __device__ __forceinline__ bool meet(const Call& call, std::uint32_t epoch, Flag
   return __syncthreads_or(lost) == 0;
 }
 
-/// For the watch; by one thread of the grid.
+/// For the watch; by one thread of the grid. A rank that was overtaken waits until the watch has failed its
+/// stream with that reason.
 __device__ __forceinline__ void note_begin(const Call& call) {
   volatile Notes* notes = call.notes;
   notes->bucket = call.bucket;
   notes->bytes = call.bytes;
+  if (load_acquire(&call.boards[call.rank]->aborted) != 0 && notes->abort == 0) {
+    notes->overtaken = 1;
+    while (notes->abort == 0) continue;
+  }
   notes->begun = call.boards[call.rank]->operations + 1;
 }
 __device__ __forceinline__ void note_end(const Call& call) {

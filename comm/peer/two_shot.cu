@@ -112,7 +112,9 @@ __global__ void meet_kernel(const __grid_constant__ Call call) {
   Board& own = *call.boards[call.rank];
   const std::uint32_t epoch = own.epochs[kMostBlocks] + 1;
   if (threadIdx.x == 31) note_begin(call);
-  meet(call, epoch, [](Board& board) { return board.begin[kMostBlocks]; });
+  const bool met = meet(call, epoch, [](Board& board) { return board.begin[kMostBlocks]; });
+  if (!met && static_cast<int>(threadIdx.x) < call.ranks)
+    store_release(&call.boards[threadIdx.x]->aborted, 1);
   if (threadIdx.x != 31) return;
   own.epochs[kMostBlocks] = epoch;
   note_end(call);

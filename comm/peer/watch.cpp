@@ -2,6 +2,7 @@
 
 #include <chrono>
 #include <cstring>
+#include <string>
 #include <thread>
 #include <utility>
 
@@ -26,6 +27,14 @@ Notes read(const Notes* from) {
 
 Operation operation_of(const Notes& notes) {
   return {"peer all-reduce", notes.begun, notes.bucket, notes.bytes};
+}
+
+/// Not Fault::communication, after which the rank would save its replica.
+Error overtaken_error(int rank) {
+  return {Fault::internal,
+          "another rank aborted a peer all-reduce before rank " + std::to_string(rank) +
+              " had reached it, and may have overwritten its gradients",
+          "see the error of that rank, which saves the checkpoint"};
 }
 
 Memory zeroed_notes() {
@@ -56,8 +65,8 @@ void PeerWatch::look() {
     told_done_ = seen.done;
   }
   const bool hopeless = post_ && seen.begun != seen.done && post_->hopeless();
-  if (failure_.get() || (seen.waited_ns == 0 && !hopeless)) return;
-  failure_.set(report(seen));
+  if (failure_.get() || (seen.waited_ns == 0 && seen.overtaken == 0 && !hopeless)) return;
+  failure_.set(seen.overtaken == 0 ? report(seen) : overtaken_error(rank_));
   std::this_thread::sleep_for(kLetPeersUpdate);
   abort();
 }
