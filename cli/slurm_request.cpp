@@ -72,12 +72,14 @@ int gpu_rank_cores(const Config& config) {
   return 3 + static_cast<int>(std::max(workers, config.section("data").integer("threads")));
 }
 
-/// Other rules, and the transport mpi, send parameters or gradients over MPI, which then needs the fast
-/// network.
+/// Asynchronous groups, and the transport mpi, send parameters or gradients over MPI, which then needs the
+/// fast network.
 bool only_nccl_moves_tensors(const jobs::RequestedRun& run) {
   const std::string device = run.config.part_name("device"), transport = run.config.part_name("transport");
+  const bool asynchronous =
+      run.config.part_name("sync") == "hybrid" && run.config.part("sync").boolean("asynchronous");
   return (device == "auto" || device == "cuda") && (transport == "auto" || transport == "nccl") &&
-         run.config.part_name("sync") == "bulk" && !run.config.part("device", "cuda").boolean("share");
+         !asynchronous && !run.config.part("device", "cuda").boolean("share");
 }
 
 class RequestReader {

@@ -79,6 +79,7 @@ class TrainingLoop {
   }
 
   void start_step(std::int64_t step) {
+    run_.check_peers();
     if (balancer_.active()) {
       const StepShare share = balancer_.deal(step);
       engine_.set_share(share);
