@@ -8,6 +8,7 @@
 #include <thread>
 
 #include "core/error.h"
+#include "tests/trainer/checkpoint/outage.h"
 #include "tests/trainer/recorded_run.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/files/rescue_token.h"
@@ -16,58 +17,6 @@
 
 namespace lockstep::trainer::rescue_test {
 namespace {
-
-/// Counts the transfers of one rank after its first step. The chosen one delivers garbage and then fails.
-struct Outage {
-  int rank = 0, transfer = -1;
-  std::atomic<bool> counting{false};
-  std::atomic<int> transfers{0};
-};
-
-class FailingTransport final : public comm::Transport {
- public:
-  FailingTransport(std::unique_ptr<Transport> inner, Outage& outage)
-      : inner_(std::move(inner)), outage_(outage) {}
-  [[nodiscard]] int rank() const noexcept override { return inner_->rank(); }
-  [[nodiscard]] int size() const noexcept override { return inner_->size(); }
-  [[nodiscard]] comm::Traffic traffic() const noexcept override { return inner_->traffic(); }
-  std::unique_ptr<Transport> duplicate() override {
-    return std::make_unique<FailingTransport>(inner_->duplicate(), outage_);
-  }
-  void transfer(std::span<const comm::Send> sends, std::span<const comm::Recv> receives,
-                const comm::Operation& operation, Stream& stream) override {
-    inner_->transfer(sends, receives, operation, stream);
-    if (rank() != outage_.rank || !outage_.counting || outage_.transfers++ != outage_.transfer) return;
-    stream.host([buffers = std::vector(receives.begin(), receives.end())] {
-      for (const comm::Recv& each : buffers)
-        std::fill_n(static_cast<char*>(each.data.data), each.data.bytes(), 0x3c);  // finite as a float
-      throw Error(Fault::communication, "the link is down");
-    });
-  }
-
- private:
-  std::unique_ptr<Transport> inner_;
-  Outage& outage_;
-};
-
-class FailingWorld final : public comm::World {
- public:
-  FailingWorld(World& inner, Outage& outage) : inner_(inner), outage_(outage) {}
-  [[nodiscard]] int rank() const noexcept override { return inner_.rank(); }
-  [[nodiscard]] int size() const noexcept override { return inner_.size(); }
-  [[nodiscard]] int local_rank() const noexcept override { return inner_.local_rank(); }
-  [[nodiscard]] int local_size() const noexcept override { return inner_.local_size(); }
-  [[nodiscard]] int processors() const noexcept override { return inner_.processors(); }
-  [[nodiscard]] std::string host() const override { return inner_.host(); }
-  [[nodiscard]] std::string description() const override { return "failing"; }
-  std::unique_ptr<comm::Transport> transport(double deadline_s) override {
-    return std::make_unique<FailingTransport>(inner_.transport(deadline_s), outage_);
-  }
-
- private:
-  World& inner_;
-  Outage& outage_;
-};
 
 constexpr int kRanks = 3;
 
@@ -132,12 +81,18 @@ TEST_F(Rescue, any_failed_transfer_costs_at_most_one_step_and_no_bits) { fail_ea
 
 TEST_F(Rescue, the_same_holds_while_the_run_is_stopping) { fail_each_transfer(true); }
 
-TEST_F(Rescue, nothing_is_saved_if_ranks_have_their_own_state) {
-  for (const char* setting : {"optimizer.shard=true", "compress.name=topk", "sync.name=delayed"}) {
+TEST_F(Rescue, nothing_is_saved_from_a_shard_or_if_the_resume_must_be_exact) {
+  const std::string exact = "checkpoint.exact_resume=true";
+  const std::vector<std::pair<Overrides, bool>> cases{{{"optimizer.shard=true"}, false},
+                                                      {{"compress.name=topk", exact}, false},
+                                                      {{"sync.name=delayed", exact}, false},
+                                                      {{"compress.name=topk"}, true},
+                                                      {{exact}, true}};
+  for (const auto& [settings, saves] : cases) {
     const ScratchDirectory run;
     Outage outage{.rank = 1, .transfer = 2};
-    EXPECT_GE(train_with(outage, config({setting}), run.path()), 1) << setting;
-    EXPECT_FALSE(newest_step(checkpoints_of(run.path()))) << setting;
+    EXPECT_GE(train_with(outage, config(settings), run.path()), 1) << settings.front();
+    EXPECT_EQ(newest_step(checkpoints_of(run.path())).has_value(), saves) << settings.front();
   }
 }
 

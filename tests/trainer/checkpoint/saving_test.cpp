@@ -191,6 +191,36 @@ TEST_F(Saving, urgent_saver_saves_while_a_step_is_at_work) {
   EXPECT_EQ(run("killed", {}, true).end.parameter_hash, whole.end.parameter_hash);
 }
 
+/// Rank 0 is held in its loop, while the step in flight and the other rank continue.
+TEST_F(Saving, urgent_saver_saves_under_relaxed_rules_and_a_clean_stop_replaces_its_checkpoint) {
+  for (const std::string rule : {"diloco, period: 2", "hybrid, hybrid: {asynchronous: true}"}) {
+    const Overrides settings{"sync={name: " + rule + "}", "compress={name: int8, min_elements: 0}",
+                             "train.steps=12"};
+    const ScratchDirectory stopped, killed;
+    std::atomic<bool> asked{false};
+    Recorded record;
+    record.on_step = [&](int rank, std::int64_t step) {
+      if (rank != 0 || step != 3) return;
+      asked = true;
+      for (int i = 0; i < 3000 && !fs::exists(stopped.file("checkpoints/latest")); ++i)
+        std::this_thread::sleep_for(std::chrono::milliseconds(10));
+      fs::copy(stopped.file("checkpoints"), killed.file("checkpoints"),
+               fs::copy_options::recursive | fs::copy_options::copy_symlinks);
+    };
+    static_cast<void>(run_recorded(data(), settings, 2,
+                                   {.run_directory = stopped.path(),
+                                    .asked_to_stop = [&] { return std::string(asked ? "SIGTERM" : ""); },
+                                    .save_urgently = true},
+                                   record));
+    for (const ScratchDirectory* directory : {&stopped, &killed}) {
+      Recorded resumed;
+      const TrainingOptions options{.run_directory = directory->path(), .resume = true};
+      EXPECT_EQ(run_recorded(data(), settings, 2, options, resumed).end.steps, 12);
+      EXPECT_EQ(resumed.noted("rank 0 saved step"), directory == &killed) << rule;
+    }
+  }
+}
+
 TEST_F(Saving, urgent_saver_names_the_older_checkpoint_where_rank_0_cannot_save_alone) {
   fs::create_directories(data() + "/run");
   std::atomic<bool> asked{false};

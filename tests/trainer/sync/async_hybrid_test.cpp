@@ -11,6 +11,7 @@
 #include "tests/trainer/custom/two_heads.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_runs.h"
+#include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/setup/schema.h"
@@ -128,6 +129,50 @@ TEST_F(AsyncGroups, unequal_groups_read_each_sample_once_per_epoch) {
   for (std::int64_t epoch = 2; epoch < 9;
        ++epoch)  // loaders prefetch from the first ones before training starts
     for (std::int64_t sample = 0; sample < 42; ++sample) EXPECT_EQ((training.reads[{epoch, sample}]), 1);
+}
+
+/// The checkpoint is after step 7, the first of epoch 2, and the groups have used 4 more samples.
+TEST_F(AsyncGroups, no_resume_repeats_the_samples_beyond_a_barrier) {
+  const auto samples_of_epoch_2 = [](const std::string& directory, int ranks, const Overrides& settings) {
+    const Config config =
+        Config::parse("{device: reference, batch: {global: 14, microbatch: 2}, train: {steps: 9}}", "test",
+                      with(settings), trainer_schema());
+    const CountingSource training;
+    const TwoInputs evaluation(4);
+    comm::run_ranks_as_threads(ranks, [&](comm::World& world) {
+      const auto module = [](const models::ModuleOptions& options) {
+        return std::make_unique<TwoHeads>(options);
+      };
+      static_cast<void>(train(config, world, make_workload(module, training, evaluation), *make_silent_log(),
+                              {.run_directory = directory, .resume = true}));
+    });
+    return std::ranges::count_if(training.reads, [](const auto& read) { return read.first.first == 2; });
+  };
+  const ScratchDirectory original;
+  samples_of_epoch_2(original.path(), 3, {"train.steps=7"});
+  StateMap later;
+  StateWriter(later).integer("sync/ahead", 2);
+  add_to_checkpoint(original.path(), 7, later);
+  const auto resume = [&](const ScratchDirectory& copy, int ranks, const std::string& setting) {
+    using Copy = std::filesystem::copy_options;
+    std::filesystem::copy(original.file("checkpoints"), copy.file("checkpoints"),
+                          Copy::recursive | Copy::copy_symlinks);
+    return samples_of_epoch_2(copy.path(), ranks, {setting});
+  };
+  EXPECT_EQ(resume(ScratchDirectory(), 1, "sync.period=1"), 14);
+  EXPECT_EQ(resume(ScratchDirectory(), 3, "sync.name=bulk"), 14);
+  EXPECT_EQ(resume(ScratchDirectory(), 2, "sync.hybrid.asynchronous=false"), 14);
+  // Asynchronous groups start within the step, which their loaders have prefetched.
+  for (const auto& [microbatch, first] : {std::pair(2, 7 * 7 + 2), std::pair(7, 7 * 2 + 1)}) {
+    const ScratchDirectory copy;
+    resume(copy, 2, "batch.microbatch=" + std::to_string(microbatch));
+    std::string arrivals;
+    std::getline(std::ifstream(copy.file("arrivals.jsonl")), arrivals, '\0');
+    const auto has_ticket = [&](int at) {
+      return arrivals.find("\"first\":" + std::to_string(at) + ",") != std::string::npos;
+    };
+    EXPECT_TRUE(has_ticket(first) && !has_ticket(first - 1) && !has_ticket(first - 2)) << arrivals;
+  }
 }
 
 TEST_F(AsyncGroups, resume_with_other_ranks_groups_and_rules) {
