@@ -114,6 +114,10 @@ struct SetWriter::State {
       const auto& inner = tensor.shape.extents();
       extents.insert(extents.end(), inner.begin(), inner.end());
       const std::string path = "/" + split + "/" + tensor.name;
+      if (const std::string group = path.substr(0, path.rfind('/')); !file->has_group(group)) {
+        file->make_group(group);
+        file->set_attribute("/" + split, group.substr(group.rfind('/') + 1), group);
+      }
       const std::int64_t rows = chunk_rows(tensor);
       columns.emplace_back(file->make_dataset(path, tensor.dtype, Shape(extents),
                                               {.chunk_rows = rows, .deflate = options.deflate}),

@@ -52,7 +52,8 @@ class SetWriter {
   /// A sentence for Written::notes.
   void note(const std::string& sentence);
 
-  /// What follows belongs to split `name`.
+  /// What follows belongs to split `name`. A tensor "a/b" is stored in a subgroup, which training ignores;
+  /// the split's attribute "a" is the path of that group.
   void begin_split(const std::string& name, const std::vector<TensorSpec>& tensors);
   /// Records, in ascending order, the samples of the current split that start a time series. Call it before
   /// append().
