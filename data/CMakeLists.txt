@@ -13,6 +13,20 @@ lockstep_library(
           name_words.cpp
           split_names.cpp
           tensor_names.cpp
+          annotations/annotations.cpp
+          annotations/box_columns.cpp
+          annotations/box_converter.cpp
+          annotations/box_listing.cpp
+          annotations/box_table.cpp
+          annotations/coco.cpp
+          annotations/dataset_files.cpp
+          annotations/find_annotations.cpp
+          annotations/image_index.cpp
+          annotations/image_targets.cpp
+          annotations/original_boxes.cpp
+          annotations/table_numbers.cpp
+          annotations/voc.cpp
+          annotations/yolo.cpp
           hdf5/hdf5_array.cpp
           hdf5/hdf5_file.cpp
           hdf5/hdf5_gaps.cpp
@@ -78,6 +92,8 @@ lockstep_library(
       sampler.cpp
       source.cpp
       split.cpp
+      annotations/json_records.cpp
+      annotations/xml_elements.cpp
       hdf5/chunk_boxes.cpp
       hdf5/hdf5_filters.cpp
       hdf5/row_reader.cpp

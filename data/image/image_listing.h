@@ -13,7 +13,8 @@ namespace lockstep::data {
 struct ListedImage {
   std::string path;
   std::int32_t label = 0;
-  std::string mask = {};  ///< the path of its segmentation mask, which replaces the label
+  std::string mask = {};       ///< the path of its segmentation mask, which replaces the label
+  std::size_t annotation = 0;  ///< in a detection set, the index of its boxes
 };
 
 struct ListedSplit {

@@ -52,7 +52,7 @@ std::string kind_of_file(const fs::path& path) {
 
 class Reader {
  public:
-  explicit Reader(SkippedFiles& left_out) : left_out_(left_out) {}
+  Reader(SkippedFiles& left_out, std::vector<std::string>* others) : left_out_(left_out), others_(others) {}
 
   ImageTree read(const fs::path& path) {
     ImageTree tree{.name = path.filename().string(), .path = path.string(), .folders = {}, .images = {}};
@@ -86,6 +86,7 @@ class Reader {
       tree.images.push_back(name);
     } else {
       ++left_out_[kind_of_file(path)];
+      if (others_ != nullptr && !hidden) others_->push_back(path.string());
     }
   }
 
@@ -104,6 +105,7 @@ class Reader {
   }
 
   SkippedFiles& left_out_;
+  std::vector<std::string>* others_;
   std::vector<fs::path> came_through_;
 };
 
@@ -115,8 +117,8 @@ std::int64_t ImageTree::count() const {
   return images_below;
 }
 
-ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out) {
-  return Reader(left_out).read(path);
+ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out, std::vector<std::string>* others) {
+  return Reader(left_out, others).read(path);
 }
 
 std::string without_image_extension(const std::string& path) {

@@ -29,7 +29,9 @@ struct ImageTree {
 using SkippedFiles = std::map<std::string, std::int64_t>;
 
 /// Follows symbolic links unless they form a cycle. Throws Fault::data if a directory cannot be read.
-[[nodiscard]] ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out);
+/// `others`, if not null, receives the paths of the visible regular files that are not images.
+[[nodiscard]] ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out,
+                                        std::vector<std::string>* others = nullptr);
 
 /// "a/cat.0" for "a/cat.0.jpg"; names without an image extension are unchanged.
 [[nodiscard]] std::string without_image_extension(const std::string& path);

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <cstring>
 #include <filesystem>
+#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -34,20 +35,59 @@ std::byte* store_pixel(float value, Dtype dtype, std::byte* into) {
   return put(value);
 }
 
+/// The pixel of a plane of size `stored` that `turn` moves to (`row`, `col`).
+std::int64_t untransformed_pixel(ExifTransform turn, PlaneSize stored, std::int64_t row, std::int64_t col) {
+  if (turn.transposes) std::swap(row, col);
+  return (turn.flips_rows ? stored.height - 1 - row : row) * stored.width +
+         (turn.flips_columns ? stored.width - 1 - col : col);
+}
+
 }  // namespace
 
+ImageFit image_fit_named(std::string_view name) {
+  return name == "pad" ? ImageFit::pad : name == "stretch" ? ImageFit::stretch : ImageFit::crop;
+}
+
+ImagePlacement place_image(PlaneSize image, PlaneSize stored, ImageFit fit) {
+  const auto height = static_cast<double>(image.height), width = static_cast<double>(image.width);
+  const auto rows = static_cast<double>(stored.height), columns = static_cast<double>(stored.width);
+  if (fit == ImageFit::stretch) return {{0, 0, height, width}, stored};
+  if (fit == ImageFit::crop) {
+    const double tall = std::min(height, width * rows / columns),
+                 wide = std::min(width, height * columns / rows);
+    return {{(height - tall) / 2, (width - wide) / 2, tall, wide}, stored};
+  }
+  const double scale = std::min(rows / height, columns / width);
+  const PlaneSize size{std::max<std::int64_t>(1, std::llround(height * scale)),
+                       std::max<std::int64_t>(1, std::llround(width * scale))};
+  return {{0, 0, height, width}, size, (stored.height - size.height) / 2, (stored.width - size.width) / 2};
+}
+
+ExifTransform exif_transform(int orientation) {
+  return {.flips_rows = orientation == 3 || orientation == 4 || orientation == 6 || orientation == 7,
+          .flips_columns = orientation == 2 || orientation == 3 || orientation == 7 || orientation == 8,
+          .transposes = orientation >= 5};
+}
+
 SquareImage::SquareImage(std::int64_t size, std::int64_t channels, Dtype dtype)
-    : size_(size), channels_(static_cast<std::size_t>(channels)), dtype_(dtype) {}
+    : SquareImage({.size = size, .channels = channels, .dtype = dtype}, false) {}
+
+SquareImage::SquareImage(const SquareFormat& form, bool transposed)
+    : form_(form),
+      transposed_(transposed),
+      channels_(static_cast<std::size_t>(form.channels)),
+      dtype_(form.dtype) {}
 
 void SquareImage::begin(std::int64_t height, std::int64_t width) {
-  const auto side = static_cast<double>(std::min(height, width));
-  const Box middle{(static_cast<double>(height) - side) / 2, (static_cast<double>(width) - side) / 2, side,
-                   side};
-  resampler_.emplace(PlaneSize{height, width}, middle, PlaneSize{size_, size_});
   received_ = {height, width};
+  PlaneSize stored = form_.plane();
+  if (transposed_) std::swap(stored.height, stored.width);
+  const ImagePlacement placement = place_image(received_, stored, form_.fit);
+  resized_ = placement.size;
+  resampler_.emplace(received_, placement.window, resized_);
   next_row_ = 0;
   line_.resize(static_cast<std::size_t>(width));
-  planes_.assign(channels_ * static_cast<std::size_t>(size_ * size_), 0.0F);
+  planes_.assign(channels_ * static_cast<std::size_t>(resized_.height * resized_.width), 0.0F);
 }
 
 template <class T>
@@ -57,8 +97,9 @@ void SquareImage::add_row(const T* pixels, Dtype dtype) {
     for (std::size_t i = 0; i < line_.size(); ++i)
       line_[i] =
           scale * static_cast<float>(channels_ == 1 ? brightness(pixels + 3 * i) : pixels[3 * i + channel]);
-    resampler_->add_row(next_row_, line_.data(),
-                        planes_.data() + channel * static_cast<std::size_t>(size_ * size_));
+    resampler_->add_row(
+        next_row_, line_.data(),
+        planes_.data() + channel * static_cast<std::size_t>(resized_.height * resized_.width));
   }
   ++next_row_;
 }
@@ -72,19 +113,25 @@ void SquareImage::typed_row(std::span<const float> pixels, Dtype dtype) {
 
 std::int64_t unoriented_pixel(int orientation, std::int64_t size, std::int64_t pixel) {
   if (orientation == 1) return pixel;
-  const bool rows_become_columns = orientation >= 5;
-  const bool from_below = orientation == 3 || orientation == 4 || orientation == 6 || orientation == 7;
-  const bool from_right = orientation == 2 || orientation == 3 || orientation == 7 || orientation == 8;
-  const std::int64_t row = rows_become_columns ? pixel % size : pixel / size;
-  const std::int64_t col = rows_become_columns ? pixel / size : pixel % size;
-  return (from_below ? size - 1 - row : row) * size + (from_right ? size - 1 - col : col);
+  return untransformed_pixel(exif_transform(orientation), {size, size}, pixel / size, pixel % size);
 }
 
 void SquareImage::store(int orientation, std::byte* into) const {
+  const ExifTransform turn = exif_transform(orientation);
+  const PlaneSize stored = form_.plane();
+  const PlaneSize size = turn.transposes ? PlaneSize{resized_.width, resized_.height} : resized_;
+  const std::int64_t top = (stored.height - size.height) / 2, left = (stored.width - size.width) / 2;
+  const auto padding =
+      static_cast<float>(form_.background * (dtype_ == Dtype::u16 ? kSixteenToEightBits : 1));
   for (std::size_t channel = 0; channel < channels_; ++channel) {
-    const float* plane = planes_.data() + channel * static_cast<std::size_t>(size_ * size_);
-    for (std::int64_t i = 0; i < size_ * size_; ++i)
-      into = store_pixel(plane[unoriented_pixel(orientation, size_, i)], dtype_, into);
+    const float* plane = planes_.data() + channel * static_cast<std::size_t>(size.height * size.width);
+    for (std::int64_t row = -top; row < stored.height - top; ++row) {
+      for (std::int64_t col = -left; col < stored.width - left; ++col) {
+        const bool inside = row >= 0 && row < size.height && col >= 0 && col < size.width;
+        into = store_pixel(inside ? plane[untransformed_pixel(turn, resized_, row, col)] : padding, dtype_,
+                           into);
+      }
+    }
   }
 }
 
@@ -102,8 +149,13 @@ std::vector<std::byte> read_image(const std::string& path) {
 
 ImageTraits load_square(std::span<const std::byte> bytes, const std::string& path, const SquareFormat& form,
                         std::byte* into) {
-  SquareImage square(form.size, form.channels, form.dtype);
+  SquareImage square(form, false);
   ImageTraits traits = decode_rows(bytes, path, form.background, square);
+  // The orientation is known only after decoding, but decides which side is cropped or padded.
+  if (exif_transform(traits.orientation).transposes && form.plane().width != form.size) {
+    square = SquareImage(form, true);
+    traits = decode_rows(bytes, path, form.background, square);
+  }
   if (traits.dtype == Dtype::f32 && form.dtype != Dtype::f32) {
     throw Error(Fault::data,
                 fmt::format("'{}' has signed, 32-bit or floating-point values, but the dataset stores {}",

@@ -1,5 +1,5 @@
-// Imports folders of images, one folder per class: each image is resized so that its shorter side
-// fits, cropped to the square in the middle, and stored as planes.
+// Imports folders of images with their classes, masks or boxes. By default each image is resized so that its
+// shorter side fits, cropped to the square in the middle, and stored as planes.
 #include <algorithm>
 #include <array>
 #include <atomic>
@@ -13,6 +13,8 @@
 
 #include "core/error.h"
 #include "core/system/path_text.h"
+#include "data/annotations/box_converter.h"
+#include "data/annotations/image_targets.h"
 #include "data/image/image_depth.h"
 #include "data/image/image_listing.h"
 #include "data/image/image_report.h"
@@ -29,12 +31,19 @@ namespace {
 constexpr Setting kImagesOwnSettings[] = {
     {"input", SettingType::text, nullptr,
      "directory with one subdirectory per class (ImageFolder layout), or with train, test and validation "
-     "directories in that layout",
+     "directories in that layout, or with COCO, YOLO, Pascal VOC or CSV annotations",
      kPath},
     {"size", SettingType::integer, "224", "height and width of the stored images, in pixels", "[1,8192]"},
+    {"width", SettingType::integer, "0", "width of the stored images if they are not square; 0: size",
+     "[0,8192]"},
+    {"fit", SettingType::text, "crop",
+     "for images with other proportions: centre crop, pad with the background colour, or stretch",
+     "crop|pad|stretch"},
+    {"task", SettingType::text, "auto", "what to store with each image; auto: boxes if there are annotations",
+     "auto|classes|boxes"},
     {"labels", SettingType::text, "",
      "labels for images without class directories: a file of 'file name, class' lines, or 'names' to take "
-     "the class from file names such as cat.0.jpg",
+     "the class from file names such as cat.0.jpg; or a file or directory of box annotations",
      kPath},
     {"masks", SettingType::text, "",
      "directory of segmentation masks with the names of the images; palette indices, grey values or colours "
@@ -44,6 +53,18 @@ constexpr Setting kImagesOwnSettings[] = {
     {"label_column", SettingType::texts, "[]",
      "class column of the label list, by header or 1-based position; several: one-hot; empty: detect"},
     {"file_column", SettingType::text, "", "file name column of the label list; empty: detect"},
+    {"box_columns", SettingType::texts, "[]",
+     "meaning of the four coordinates of a table, such as [xmin, ymin, width, height]; empty: detect"},
+    {"box_coordinates", SettingType::text, "auto",
+     "pixels from 0 with exclusive or inclusive maxima, pixels from 1 as in Pascal VOC, or fractions of the "
+     "image",
+     "auto|exclusive|inclusive|one_based|relative"},
+    {"class_names", SettingType::texts, "[]",
+     "with boxes: the classes in order; empty: from the annotations"},
+    {"unannotated", SettingType::text, "auto",
+     "with boxes: images without annotations have no objects, or are skipped; auto: background only for YOLO",
+     "auto|background|skip"},
+    {"skip_difficult", SettingType::boolean, "false", "drop the boxes that are marked as difficult"},
     {"test_fraction", SettingType::real, "0.1",
      "fraction of the images held out as the test split if the input has no split directories", "[0,1)"},
     {"seed", SettingType::integer, "1", "random seed of the test split", "[0,inf)"},
@@ -51,8 +72,8 @@ constexpr Setting kImagesOwnSettings[] = {
     {"dtype", SettingType::text, "auto",
      "stored type; auto: u8, u16 for 16-bit images with a narrow range, f32 for signed or float TIFF",
      "auto|u8|u16|f32"},
-    {"background", SettingType::text, "black", "background colour for images with transparency",
-     "black|white"},
+    {"background", SettingType::text, "black",
+     "background colour for images with transparency, and for padding", "black|white"},
     {"skip_broken", SettingType::boolean, "false", "skip and report images that cannot be read"},
     {"threads", SettingType::integer, "2", "number of decoding threads", "[1,256]"},
 };
@@ -92,39 +113,55 @@ struct Outcome {
   std::optional<Error> failure;
 };
 
-std::vector<TensorSpec> stored_tensors(const Options& settings, std::int64_t channels,
-                                       const ImageListing& listing) {
-  auto tensors = labelled_image_tensors(Shape{channels, settings.integer("size"), settings.integer("size")});
+SquareFormat stored_format(const Options& settings, const ImageListing& listing) {
   std::vector<std::string> paths;
   for (const ListedSplit& split : listing.splits)
     for (const ListedImage& image : split.images) paths.push_back(image.path);
   const std::string dtype = settings.text("dtype");
-  tensors[0].dtype = dtype == "auto" ? survey_depth(paths, kSurveyedImages).needed : dtype_named(dtype);
+  return {.size = settings.integer("size"),
+          .channels = settings.text("channels") == "1" ? 1 : 3,
+          .background = static_cast<std::uint8_t>(settings.text("background") == "white" ? 255 : 0),
+          .dtype = dtype == "auto" ? survey_depth(paths, kSurveyedImages).needed : dtype_named(dtype),
+          .width = settings.integer("width"),
+          .fit = image_fit_named(settings.text("fit"))};
+}
+
+std::vector<TensorSpec> stored_tensors(const SquareFormat& form) {
+  auto tensors = labelled_image_tensors(Shape{form.channels, form.plane().height, form.plane().width});
+  tensors[0].dtype = form.dtype;
   return tensors;
 }
 
 class ImagesImporter {
  public:
-  ImagesImporter(const Options& settings, const ImageListing& listing)
+  ImagesImporter(const Options& settings, const ImageTargets& targets)
       : settings_(settings),
-        channels_(settings.text("channels") == "1" ? 1 : 3),
-        tensors_(stored_tensors(settings, channels_, listing)),
-        statistics_(tensors_[0]) {}
+        form_(stored_format(settings, targets.listing)),
+        tensors_(stored_tensors(form_)),
+        statistics_(tensors_[0]),
+        labels_(targets.labels) {
+    if (!targets.boxes) return;
+    boxes_.emplace(*targets.boxes, targets.listing, form_);
+    if (!labels_) tensors_.pop_back();
+    tensors_.insert(tensors_.end(), boxes_->tensors().begin(), boxes_->tensors().end());
+  }
   Written run(ImageListing& listing);
 
  private:
   void draw_test(ImageListing& listing) const;
-  void write_split(SetWriter& writer, const ListedSplit& split);
+  void write_split(SetWriter& writer, const ListedSplit& split, bool measured);
   void survey_masks(const ImageListing& listing);
-  Outcome load(const ListedImage& image, std::byte* into, std::byte* target) const;
+  Outcome load(const ListedImage& image, std::span<std::byte* const> into) const;
   bool report(const std::string& path, const Outcome& outcome);
 
   const Options& settings_;
-  std::int64_t channels_;
+  SquareFormat form_;
   std::vector<TensorSpec> tensors_;
   ChannelStatistics statistics_;
+  bool labels_;
   ImageReport report_;
   std::optional<MaskConverter> masks_;
+  std::optional<BoxConverter> boxes_;
 };
 
 /// Both splits keep the order of names.
@@ -156,8 +193,8 @@ void ImagesImporter::survey_masks(const ImageListing& listing) {
   tensors_[1] = masks_->tensor();
 }
 
-/// Writes the image, and its label or mask. Runs on several threads at once.
-Outcome ImagesImporter::load(const ListedImage& image, std::byte* into, std::byte* target) const {
+/// Writes one sample of each tensor. Runs on several threads at once.
+Outcome ImagesImporter::load(const ListedImage& image, std::span<std::byte* const> into) const {
   const std::string& path = image.path;
   Outcome outcome;
   std::vector<std::byte> bytes;
@@ -165,12 +202,11 @@ Outcome ImagesImporter::load(const ListedImage& image, std::byte* into, std::byt
     bytes = read_image(path);
     outcome.empty = bytes.empty();
     if (outcome.empty) return outcome;
-    const std::uint8_t background = settings_.text("background") == "white" ? 255 : 0;
-    outcome.traits =
-        load_square(bytes, path, {settings_.integer("size"), channels_, background, tensors_[0].dtype}, into);
+    outcome.traits = load_square(bytes, path, form_, into[0]);
     outcome.format = "mask";  // the image was good
-    if (masks_) masks_->load(image.mask, outcome.traits, target);
-    if (!masks_) std::memcpy(target, &image.label, sizeof image.label);
+    if (masks_) masks_->load(image.mask, outcome.traits, into[1]);
+    if (labels_) std::memcpy(into[1], &image.label, sizeof image.label);
+    if (boxes_) boxes_->load(image, outcome.traits, into.last(boxes_->tensors().size()));
   } catch (const Error& error) {
     if (outcome.format.empty()) outcome.format = image_format(bytes);
     outcome.failure = error;
@@ -191,30 +227,34 @@ bool ImagesImporter::report(const std::string& path, const Outcome& outcome) {
   return false;
 }
 
-void ImagesImporter::write_split(SetWriter& writer, const ListedSplit& split) {
-  const std::size_t image_bytes = tensors_[0].bytes(), target_bytes = tensors_[1].bytes();
-  const std::size_t batch = std::clamp<std::size_t>(kBatchBytes / image_bytes, 1, kBatch);
+void ImagesImporter::write_split(SetWriter& writer, const ListedSplit& split, bool measured) {
+  const std::size_t largest = std::ranges::max(tensors_, {}, &TensorSpec::bytes).bytes();
+  const std::size_t batch = std::clamp<std::size_t>(kBatchBytes / largest, 1, kBatch);
   writer.begin_split(split.name, tensors_);
-  std::vector<std::byte> pixels(batch * image_bytes), targets(batch * target_bytes);
+  std::vector<std::vector<std::byte>> blocks;
+  for (const TensorSpec& tensor : tensors_) blocks.emplace_back(batch * tensor.bytes());
+  const auto sample = [&](std::size_t row) {
+    std::vector<std::byte*> places;
+    for (std::size_t i = 0; i < blocks.size(); ++i)
+      places.push_back(blocks[i].data() + row * tensors_[i].bytes());
+    return places;
+  };
   std::vector<Outcome> outcomes(batch);
   for (std::size_t first = 0; first < split.images.size(); first += batch) {
     const std::size_t count = std::min(batch, split.images.size() - first);
-    in_parallel(count, settings_.integer("threads"), [&](std::size_t i) {
-      outcomes[i] =
-          load(split.images[first + i], pixels.data() + i * image_bytes, targets.data() + i * target_bytes);
-    });
+    in_parallel(count, settings_.integer("threads"),
+                [&](std::size_t i) { outcomes[i] = load(split.images[first + i], sample(i)); });
     std::size_t kept = 0;
     for (std::size_t i = 0; i < count; ++i) {
       if (!report(split.images[first + i].path, outcomes[i])) continue;
-      if (kept != i) {
-        std::copy_n(pixels.data() + i * image_bytes, image_bytes, pixels.data() + kept * image_bytes);
-        std::copy_n(targets.data() + i * target_bytes, target_bytes, targets.data() + kept * target_bytes);
-      }
+      for (std::size_t tensor = 0; kept != i && tensor < tensors_.size(); ++tensor)
+        std::copy_n(sample(i)[tensor], tensors_[tensor].bytes(), sample(kept)[tensor]);
       ++kept;
     }
-    if (split.name == "train") (void)statistics_.add(pixels.data(), static_cast<std::int64_t>(kept));
-    const std::array<const std::byte*, 2> blocks{pixels.data(), targets.data()};
-    writer.append(static_cast<std::int64_t>(kept), blocks);
+    if (measured) (void)statistics_.add(blocks[0].data(), static_cast<std::int64_t>(kept));
+    const std::vector<std::byte*> starts = sample(0);
+    writer.append(static_cast<std::int64_t>(kept),
+                  std::vector<const std::byte*>(starts.begin(), starts.end()));
   }
 }
 
@@ -222,16 +262,19 @@ Written ImagesImporter::run(ImageListing& listing) {
   if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing);
   SetWriter writer(settings_);
   if (!settings_.text("masks").empty()) survey_masks(listing);
-  for (const auto& split : listing.splits) write_split(writer, split);
+  for (const auto& split : listing.splits) write_split(writer, split, &split == &listing.splits.front());
   if (!settings_.boolean("skip_broken")) report_.throw_if_unreadable();
+  if (boxes_ && !labels_) boxes_->require_usable_boxes();
   for (const auto& note : listing.notes) writer.note(note);
+  if (boxes_) boxes_->describe(writer, listing);
   const Dtype dtype = tensors_[0].dtype;
   if (dtype != Dtype::u8 && settings_.text("dtype") == "auto")
     writer.note(
         fmt::format("images are stored as {} with their original values, because 8 bits would lose most grey "
                     "levels; --dtype selects the type",
                     name_of(dtype)));
-  for (const auto& note : report_.notes(settings_.text("background"), channels_, dtype)) writer.note(note);
+  for (const auto& note : report_.notes(settings_.text("background"), form_.channels, dtype))
+    writer.note(note);
   if (masks_) {
     for (const auto& note : masks_->notes()) writer.note(note);
     write_image_facts(writer, statistics_, masks_->classes(), masks_->class_names());
@@ -239,6 +282,7 @@ Written ImagesImporter::run(ImageListing& listing) {
     write_image_facts(writer, statistics_, std::ssize(listing.class_names), listing.class_names);
   }
   writer.fact("background", settings_.text("background"));
+  if (form_.fit != ImageFit::crop) writer.fact("fit", settings_.text("fit"));
   return writer.finish();
 }
 
@@ -247,17 +291,21 @@ Written import_images(const Options& settings) {
   if (!masks.empty() && !settings.text("labels").empty())
     throw Error(Fault::config, "--masks and --labels cannot be combined",
                 "import either masks or one label per image");
-  auto listing =
-      !masks.empty()
-          ? list_masked_images({settings.text("input"), masks, settings.boolean("skip_unmasked")})
-          : list_images(settings.text("input"), settings.text("labels"),
-                        {.file = settings.text("file_column"), .labels = settings.texts("label_column")});
-  return ImagesImporter(settings, listing).run(listing);
+  if (!masks.empty() &&
+      (settings.integer("width") > 0 || settings.text("fit") != "crop" || settings.text("task") != "auto"))
+    throw Error(Fault::config, "--masks cannot be combined with --width, --fit or --task",
+                "remove them; masks are stored as square centre crops");
+  ImageTargets targets =
+      masks.empty() ? list_image_targets(settings)
+                    : ImageTargets{.listing = list_masked_images(
+                                       {settings.text("input"), masks, settings.boolean("skip_unmasked")}),
+                                   .labels = false};
+  return ImagesImporter(settings, targets).run(targets.listing);
 }
 
 }  // namespace
 
-const DataTool kImagesImporter{"images", "JPEG, PNG, TIFF, WebP or BMP images, one directory per class",
+const DataTool kImagesImporter{"images", "JPEG, PNG, TIFF, WebP or BMP images with classes, masks or boxes",
                                kImagesSettings, import_images};
 
 }  // namespace lockstep::data

@@ -27,8 +27,8 @@ namespace {
 constexpr std::size_t kCopiedBytes = 8 << 20;  ///< copied at a time
 /// What the stored numbers mean, which copying does not change.
 constexpr const char* kFactsOfSamples[] = {
-    "class_names", "channel_names", "tokenizer",        "table",
-    "background",  "target_mean",   "target_deviation", "normalise_target"};
+    "class_names", "channel_names",    "tokenizer",        "table", "background",
+    "target_mean", "target_deviation", "normalise_target", "fit"};
 
 /// Importer settings in the words of section "data".
 Options reading_settings(const Options& settings) {

@@ -1,6 +1,6 @@
 set(image_libraries)
 if(JPEG_FOUND AND PNG_FOUND)
-  set(image_tests image_codec_test.cpp image_folders_test.cpp image_import_test.cpp image_kinds_test.cpp images_test.cpp)
+  set(image_tests annotations_test.cpp image_codec_test.cpp image_folders_test.cpp image_import_test.cpp image_kinds_test.cpp images_test.cpp)
   set(image_libraries JPEG::JPEG PNG::PNG)
   if(TIFF_FOUND AND WEBP_FOUND AND BMP_FOUND)
     list(APPEND image_tests image_formats_test.cpp)
