@@ -14,10 +14,20 @@ namespace {
 using Json = nlohmann::json;
 
 /// Facts that inputs are read by, or that answers are told with.
-constexpr const char* kFacts[] = {
-    "class_names", "channel_names", "mean",        "deviation",        "tokenizer",
-    "table",       "ignore_label",  "target_mean", "target_deviation", "normalise_target",
-    "background",  "first_label",   "time_step_s"};
+constexpr const char* kFacts[] = {"class_names",
+                                  "channel_names",
+                                  "mean",
+                                  "deviation",
+                                  "tokenizer",
+                                  "table",
+                                  "ignore_label",
+                                  "target_mean",
+                                  "target_deviation",
+                                  "normalise_target",
+                                  "background",
+                                  "first_label",
+                                  "time_step_s",
+                                  "fit"};
 
 Json json_of(const TensorSpec& tensor) {
   Json stored{{"name", tensor.name},

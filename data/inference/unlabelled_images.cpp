@@ -1,4 +1,4 @@
-// Pictures for a model that learned from pictures: squares of the same size, as `data import images` stores
+// Pictures for a model that learned from pictures: of the same size, as `data import images` stores
 // them.
 #include <filesystem>
 
@@ -26,7 +26,7 @@ bool is_square_picture(const SampleSchema& known) {
                       (input.dtype == Dtype::f32 && !known.fact("background").empty());
   if (!pixels || input.shape.rank() < 2 || input.shape.rank() > 3) return false;
   const Shape planes = planes_of(input.shape);
-  return planes[1] == planes[2] && (planes[0] == 1 || planes[0] == 3);
+  return (planes[1] == planes[2] || !known.fact("background").empty()) && (planes[0] == 1 || planes[0] == 3);
 }
 
 class Pictures final : public UnlabelledSamples {
@@ -34,7 +34,8 @@ class Pictures final : public UnlabelledSamples {
   Pictures(const std::vector<std::string>& paths, const SampleSchema& known)
       : planes_(planes_of(known.input().shape)),
         background_(known.fact("background") == "white" ? 255 : 0),
-        dtype_(known.input().dtype) {
+        dtype_(known.input().dtype),
+        fit_(image_fit_named(known.fact("fit"))) {
     SkippedFiles left_out;
     for (const std::string& path : paths) {
       if (!std::filesystem::is_directory(path)) {
@@ -58,8 +59,8 @@ class Pictures final : public UnlabelledSamples {
     return static_cast<std::int64_t>(files_.size());
   }
   void read(std::int64_t index, std::byte* into) const override {
-    (void)load_square(read_image(file(index)), file(index), {planes_[1], planes_[0], background_, dtype_},
-                      into);
+    (void)load_square(read_image(file(index)), file(index),
+                      {planes_[1], planes_[0], background_, dtype_, planes_[2], fit_}, into);
   }
   [[nodiscard]] Origin origin(std::int64_t index) const override { return {.file = file(index)}; }
   [[nodiscard]] std::string_view numbered_by() const noexcept override { return ""; }
@@ -73,6 +74,7 @@ class Pictures final : public UnlabelledSamples {
   Shape planes_;
   std::uint8_t background_;
   Dtype dtype_;
+  ImageFit fit_;
   std::vector<std::string> files_, notes_;
 };
 
