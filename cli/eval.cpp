@@ -40,8 +40,8 @@ cxxopts::Options eval_usage() {
        "also write each sample's prediction (logits for classification), loss and target to this HDF5 file",
        cxxopts::value<std::string>()->default_value(""))  //
       ("detections",
-       "instead of running a model, compute the average precision of this CSV file, with columns sample, "
-       "ymin, xmin, ymax, xmax, class and score; the first argument may then be an HDF5 file",
+       "instead of running a model, compute the average precision of this file: COCO results, or CSV with "
+       "columns sample, ymin, xmin, ymax, xmax, class and score; the first argument may then be an HDF5 file",
        cxxopts::value<std::string>())  //
       ("h,help", "show this help");
   options.parse_positional({"config"});
@@ -86,10 +86,11 @@ int run_eval_of_detections(const cxxopts::ParseResult& words) {
                                            [&](std::string_view each) { return place.ends_with(each); });
   const std::string run = std::filesystem::is_directory(place) ? find_run_config(place) : "";
   // A config needs a model, although none is built.
-  const Config config = is_data ? Config::parse("model: mlp\neval: {files: [" + trainer::quoted(place) + "]}",
-                                                place, overrides, trainer::config_schema())
-                        : run.empty() ? load_config(config_source(words), overrides)
-                                      : load_config(ConfigSource::stored(run), overrides);
+  const Config config =
+      is_data ? Config::parse("model: mlp\nloss: detection\neval: {files: [" + trainer::quoted(place) + "]}",
+                              place, overrides, trainer::config_schema())
+      : run.empty() ? load_config(config_source(words), overrides)
+                    : load_config(ConfigSource::stored(run), overrides);
   const auto known = trainer::read_saved_schema(std::filesystem::path(run).parent_path().string());
   print_evaluation(
       trainer::evaluate_detections(config, path_word(words, "detections"), known ? &*known : nullptr));

@@ -41,6 +41,7 @@ lockstep_library(
           files/rescue_token.cpp
           files/run_lock.cpp
           files/scratch_files.cpp
+          inference/coco_detections.cpp
           inference/detection_file.cpp
           inference/evaluation_run.cpp
           inference/next_token_model.cpp

@@ -1,5 +1,6 @@
 // A detector on generated weather maps: evaluation on several ranks, the formats of predict, and the report.
 #include "data/hdf5/hdf5_file.h"
+#include "tests/cli/png_text.h"
 #include "tests/cli/program_test.h"
 
 namespace lockstep::cli::boxes_test {
@@ -67,6 +68,45 @@ TEST_F(Boxes, a_bad_detection_is_rejected_with_its_row) {
                std::string("sample,ymin,xmin,ymax,xmax,class,score\n0,0,0,4,4,0,0.5\n") + row + "\n");
     expect_refused(shell(here("$L eval maps.h5 --detections a.csv")), static_cast<int>(Fault::data),
                    {"a.csv", "row 3"});
+  }
+}
+
+TEST_F(Boxes, coco_results_on_an_imported_set_score_as_in_pycocotools) {
+  for (const char* name : {"a.png", "b.png"}) write_text(file(name), png_text(32, {0, 0, 0}));
+  write_text(file("instances_val.json"),
+             R"({"categories": [{"id": 17, "name": "nut"}, {"id": 3, "name": "bolt"}],
+    "images": [{"id": 90, "file_name": "a.png"}, {"id": 7, "file_name": "b.png"}],
+    "annotations": [{"id": 1, "image_id": 90, "category_id": 17, "bbox": [0, 0, 8, 8], "area": 64, "iscrowd": 0},
+      {"id": 2, "image_id": 90, "category_id": 17, "bbox": [10, 10, 20, 20], "area": 400, "iscrowd": 1},
+      {"id": 3, "image_id": 7, "category_id": 17, "bbox": [4, 4, 10, 20], "area": 200, "iscrowd": 0},
+      {"id": 4, "image_id": 7, "category_id": 3, "bbox": [20, 2, 6, 6], "area": 36, "iscrowd": 0}]})");
+  write_text(file("results.json"),
+             R"([{"image_id": 90, "category_id": 17, "bbox": [12, 12, 5, 5], "score": 0.9},
+    {"image_id": 90, "category_id": 17, "bbox": [0, 20, 8, 8], "score": 0.5},
+    {"image_id": 7, "category_id": 17, "bbox": [4, 5, 10, 17.5], "score": 0.5},
+    {"image_id": 90, "category_id": 17, "bbox": [1, 0, 8, 8], "score": 0.4},
+    {"image_id": 7, "category_id": 3, "bbox": [21, 2, 6, 6], "score": 0.3}])");
+  run(here("$L data import images --input . --size 8 --output set.h5"));
+  const std::string output = run(here("$L eval set.h5 --detections results.json"));
+  EXPECT_NEAR(std::stod(after(output, "average_precision ")), 0.91749, 1e-4) << output;
+  EXPECT_NEAR(std::stod(after(output, "ap50_95 ")), 0.55099, 1e-4);
+  write_text(file("results.json"),
+             R"([{"image_id": 7, "category_id": 1, "bbox": [0, 0, 1, 1], "score": 1}])");
+  expect_refused(shell(here("$L eval set.h5 --detections results.json")), static_cast<int>(Fault::data),
+                 {"category_id 1"});
+}
+
+TEST_F(Boxes, a_table_of_detections_may_count_from_the_first_label_and_have_decimal_commas) {
+  auto set = data::Hdf5File::create(file("set.h5"));
+  std::vector<float> pixels(256), boxes{1, 1, 9, 9, 1, 8, 8, 12, 12, 2};
+  set.make_dataset("/images", Dtype::f32, Shape{1, 1, 16, 16}).write_rows(0, 1, flat(std::span(pixels)));
+  set.make_dataset("/boxes", Dtype::f32, Shape{1, 2, 5}).write_rows(0, 1, flat(std::span(boxes)));
+  set.close();
+  for (const char* table : {"sample;ymin;xmin;ymax;xmax;class;score\n0;1,125;1;9;9;1;0,9\n",
+                            "sample,ymin,xmin,ymax,xmax,class,name,score\n0,8,8,12,12,1,class 2,0.9\n"}) {
+    write_text(file("a.csv"), table);
+    EXPECT_PRED2(holds, run(here("$L eval set.h5 --set data.first_label=1 --detections a.csv")),
+                 "average_precision 0.5");
   }
 }
 

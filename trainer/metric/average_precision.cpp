@@ -36,9 +36,12 @@ constexpr Setting kAveragePrecisionSettings[] = {
 /// `ranked` holds the detections of one class in descending order of score.
 double precision_at(std::span<const MatchedDetection> ranked, std::size_t threshold, double boxes) {
   std::vector<double> precision;  // at each true positive
-  for (std::size_t i = 0; i < ranked.size(); ++i)
-    if ((ranked[i].hits >> threshold & 1U) != 0)
-      precision.push_back(static_cast<double>(precision.size() + 1) / static_cast<double>(i + 1));
+  double counted = 0;
+  for (const MatchedDetection& match : ranked) {
+    if ((match.ignored >> threshold & 1U) == 0) counted += 1;
+    if ((match.hits >> threshold & 1U) != 0)
+      precision.push_back(static_cast<double>(precision.size() + 1) / counted);
+  }
   for (std::size_t i = precision.size(); i-- > 1;)
     precision[i - 1] = std::max(precision[i - 1], precision[i]);
   double sum = 0;
@@ -49,6 +52,17 @@ double precision_at(std::span<const MatchedDetection> ranked, std::size_t thresh
     if (hit < precision.size()) sum += precision[hit];
   }
   return sum / kRecallPoints;
+}
+
+/// The largest share of a box that lies in one crowd region of its class.
+double share_in_crowd(const data::LabelledBox& box, std::span<const data::LabelledBox> crowds) {
+  double most = 0;
+  for (const data::LabelledBox& crowd : crowds) {
+    const data::LabelledBox shared{std::max(box.ymin, crowd.ymin), std::max(box.xmin, crowd.xmin),
+                                   std::min(box.ymax, crowd.ymax), std::min(box.xmax, crowd.xmax)};
+    if (crowd.label == box.label && shared.area() > 0) most = std::max(most, shared.area() / box.area());
+  }
+  return most;
 }
 
 class AveragePrecision final : public Metric {
@@ -127,7 +141,8 @@ PrecisionTally::PrecisionTally(const Options& settings, std::int64_t classes)
     thresholds_.push_back(0.5 + static_cast<double>(i) * ((0.95 - 0.5) / 9));  // rounds like numpy.linspace
 }
 
-void PrecisionTally::add(std::vector<Detection> detections, std::span<const data::LabelledBox> truth) {
+void PrecisionTally::add(std::vector<Detection> detections, std::span<const data::LabelledBox> truth,
+                         std::span<const data::LabelledBox> crowds) {
   for (const data::LabelledBox& box : truth) boxes_.at(static_cast<std::size_t>(box.label)) += 1;
   std::ranges::stable_sort(detections, {},
                            [](const Detection& each) { return std::pair(each.box.label, -each.score); });
@@ -139,18 +154,20 @@ void PrecisionTally::add(std::vector<Detection> detections, std::span<const data
     std::ranges::copy_if(truth, std::back_inserter(own),
                          [&](const data::LabelledBox& box) { return box.label == label; });
     const std::span<const Detection> ranked(first, last);
-    match_class(ranked.first(std::min(ranked.size(), most_per_class_)), own);
+    match_class(ranked.first(std::min(ranked.size(), most_per_class_)), own, crowds);
     first = last;
   }
 }
 
 void PrecisionTally::match_class(std::span<const Detection> detections,
-                                 std::span<const data::LabelledBox> truth) {
+                                 std::span<const data::LabelledBox> truth,
+                                 std::span<const data::LabelledBox> crowds) {
   std::vector<std::uint32_t> taken(truth.size());  // one bit per threshold
   std::vector<double> overlaps(truth.size());
   for (const Detection& detection : detections) {
     for (std::size_t i = 0; i < truth.size(); ++i) overlaps[i] = data::box_iou(detection.box, truth[i]);
-    std::uint32_t hits = 0;
+    const double in_crowd = share_in_crowd(detection.box, crowds);
+    std::uint32_t hits = 0, ignored = 0;
     for (std::size_t threshold = 0; threshold < thresholds_.size(); ++threshold) {
       const std::uint32_t bit = 1U << threshold;
       double least = std::min(thresholds_[threshold], 1 - 1e-10);
@@ -160,11 +177,12 @@ void PrecisionTally::match_class(std::span<const Detection> detections,
         least = overlaps[i];
         best = i;
       }
+      if (!best && in_crowd >= least) ignored |= bit;
       if (!best) continue;
       taken[*best] |= bit;
       hits |= bit;
     }
-    matches_.push_back({detection.score, detection.box.label, hits});
+    matches_.push_back({detection.score, detection.box.label, hits, ignored});
   }
 }
 

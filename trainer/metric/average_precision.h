@@ -21,7 +21,8 @@ namespace lockstep::trainer {
 struct MatchedDetection {
   float score;
   std::int32_t label;
-  std::uint32_t hits;  ///< bit t: it is a true positive at threshold t
+  std::uint32_t hits;     ///< bit t: it is a true positive at threshold t
+  std::uint32_t ignored;  ///< bit t: it matches only a crowd region, and counts as neither true nor false
 };
 
 class PrecisionTally {
@@ -30,7 +31,8 @@ class PrecisionTally {
   PrecisionTally(const Options& settings, std::int64_t classes);
 
   /// Adds the next labelled image. Labels must be valid classes, and scores must not be NaN.
-  void add(std::vector<Detection> detections, std::span<const data::LabelledBox> truth);
+  void add(std::vector<Detection> detections, std::span<const data::LabelledBox> truth,
+           std::span<const data::LabelledBox> crowds = {});
   [[nodiscard]] const std::vector<MatchedDetection>& matches() const noexcept { return matches_; }
   /// The number of true boxes per class.
   [[nodiscard]] const std::vector<double>& boxes() const noexcept { return boxes_; }
@@ -42,7 +44,8 @@ class PrecisionTally {
                                                                     std::span<const double> boxes) const;
 
  private:
-  void match_class(std::span<const Detection> detections, std::span<const data::LabelledBox> truth);
+  void match_class(std::span<const Detection> detections, std::span<const data::LabelledBox> truth,
+                   std::span<const data::LabelledBox> crowds);
 
   std::vector<double> thresholds_;  ///< those of the settings, then COCO's ten
   std::size_t most_per_class_;
