@@ -72,14 +72,15 @@ std::vector<std::string> overrides_between(const std::string& from, const std::s
   const std::vector<YamlLeaf> leaves = yaml_leaves(to, "the config");
   // Another preset would replace values that the two configs have in common.
   const auto preset = std::ranges::find(leaves, kPresetKey, &YamlLeaf::path);
-  const bool other_preset =
-      preset != leaves.end() && preset->comment != kDefaultOrigin && before[preset->path] != to_text(preset->value);
+  const bool other_preset = preset != leaves.end() && preset->comment != kDefaultOrigin &&
+                            before[preset->path] != to_text(preset->value);
   std::vector<std::string> overrides;
   for (const YamlLeaf& leaf : leaves) {
     const std::string value = to_text(leaf.value);
     const bool is_default = leaf.comment == kDefaultOrigin;
     const auto found = before.find(leaf.path);
-    if (found == before.end() || (other_preset && !is_default) ? is_default : found->second == value) continue;
+    if (found == before.end() || (other_preset && !is_default) ? is_default : found->second == value)
+      continue;
     overrides.push_back(leaf.path + "=" + value + (is_default ? " # " + leaf.comment : ""));
   }
   return overrides;

@@ -54,6 +54,7 @@ void apply_preset_among(const std::vector<std::string>& overrides, const KnownKe
 std::string preset_text(const Config& config) {
   const std::string name = config.part_name("preset");
   const GivenMap values = preset_values(KnownKeys(config.schema()), name);
+  if (values.empty()) return "";
   std::string text;
   for (const YamlLeaf& leaf : yaml_leaves(config.resolved(), "the config")) {
     const auto found = values.find(leaf.path);

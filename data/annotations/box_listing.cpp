@@ -13,6 +13,7 @@
 #include "core/excerpt.h"
 #include "data/annotations/dataset_files.h"
 #include "data/annotations/find_annotations.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -67,8 +68,7 @@ class BoxLister {
 
   /// Classes are in the order of --class-names, or else of their ids.
   void name_classes() {
-    const std::vector<std::string> given = settings_.texts("class_names");
-    std::vector<Category> all;
+    std::vector<std::string> given = settings_.texts("class_names");
     for (Annotations& set : found_.sets) {
       for (Category& category : set.categories) {
         const double index = annotation_number(category.id).value_or(-1);
@@ -77,9 +77,9 @@ class BoxLister {
         if (renamed && index >= 0 && index < static_cast<double>(given.size()))
           category.name = given[static_cast<std::size_t>(index)];
         if (category.name.empty()) category.name = category.id;
-        all.push_back(category);
       }
     }
+    std::vector<Category> all = merge_spellings(given);
     const bool numeric = std::ranges::all_of(all, has_numeric_id);
     has_ids_ = found_.format == kCocoFormat || (numeric && found_.format != kYoloFormat);
     // The ids of the first file come first, because other files may number the classes differently.
@@ -101,6 +101,24 @@ class BoxLister {
       if (!class_of_name_.contains(category.name) || (given.empty() && found_.format == kYoloFormat))
         add_class(category.name);
     }
+  }
+
+  /// Gives one spelling to names that look the same. Returns the categories of all files.
+  std::vector<Category> merge_spellings(std::vector<std::string>& given) {
+    LabelSpellings spellings;
+    for (const std::string& name : given) spellings.add(name);
+    for (const Annotations& set : found_.sets)
+      for (const Category& category : set.categories) spellings.add(category.name);
+    if (const std::string text = spellings.difference(); !text.empty()) note(text + "; they are one class");
+    for (std::string& name : given) name = spellings.preferred(name);
+    std::vector<Category> all;
+    for (Annotations& set : found_.sets) {
+      for (Category& category : set.categories) {
+        category.name = spellings.preferred(category.name);
+        all.push_back(category);
+      }
+    }
+    return all;
   }
 
   void add_class(const std::string& name) {

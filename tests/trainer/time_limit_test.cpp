@@ -76,8 +76,8 @@ TEST(JobEnd, is_the_earlier_of_setting_and_slurm) {
   EXPECT_THROW(static_cast<void>(left("soon", std::nullopt)), Error);
 }
 
-/// Rank 0 alone knows the end, as under Slurm. The last 10 s are reserved. If the machine is too busy to start
-/// in the time before them, the run stops without a step, and the test allows more.
+/// Rank 0 alone knows the end, as under Slurm. The last 10 s are reserved. If the machine is too busy to
+/// start in the time before them, the run stops without a step, and the test allows more.
 TEST(TimeLimit, stops_all_ranks_with_a_checkpoint_before_the_job_ends) {
   for (int start_s = 1;; start_s *= 4) {
     ASSERT_LT(start_s, 1000) << "the run never takes a step";
@@ -106,7 +106,8 @@ TEST(TimeLimit, stops_all_ranks_with_a_checkpoint_before_the_job_ends) {
 }
 
 /// A request takes effect 16 steps later, so the reserve is 10 s + 3 x 17 steps, which is all the time there
-/// is: the run asks to stop at once. Without the delay it would ask after 47 steps. Load only lowers the count.
+/// is: the run asks to stop at once. Without the delay it would ask after 47 steps. Load only lowers the
+/// count.
 TEST(TimeLimit, counts_the_steps_until_a_request_is_heeded) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");

@@ -28,7 +28,8 @@ constexpr ResumePolicy kResumePolicies[] = {
     {"resets optimizer", "optimizer state of another kind, or of parameters that were frozen, starts at zero",
      "optimizer.rates optimizer.muon.others"},
     {"resets replicas", "the state of the synchronisation rule restarts from the saved model",
-     "preset.name sync.name sync.hybrid.groups sync.hybrid.asynchronous sync.hybrid.sizes sync.hybrid.servers"},
+     "preset.name sync.name sync.hybrid.groups sync.hybrid.asynchronous sync.hybrid.sizes "
+     "sync.hybrid.servers"},
     {"averages residuals",
      "compression residuals are averaged over ranks, or start at zero if their units differ",
      "compress.name compress.rules compress.min_elements exchange.bucket_mib exchange.first_bucket_mib"},

@@ -11,9 +11,11 @@
 
 #include "comm/compress/rules.h"
 #include "comm/device_transport.h"
+#include "core/config/presets.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/balancing.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/convergence.h"
 #include "trainer/setup/duration.h"
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/parts.h"
@@ -274,6 +276,11 @@ void RunPlanner::check_rule() {
   const SyncTraits& rule = plan_.sync.traits;
   if (site_.ranks && rule.misfit) plan_.conflicts.push_back(*rule.misfit);
   if (!rule.note.empty()) plan_.notes.push_back(rule.note);
+  if (const std::string text = preset_text(config_); !text.empty()) plan_.notes.push_back(text);
+  // A single replica has nothing to drift from.
+  if (const std::string text = convergence_warning(plan_.sync);
+      !text.empty() && (ranks_ > 1 || !rule.local()))
+    plan_.notes.push_back(text);
   add(rule_conflicts(rule, ranks_));
   if (ranks_ > 1) return;
   for (const Error& conflict : rule_conflicts(sync_options(config_, kSeveralRanks).traits, kSeveralRanks))

@@ -316,10 +316,15 @@ Schema trainer_schema() {
                      {"slurm", kSlurm},
                      {"sync", kSync},
                      {"debug", kDebug}};
-  schema.kinds = {optimizers().schema("sgd"),        rate_shapes().schema("constant"),
-                  metrics().schema("auto"),          allreduce_kind(),
-                  comm::transports().schema("auto"), comm::compressors().schema("none"),
-                  synchronisers().schema("bulk"),    preset_kind(), device_kind()};
+  schema.kinds = {optimizers().schema("sgd"),
+                  rate_shapes().schema("constant"),
+                  metrics().schema("auto"),
+                  allreduce_kind(),
+                  comm::transports().schema("auto"),
+                  comm::compressors().schema("none"),
+                  synchronisers().schema("bulk"),
+                  preset_kind(),
+                  device_kind()};
   schema.known_elsewhere = foreign_settings();
   return schema;
 }

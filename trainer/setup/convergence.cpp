@@ -1,0 +1,46 @@
+#include "trainer/setup/convergence.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <array>
+#include <cstdint>
+#include <string_view>
+
+namespace lockstep::trainer {
+
+namespace {
+
+struct SlowRule {
+  std::string_view name;
+  std::int64_t period;  ///< the shortest that was measured to fall behind
+  std::string_view remedy;
+};
+
+constexpr std::string_view kForStaleGradients =
+    "lower rate.peak, because stale gradients are less stable with momentum or Adam; or set "
+    "preset=slow_network instead";
+constexpr std::string_view kForAveraging = "set preset=across_sites instead, or change sync.name to bulk";
+
+constexpr std::array kSlowRules{
+    SlowRule{"delayed", 0, kForStaleGradients},
+    SlowRule{"bounded_staleness", 0, kForStaleGradients},
+    SlowRule{"local_sgd", 8, kForAveraging},
+    SlowRule{"slowmo", 12, kForAveraging},
+    SlowRule{"gossip", 1, kForAveraging},
+    SlowRule{"easgd", 10, kForAveraging},
+    SlowRule{"diloco", 16, "lower sync.period and sync.diloco.momentum, as preset=across_sites does"},
+};
+
+}  // namespace
+
+std::string convergence_warning(const SyncOptions& sync) {
+  const auto* const rule = std::ranges::find(kSlowRules, sync.name, &SlowRule::name);
+  if (rule == kSlowRules.end() || sync.traits.bulk() || sync.period < rule->period) return "";
+  return fmt::format(
+      "warning: with sync.name '{}', a small language model ended more than 0.05 nats behind 'bulk' "
+      "(docs/benchmarks/communication.md#synchronisation-rules). If this run learns too slowly, {}",
+      sync.name, rule->remedy);
+}
+
+}  // namespace lockstep::trainer
