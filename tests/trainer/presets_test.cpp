@@ -4,6 +4,7 @@
 #include "core/config/config_text.h"
 #include "tests/support/refusal.h"
 #include "tests/trainer/saved_runs.h"
+#include "trainer/builtin/config_schema.h"
 #include "trainer/recipe/recipe.h"
 
 namespace lockstep::trainer::presets_test {
