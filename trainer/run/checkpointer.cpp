@@ -10,6 +10,7 @@
 #include "core/hash.h"
 #include "core/system/log.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/checkpoint/manifest.h"
 
 namespace lockstep::trainer {
 
@@ -72,6 +73,12 @@ std::string lost_text(const RunContext& run, std::int64_t step, bool concurrent)
   add(engine.compression().options().any(), "compression residuals restart at zero");
   add(concurrent && engine.compression().any(), "the compressor's momenta and factors, if any, are reset");
   return text;
+}
+
+/// The lost_text() of a checkpoint as the end of a message; empty if it has none.
+std::string lost_suffix(const StateMap& state) {
+  const StateReader shared(state);
+  return shared.has(kLostKey) ? "; " + shared.text(kLostKey) : "";
 }
 
 }  // namespace
@@ -251,8 +258,6 @@ void Checkpointer::add_evaluation() {
 void Checkpointer::write_alone(const Progress& at, const Checkpoint& checkpoint) const {
   static_cast<void>(save_checkpoint_alone(run_.options.run_directory, checkpoint, keep_rule(at),
                                           run_.control.rank(), run_.control.size()));
-  if (const StateReader shared(checkpoint.shared); shared.has(kLostKey))
-    log::warn("{}", shared.text(kLostKey));
 }
 
 bool Checkpointer::save_alone() noexcept {
@@ -264,6 +269,7 @@ bool Checkpointer::save_alone() noexcept {
     if (!is_new(checkpoint.step)) return true;
     write_alone(progress, checkpoint);
     progress.saved = progress.done = checkpoint.step;
+    lost_ = lost_suffix(checkpoint.shared);
     return true;
   } catch (const std::exception& error) {
     log::warn("cannot save the checkpoint of step {}: {}", progress.done, error.what());
@@ -273,9 +279,14 @@ bool Checkpointer::save_alone() noexcept {
 
 void Checkpointer::find_rescued() noexcept {
   try {
+    const std::int64_t before = run_.progress.saved;
     run_.progress.saved =
         newest_step(checkpoints_of(run_.options.run_directory)).value_or(run_.progress.saved);
     run_.progress.done = std::max(run_.progress.done, run_.progress.saved);
+    if (run_.progress.saved == before || run_.engine->saves_exactly()) return;
+    const std::string place = run_.options.run_directory + "/" + checkpoint_name(run_.progress.saved);
+    lost_ = lost_suffix(read_state_file(place + "/" + kSharedFile,
+                                        [](const std::string& key, Dtype) { return key == kLostKey; }));
   } catch (const std::exception& error) {
     log::warn("cannot find the latest checkpoint: {}", error.what());
   }
@@ -297,6 +308,7 @@ std::int64_t Checkpointer::newest() const {
 
 std::string Checkpointer::save_concurrently(Progress at) noexcept {
   constexpr std::chrono::milliseconds kPatience{500};
+  std::string lost;
   try {
     at.saved = std::max(at.saved, newest());
     Checkpoint checkpoint;
@@ -308,11 +320,12 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
     if (newer && checkpoint.step > std::max<std::int64_t>(at.saved, 0)) {
       write_alone(at, checkpoint);
       at.saved = at.done = checkpoint.step;
+      lost = lost_suffix(checkpoint.shared);
     }
   } catch (const std::exception& error) {
     log::warn("cannot save the checkpoint of step {}: {}", at.done, error.what());
   }
-  return newest_text(at);
+  return newest_text(at) + lost;
 }
 
 std::string Checkpointer::newest_text(const Progress& at) const {

@@ -51,15 +51,15 @@ class Checkpointer {
   /// Call after finish_writing(). Adds the evaluation result to this step's checkpoint, if there is one.
   void add_evaluation();
   /// Saves from this rank alone after an error that left the weights intact, once the streams are idle. Needs
-  /// RunContext::survivors_save(), and logs what is lost. Returns false if the write fails.
+  /// RunContext::survivors_save(). Returns false if the write fails.
   [[nodiscard]] bool save_alone() noexcept;
   /// Looks for the checkpoint of another rank's save_alone(), which may be ahead of this rank.
   void find_rescued() noexcept;
   /// Called on rank 0 from another thread while steps run. Saves the model as of the last update and returns
   /// the resulting newest_text(). `at`: the run's progress when those steps started.
   [[nodiscard]] std::string save_concurrently(Progress at) noexcept;
-  /// Describes the newest checkpoint (path, steps and age) for a message.
-  [[nodiscard]] std::string newest_text() const { return newest_text(run_.progress); }
+  /// Describes the newest checkpoint (path, steps, age, and what a rescue has lost) for a message.
+  [[nodiscard]] std::string newest_text() const { return newest_text(run_.progress) + lost_; }
   /// Duration of the longest save in seconds; 0 before the first.
   [[nodiscard]] double save_s() const noexcept { return save_s_; }
   /// save_s(), or before the first save an estimate from the size of the model.
@@ -97,6 +97,7 @@ class Checkpointer {
   bool background_;
   double save_s_ = 0, prepare_s_ = 0;
   double blocked_s_ = 0;
+  std::string lost_;          ///< by the checkpoint of a rescue
   mutable std::mutex mutex_;  ///< protects the state that save_concurrently() reads
   std::int64_t newest_ = -1;
   StateMap::Entries spare_;  ///< reused buffers; owned by the writer thread while it runs
