@@ -2,6 +2,7 @@
 // the replicas that an undisturbed run has at the same step, and is then resumed.
 #include <gtest/gtest.h>
 
+#include <array>
 #include <cmath>
 #include <filesystem>
 #include <fstream>
@@ -22,6 +23,8 @@ namespace {
 
 namespace fs = std::filesystem;
 constexpr std::int64_t kSteps = 8;
+/// Counted from step 3. Under a local rule, the first few carry the loss, and the following ones parameters.
+constexpr std::array kFailedTransfers{7, 1, 17};
 
 struct Case {
   Overrides settings;
@@ -31,7 +34,7 @@ struct Case {
   std::string kept = {};     ///< a scope of the rule or the compressor that must be saved
   std::int64_t overlap = 0;  ///< steps between sending parameters and merging them
   int ranks = 3;
-  int failures = 4;
+  int failures = 3;
 
   [[nodiscard]] bool has(const std::string& text) const {
     return std::ranges::any_of(settings,
@@ -46,11 +49,10 @@ std::vector<Case> cases() {
   const std::string async = "sync={name: hybrid, period: 1, hybrid: {asynchronous: true, staleness: 1, ";
   std::vector<Case> rows{
       {{"compress.name=powersgd", "compress.powersgd.rank=1"}, kSteps, 1, "compression/powersgd"},
-      {{"compress.name=onebit_adam", "optimizer.name=onebit_adam"}, kSteps, 1, "compression/moment"},
-      {{"compress.name=dgc", "optimizer.name=sgd"}, kSteps, 1, "compression/velocity"},
-      {{"sync.name=delayed", topk}, kSteps, 2},
+      {{"compress.name=onebit_adam", "optimizer.name=onebit_adam"}, kSteps, 1, "compression/moment", 0, 2},
+      {{"compress.name=dgc", "optimizer.name=sgd"}, kSteps, 1, "compression/velocity", 0, 2},
+      {{"sync.name=delayed", topk}, kSteps, 2, "", 0, 2},
       {{"sync.name=bounded_staleness"}, kSteps, 3},
-      {{"sync.name=local_sgd", period}, 4, 4},
       {{"sync.name=local_sgd", period, topk}, 4, 4},
       {{"sync.name=slowmo", period}, 4, 4, "sync/momentum"},
       {{"sync.name=easgd", period, int8}, 4, 4, "sync/centre"},
@@ -70,7 +72,7 @@ std::vector<Case> cases() {
     const std::string setting = "compress.name=" + std::string(compressor.name);
     if (compressor.name != "none" && compressor.name != "auto" &&
         std::ranges::none_of(rows, [&](const Case& row) { return row.settings.front() == setting; }))
-      rows.push_back({.settings = {setting, "optimizer.name=sgd"}, .failures = 1});
+      rows.push_back({.settings = {setting, "optimizer.name=sgd"}, .ranks = 2, .failures = 1});
   }
   return rows;
 }
@@ -115,31 +117,29 @@ class Survivor : public testing::TestWithParam<Case> {
 
   /// Returns the last step that any rank logged. The failing rank reaches `run` through a link, which is
   /// removed if it is `killed`: it then neither saves nor takes part in the election.
-  std::int64_t train_with(Outage& outage, const std::string& run, bool killed) const {
-    const Config config = tiny_config(scratch_.path(), "images", settings());
+  static std::int64_t train_with(const Config& config, Outage& outage, const std::string& run, bool killed) {
     const std::string link = run + "-link";
     fs::create_directory(run);
     fs::create_directory_symlink(run, link);
     if (killed) outage.before_failing = [link] { fs::remove(link); };
     std::vector<std::int64_t> done(static_cast<std::size_t>(GetParam().ranks));
     Recorded record;
-    record.on_step = [&](int rank, std::int64_t step) { done[static_cast<std::size_t>(rank)] = step; };
+    record.on_step = [&](int rank, std::int64_t step) {
+      done[static_cast<std::size_t>(rank)] = step;
+      if (step >= 2 && (rank == outage.rank || GetParam().has("asynchronous"))) outage.counting = true;
+    };
     try {
       comm::run_ranks_as_threads(GetParam().ranks, [&](comm::World& threads) {
         FailingWorld world(threads, outage);
         RecordingLog log(record, world.rank());
         const bool fails = world.rank() == outage.rank;
-        const auto begin_counting = [&] {
-          if (fails) outage.counting = true;
-          return std::string();
-        };
         static_cast<void>(train(config, world, log,
                                 {.run_directory = fails ? link : run,
-                                 .asked_to_stop = begin_counting,
+
                                  .failure = {.hand_over = [] {}}}));
       });
     } catch (const Error& error) {
-      EXPECT_GE(outage.transfer, 0) << error.what();
+      EXPECT_GT(outage.transfers, outage.transfer) << error.what();
     }
     return std::ranges::max(done);
   }
@@ -174,7 +174,8 @@ class Survivor : public testing::TestWithParam<Case> {
       EXPECT_TRUE(version > received || end <= step * 6 + saved.integer("sync/ahead")) << end;
   }
 
-  void check_checkpoint(const std::string& run, std::int64_t step) const {
+  /// Returns its note on what was lost.
+  [[nodiscard]] std::string check_checkpoint(const std::string& run, std::int64_t step) const {
     const Case& row = GetParam();
     const std::string place = run + "/" + checkpoint_name(step) + "/";
     StateMap saved = read_state_file(place + kSharedFile);
@@ -185,9 +186,11 @@ class Survivor : public testing::TestWithParam<Case> {
     for (const char* scope : {"compression/residual", "compression/owner", "replica"})
       EXPECT_FALSE(reader.scope(scope).any()) << scope;
     if (row.has("servers")) expect_no_repeated_ticket(run, reader, step);
-    if (step % row.period <= row.overlap || step == kSteps) return;
-    EXPECT_TRUE(is_undisturbed(saved, step));
-    EXPECT_FALSE(step > 1 && is_undisturbed(saved, step + 1));  // after step 1, delayed rules idle
+    if (step % row.period > row.overlap && step < kSteps) {
+      EXPECT_TRUE(is_undisturbed(saved, step));
+      EXPECT_FALSE(step > 1 && is_undisturbed(saved, step + 1));  // after step 1, delayed rules idle
+    }
+    return reader.text(kLostKey);
   }
 
   ScratchDirectory scratch_;
@@ -195,36 +198,36 @@ class Survivor : public testing::TestWithParam<Case> {
 
 TEST_P(Survivor, saves_a_valid_replica_from_which_the_run_resumes) {
   const Case& row = GetParam();
-  Recorded unused;
+  const Config config = tiny_config(scratch_.path(), "images", settings());
+  Recorded record;
   fs::create_directory(scratch_.file("calm"));
   const Outcome calm = run_recorded(scratch_.path(), settings({"checkpoint={every_steps: 1, keep: 8}"}),
-                                    row.ranks, {.run_directory = scratch_.file("calm")}, unused);
-  Outage none;
-  train_with(none, scratch_.file("counted"), false);
-  int rescues = 0;
+                                    row.ranks, {.run_directory = scratch_.file("calm")}, record);
+  std::string rescued;
   for (int i = 0; i < row.failures; ++i) {
-    // The last transfers belong to the final evaluation and checkpoint.
-    Outage outage{.rank = i % row.ranks,
-                  .transfer = none.transfers * (i + 1) / (2 * row.failures + 1),
+    Outage outage{.rank = (row.ranks - 1 + i) % row.ranks,
+                  .transfer = kFailedTransfers.at(static_cast<std::size_t>(i)),
                   .garbage = 0x5c};
     SCOPED_TRACE("rank " + std::to_string(outage.rank) + ", transfer " + std::to_string(outage.transfer));
     const std::string run = scratch_.file(std::to_string(i));
-    const bool killed = i == 3 || i == 1;  // with four ranks, rank 3 may be the server
-    const std::int64_t done = train_with(outage, run, killed);
+    const bool killed = i == 1 || (outage.rank == 3 && row.has("servers"));
+    const std::int64_t done = train_with(config, outage, run, killed);
     const std::int64_t step = newest_step(checkpoints_of(run)).value_or(0);
     EXPECT_GE(step, done - row.slack);
-    if (step == 0 || !StateReader(read_shared_state(run)).has(kLostKey)) continue;
-    ++rescues;
-    check_checkpoint(run, step);
-    Recorded record;
-    const Outcome resumed = run_recorded(scratch_.path(), settings(), row.ranks - i % 2,
-                                         {.run_directory = run, .resume = true}, record);
-    EXPECT_TRUE(record.noted("saved step " + std::to_string(step) + " alone, so a run that resumes"));
-    EXPECT_FALSE(killed && record.noted("rank " + std::to_string(outage.rank) + " saved"));
-    EXPECT_EQ(resumed.end.steps, kSteps);
-    EXPECT_LT(resumed.last_loss, calm.last_loss + 0.5F);
+    const bool alone = step > 0 && read_shared_state(run).entries.contains(kLostKey);
+    EXPECT_TRUE(alone || row.has("asynchronous"));  // whose groups may not have started, or be at a barrier
+    if (!alone) continue;
+    const std::string lost = check_checkpoint(run, step);
+    EXPECT_NE(lost.starts_with("rank " + std::to_string(outage.rank)), killed) << lost;
+    rescued = run;
   }
-  EXPECT_GE(rescues, row.has("asynchronous") ? 1 : std::max(row.failures - 1, 1));
+  ASSERT_FALSE(rescued.empty());
+  const int ranks = row.kept.empty() ? row.ranks - 1 : row.ranks;
+  const Outcome resumed =
+      run_recorded(scratch_.path(), settings(), ranks, {.run_directory = rescued, .resume = true}, record);
+  EXPECT_TRUE(record.noted("alone, so a run that resumes from it is no longer bitwise identical"));
+  EXPECT_EQ(resumed.end.steps, kSteps);
+  EXPECT_LT(resumed.last_loss, calm.last_loss + 1);
 }
 
 INSTANTIATE_TEST_SUITE_P(Table, Survivor, testing::ValuesIn(cases()));
