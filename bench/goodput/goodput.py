@@ -29,12 +29,14 @@ COMMON: dict[str, object] = {
     "rate": {"peak": 1e-4},
     "run": {"log_every": 1},
 }
+BUILTIN: dict[str, object] = {
+    "model": "mlp",
+    "data": {"files": ["w.h5"], "generate": "weather"},
+    "debug": {"step_ms": 1000},
+}
 RECIPES: dict[str, dict[str, object]] = {
-    "lockstep-builtin": {
-        "model": "mlp",
-        "data": {"files": ["w.h5"], "generate": "weather"},
-        "debug": {"step_ms": 1000},
-    },
+    "lockstep-builtin": BUILTIN,
+    "lockstep-diloco-int8": BUILTIN | {"sync": {"name": "diloco", "period": 20}, "compress": "int8"},
     "lockstep-pytorch": {"model": {"name": "torch", "torch": {"file": str(MODEL), "workers": 0}}},
 }
 TORCHRUN = {"torchrun-save-every-20": 20, "torchrun-save-every-1": 1}
@@ -51,8 +53,9 @@ def start(name: str, program: str) -> None:
         subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, "TRAINER": name, "OMP_NUM_THREADS": "1"})
 
 
-def kill(name: str, rank: int) -> None:
-    marks = {f"TRAINER={name}", f"PMIX_RANK={rank}" if name in RECIPES else f"RANK={rank}"}
+def kill(name: str, rank: str) -> None:
+    """Kills the process of a trainer whose environment has `rank`, such as "RANK=1"."""
+    marks = {f"TRAINER={name}", rank}
     for process in sorted(int(each.name) for each in Path("/proc").glob("[0-9]*")):
         try:
             wrapper = Path(f"/proc/{process}/comm").read_text() == "sh\n"
@@ -60,7 +63,7 @@ def kill(name: str, rank: int) -> None:
                 return os.kill(process, signal.SIGKILL)
         except OSError:
             continue
-    raise RuntimeError(f"rank {rank} of {name} is not running:\n{Path(f'{name}.log').read_text()[-3000:]}")
+    raise RuntimeError(f"{rank} of {name} is not running:\n{Path(f'{name}.log').read_text()[-3000:]}")
 
 
 def measure(name: str, program: str, faults: int, period_s: float) -> str:
@@ -79,7 +82,7 @@ def measure(name: str, program: str, faults: int, period_s: float) -> str:
     follow(time.monotonic() + period_s / 2)
     began, first, pauses = time.monotonic(), max(steps, default=0), []
     for fault in range(faults):
-        kill(name, fault % 2)
+        kill(name, f"PMIX_RANK={fault % 2}" if name in RECIPES else f"RANK={fault % 2}")
         killed = time.monotonic()
         follow(began + (fault + 1) * period_s)
         pauses.append(next((each - killed for each in times if each > killed + 1.1), period_s))
@@ -94,11 +97,12 @@ def main() -> None:
     parser.add_argument("program", type=os.path.abspath)
     parser.add_argument("--faults", type=int, default=10)
     parser.add_argument("--period", type=float, default=60, help="seconds between faults")
+    parser.add_argument("--trainers", nargs="+", choices=[*RECIPES, *TORCHRUN], default=[*RECIPES, *TORCHRUN])
     args = parser.parse_args()
     if "SLURM_LAB" not in os.environ:
         parser.error("run this under tests/cluster/slurm.sh, which also ends the trainers")
     os.chdir(Path(os.environ["SLURM_LAB"], "home"))
-    names, rows = [*RECIPES, *TORCHRUN], []
+    names, rows = args.trainers, []
     with ThreadPoolExecutor(len(names)) as pool:
         for name in names:
             rows.append(pool.submit(measure, name, args.program, args.faults, args.period))
