@@ -23,10 +23,10 @@ const std::string kPlain = "model: mlp\n", kAcross = kPlain + "preset: across_si
 
 TEST(Preset, is_below_its_own_file_or_command_line_and_above_earlier_ones) {
   EXPECT_EQ(choice(parsed(kPlain)), "bulk 0 none");
-  EXPECT_EQ(choice(parsed(kAcross)), "diloco 8 int4");
-  EXPECT_EQ(choice(parsed(kAcross + "compress: int8\n")), "diloco 8 int8");
-  EXPECT_EQ(choice(parsed(kPlain + "compress: int8\n", {"preset=across_sites"})), "diloco 8 int4");
-  EXPECT_EQ(choice(parsed(kPlain, {"sync.period=3", "preset=across_sites"})), "diloco 3 int4");
+  EXPECT_EQ(choice(parsed(kAcross)), "hybrid 8 int4");
+  EXPECT_EQ(choice(parsed(kAcross + "compress: int8\n")), "hybrid 8 int8");
+  EXPECT_EQ(choice(parsed(kPlain + "compress: int8\n", {"preset=across_sites"})), "hybrid 8 int4");
+  EXPECT_EQ(choice(parsed(kPlain, {"sync.period=3", "preset=across_sites"})), "hybrid 3 int4");
   EXPECT_EQ(choice(parsed(kPlain).with({"preset=slow_network"})), "bulk 0 int4");
   expect_error(Fault::config, {"across_site"}, [] { parsed(kPlain, {"preset=across_site"}); });
 }
@@ -42,7 +42,7 @@ TEST(Preset, another_one_leaves_nothing_of_it_also_in_a_saved_config) {
 
 TEST(Preset, a_saved_config_keeps_its_values_and_can_be_edited) {
   const std::string saved = parsed(kAcross, {"sync.period=3"}).resolved();
-  EXPECT_EQ(choice(parsed(saved, {"preset=across_sites"})), "diloco 3 int4");
+  EXPECT_EQ(choice(parsed(saved, {"preset=across_sites"})), "hybrid 3 int4");
   EXPECT_NE(preset_text(parsed(saved)).find("sync.period=3 (instead of 8)"), std::string::npos);
 
   std::string edited = parsed(kPlain).resolved();

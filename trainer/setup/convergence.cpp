@@ -20,7 +20,7 @@ struct SlowRule {
 constexpr std::string_view kForStaleGradients =
     "lower rate.peak, because stale gradients are less stable with momentum or Adam; or set "
     "preset=slow_network instead";
-constexpr std::string_view kForAveraging = "set preset=across_sites instead, or change sync.name to bulk";
+constexpr std::string_view kForAveraging = "set preset=slow_network or preset=across_sites instead";
 
 constexpr std::array kSlowRules{
     SlowRule{"delayed", 0, kForStaleGradients},
@@ -29,7 +29,7 @@ constexpr std::array kSlowRules{
     SlowRule{"slowmo", 12, kForAveraging},
     SlowRule{"gossip", 1, kForAveraging},
     SlowRule{"easgd", 10, kForAveraging},
-    SlowRule{"diloco", 16, "lower sync.period and sync.diloco.momentum, as preset=across_sites does"},
+    SlowRule{"diloco", 4, "lower sync.period, or set preset=across_sites instead"},
 };
 
 }  // namespace
@@ -38,7 +38,8 @@ std::string convergence_warning(const SyncOptions& sync) {
   const auto* const rule = std::ranges::find(kSlowRules, sync.name, &SlowRule::name);
   if (rule == kSlowRules.end() || sync.traits.bulk() || sync.period < rule->period) return "";
   return fmt::format(
-      "warning: with sync.name '{}', a small language model ended more than 0.05 nats behind 'bulk' "
+      "warning: with sync.name '{}', a small language model with AdamW ended more than 0.05 nats behind "
+      "'bulk' "
       "(docs/benchmarks/communication.md#synchronisation-rules). If this run learns too slowly, {}",
       sync.name, rule->remedy);
 }

@@ -3,7 +3,8 @@
 namespace lockstep::trainer {
 
 // Configs name these, so a released preset must keep its values. Samples of the compression error are
-// uncompressed all-reduces, which a slow link cannot afford.
+// uncompressed all-reduces, which a slow link cannot afford. across_sites is DiLoCo with one replica per site
+// (sync.hybrid.groups): with one per rank, every period and outer optimizer that was tried fell behind.
 KindSchema preset_kind() {
   return {"preset",
           "none",
@@ -11,7 +12,7 @@ KindSchema preset_kind() {
            {"fast_network", "{sync: {name: bulk, period: 0}, compress: none}", {}},
            {"slow_network", "{sync: {name: bulk, period: 0}, compress: {name: int4, sample_every: 0}}", {}},
            {"across_sites",
-            "{sync: {name: diloco, period: 8, diloco: {rate: 1.5, momentum: 0.3}}, "
+            "{sync: {name: hybrid, period: 8, hybrid: {staleness: 0, rate: 0.7, momentum: 0.6}}, "
             "compress: {name: int4, sample_every: 0}}",
             {}}}};
 }
