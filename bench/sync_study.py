@@ -1,4 +1,4 @@
-"""What time_to_target.py and slow_rank.py share: the training task, cached runs, tuning and the time-to-target table.
+"""For slow_rank.py: the training task, cached runs, tuning and the time-to-target table.
 
 The model is tiny and ranks sleep to emulate computation, so four ranks need no cores of their own.
 """
@@ -15,7 +15,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any, Optional
 
 from trainings import lines_of, sets, share_cores
@@ -96,14 +96,14 @@ class Study:
         self.cache = json.loads(self.file.read_text()) if self.file.exists() else {}
         self.failures = 0
 
-    def run(self, part: str, row: str, settings: list[str], link: Sequence[str] = ()) -> Optional[Run]:
-        """None if the run failed, or is neither selected nor cached. `link` holds options of slow_link.sh."""
-        key = " ".join([*link, *TASK, *settings])
+    def run(self, part: str, row: str, settings: list[str]) -> Optional[Run]:
+        """None if the run failed, or is neither selected nor cached."""
+        key = " ".join([*TASK, *settings])
         selected = self.options.part in (None, part) and re.search(self.options.rows, row.replace("`", ""))
         if selected and (self.options.again or key not in self.cache):
             directory = self.folder / f"{part}-{hashlib.sha256(key.encode()).hexdigest()[:10]}"
             began = time.monotonic()
-            code = self.train(directory, TASK + settings, link)
+            code = self.train(directory, TASK + settings)
             if code in (0, DIVERGED):
                 self.cache[key] = dataclasses.asdict(read_run(directory))
             else:
@@ -114,11 +114,10 @@ class Study:
             print(f"{row}: exit code {code} after {time.monotonic() - began:.1f} s, {directory}.log", file=sys.stderr)
         return Run(**self.cache[key]) if key in self.cache else None
 
-    def train(self, directory: pathlib.Path, settings: list[str], link: Sequence[str]) -> int:
+    def train(self, directory: pathlib.Path, settings: list[str]) -> int:
         """Returns the exit code."""
         shutil.rmtree(directory, ignore_errors=True)
-        command = [str(ROOT / "tests/cluster/slow_link.sh"), *link, "--"] if link else []
-        command += ["timeout", "--foreground", "--kill-after=10", str(TIMEOUT_S)]
+        command = ["timeout", "--foreground", "--kill-after=10", str(TIMEOUT_S)]
         command += ["mpirun", "-n", str(RANKS), "--bind-to", "none", str(self.options.program.resolve()), "train"]
         command += [str(ROOT / "configs/fashion_mlp.yaml"), "--run-dir", str(directory)]
         command += sets([f"data.files={self.options.data.resolve()}", *settings])
@@ -131,7 +130,7 @@ class Study:
         scores = [(run.at_target("step"), -run.accuracy(), rate) for rate, run in runs.items() if run]
         return min(scores)[-1] if len(scores) == len(self.options.rates) else None
 
-    def time_to_target(self, rows: dict[str, list[str]], timing: list[str], link: Sequence[str] = ()) -> None:
+    def time_to_target(self, rows: dict[str, list[str]], timing: list[str]) -> None:
         """Tunes and measures each row, and prints the table. Tuning omits `timing` where it cannot affect updates."""
         rates = {}
         for row, settings in rows.items():
@@ -143,7 +142,7 @@ class Study:
         runs: dict[str, list[Run]] = {}
         for seed in range(1, self.options.seeds + 1):  # rows alternate, so that drift affects all alike
             for row, rate in rates.items():
-                if run := self.run("target", row, rows[row] + timing + until_target(rate, seed), link):
+                if run := self.run("target", row, rows[row] + timing + until_target(rate, seed)):
                     runs.setdefault(row, []).append(run)
         order = sorted(runs, key=lambda row: statistics.median(run.at_target("elapsed_s") for run in runs[row]))
         print_table(

@@ -54,7 +54,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rows", default="", metavar="REGEX", help="run only these rows; others come from the cache")
     parser.add_argument("--steps", type=int, default=1000)
     parser.add_argument("--seeds", type=int, default=2)
-    parser.add_argument("--mbit", default="100", help="bandwidth of each host's link in Mbit/s")
+    parser.add_argument("--mbit", default="100", help="bandwidth between the two hosts in Mbit/s")
     parser.add_argument("data", type=pathlib.Path, help="Tiny Shakespeare as Lockstep imports it")
     return parser.parse_args()
 
@@ -67,7 +67,7 @@ def main() -> None:
         selected = options.part in (None, part) and re.search(options.rows, row.label)
         return Runs(paths[0], paths[1], paths[2], cached_only=not selected)
 
-    link = ["--hosts", str(RANKS), "--mbit", options.mbit]
+    link = ["--hosts", "2", "--ranks-per-host", str(RANKS // 2), "--mbit", options.mbit]
     points: list[Point] = []
     print("| setting | validation loss | behind `bulk` | bytes, `bulk` / setting | step (ms) |\n|---|---|---|---|---|")
     for row in ROWS:
