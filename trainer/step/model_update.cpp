@@ -145,7 +145,8 @@ void ModelUpdate::all_gather(FlatSpan array, Stream& communication) {
 
 bool ModelUpdate::between(std::chrono::milliseconds patience,
                           const std::function<void(std::int64_t done)>& look) {
-  if (!updating_.try_acquire_for(patience)) return false;
+  // Nothing pauses the updates of a GPU, so a copy would mix steps.
+  if (site_.replica.device() != Device{} || !updating_.try_acquire_for(patience)) return false;
   const std::int64_t done = applied().steps;
   try {
     if (done > 0) look(done);
