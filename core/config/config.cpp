@@ -33,7 +33,7 @@ std::string with_line_feeds(std::string text) {
 
 /// Origins that a comment can state.
 bool is_kept_origin(const std::string& comment) {
-  return comment == kDefaultOrigin || comment == kAutomaticOrigin || comment == kPresetOrigin;
+  return comment == kDefaultOrigin || comment == kAutomaticOrigin || is_preset_origin(comment);
 }
 
 /// The given values of one section, by their keys within it.
@@ -82,7 +82,6 @@ void apply_file(const std::vector<YamlLeaf>& leaves, const KnownKeys& known, Giv
 }
 
 void apply_overrides(const std::vector<std::string>& overrides, const KnownKeys& known, GivenMap& given) {
-  apply_preset_among(overrides, known, given);
   for (const std::string& assignment : overrides) {
     const std::size_t mark = assignment.rfind(" # ");
     const std::string comment = mark == std::string::npos ? "" : assignment.substr(mark + 3);
@@ -90,8 +89,11 @@ void apply_overrides(const std::vector<std::string>& overrides, const KnownKeys&
       if (apply_entry(leaf, known, given)) continue;
       const std::string key = known.key_of(leaf);
       if (key.empty()) continue;
+      // Naming the same preset again, as a job script does at resume, must not undo the run's other settings.
+      const bool other_preset = key == kPresetKey && given[key].value != to_text(leaf.value);
       given[key] = {to_text(leaf.value), is_kept_origin(comment) ? comment : leaf.origin};
       known.check(key, given[key]);
+      if (other_preset) expand_preset(known, true, given);
     }
   }
 }
@@ -146,12 +148,12 @@ Config Config::parse(const std::string& yaml, const std::string& origin,
   config.schema_ = std::move(schema);
   const KnownKeys known(config.schema_);
   apply_file(yaml_leaves(yaml, origin), known, config.given_);
-  complete_from_preset(known, config.given_);
+  expand_preset(known, false, config.given_);
   apply_overrides(overrides, known, config.given_);
   config.require_all(origin);
   for (const auto& [key, given] : config.given_) {
     const KnownKey& meaning = known.at(key);
-    if (meaning.row == nullptr || given.origin == kDefaultOrigin || given.origin == kPresetOrigin) continue;
+    if (meaning.row == nullptr || given.origin == kDefaultOrigin || is_preset_origin(given.origin)) continue;
     const std::string selected = config.part_name(meaning.kind->kind);
     if (selected == meaning.row->name) continue;
     config.notes_.push_back(given.origin + ": '" + key + "' has no effect: the " + meaning.kind->kind +

@@ -69,11 +69,12 @@ std::string Config::resolved() const {
 std::vector<std::string> overrides_between(const std::string& from, const std::string& to) {
   std::map<std::string, std::string> before;
   for (const YamlLeaf& leaf : yaml_leaves(from, "the config")) before[leaf.path] = to_text(leaf.value);
-  const std::vector<YamlLeaf> leaves = yaml_leaves(to, "the config");
-  // Another preset would replace values that the two configs have in common.
-  const auto preset = std::ranges::find(leaves, kPresetKey, &YamlLeaf::path);
-  const bool other_preset = preset != leaves.end() && preset->comment != kDefaultOrigin &&
-                            before[preset->path] != to_text(preset->value);
+  std::vector<YamlLeaf> leaves = yaml_leaves(to, "the config");
+  // Another preset replaces values, so it comes first, and those that the configs have in common follow too.
+  std::ranges::stable_partition(leaves, [](const YamlLeaf& leaf) { return leaf.path == kPresetKey; });
+  const bool other_preset = !leaves.empty() && leaves[0].path == kPresetKey &&
+                            leaves[0].comment != kDefaultOrigin &&
+                            before[kPresetKey] != to_text(leaves[0].value);
   std::vector<std::string> overrides;
   for (const YamlLeaf& leaf : leaves) {
     const std::string value = to_text(leaf.value);

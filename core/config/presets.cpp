@@ -8,13 +8,16 @@
 namespace lockstep {
 namespace {
 
-/// `name` is YAML text that has been checked.
+constexpr const char* kPresetOrigin = "from preset ";
+
+/// `name` has been checked.
 GivenMap preset_values(const KnownKeys& known, const std::string& name) {
   const std::vector<RowSchema>& rows = known.at(kPresetKey).kind->rows;
-  const auto row = std::ranges::find(rows, read_text(name).value_or(""), &RowSchema::name);
+  const auto row = std::ranges::find(rows, name, &RowSchema::name);
+  const std::string origin = kPresetOrigin + name;
   GivenMap values;
-  for (const YamlLeaf& leaf : yaml_leaves(std::string(row->summary), kPresetOrigin))
-    values[known.key_of(leaf)] = {to_text(leaf.value), kPresetOrigin};
+  for (const YamlLeaf& leaf : yaml_leaves(std::string(row->summary), origin))
+    values[known.key_of(leaf)] = {to_text(leaf.value), origin};
   return values;
 }
 
@@ -26,29 +29,19 @@ bool is_unedited_default(const KnownKey& key, const Given& given) {
 
 }  // namespace
 
-void complete_from_preset(const KnownKeys& known, GivenMap& given) {
+bool is_preset_origin(const std::string& origin) { return origin.starts_with(kPresetOrigin); }
+
+void expand_preset(const KnownKeys& known, bool overrides, GivenMap& given) {
   const auto chosen = given.find(kPresetKey);
   if (chosen == given.end()) return;
-  for (const auto& [key, value] : preset_values(known, chosen->second.value)) {
+  const std::string name = read_text(chosen->second.value).value_or("");
+  std::erase_if(given, [&](const auto& entry) {
+    return is_preset_origin(entry.second.origin) && entry.second.origin != kPresetOrigin + name;
+  });
+  for (const auto& [key, value] : preset_values(known, name)) {
     const auto [place, inserted] = given.emplace(key, value);
-    if (!inserted && is_unedited_default(known.at(key), place->second)) place->second = value;
+    if (!inserted && (overrides || is_unedited_default(known.at(key), place->second))) place->second = value;
   }
-}
-
-void apply_preset_among(const std::vector<std::string>& overrides, const KnownKeys& known, GivenMap& given) {
-  std::string name;
-  for (const std::string& assignment : overrides) {
-    for (const YamlLeaf& leaf : override_leaves(assignment)) {
-      if (!known.mapping_of(leaf).empty() || known.key_of(leaf) != kPresetKey) continue;
-      name = to_text(leaf.value);
-      known.check(kPresetKey, {name, leaf.origin});
-    }
-  }
-  // Naming the same preset again, as a job script does at resume, must not undo the run's other settings.
-  const auto before = given.find(kPresetKey);
-  if (name.empty() || (before != given.end() && read_text(before->second.value) == read_text(name))) return;
-  std::erase_if(given, [](const auto& entry) { return entry.second.origin == kPresetOrigin; });
-  for (const auto& [key, value] : preset_values(known, name)) given[key] = value;
 }
 
 std::string preset_text(const Config& config) {

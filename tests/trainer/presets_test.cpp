@@ -21,12 +21,13 @@ std::string choice(const Config& config) {
 
 const std::string kPlain = "model: mlp\n", kAcross = kPlain + "preset: across_sites\n";
 
-TEST(Preset, is_below_its_own_file_or_command_line_and_above_earlier_ones) {
+TEST(Preset, yields_to_its_own_file_and_to_later_overrides) {
   EXPECT_EQ(choice(parsed(kPlain)), "bulk 0 none");
   EXPECT_EQ(choice(parsed(kAcross)), "hybrid 8 int4");
   EXPECT_EQ(choice(parsed(kAcross + "compress: int8\n")), "hybrid 8 int8");
   EXPECT_EQ(choice(parsed(kPlain + "compress: int8\n", {"preset=across_sites"})), "hybrid 8 int4");
-  EXPECT_EQ(choice(parsed(kPlain, {"sync.period=3", "preset=across_sites"})), "hybrid 3 int4");
+  EXPECT_EQ(choice(parsed(kPlain, {"preset=across_sites", "sync.period=3"})), "hybrid 3 int4");
+  EXPECT_EQ(choice(parsed(kPlain, {"sync.period=3", "preset=across_sites"})), "hybrid 8 int4");
   EXPECT_EQ(choice(parsed(kPlain).with({"preset=slow_network"})), "bulk 0 int4");
   expect_error(Fault::config, {"across_site"}, [] { parsed(kPlain, {"preset=across_site"}); });
 }
@@ -45,10 +46,12 @@ TEST(Preset, a_saved_config_keeps_its_values_and_can_be_edited) {
   EXPECT_EQ(choice(parsed(saved, {"preset=across_sites"})), "hybrid 3 int4");
   EXPECT_NE(preset_text(parsed(saved)).find("sync.period=3 (instead of 8)"), std::string::npos);
 
-  std::string edited = parsed(kPlain).resolved();
-  const std::string before = "preset:\n  name: none";
-  edited.replace(edited.find(before), before.size(), "preset:\n  name: across_sites");
-  EXPECT_EQ(parsed(edited).fingerprint(), parsed(kAcross).fingerprint());
+  for (const std::string other : {"none", "slow_network"}) {
+    std::string edited = parsed(kPlain, {"preset=" + other}).resolved();
+    const std::string before = "preset:\n  name: " + other;
+    edited.replace(edited.find(before), before.size(), "preset:\n  name: across_sites");
+    EXPECT_EQ(parsed(edited).fingerprint(), parsed(kAcross).fingerprint()) << other;
+  }
 }
 
 TEST(Preset, overrides_between_configs_restore_what_it_would_replace) {
