@@ -156,6 +156,9 @@ class BoxColumnFinder {
 
   /// Whether nine of ten filled rows are boxes, which one-hot labels never are.
   [[nodiscard]] bool holds_boxes(std::size_t first, BoxForm form) const {
+    // A header that by_header() has not recognised belongs to another kind of table.
+    const BoxRow& top = rows_.front();
+    if (top.size() > first && !top[first].empty() && !annotation_number(top[first])) return false;
     std::size_t filled = 0, valid = 0;
     for (const BoxRow& row : rows_) {
       if (row.size() < first + 4 || row[first].empty()) continue;

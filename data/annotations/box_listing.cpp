@@ -146,7 +146,6 @@ class BoxLister {
         ++matched;
       }
     }
-    result_.sparse = 2 * matched < index_.size();
     result_.origin = fmt::format("{} image(s) have {} annotations{}", matched, found_.format,
                                  files.empty() ? "" : " in " + abbreviated_list(files));
     note_images(missing, "have annotations, but do not exist");

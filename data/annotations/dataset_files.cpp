@@ -125,6 +125,12 @@ std::vector<std::size_t> images_of_source(const SplitSource& source, const Image
   return found;
 }
 
+/// labelImg writes a classes.txt into each directory. One further up may belong to another dataset.
+bool is_counterpart(const std::filesystem::path& path, const std::filesystem::path& of) {
+  return !is_yaml_file(path.string()) && path.filename() == of.filename() &&
+         std::distance(path.begin(), path.end()) == std::distance(of.begin(), of.end());
+}
+
 }  // namespace
 
 bool may_name_classes(const std::string& path) {
@@ -134,11 +140,19 @@ bool may_name_classes(const std::string& path) {
 }
 
 ClassFile read_class_file(const std::vector<std::string>& files) {
+  ClassFile first;
   for (const std::string& path : files) {
+    if (!first.names.empty() && !is_counterpart(path, first.path)) continue;
     ClassFile file = is_yaml_file(path) ? yaml_classes(path) : listed_classes(path);
-    if (!file.names.empty()) return file;
+    const auto [own, other] = std::ranges::mismatch(file.names, first.names);
+    if (own != file.names.end() && other != first.names.end())
+      throw Error(Fault::data,
+                  fmt::format("class {} is '{}' in '{}', but '{}' in '{}'", own - file.names.begin(),
+                              excerpt(*other), first.path, excerpt(*own), path),
+                  "number the classes alike in all label files, or pass the right list as --labels");
+    if (file.names.size() > first.names.size()) first = std::move(file);
   }
-  return {};
+  return first;
 }
 
 std::vector<SplitKind> read_split_lists(const std::vector<std::string>& files, const ImageIndex& images,

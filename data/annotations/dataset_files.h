@@ -17,7 +17,8 @@ struct ClassFile {
 
 /// Whether the name of a file suggests class names: *.yaml, *.names, classes.txt, ...
 [[nodiscard]] bool may_name_classes(const std::string& path);
-/// The first of `files` that names classes. Throws Fault::data if it is malformed.
+/// The first of `files` that names classes. Throws Fault::data if it is malformed, or if its counterparts in
+/// other directories contradict it.
 [[nodiscard]] ClassFile read_class_file(const std::vector<std::string>& files);
 
 /// The split of each image according to the YAML files and lists among `files`; `none` if they state none.

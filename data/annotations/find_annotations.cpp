@@ -87,11 +87,16 @@ void choose_annotation_format(const AnnotationSearch& search, FoundAnnotations& 
   }
 }
 
-/// LabelMe, KITTI and other formats that have a file per image.
+/// LabelMe, KITTI and other formats that have a file per image, and CVAT's own format.
 void note_unknown_annotations(const AnnotationSearch& search, std::vector<std::string>& notes) {
   std::vector<std::string> files;
-  for (const std::filesystem::path path : search.files)
+  for (const std::filesystem::path path : search.files) {
     if (search.images.has_name(path.stem().string())) files.push_back(path.string());
+    if (path.filename() == "annotations.xml")
+      notes.push_back(
+          fmt::format("'{}' is not read: if it has CVAT's boxes, export them as COCO, YOLO or Pascal VOC",
+                      path.string()));
+  }
   if (2 * files.size() > search.images.size())
     notes.push_back(fmt::format(
         "{} files have the names of images, but no boxes in a known format (COCO, YOLO, Pascal VOC, CSV): {}",

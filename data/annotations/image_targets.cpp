@@ -10,6 +10,7 @@
 
 #include "core/error.h"
 #include "data/image/image_tree.h"
+#include "data/image/split_folders.h"
 
 namespace lockstep::data {
 namespace {
@@ -31,6 +32,11 @@ std::optional<ImageListing> try_list_classes(const Options& settings) {
     // Most detection sets have no class directories.
   }
   return {};
+}
+
+/// "images", or CVAT's "obj_train_data".
+bool is_layout_directory(const std::string& name) {
+  return names_a_kind_of_file(name) || (name.starts_with("obj_") && name.ends_with("_data"));
 }
 
 /// Classification sets such as GTSRB and Stanford Cars have one box per image, of the class of the image. If
@@ -75,17 +81,19 @@ ImageTargets only_boxes(BoxListing boxes, const char* remark) {
 ImageTargets boxes_or_classes(BoxListing boxes, const Options& settings) {
   const bool single =
       std::ranges::all_of(boxes.images, [](const auto& each) { return each.boxes.size() <= 1; });
-  const bool few = settings.text("labels").empty() && boxes.sparse;
-  auto classes = single || few ? try_list_classes(settings) : std::nullopt;
-  if (classes && attach_single_boxes(*classes, boxes)) {
+  const bool detected = settings.text("labels").empty();
+  auto classes = single || detected ? try_list_classes(settings) : std::nullopt;
+  if (classes && single && attach_single_boxes(*classes, boxes)) {
     classes->notes.push_back(
         boxes.origin + ", with one box each: both labels and boxes are stored; --task selects one of them");
     classes->notes.insert(classes->notes.end(), boxes.listing.notes.begin(), boxes.listing.notes.end());
     return {*std::move(classes), std::move(boxes), true};
   }
-  if (classes && few) {
-    classes->notes.push_back("only " + boxes.origin +
-                             ", so the boxes are ignored; --task boxes imports them");
+  // Class directories are the user's statement, whereas these boxes were only found next to them.
+  if (classes && detected && std::ranges::none_of(classes->class_names, is_layout_directory)) {
+    classes->notes.push_back(boxes.origin +
+                             ", but the directories name classes, so the boxes are ignored; --task boxes "
+                             "imports them");
     return {*std::move(classes)};
   }
   return only_boxes(std::move(boxes), "; --task classes ignores the boxes");

@@ -252,7 +252,16 @@ TEST_F(BoxImport, classification_sets_keep_their_labels) {
   const std::string one = "file,x1,y1,x2,y2,class\na,1,1,5,5,0\nb,1,1,5,5,0\nc,1,1,5,5,1\n";
   EXPECT_EQ(tensors_with({{"gt.csv", one}}), "boxes image label");
   EXPECT_EQ(fact("class_names"), "cat\ndog");
-  EXPECT_EQ(tensors_with({{"gt.csv", one + "c,2,2,6,6,0\n"}}), "boxes image");
+  EXPECT_EQ(tensors_with({{"gt.csv", one + "c,2,2,6,6,0\n"}}), "image label");
+  expect_notes({"--task boxes"});
+  EXPECT_EQ(tensors_with({{"gt.csv", one + "c,2,2,6,6,0\n"}}, {{"task", "boxes"}}), "boxes image");
+  EXPECT_EQ(tensors_with({{"annotations.xml", "<annotations></annotations>"}}), "image label");
+  expect_notes({"CVAT"});
+  const std::string row = "0 0.5 0.5 0.2 0.2";
+  put(with(images,
+           {{"cat/a.txt", row}, {"dog/c.txt", row}, {"cat/classes.txt", "cat"}, {"dog/classes.txt", "dog"}}));
+  EXPECT_NE(std::string(refused("images", settings({{"task", "boxes"}})).what()).find("class 0 is 'cat'"),
+            std::string::npos);
   EXPECT_EQ(tensors_with({{"gt.csv", one}}, {{"task", "classes"}}), "image label");
   EXPECT_EQ(tensors_with({{"cat/a.txt", "0 0.5 0.5 0.2 0.2"}}), "image label");
   expect_notes({"--task boxes"});
