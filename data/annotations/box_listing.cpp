@@ -146,6 +146,8 @@ class BoxLister {
         ++matched;
       }
     }
+    result_.yolo_tree = found_.format == kYoloFormat && matched > 0 &&
+                        ("/" + found_.sets[0].images[0].name).find("/labels/") != std::string::npos;
     result_.origin = fmt::format("{} image(s) have {} annotations{}", matched, found_.format,
                                  files.empty() ? "" : " in " + abbreviated_list(files));
     note_images(missing, "have annotations, but do not exist");

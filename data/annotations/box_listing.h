@@ -23,7 +23,8 @@ struct BoxListing {
   bool relative = false;  ///< the coordinates are fractions of the image size; otherwise maxima are exclusive
   /// By split, the class of each category id in its annotations. Empty if they have no ids.
   std::map<std::string, std::map<std::string, std::int32_t>> category_ids;
-  std::string origin;  ///< "20 images have YOLO annotations"
+  std::string origin;      ///< "20 images have YOLO annotations"
+  bool yolo_tree = false;  ///< YOLO files in a directory "labels", which only detection sets have
 };
 
 /// `settings` are those of the image importer. Nothing if there are no boxes; `notes` then reports files that

@@ -90,7 +90,8 @@ ImageTargets boxes_or_classes(BoxListing boxes, const Options& settings) {
     return {*std::move(classes), std::move(boxes), true};
   }
   // Class directories are the user's statement, whereas these boxes were only found next to them.
-  if (classes && detected && std::ranges::none_of(classes->class_names, is_layout_directory)) {
+  if (classes && detected && !boxes.yolo_tree &&
+      std::ranges::none_of(classes->class_names, is_layout_directory)) {
     classes->notes.push_back(boxes.origin +
                              ", but the directories name classes, so the boxes are ignored; --task boxes "
                              "imports them");

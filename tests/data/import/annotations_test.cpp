@@ -257,6 +257,7 @@ TEST_F(BoxImport, classification_sets_keep_their_labels) {
   EXPECT_EQ(tensors_with({{"gt.csv", one + "c,2,2,6,6,0\n"}}, {{"task", "boxes"}}), "boxes image");
   EXPECT_EQ(tensors_with({{"annotations.xml", "<annotations></annotations>"}}), "image label");
   expect_notes({"CVAT"});
+  std::filesystem::remove(output());
   const std::string row = "0 0.5 0.5 0.2 0.2";
   put(with(images,
            {{"cat/a.txt", row}, {"dog/c.txt", row}, {"cat/classes.txt", "cat"}, {"dog/classes.txt", "dog"}}));
