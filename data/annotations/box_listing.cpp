@@ -142,12 +142,12 @@ class BoxLister {
           continue;
         }
         for (AnnotatedBox& box : image.boxes) box.category = class_of(set, box.category);
+        if (found_.format == kYoloFormat && ("/" + image.name).find("/labels/") != std::string::npos)
+          result_.yolo_tree = true;
         entries_[*image.image] = {&set, std::exchange(image, {.name = "", .image = image.image})};
         ++matched;
       }
     }
-    result_.yolo_tree = found_.format == kYoloFormat && matched > 0 &&
-                        ("/" + found_.sets[0].images[0].name).find("/labels/") != std::string::npos;
     result_.origin = fmt::format("{} image(s) have {} annotations{}", matched, found_.format,
                                  files.empty() ? "" : " in " + abbreviated_list(files));
     note_images(missing, "have annotations, but do not exist");
