@@ -19,7 +19,7 @@ constexpr std::size_t kMostColumns = 1000;
 constexpr std::size_t kLikeliestTold = 10;
 
 /// Returns `form`, if one line can hold a prediction.
-const PredictionSpec& fitting_a_line(const PredictionSpec& form, const std::string& path) {
+PredictionSpec fitting_a_line(const PredictionSpec& form, const std::string& path) {
   if (form.single() || (form.classes.empty() && form.shape.rank() == 1 &&
                         form.shape.count() <= static_cast<std::int64_t>(kMostColumns)))
     return form;
