@@ -30,17 +30,23 @@ constexpr std::array kSlowRules{
     SlowRule{"gossip", 1, kForAveraging},
     SlowRule{"easgd", 10, kForAveraging},
     SlowRule{"diloco", 4, "lower sync.period, or set preset=across_sites instead"},
+    SlowRule{"hybrid", 1, "set preset=across_sites instead, whose updates are not stale"},
 };
+
+/// Of the forms of `hybrid`, only the synchronous one with stale updates fell behind.
+bool keeps_up(const SyncOptions& sync) {
+  return sync.traits.bulk() ||
+         (sync.name == "hybrid" && (sync.traits.asynchronous || sync.settings.integer("staleness") == 0));
+}
 
 }  // namespace
 
 std::string convergence_warning(const SyncOptions& sync) {
   const auto* const rule = std::ranges::find(kSlowRules, sync.name, &SlowRule::name);
-  if (rule == kSlowRules.end() || sync.traits.bulk() || sync.period < rule->period) return "";
+  if (rule == kSlowRules.end() || keeps_up(sync) || sync.period < rule->period) return "";
   return fmt::format(
       "warning: with sync.name '{}', a small language model with AdamW ended more than 0.05 nats behind "
-      "'bulk' "
-      "(docs/benchmarks/communication.md#synchronisation-rules). If this run learns too slowly, {}",
+      "'bulk' (docs/benchmarks/communication.md#synchronisation-rules). If this run learns too slowly, {}",
       sync.name, rule->remedy);
 }
 
