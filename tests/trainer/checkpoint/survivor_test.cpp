@@ -6,8 +6,10 @@
 #include <cmath>
 #include <filesystem>
 #include <fstream>
+#include <latch>
 #include <map>
 #include <regex>
+#include <utility>
 
 #include "comm/compress/compressor.h"
 #include "tests/trainer/checkpoint/outage.h"
@@ -123,10 +125,15 @@ class Survivor : public testing::TestWithParam<Case> {
     fs::create_directory_symlink(run, link);
     if (killed) outage.before_failing = [link] { fs::remove(link); };
     std::vector<std::int64_t> done(static_cast<std::size_t>(GetParam().ranks));
+    // Under a local rule, a replica can be a period behind, and would have nothing to save before its first step.
+    std::latch started(GetParam().ranks);
+    const bool asynchronous = GetParam().has("asynchronous");
     Recorded record;
     record.on_step = [&](int rank, std::int64_t step) {
-      done[static_cast<std::size_t>(rank)] = step;
-      if (step >= 2 && (rank == outage.rank || GetParam().has("asynchronous"))) outage.counting = true;
+      if (std::exchange(done[static_cast<std::size_t>(rank)], step) == 0) started.count_down();
+      if (step < 2 || (rank != outage.rank && !asynchronous)) return;
+      if (!asynchronous) started.wait();
+      outage.counting = true;
     };
     try {
       comm::run_ranks_as_threads(GetParam().ranks, [&](comm::World& threads) {
@@ -135,7 +142,6 @@ class Survivor : public testing::TestWithParam<Case> {
         const bool fails = world.rank() == outage.rank;
         static_cast<void>(train(config, world, log,
                                 {.run_directory = fails ? link : run,
-
                                  .failure = {.hand_over = [] {}}}));
       });
     } catch (const Error& error) {
