@@ -125,7 +125,8 @@ class Survivor : public testing::TestWithParam<Case> {
     fs::create_directory_symlink(run, link);
     if (killed) outage.before_failing = [link] { fs::remove(link); };
     std::vector<std::int64_t> done(static_cast<std::size_t>(GetParam().ranks));
-    // Under a local rule, a replica can be a period behind, and would have nothing to save before its first step.
+    // Under a local rule, a replica can be a period behind, and would have nothing to save before its first
+    // step.
     std::latch started(GetParam().ranks);
     const bool asynchronous = GetParam().has("asynchronous");
     Recorded record;
@@ -141,8 +142,7 @@ class Survivor : public testing::TestWithParam<Case> {
         RecordingLog log(record, world.rank());
         const bool fails = world.rank() == outage.rank;
         static_cast<void>(train(config, world, log,
-                                {.run_directory = fails ? link : run,
-                                 .failure = {.hand_over = [] {}}}));
+                                {.run_directory = fails ? link : run, .failure = {.hand_over = [] {}}}));
       });
     } catch (const Error& error) {
       EXPECT_GT(outage.transfers, outage.transfer) << error.what();
