@@ -9,6 +9,7 @@
 #include <numeric>
 #include <regex>
 
+#include "tests/models/needs_cpu_backend.h"
 #include "tests/trainer/custom/two_heads.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_runs.h"
@@ -128,6 +129,7 @@ TEST_F(AsyncGroups, a_replay_of_an_extended_run_has_its_compression_warm_up) {
 }
 
 TEST_F(AsyncGroups, a_replay_has_the_threads_of_the_original_unless_they_are_set) {
+  LOCKSTEP_NEEDS_CPU_BACKEND();
   run("run", 2, {"device=cpu", "device.cpu.threads=2", "train.steps=1"});
   EXPECT_EQ(replay_config({"device=cpu"}).part("device").integer("threads"), 2);
   EXPECT_EQ(replay_config({"device=cpu", "device.cpu.threads=3"}).part("device").integer("threads"), 3);
