@@ -22,7 +22,7 @@ from pathlib import Path
 
 from goodput import kill
 
-RANKS, STEPS, PERIOD = 3, 800, 16
+RANKS, PERIOD = 3, 16
 SETTINGS = {
     "`powersgd`": ["compress.name=powersgd"],
     "`topk`": ["compress.name=topk"],
@@ -34,7 +34,6 @@ SETTINGS = {
 RECIPE: dict[str, object] = {
     "data": {"files": ["weather.h5"]},
     "batch": {"global": 24},
-    "train": {"steps": STEPS},
     "optimizer": "adamw",
     "rate": {"peak": 0.003},
     "rate_shape": "cosine",
@@ -59,9 +58,9 @@ def logged_step(run: str) -> int:
     return max(map(int, re.findall(r"^step +(\d+)/", Path(f"{run}.log").read_text(), re.MULTILINE)), default=0)
 
 
-def final_loss(program: str, run: str, settings: list[str]) -> float:
+def final_loss(program: str, run: str, settings: list[str], steps: int) -> float:
     start(program, run, settings).wait()
-    if logged_step(run) != STEPS:
+    if logged_step(run) != steps:
         sys.exit(Path(f"{run}.log").read_text()[-3000:])
     return float(json.loads(Path(run, "summary.json").read_text())["eval"]["loss"])
 
@@ -77,16 +76,17 @@ def kill_after(program: str, run: str, settings: list[str], step: int, rank: int
     return max(logged_step(run) - saved, 0)
 
 
-def measure(program: str, name: str, kills: int) -> str:
+def measure(program: str, name: str, kills: int, steps: int) -> str:
     stem = re.sub(r"\W", "", name)
-    seeds = {seed: [*SETTINGS[name], f"run.seed={seed}"] for seed in (1, 2, 3)}
-    calm = sorted((final_loss(program, f"{stem}-{seed}", settings), seed) for seed, settings in seeds.items())
-    settings, draws, stretch = seeds[calm[1][1]], random.Random(name), STEPS * 9 // 10 // kills
+    seeds = {seed: [*SETTINGS[name], f"run.seed={seed}", f"train.steps={steps}"] for seed in (1, 2, 3)}
+    calm = sorted((final_loss(program, f"{stem}-{seed}", each, steps), seed) for seed, each in seeds.items())
+    settings, draws, stretch = seeds[calm[1][1]], random.Random(name), steps * 9 // 10 // kills
     lost = [
         kill_after(program, stem, settings, i * stretch + draws.randrange(1, stretch), i % RANKS) for i in range(kills)
     ]
     losses = ", ".join(f"{loss:.3f}" for loss, _ in calm)
-    return f"| {name} | {sum(lost) / kills:.1f}, {max(lost)} | {final_loss(program, stem, settings):.3f} | {losses} |"
+    disturbed = final_loss(program, stem, settings, steps)
+    return f"| {name} | {sum(lost) / kills:.1f}, {max(lost)} | {disturbed:.3f} | {losses} |"
 
 
 def main() -> None:
@@ -95,6 +95,7 @@ def main() -> None:
     parser.add_argument("--model", choices=["built-in", "pytorch"], default="built-in")
     parser.add_argument("--python", default=sys.executable, help="the interpreter of the PyTorch model")
     parser.add_argument("--kills", type=int, default=10)
+    parser.add_argument("--steps", type=int, default=800)
     parser.add_argument("--only", default="", help="measure the settings whose name contains this text")
     args = parser.parse_args()
     models = {
@@ -112,7 +113,7 @@ def main() -> None:
         )
         for name in SETTINGS:
             if args.only in name:
-                print(measure(args.program, name, args.kills), flush=True)
+                print(measure(args.program, name, args.kills, args.steps), flush=True)
 
 
 if __name__ == "__main__":
