@@ -134,9 +134,10 @@ def check_source_paths(tree: Tree) -> Iterator[str]:
 def check_pages(tree: Tree) -> Iterator[str]:
     if len(tree.pages) > MAX_PAGES:
         yield f"docs/ has {len(tree.pages)} pages, more than {MAX_PAGES}"
-    size = sum((tree.root / name).stat().st_size for name in tree.pages)
+    files = [tree.root / name for name in tree.paths if name.startswith("docs/")]
+    size = sum(path.stat().st_size for path in files if path.is_file())
     if size > MAX_BYTES:
-        yield f"docs/ has {size} bytes of Markdown, more than {MAX_BYTES}"
+        yield f"docs/ has {size} bytes, more than {MAX_BYTES}"
     linked = {path for _, path, _ in tree.links("README.md")}
     for name in tree.pages:
         if name not in linked:
@@ -184,7 +185,8 @@ MISTAKES = [
     ("CONTRIBUTING.md", "`./gone.sh --all`", "gone.sh does not exist"),
     ("docs/new.md", "# New", "README.md does not link to docs/new.md"),
     ("docs/architecture.md", "# Second", "has 2 H1 headings"),
-    ("docs/architecture.md", " " * MAX_BYTES, "bytes of Markdown"),
+    ("docs/architecture.md", " " * MAX_BYTES, "bytes, more than"),
+    ("docs/plot.png", " " * MAX_BYTES, "bytes, more than"),
 ]
 
 
