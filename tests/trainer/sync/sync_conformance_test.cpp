@@ -38,6 +38,11 @@ class EveryRule : public testing::TestWithParam<std::string> {
   ScratchDirectory scratch_;
 };
 
+// CTest runs each suite as one test with one timeout. A single suite would exceed it under a sanitizer.
+using EveryRuleResumed = EveryRule;
+using EveryRuleCompressed = EveryRule;
+using EveryRuleRecompressed = EveryRule;
+
 /// With these settings a rule is bulk-synchronous training. `gossip`, `easgd` and `adasum` have none.
 const std::map<std::string, Overrides> kNeutral{
     {"bulk", {}},
@@ -69,7 +74,7 @@ TEST_P(EveryRule, learns) {
   EXPECT_LT(late.loss, 0.5f * early.loss);
 }
 
-TEST_P(EveryRule, interrupted_and_resumed_equals_uninterrupted) {
+TEST_P(EveryRuleResumed, interrupted_and_resumed_equals_uninterrupted) {
   for (const char* optimizer : {"sgd", "adamw"}) {
     const Overrides overrides{"train.steps=26", "rate_shape.name=cosine", "train.ema=0.5",
                               std::string("optimizer.name=") + optimizer};
@@ -90,7 +95,7 @@ TEST_P(EveryRule, is_not_changed_by_evaluations_and_checkpoints) {
   EXPECT_EQ(hashes_of(busy), hashes_of(quiet));
 }
 
-TEST_P(EveryRule, goes_on_at_another_number_of_ranks_and_under_the_bulk_rule) {
+TEST_P(EveryRuleResumed, goes_on_at_another_number_of_ranks_and_under_the_bulk_rule) {
   EXPECT_EQ(run("/run", {}, 2, false, 2).exit_code, 75);
   EXPECT_EQ(run("/run", {"train.steps=11"}, 0, true, 4).exit_code, 0);
   EXPECT_EQ(run("/run", {"train.steps=14", "sync.name=bulk"}, 0, true, 3).exit_code, 0);
@@ -99,7 +104,7 @@ TEST_P(EveryRule, goes_on_at_another_number_of_ranks_and_under_the_bulk_rule) {
 
 /// Rules keep what they remember in one place of a checkpoint, some under the same names. Replicas are apart
 /// after the fifth step.
-TEST_P(EveryRule, goes_on_after_any_other_rule) {
+TEST_P(EveryRuleResumed, goes_on_after_any_other_rule) {
   for (const std::string other : {"delayed", "local_sgd", "adasum", "hybrid"}) {
     const std::string directory = "/after " + other;
     EXPECT_EQ(run(directory.c_str(), {"train.steps=5", "sync.name=" + other}).exit_code, 0);
@@ -109,7 +114,7 @@ TEST_P(EveryRule, goes_on_after_any_other_rule) {
 }
 
 /// Replicas are apart after the fifth step, also in the layer that nobody moves or averages from there on.
-TEST_P(EveryRule, goes_on_where_slots_are_frozen) {
+TEST_P(EveryRuleResumed, goes_on_where_slots_are_frozen) {
   EXPECT_EQ(run("/run", {"train.steps=5"}).exit_code, 0);
   const Outcome rest =
       run("/run", {"train.steps=9", "eval.every_steps=1", "optimizer.rates=[\"*1*=0\"]"}, 0, true);
@@ -205,7 +210,7 @@ float evaluated_loss(const Outcome& outcome) {
 }
 
 /// The first run stops within a period, and also evaluates, which must not change training.
-TEST_P(EveryRule, with_compression_learns_sends_less_and_resumes_exactly) {
+TEST_P(EveryRuleCompressed, with_compression_learns_sends_less_and_resumes_exactly) {
   const auto train = [&](const std::string& directory, const std::string& name, const Overrides& more) {
     return run((directory + name).c_str(), compressed(name, more), 0, true, 4);
   };
@@ -222,14 +227,14 @@ TEST_P(EveryRule, with_compression_learns_sends_less_and_resumes_exactly) {
 }
 
 /// At density 1 top-k loses nothing, so any difference comes from the state that compression adds.
-TEST_P(EveryRule, with_lossless_compression_equals_uncompressed_training) {
+TEST_P(EveryRuleCompressed, with_lossless_compression_equals_uncompressed_training) {
   const Overrides lossless = compressed("topk", {"compress.topk.density=1", "train.steps=10"});
   EXPECT_LT(distance(with(lossless), with(compressed("none", {"train.steps=10"})), 4), 1e-5);
 }
 
 /// If ranks disagreed on the base of their deltas after a resume, replicas would drift even without
 /// gradients.
-TEST_P(EveryRule, resumed_with_another_compressor_or_rank_count_comes_to_rest) {
+TEST_P(EveryRuleRecompressed, resumed_with_another_compressor_or_rank_count_comes_to_rest) {
   std::int64_t steps = 0;
   const auto train = [&](const char* name, int ranks, std::int64_t more, const char* rate) {
     steps += more;
@@ -256,7 +261,7 @@ TEST_P(EveryRule, resumed_with_another_compressor_or_rank_count_comes_to_rest) {
 }
 
 /// Sample 70 is in the fifth step of each epoch of six.
-TEST_P(EveryRule, with_compression_recovers_from_nan) {
+TEST_P(EveryRuleCompressed, with_compression_recovers_from_nan) {
   write_tiny_images(scratch_.path() + "/images.h5", 70);
   const Outcome outcome =
       run("/run", compressed("topk", {"data.shuffle=false", "train.on_nonfinite=skip", "train.steps=10"}));
@@ -270,8 +275,12 @@ std::vector<std::string> all_rules() {
   return names;
 }
 
-INSTANTIATE_TEST_SUITE_P(Table, EveryRule, testing::ValuesIn(all_rules()),
-                         [](const auto& row) { return row.param; });
+std::string rule_name(const testing::TestParamInfo<std::string>& row) { return row.param; }
+
+INSTANTIATE_TEST_SUITE_P(Table, EveryRule, testing::ValuesIn(all_rules()), rule_name);
+INSTANTIATE_TEST_SUITE_P(Table, EveryRuleResumed, testing::ValuesIn(all_rules()), rule_name);
+INSTANTIATE_TEST_SUITE_P(Table, EveryRuleCompressed, testing::ValuesIn(all_rules()), rule_name);
+INSTANTIATE_TEST_SUITE_P(Table, EveryRuleRecompressed, testing::ValuesIn(all_rules()), rule_name);
 
 }  // namespace
 }  // namespace lockstep::trainer::sync_conformance_test
