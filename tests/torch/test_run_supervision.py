@@ -68,6 +68,25 @@ def test_hang_report_names_the_absent_rank_and_each_line(scripts, backend):
     assert scripts.log.count("communication error") == 1 and ended(scripts) == ("failed", 4)
 
 
+def test_absent_rank_leaves_the_report_to_those_that_wait(scripts):
+    # Rank 1 reaches its deadline first, when the others have been blocked for more than half of theirs.
+    scripts.write(DDP_SCRIPT, "step()", "time.sleep(600 if rank == 1 else 2)", "dist.all_reduce(torch.ones(9))")
+    assert f"rank 1 on {HOST} did not arrive" in scripts.run("--set", "run.deadline_s=6", ranks=3, status=4)
+    assert not scripts.warnings()
+
+
+@BACKENDS
+def test_rank_that_waits_in_another_group_is_not_blamed(scripts, backend):
+    scripts.write(
+        DDP_SCRIPT,
+        "first, second = dist.new_group([0, 1]), dist.new_group([1, 2])",
+        "time.sleep([0, 1, 600][rank])",
+        "dist.all_reduce(torch.ones(9), group=second if rank == 1 else first)",
+    )
+    scripts.run("--cpu-backend", backend, "--set", "run.deadline_s=4", ranks=3, status=4)
+    assert re.findall(r"(ranks? [-\d, ]+) on \S+ did not arrive", scripts.log) == ["rank 2"]
+
+
 def test_rank_that_holds_the_gil_is_reported_with_its_stack(scripts):
     scripts.write(DDP_SCRIPT, "import ctypes", "time.sleep(1)", "if rank == 0: ctypes.PyDLL(None).sleep(60)", "step()")
     assert f"rank 0 on {HOST} did not answer" in scripts.run("--set", "run.deadline_s=4", ranks=2, status=4)
@@ -83,6 +102,12 @@ def test_long_work_without_a_waiting_rank_is_no_hang(scripts):
     scripts.write(DDP_SCRIPT, "step()", "if rank == 0: time.sleep(8)")
     scripts.run("--set", "run.deadline_s=4", ranks=2)
     assert not scripts.warnings() and ended(scripts) == ("done", 0)
+
+
+def test_ranks_that_stall_one_after_another_cause_one_warning(scripts):
+    scripts.write(DDP_SCRIPT, "step()", "time.sleep(rank)", "time.sleep(10)")
+    scripts.run("--set", "run.deadline_s=4", ranks=2)
+    assert ["made no progress" in each for each in scripts.warnings()] == [True]
 
 
 def test_timeout_of_the_script_ends_the_job_with_a_report(scripts):

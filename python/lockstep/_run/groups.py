@@ -32,7 +32,6 @@ class Groups:
         context = c_void_p()
         deadline_s, directory = c_double(options.deadline_s), os.fsencode(options.run_directory)
         check(library().lockstep_private_init_world(deadline_s, directory, byref(context)))
-        self.options = options
         self.world = Group.connect(context, NO_DEADLINE)  # for the main thread
         self.everyone = range(self.world.place.size)
         self.hosts = self.world.allgather_object(socket.gethostname())
@@ -50,7 +49,8 @@ class Groups:
         group = self.world.subgroup(members, settings)
         self.connected.append(group)
         if name:
-            self.counted[f"{name} {sum(ranks == members for ranks, _ in self.counted.values())}"] = members, group
+            earlier = sum(ranks == members for ranks, _ in self.counted.values())
+            self.counted[f"{name} {hash(tuple(members))} {earlier}"] = members, group
         return group
 
     def has_torch_ranks(self) -> bool:
@@ -58,7 +58,7 @@ class Groups:
         return (dist.get_rank(), dist.get_world_size()) == self.world.place[:2]
 
     def counts(self) -> dict[str, Count]:
-        """By a name that is equal on all members. Any thread; it only reads counters."""
+        """By a name that is equal on all members, and unique in the job. Any thread; it only reads counters."""
         found = {name: Count(ranks, group.calls, True) for name, (ranks, group) in list(self.counted.items())}
         if (job := _job.current()) is not None and job.place.size == len(self.everyone):
             found["lockstep.init()"] = Count(self.everyone, job.calls, True)

@@ -2,7 +2,7 @@
 
 A rank is blocked while its stack, its step and its counts of collectives stay the same. After run.deadline_s it starts
 an inquiry, which the others answer through the store. It waits for them if it has begun more collectives than they
-have, or if it is inside a call of torch.distributed.
+have, or if it is inside a call of torch.distributed. Only a rank that waits reports, unless none does.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ import sysconfig
 import threading
 import time
 import traceback
-from collections.abc import Iterable
+import zlib
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 import torch
@@ -64,6 +65,24 @@ def _line_of(stack: traceback.StackSummary) -> str:
     if inner is frame:
         return text
     return f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
+
+
+def _waiting(positions: dict[int, Position]) -> set[int]:
+    """The ranks that have begun more collectives than another member of some group."""
+    return _differing_from(positions, min)
+
+
+def _behind(positions: dict[int, Position]) -> set[int]:
+    """The ranks that have begun fewer."""
+    return _differing_from(positions, max)
+
+
+def _differing_from(positions: dict[int, Position], extreme: Callable[[int, int], int]) -> set[int]:
+    extremes: dict[str, int] = {}
+    for each in positions.values():
+        for name, count in each.counts.items():
+            extremes[name] = extreme(count, extremes.get(name, count))
+    return {rank for rank, each in positions.items() if not each.counts.items() <= extremes.items()}
 
 
 class Hangs:
@@ -139,33 +158,33 @@ class Hangs:
         store.set(f"closed/{inquiry}", "true")
         return positions
 
-    def _absent(self, positions: dict[int, Position], exact_only: bool = False) -> set[int]:
-        """The ranks that this one has to wait for, by their counts."""
-        return {
-            rank
-            for name, count in self.groups.counts().items()
-            if (count.exact or not exact_only) and name in positions[self.rank].counts
-            for rank in count.members
-            if rank in positions and positions[rank].counts.get(name, 1 << 62) < positions[self.rank].counts[name]
-        }
+    def _is_abandoned(self, positions: dict[int, Position]) -> bool:
+        """Whether a rank has finished the script without a collective that this one has begun."""
+        own = positions[self.rank].counts
+        exact = [name for name, count in self.groups.counts().items() if count.exact and name in own]
+        ended = [each.counts for each in positions.values() if each.ended]
+        return any(counts.get(name, own[name]) < own[name] for counts in ended for name in exact)
 
     def _investigate(self, store: Store, overdue: bool) -> None:
         positions = self._inquire(store)
-        if any(positions[rank].ended for rank in self._absent(positions, exact_only=True)):
+        if self._is_abandoned(positions):
             problem = "a collective cannot complete, because a rank has finished the script without it"
             hint = "give all ranks equally many batches, or use DistributedDataParallel.join()"
             self.directory.abort(LockstepError(f"{problem}\n{self._report(positions)}", hint, COMMUNICATION))
         silent = len(positions) < len(self.groups.everyone)
-        waits = bool(self._absent(positions)) or positions[self.rank].communicating
+        waiting = _waiting(positions) | {rank for rank, each in positions.items() if each.communicating}
+        waits = self.rank in waiting
         all_blocked = all(each.blocked_s >= self.deadline_s / 2 and not each.ended for each in positions.values())
-        if not overdue or not (waits or silent or all_blocked):
+        if not overdue or not (waits or silent or (all_blocked and not waiting)):
             return
         verb = "has waited for other ranks" if waits or silent else "and all others have made no progress"
         text = f"rank {self.rank} {verb} for {self.deadline_s:g} s\n{self._report(positions)}"
         if self.ends_job and (waits or silent):
             hint = "if a rank needs longer between two collectives, increase run.deadline_s"
             self.directory.abort(LockstepError(text, hint, COMMUNICATION))
-        if store.add(f"warned/{self.answered}", 1) == 1:
+        # Ranks reach their deadlines at different times, so the counts identify a hang, not the inquiry.
+        progress = json.dumps([(each.step, each.counts) for _, each in sorted(positions.items())])
+        if store.add(f"warned/{zlib.crc32(progress.encode())}", 1) == 1:
             remedy = "" if self.ends_job else "\n  hint: set run.deadline_s to end the job at this point"
             self.directory.print(f"warning: {text}{remedy}")
 
@@ -174,7 +193,8 @@ class Hangs:
         return self._report(self._inquire(store))
 
     def _report(self, positions: dict[int, Position]) -> str:
-        absent, lines = self._absent(positions), []
+        behind, lines = _behind(positions), []
+        absent = behind - _waiting(positions) or behind  # in a cycle, every rank also waits
         if not absent and positions[self.rank].communicating:
             absent = {rank for rank, each in positions.items() if not each.communicating}
         alike: dict[tuple[bool, int, str], list[int]] = {}

@@ -99,7 +99,7 @@ class Launcher:
         except SystemExit as ending:
             if ending.code == STOPPED:
                 self.stop.reason = self.stop.reason or f"the script exited with status {STOPPED}"
-            elif ending.code and not self.stop.was_passed_on():
+            elif ending.code and not self.stop.cause_of_end():
                 raise
         # What Python does at exit, because the script's threads and handlers may still communicate.
         vars(threading)["_shutdown"]()
@@ -127,9 +127,9 @@ class Launcher:
 
     def finish(self) -> int:
         """Collective."""
-        self.stop.was_passed_on()
+        cause = self.stop.cause_of_end()  # first, because it depends on the script's handlers
         self.stop.ignore_signals()
-        reason = next(filter(None, self.groups.world.allgather_object(self.stop.reason)), "")
+        reason = next(filter(None, self.groups.world.allgather_object(cause)), "")
         if self.drift.samples:  # the first rank may have published its last ones only just now
             with self.store.connection() as store:
                 if store is not None:

@@ -17,10 +17,9 @@ import threading
 import time
 from array import array
 from collections.abc import Callable
-from ctypes import byref
 from typing import Any
 
-from .._job import HOST, I32, Buffer, Group
+from .._job import Group
 from .._stop import SIGNALS
 from .groups import NO_DEADLINE, Groups
 from .run_directory import RunDirectory
@@ -30,9 +29,9 @@ TERMINATE_WITHIN_S = 20  # without a handler and without another step; Slurm kil
 LONGEST_TIMER_S = 10
 
 
-def _add(group: Group, values: list[int], tag: bytes) -> list[int]:
+def _add(group: Group, values: list[int], tag: str) -> list[int]:
     counts = array("i", values)
-    group.call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag)
+    group.allreduce_counts(counts, tag)
     return counts.tolist()
 
 
@@ -108,7 +107,7 @@ class Stop:
         """Collective, on a supervising thread. Returns the number of ranks whose script has ended."""
         control = self.groups.control
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
-        count, signals = _add(control, [ended, self._signal() > 0], b"a round of supervision")
+        count, signals = _add(control, [ended, self._signal() > 0], "a round of supervision")
         if signals and not self.requested:
             with self.lock:  # no rank passes a step while they agree on the last one
                 steps, collectives, numbers = zip(*control.allgather_object((*self.progress, self._signal())))
@@ -171,7 +170,7 @@ class Stop:
         """Collective. lockstep.should_stop()."""
         self.polled = True
         mine = self._signal()
-        counts = _add(self.polls, [mine == each for each in SIGNALS], b"lockstep.should_stop()")
+        counts = _add(self.polls, [mine == each for each in SIGNALS], "lockstep.should_stop()")
         self.reason = self.reason or next((each.name for each, count in zip(SIGNALS, counts) if count), "")
         return bool(self.reason)
 
@@ -181,8 +180,6 @@ class Stop:
         for number in signal.SIGUSR1, signal.SIGUSR2:
             signal.signal(number, signal.SIG_IGN)
 
-    def was_passed_on(self) -> bool:
-        """Whether the script may be ending because of a signal. It may have handled one before the agreed step."""
-        if not self.reason and self._signal() and self._has_seen_signal():
-            self.reason = self._name()
-        return bool(self.reason)
+    def cause_of_end(self) -> str:
+        """Why the script may have ended early, or "". It may have handled a signal before the agreed step."""
+        return self.reason or (self._name() if self._signal() and self._has_seen_signal() else "")
