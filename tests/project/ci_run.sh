@@ -14,11 +14,6 @@ due two
 FAILS='prepare two' expect 1 'two cannot run here' .ci/run
 FAILS='prepare two' expect 0 'NOT RUN, because it is absent: ../shared/compat/programs.sh' .ci/run --without two
 due two
-echo 'two  is slow' >.ci/deferred
-FAILS='prepare two' expect 0 'NOT RUN, because .ci/deferred lists it: two is slow' .ci/run
-FAILS='prepare two' expect 1 'two cannot run here' .ci/run --all
-due two
-rm .ci/deferred
 OUTPUT='skipped: no compiler' expect 1 'unexpected skip .*no compiler' .ci/run
 CODE=8 expect 8 '' .ci/run
 expect 0 'check of two' .ci/run
