@@ -5,6 +5,7 @@
 
 #include <gtest/gtest.h>
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "data/annotations/coco_results.h"
 #include "data/annotations/image_targets.h"
